@@ -6,11 +6,12 @@ import asyncio
 import dataclasses
 import time
 import uuid
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from datetime import timedelta
 from enum import Enum, auto
+from functools import cached_property
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any, TypeVar, Unpack
 
 from pydantic import BaseModel, JsonValue
 from temporalio.exceptions import ApplicationError
@@ -19,10 +20,11 @@ from temporalio.testing import ActivityEnvironment
 from rescind._core.contract._errors import RescindError
 from rescind._core.contract._models import Request, Restoration
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool, Catalogue, Retries
+from rescind._core.ledger._client import BeginOptions, BeginResult, FinishOptions, StepStore, StoreWrapper
 from rescind._core.ledger._errors import LedgerNotInstalled, LedgerUnavailable
 from rescind._core.protocol._payloads import FailedAttempt, ForwardInput, StepResult, UndoInput
 from rescind._core.protocol._states import RecordState, UndoOutcome
-from rescind._core.worker._attempt import AttemptContext, forbid_before_image
+from rescind._core.worker._attempt import AttemptContext, forbid_before_image, start_activity_state
 from rescind._core.worker._failures import lookup_failed_error
 from rescind._core.worker._forward import create_forward_activity
 from rescind._core.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline
@@ -31,16 +33,11 @@ from rescind._core.worker._tool_values import build_tool_call
 from rescind._core.worker._undo import create_undo_activity
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import (
-    Blocked,
-    Busy,
     EffectAddress,
     EffectView,
     Finished,
     Go,
-    Ledger,
     LedgerError,
-    Refused,
-    Replay,
 )
 
 T = TypeVar("T")
@@ -73,37 +70,45 @@ class CrashPoint(Enum):
     AFTER_UNDO = auto()
 
 
-class CrashingLedger(Ledger):
-    """A real ledger client that crashes or pauses its caller once, at a chosen operation."""
+class CrashingStore(StoreWrapper):
+    """Wraps a worker's store to crash or pause its caller once, at a chosen operation."""
 
-    def __init__(self, dsn: str, *, connections: int) -> None:
-        super().__init__(dsn, connections=connections)
+    def __init__(self, inner: StepStore) -> None:
+        super().__init__(inner)
         self.kill_at: CrashPoint | None = None
         self.killed_at: CrashPoint | None = None
         self.pause: AttemptPause | None = None
 
-    async def begin(self, at: EffectAddress, **kwargs: Any) -> Go | Replay | Busy | Blocked | Refused:
+    async def begin(self, at: EffectAddress, **options: Unpack[BeginOptions]) -> BeginResult:
         """Record the attempt, then crash or pause if requested."""
-        result = await super().begin(at, **kwargs)
+        result = await self.inner.begin(at, **options)
         if isinstance(result, Go):
             self._crash_if_requested(CrashPoint.AFTER_BEGIN)
             await self._pause_if_requested()
         return result
 
-    async def remember(self, at: EffectAddress, attempt: int, before: JsonValue, **kwargs: Any) -> JsonValue:
+    async def remember(
+        self,
+        at: EffectAddress,
+        attempt: int,
+        before: JsonValue,
+        *,
+        fields: Iterable[str] = (),
+        resources: Iterable[str] = (),
+    ) -> JsonValue:
         """Store the before-image, then crash if requested."""
-        stored = await super().remember(at, attempt, before, **kwargs)
+        stored = await self.inner.remember(at, attempt, before, fields=fields, resources=resources)
         self._crash_if_requested(CrashPoint.AFTER_BEFORE_IMAGE)
         return stored
 
     async def finish(
-        self, at: EffectAddress, attempt: int, outcome: AttemptOutcome, **kwargs: Any
+        self, at: EffectAddress, attempt: int, outcome: AttemptOutcome, **options: Unpack[FinishOptions]
     ) -> Finished:
         """Record the outcome, unless a crash is requested first."""
         self._require_alive()
         if outcome is AttemptOutcome.APPLIED:
             self._crash_if_requested(CrashPoint.AFTER_CALL)
-        return await super().finish(at, attempt, outcome, **kwargs)
+        return await self.inner.finish(at, attempt, outcome, **options)
 
     async def undo_finish(
         self,
@@ -116,19 +121,7 @@ class CrashingLedger(Ledger):
         """Record the undo outcome, unless a crash is requested first."""
         if outcome is UndoOutcome.UNDONE:
             self._crash_if_requested(CrashPoint.AFTER_UNDO)
-        return await super().undo_finish(at, attempt, outcome, restoration, error)
-
-    async def expire_in_flight(self, saga: str) -> None:
-        """Expire the saga's in-flight deadlines instead of waiting for them."""
-        try:
-            await self._execute_with_retry(_EXPIRE_IN_FLIGHT_SQL, saga)
-        except (LedgerUnavailable, LedgerNotInstalled):
-            raise
-        except LedgerError as error:
-            raise NoTestLedger(
-                f"Conformance checks must update ledger deadlines, but this role cannot: {error} "
-                "Pass an administrator DSN for a test database"
-            ) from error
+        return await self.inner.undo_finish(at, attempt, outcome, restoration, error)
 
     def _crash_if_requested(self, point: CrashPoint) -> None:
         if self.kill_at is point:
@@ -148,7 +141,7 @@ class CrashingLedger(Ledger):
 
 
 class CrashingRuntime(WorkerRuntime):
-    """A worker runtime that uses `CrashingLedger`. Attempts never expire, as if a pause also stopped the clock.
+    """A worker runtime that uses `CrashingStore`. Attempts never expire, as if a pause also stopped the clock.
 
     Attributes:
         last_result: The latest return value of a tool function, before serialization.
@@ -156,15 +149,27 @@ class CrashingRuntime(WorkerRuntime):
 
     last_result: object = None
 
-    async def _connect_ledger(self) -> Ledger:
-        return await CrashingLedger(self._dsn, connections=self._connections).__aenter__()
+    @cached_property
+    def crashes(self) -> CrashingStore:
+        """The wrapper around the open ledger's store."""
+        return CrashingStore(self.ledger.steps)
 
     @property
-    def ledger(self) -> CrashingLedger:
-        """The open ledger."""
-        ledger = super().ledger
-        assert isinstance(ledger, CrashingLedger)  # noqa: S101  (this class opens no other type)
-        return ledger
+    def steps(self) -> StepStore:
+        """See base class."""
+        return self.crashes
+
+    async def expire_in_flight(self, saga: str) -> None:
+        """Expire the saga's in-flight deadlines instead of waiting for them."""
+        try:
+            await self.ledger._execute_with_retry(_EXPIRE_IN_FLIGHT_SQL, saga)  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (meant for this harness)
+        except (LedgerUnavailable, LedgerNotInstalled):
+            raise
+        except LedgerError as error:
+            raise NoTestLedger(
+                f"Conformance checks must update ledger deadlines, but this role cannot: {error} "
+                "Pass an administrator DSN for a test database"
+            ) from error
 
     async def run_tool_function(
         self, function: Callable[[Any], Any], argument: object, attempt: AttemptContext, *, limit: timedelta
@@ -260,23 +265,23 @@ class StepHarness:
         self, point: CrashPoint, work: Callable[[], Coroutine[Any, Any, object]]
     ) -> bool:
         """Run `work` with a crash injected at `point`. Return False if it finished without reaching that point."""
-        self.runtime.ledger.kill_at = point
+        self.runtime.crashes.kill_at = point
         try:
             await work()
         except SimulatedCrash:
             return True
         finally:
-            self.runtime.ledger.kill_at = self.runtime.ledger.killed_at = None
+            self.runtime.crashes.kill_at = self.runtime.crashes.killed_at = None
         return False
 
     async def start_paused(self) -> tuple[AttemptPause, asyncio.Task[StepResult]]:
         """Start an attempt and pause it just before it calls the tool."""
-        pause = self.runtime.ledger.pause = AttemptPause()
+        pause = self.runtime.crashes.pause = AttemptPause()
         running = asyncio.create_task(self.run_attempt())
         reached = asyncio.create_task(pause.reached.wait())
         await asyncio.wait({running, reached}, return_when=asyncio.FIRST_COMPLETED)
         reached.cancel()
-        self.runtime.ledger.pause = None
+        self.runtime.crashes.pause = None
         return pause, running
 
     async def get_record(self) -> EffectView | None:
@@ -291,7 +296,7 @@ class StepHarness:
 
     async def expire_in_flight(self) -> None:
         """Expire the step's in-flight deadlines."""
-        await self.runtime.ledger.expire_in_flight(self.runtime.ledger_saga_id(self.params.saga))
+        await self.runtime.expire_in_flight(self.runtime.ledger_saga_id(self.params.saga))
 
     def _get_step_address(self) -> dict[str, Any]:
         return self.params.model_dump(exclude={"request", "approval"})
@@ -326,6 +331,7 @@ async def _run_as_activity(function: Callable[[Any], Any], argument: BaseModel |
 
 
 async def _run_in_activity_env(environment: ActivityEnvironment, function: Any, argument: object) -> Any:
+    start_activity_state()
     return await environment.run(function, argument)
 
 

@@ -7,7 +7,7 @@ import psycopg
 
 from rescind import Call, Receipt
 from rescind._core.protocol._payloads import StepNeedsApproval
-from rescind._core.worker._attempt import approved_reason
+from rescind._core.worker._attempt import get_activity_state
 from rescind.tools.postgres.migration import Migrate, migrate
 
 SHOP = """
@@ -43,11 +43,11 @@ async def apply_with_approval(up, down="", restores="exact"):
     try:
         return await apply(up, down, restores), None
     except StepNeedsApproval as error:
-        token = approved_reason.set(str(error))
+        get_activity_state().approved_reason = str(error)
         try:
             return await apply(up, down, restores), str(error)
         finally:
-            approved_reason.reset(token)
+            get_activity_state().approved_reason = None
 
 
 def dump_rows(address):

@@ -1,7 +1,8 @@
-"""The ledger client. Each method calls one SQL function in one round trip and one transaction."""
+"""The ledger client, whose methods each call one SQL function in one transaction, and the part that steps use."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import Any, NotRequired, Protocol, TypeAlias, TypedDict, Unpack
 
 from pydantic import JsonValue
 
@@ -53,10 +54,13 @@ from rescind._core.protocol._payloads import UndoOrder
 from rescind._core.protocol._states import RecordState, SagaState, UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
 
-_DECODE_BEGIN: ResultDecoder[Go | Replay | Busy | Blocked | LedgerRefusal] = tagged_union_decoder(
+BeginResult: TypeAlias = Go | Replay | Busy | Blocked | LedgerRefusal
+UndoBeginResult: TypeAlias = UndoGo | UndoDone | Busy | Blocked | LedgerRefusal
+
+_DECODE_BEGIN: ResultDecoder[BeginResult] = tagged_union_decoder(
     go=Go, replay=Replay, busy=Busy, blocked=Blocked, refused=LedgerRefusal
 )
-_DECODE_UNDO_BEGIN: ResultDecoder[UndoGo | UndoDone | Busy | Blocked | LedgerRefusal] = tagged_union_decoder(
+_DECODE_UNDO_BEGIN: ResultDecoder[UndoBeginResult] = tagged_union_decoder(
     go=UndoGo, done=UndoDone, busy=Busy, blocked=Blocked, refused=LedgerRefusal
 )
 _DECODE_SETTLE: ResultDecoder[SettleResult | Wait] = tagged_union_decoder(settled=SettleResult, wait=Wait)
@@ -74,8 +78,6 @@ _DECODE_OUTSTANDING: ResultDecoder[list[OutstandingEffectRow]] = single_value_de
 _DECODE_OPENED_UNWIND: ResultDecoder[OpenedUnwind] = object_decoder(OpenedUnwind)
 _DECODE_UNDO_ORDERS: ResultDecoder[dict[str, UndoOrder]] = single_value_decoder(dict[str, UndoOrder])
 _DECODE_STRINGS: ResultDecoder[list[str]] = single_value_decoder(list[str])
-
-
 _DECODE_RECORDED_SAGAS: ResultDecoder[list[StoredSagaRows]] = single_value_decoder(list[StoredSagaRows])
 
 
@@ -90,6 +92,87 @@ _DECODE_REMEMBER: ResultDecoder[_Remembered] = object_decoder(_Remembered)
 
 class StaleRead(LedgerError):
     """Another saga's compensation may have changed what the attempt read, so the attempt must start over."""
+
+
+@dataclass(frozen=True, slots=True)
+class CallAddress(EffectAddress):
+    """An address with a unique ID for one `begin` or `undo_begin`, by which the attempt can be withdrawn."""
+
+    call_id: str
+
+
+class BeginOptions(TypedDict):
+    """The keywords of `Ledger.begin`."""
+
+    tool: str
+    version: int
+    repeat: Repeat
+    digest: str
+    request: JsonValue
+    ttl: float
+    owner: str
+    approval: NotRequired[JsonValue]
+    origin: NotRequired[dict[str, JsonValue] | None]
+    min_version: NotRequired[int | None]
+    activity_attempt: NotRequired[int | None]
+    other_digests: NotRequired[Iterable[str]]
+    isolation: NotRequired[StepIsolation | None]
+
+
+class FinishOptions(TypedDict, total=False):
+    """The keywords of `Ledger.finish`."""
+
+    result: JsonValue
+    changed: bool
+    found: bool
+    late: float
+    error: str | None
+    fingerprint: str | None
+
+
+class StepStore(Protocol):
+    """The calls with which a worker runs, settles and undoes a step. `Ledger` documents and implements them."""
+
+    async def begin(self, at: EffectAddress, **options: Unpack[BeginOptions]) -> BeginResult: ...
+    async def remember(
+        self,
+        at: EffectAddress,
+        attempt: int,
+        before: JsonValue,
+        *,
+        fields: Iterable[str] = (),
+        resources: Iterable[str] = (),
+    ) -> JsonValue: ...
+    async def finish(
+        self, at: EffectAddress, attempt: int, outcome: AttemptOutcome, **options: Unpack[FinishOptions]
+    ) -> Finished: ...
+    async def fetch_step(self, at: EffectAddress) -> RecordedStep | None: ...
+    async def fence(self, at: EffectAddress) -> Fenced: ...
+    async def settle(
+        self, at: EffectAddress, verdict: RecordState, result: JsonValue = None, note: str | None = None
+    ) -> RecordState | Wait: ...
+    async def undo_begin(
+        self, at: EffectAddress, *, ttl: float, whole: bool, was_applied: bool = False
+    ) -> UndoBeginResult: ...
+    async def undo_finish(
+        self,
+        at: EffectAddress,
+        attempt: int,
+        outcome: UndoOutcome,
+        restoration: JsonValue = None,
+        error: str | None = None,
+    ) -> RecordState: ...
+    async def give_up(self, at: EffectAddress, why: str) -> RecordState: ...
+
+
+class StoreWrapper:
+    """A `StepStore` that passes to `inner` the calls that its subclass does not define."""
+
+    def __init__(self, inner: StepStore) -> None:
+        self.inner = inner
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.inner, name)
 
 
 class Ledger(
@@ -154,6 +237,7 @@ class Ledger(
             activity_attempt=activity_attempt,
             digests=list(other_digests),
             isolation=dump_isolation(at, isolation) if isolation else None,
+            call_id=_get_call_id(at),
         )
         return await self._call_function(
             _DECODE_BEGIN,
@@ -272,7 +356,7 @@ class Ledger(
             list(at.seq),
             ttl,
             whole,
-            _encode_options(was_applied=was_applied),
+            _encode_options(was_applied=was_applied, call_id=_get_call_id(at)),
         )
 
     async def undo_finish(
@@ -347,6 +431,10 @@ class Ledger(
             if len(records) < page:
                 return verified
             after = records[-1].id
+
+
+def _get_call_id(at: EffectAddress) -> str | None:
+    return at.call_id if isinstance(at, CallAddress) else None
 
 
 def _encode_options(**options: JsonValue) -> JsonDocument:

@@ -30,7 +30,7 @@ from rescind._core.contract._tool import ATTEMPT_OVERHEAD
 from rescind._core.ledger._values import hash_text, resource_scope
 from rescind._core.protocol._payloads import FailedAttempt, ForwardInput
 from rescind._core.protocol._states import RecordState
-from rescind._core.worker._attempt import get_heartbeat_details
+from rescind._core.worker._attempt import get_activity_state
 from rescind._core.worker._failures import get_tool_error_type
 from rescind.evidence._classification import StatedEvidence
 
@@ -99,7 +99,7 @@ def timeout_error(kind: TimeoutType, state: RecordState | None, *, is_last: bool
     details = FailedAttempt(state=state, definite=state is RecordState.APPLIED, retry_state=retry_state)
     error = ApplicationError(message, details, type="CallTimedOut", non_retryable=is_last)
     error.__cause__ = exceptions.TimeoutError(
-        message, type=kind, last_heartbeat_details=get_heartbeat_details()
+        message, type=kind, last_heartbeat_details=get_activity_state().heartbeat_details
     )
     return error
 

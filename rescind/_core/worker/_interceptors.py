@@ -1,16 +1,19 @@
-"""The activity interceptor for calls between workers that do not share their declarations."""
+"""The plugin's two activity interceptors, between which the application's own run.
+
+`OuterInterceptor` prepares the context of Rescind's activities. `InnerInterceptor` guards the application's activities,
+and does what the application's interceptors must not come between: it relays heartbeats and remembers attempts.
+"""
 
 from __future__ import annotations
 
 import dataclasses
 import logging
 import traceback
-from collections.abc import Collection, Mapping
-from contextvars import ContextVar
+from collections.abc import Collection
+from contextlib import nullcontext
 from typing import Any
 
-from temporalio import activity
-from temporalio.api.common.v1 import Payload
+from temporalio import activity, client
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import (
     ActivityInboundInterceptor,
@@ -19,20 +22,66 @@ from temporalio.worker import (
     Interceptor,
 )
 
-from rescind._core.adapters._activity_context import InfoOverrideInterceptor
+from rescind._core.adapters._activity_context import InfoOverrideInterceptor, override_info
+from rescind._core.approvals._payloads import RecordDecisionInput, RequestApprovalInput
 from rescind._core.contract._sensitive import activity_secrets, mask_text
-from rescind._core.protocol._payloads import MODEL_REQUEST_HEADER, is_permanent_status
+from rescind._core.protocol._payloads import MODEL_REQUEST_HEADER, ForwardInput, StepRef, is_permanent_status
 from rescind._core.protocol._remote_calls import UNDECLARED_CALL_HEADER, UNREGISTERED_FAILURE_TYPES
+from rescind._core.worker._attempt import HeartbeatRelay, get_activity_state, start_activity_state
+from rescind._core.worker._ledger import AttemptMemory
+from rescind._core.worker._origin import OriginHeaders, get_original_identity
 from rescind.evidence._exception_utils import error_message, iter_causes
 
-current_headers: ContextVar[Mapping[str, Payload] | None] = ContextVar(
-    "rescind_activity_headers", default=None
-)
-"""The headers of the running activity, which a remote compensation or lookup receives too."""
+_APPROVAL_INPUTS = (RequestApprovalInput, RecordDecisionInput)
+"""An approval belongs to the current run, even if a run before a reset recorded the step."""
+
+_MAX_INVALID_REQUEST_ATTEMPTS = 3
+"""Client libraries reject a request with a plain `ValueError`, but so may code that wants another response."""
 
 
-class ForeignCallInterceptor(Interceptor):
-    """Rejects a saga's call to an `undoable` activity if the saga does not know that it must undo it.
+class OuterInterceptor(client.Interceptor, Interceptor):
+    """Gives each activity that handles a recorded step the workflow identity and headers of that step.
+
+    It must be the client's first interceptor, so that it runs before those of the application.
+
+    Args:
+        headers: Captures and restores the headers of steps.
+        info: Fields of `activity.info()` to replace in every activity.
+    """
+
+    def __init__(self, headers: OriginHeaders, **info: Any) -> None:
+        self.headers, self.info = headers, info
+
+    def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:  # noqa: A002  (Temporal's own parameter name)
+        """Wrap the next activity interceptor."""
+        return _OuterInbound(next, self)
+
+
+class _OuterInbound(ActivityInboundInterceptor):
+    def __init__(self, inbound: ActivityInboundInterceptor, root: OuterInterceptor) -> None:
+        super().__init__(inbound)
+        self._root = root
+
+    def init(self, outbound: ActivityOutboundInterceptor) -> None:
+        start_activity_state()
+        super().init(InfoOverrideInterceptor(outbound, **self._root.info))
+
+    async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
+        params = input.args[0] if input.args else None
+        if isinstance(params, ForwardInput):
+            self._root.headers.capture(input.headers)
+        elif isinstance(params, StepRef) and params.saga and not isinstance(params, _APPROVAL_INPUTS):
+            headers = await self._root.headers.restore(params, input.headers)
+            # An interceptor that requires a missing header would prevent the escalation.
+            if get_activity_state().missing_headers:
+                return await input.fn(*input.args)
+            with override_info(get_original_identity()):
+                return await super().execute_activity(dataclasses.replace(input, headers=headers))
+        return await super().execute_activity(input)
+
+
+class InnerInterceptor(Interceptor):
+    """One worker's interceptor after those of the application.
 
     Args:
         undoable: The names of this worker's `undoable` activities.
@@ -41,45 +90,74 @@ class ForeignCallInterceptor(Interceptor):
 
     def __init__(self, undoable: Collection[str], workflows: Collection[str]) -> None:
         self.undoable, self.workflows = undoable, workflows
+        self.memory: AttemptMemory | None = None
 
     def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:  # noqa: A002  (Temporal's own parameter name)
         """Wrap the next activity interceptor."""
-        return _ForeignCallInbound(next, self)
+        return _InnerInbound(next, self)
 
 
-class _ForeignCallInbound(ActivityInboundInterceptor):
-    def __init__(self, inbound: ActivityInboundInterceptor, root: ForeignCallInterceptor) -> None:
+ForeignCallInterceptor = InnerInterceptor
+
+
+def connect_attempt_memory(interceptors: Collection[Interceptor]) -> None:
+    """Give a worker's `InnerInterceptor` the `AttemptMemory` that its configuration carries."""
+    memory = next((item for item in interceptors if isinstance(item, AttemptMemory)), None)
+    for item in interceptors:
+        if isinstance(item, InnerInterceptor):
+            item.memory = memory
+
+
+class _InnerInbound(ActivityInboundInterceptor):
+    def __init__(self, inbound: ActivityInboundInterceptor, root: InnerInterceptor) -> None:
         super().__init__(inbound)
         self._root, self._added_types = root, set[str]()
 
     def init(self, outbound: ActivityOutboundInterceptor) -> None:
+        outbound = HeartbeatRelay(outbound)
         policy, count = outbound.info().retry_policy, len(UNREGISTERED_FAILURE_TYPES)
         types = tuple(policy.non_retryable_error_types or ()) if policy else ()
         if policy and types[-count:] == UNREGISTERED_FAILURE_TYPES:
             self._added_types = set(types[-count:]) - set(types[:-count])
             original = dataclasses.replace(policy, non_retryable_error_types=list(types[:-count]) or None)
-            outbound = InfoOverrideInterceptor(ReplacedInfoInterceptor(outbound, retry_policy=original))
+            outbound = InfoOverrideInterceptor(outbound, retry_policy=original)
         super().init(outbound)
 
     async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
+        activity_secrets.set(set())  # never reset: the SDK logs a failure later, in the same task
         if UNDECLARED_CALL_HEADER in input.headers:
             self._reject_if_undoable(activity.info())
-        current_headers.set(input.headers)
+        get_activity_state().headers = input.headers
+        params, memory = input.args[0] if input.args else None, self._root.memory
         try:
-            return await super().execute_activity(input)
-        except ApplicationError as error:
-            if error.type not in self._added_types:
+            with (
+                memory.track(params)
+                if memory and isinstance(params, ForwardInput) and params.seq
+                else nullcontext()
+            ):
+                return await super().execute_activity(input)
+        except Exception as error:
+            is_final = MODEL_REQUEST_HEADER in input.headers and _should_stop_retrying(error)
+            if not isinstance(error, ApplicationError):
+                if is_final:
+                    raise ApplicationError(
+                        error_message(error), type=type(error).__name__, non_retryable=True
+                    ) from error
                 raise
-            # The activity's own error, which stays the cause, must not be taken for an unregistered step.
-            raise ApplicationError(
+            # The activity's own error must not be taken for an unregistered step.
+            is_ambiguous = error.type in self._added_types
+            if not (is_final or is_ambiguous):
+                raise
+            raise ApplicationError(  # frameworks rebuild their own error from the type and details
                 error.message,
                 *error.details,
-                type=f"{error.type}InStep",
-                non_retryable=error.non_retryable,
-                next_retry_delay=error.next_retry_delay,
+                type=f"{error.type}InStep" if is_ambiguous else error.type,
+                non_retryable=is_final or error.non_retryable,
+                next_retry_delay=None if is_final else error.next_retry_delay,
             ) from error.__cause__
 
     def _reject_if_undoable(self, info: activity.Info) -> None:
+        """Reject a saga's call to an `undoable` activity if the saga does not know that it must undo it."""
         if info.activity_type in self._root.undoable and info.workflow_type not in self._root.workflows:
             raise ApplicationError(
                 f"{info.activity_type} was not run: this worker declares it undoable, but the calling saga does not, "
@@ -90,49 +168,8 @@ class _ForeignCallInbound(ActivityInboundInterceptor):
             )
 
 
-class ReplacedInfoInterceptor(ActivityOutboundInterceptor):
-    """Replaces fields of `activity.info()` for a whole activity."""
-
-    def __init__(self, outbound: ActivityOutboundInterceptor, **fields: Any) -> None:
-        super().__init__(outbound)
-        self._fields = fields
-
-    def info(self) -> activity.Info:
-        """See base class."""
-        return dataclasses.replace(super().info(), **self._fields)
-
-
-_MAX_INVALID_REQUEST_ATTEMPTS = 3
-"""Client libraries reject a request with a plain `ValueError`, but so may code that wants another response."""
-
-
-class ModelRequestInterceptor(Interceptor):
-    """Makes permanent errors non-retryable in the model requests of sagas, unless their attempts are limited."""
-
-    def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:  # noqa: A002  (Temporal's own parameter name)
-        """Wrap the next activity interceptor."""
-        return _ModelRequestInboundInterceptor(next)
-
-
-class _ModelRequestInboundInterceptor(ActivityInboundInterceptor):
-    async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
-        try:
-            return await super().execute_activity(input)
-        except Exception as error:
-            if MODEL_REQUEST_HEADER not in input.headers or not _should_stop_retrying(error):
-                raise
-            if isinstance(
-                error, ApplicationError
-            ):  # frameworks rebuild their own error from the type and details
-                raise ApplicationError(
-                    error.message, *error.details, type=error.type, non_retryable=True
-                ) from error.__cause__
-            raise ApplicationError(
-                error_message(error), type=type(error).__name__, non_retryable=True
-            ) from error
-
-
 def _should_stop_retrying(error: Exception) -> bool:
+    """Return whether a saga's model request failed permanently, unless its attempts are limited anyway."""
     info = activity.info()
     if info.retry_policy and info.retry_policy.maximum_attempts:
         return False
@@ -146,22 +183,10 @@ def _should_stop_retrying(error: Exception) -> bool:
     return type(error) is ValueError and info.attempt >= _MAX_INVALID_REQUEST_ATTEMPTS
 
 
-class MaskingInterceptor(Interceptor):
-    """Gives each activity its own set of sensitive values, and masks them in Temporal's and stamina's loggers."""
-
-    def __init__(self) -> None:
-        for logger in (activity.logger.base_logger, logging.getLogger("stamina")):
-            logger.addFilter(_mask_log_record)
-
-    def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:  # noqa: A002  (Temporal's own parameter name)
-        """Wrap the next activity interceptor."""
-        return _MaskingInboundInterceptor(next)
-
-
-class _MaskingInboundInterceptor(ActivityInboundInterceptor):
-    async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
-        activity_secrets.set(set())  # never reset: the SDK logs a failure later, in the same task
-        return await super().execute_activity(input)
+def mask_activity_logs() -> None:
+    """Mask each activity's sensitive values in Temporal's and stamina's loggers."""
+    for logger in (activity.logger.base_logger, logging.getLogger("stamina")):
+        logger.addFilter(_mask_log_record)
 
 
 def _mask_log_record(record: logging.LogRecord) -> bool:

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import dataclasses
 import hashlib
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import Any
 
-from temporalio import activity, client, worker
+from temporalio import activity
 from temporalio.api.common.v1 import Payload
 from temporalio.api.enums.v1 import TaskQueueType
 from temporalio.api.taskqueue.v1 import TaskQueue
@@ -20,32 +17,198 @@ from temporalio.client import Client
 from temporalio.common import HeaderCodecBehavior
 from temporalio.converter import ActivitySerializationContext
 from temporalio.service import RPCError, RPCStatusCode
-from temporalio.worker import ActivityInboundInterceptor
 
 from rescind._core._timings import TIMINGS
-from rescind._core.adapters._activity_context import (
-    InfoOverrideInterceptor,
-    forward_activity_id,
-    override_info,
-)
 from rescind._core.adapters._step_kind import get_step_kind
-from rescind._core.approvals._payloads import RecordDecisionInput, RequestApprovalInput
 from rescind._core.contract._tool import AnyTool, Catalogue
 from rescind._core.ledger._operator_calls import OpenEffect
 from rescind._core.ledger._results import OutstandingEffectRow
 from rescind._core.protocol._keys import get_companion_queue
 from rescind._core.protocol._payloads import (
-    ForwardInput,
     StepOrigin,
     StepRef,
     UndoSpec,
     build_undo_spec,
     parse_origin,
 )
-from rescind._core.worker._attempt import auto_heartbeat
+from rescind._core.worker._attempt import auto_heartbeat, get_activity_state
+
+_TRACING_HEADERS = (
+    "_tracer-data",
+    "__openai_span",
+    "_temporal-langsmith-context",
+    "traceparent",
+    "tracestate",
+)
+
+_MAX_LOCAL_STEPS = 10_000
+"""How many local activities' headers a process keeps in memory."""
 
 _MAX_CACHED_RUNS = 32
 _TIMESTAMP_PRECISION = timedelta(milliseconds=1)
+
+
+def build_origin(
+    tool: AnyTool, *, may_duplicate: bool = False, concurrent_steps: tuple[str, ...] | None = None
+) -> StepOrigin:
+    """Describe the current forward activity."""
+    info, headers = activity.info(), get_activity_state().step_headers
+    dropped = {name: value for name, value in headers.items() if isinstance(value, str)}
+    return StepOrigin(
+        task_queue=info.task_queue,
+        workflow_id=info.workflow_id or "",
+        run_id=info.workflow_run_id or "",
+        workflow_type=info.workflow_type or "",
+        activity_id=info.activity_id,
+        scheduled_at=None if info.is_local else info.scheduled_time,
+        headers={
+            name: b64encode(value.SerializeToString()).decode()
+            for name, value in headers.items()
+            if isinstance(value, Payload)
+        },
+        dropped_headers=tuple(sorted(dropped)),
+        header_checksums=dropped if info.is_local else {},
+        undo=build_undo_spec(tool).model_copy(update={"queue": info.task_queue}),
+        risk=tool.risk,
+        undo_within=tool.undo_within.total_seconds() if tool.undo_within else None,
+        parameters=get_step_kind(tool).list_parameters(),
+        may_duplicate=may_duplicate,
+        concurrent_steps=concurrent_steps,
+    )
+
+
+def _compute_checksum(header: Payload) -> str:
+    """Return 16 bits: enough to notice another tenant, and too few to recover a credential."""
+    return hashlib.sha256(header.data).hexdigest()[:4]
+
+
+def get_original_identity() -> dict[str, str]:
+    """Return the fields of `activity.Info` that identify the workflow that ran the step, if they are recorded."""
+    origin = get_activity_state().origin
+    if origin is None:
+        return {}
+    return {
+        "workflow_id": origin.workflow_id,
+        "workflow_run_id": origin.run_id,
+        "workflow_type": origin.workflow_type,
+    }
+
+
+def explain_missing_context() -> str | None:
+    """Return why the step's lookup and compensation must not run in this activity, or None if they can."""
+    names = list(get_activity_state().missing_headers)
+    if not names:
+        return None
+    return (
+        f"the step ran with the headers {names}, which are in neither the ledger nor the workflow's history, so "
+        "nothing was called. If the undo does not need them, add them to RescindPlugin(ignored_headers=...) and retry. "
+        "Otherwise undo the step manually, and add them to stored_headers for future steps"
+    )
+
+
+def find_local_tool(catalogue: Catalogue, effect: OutstandingEffectRow | OpenEffect) -> AnyTool | None:
+    """Return the step's tool, unless the step ran on another queue, where the same name may mean another system."""
+    is_local = effect.origin is None or effect.origin["task_queue"] == activity.info().task_queue
+    return catalogue.get(effect.tool) if is_local else None
+
+
+def choose_undo_spec(catalogue: Catalogue, effect: OutstandingEffectRow | OpenEffect) -> UndoSpec | None:
+    """Return how to undo a step on its own queue, or None if it has neither an origin nor a registered tool."""
+    tool, origin = find_local_tool(catalogue, effect), parse_origin(effect.origin)
+    if tool is not None:
+        return build_undo_spec(tool).model_copy(update={"queue": origin and origin.task_queue})
+    return origin.undo.model_copy(update={"is_stored": True}) if origin else None
+
+
+def format_missing_tool(tool: str) -> str:
+    """Explain that the current activity's worker lacks a tool."""
+    return (
+        f"the tool {tool!r} is not registered on this worker; it may have been renamed or removed. Nothing was "
+        "changed. Start a worker that has the tool and run `rescind retry`, or undo the step manually"
+    )
+
+
+async def has_activity_workers(client: Client, task_queue: str, since: datetime | None = None) -> bool:
+    """Return whether a worker has recently polled a queue or its companion, and has done so after `since`."""
+    recent = datetime.now(UTC) - TIMINGS.max_worker_poll_interval
+    for name in (task_queue, get_companion_queue(task_queue)):
+        request = DescribeTaskQueueRequest(
+            namespace=client.namespace,
+            task_queue=TaskQueue(name=name),
+            task_queue_type=TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY,
+        )
+        pollers = (await client.workflow_service.describe_task_queue(request, retry=True)).pollers
+        if any(poller.last_access_time.ToDatetime(UTC) > max(recent, since or recent) for poller in pollers):
+            return True
+    return False
+
+
+class OriginHeaders:
+    """Captures the headers of each step, and restores them for the activities that handle the recorded step.
+
+    Raises:
+        ValueError: A setting is a string instead of a list, or a header is both stored and ignored.
+    """
+
+    def __init__(
+        self,
+        fetch_origin: Callable[[StepRef], Awaitable[StepOrigin | None]],
+        *,
+        stored_headers: Iterable[str] = (),
+        ignored_headers: Iterable[str] = (),
+    ) -> None:
+        if isinstance(stored_headers, str) or isinstance(ignored_headers, str):
+            raise ValueError("stored_headers and ignored_headers take a list of names, such as ['tenant']")
+        self._stored, ignored = frozenset(stored_headers), frozenset(ignored_headers)
+        if both := self._stored & ignored:
+            raise ValueError(f"{sorted(both)} is in both stored_headers and ignored_headers; choose one")
+        self._ignored = ignored.union(_TRACING_HEADERS) - self._stored
+        self._fetch_origin, self._history = fetch_origin, _HistoryHeaders()
+        self._local_headers: dict[tuple[str | None, str], dict[str, bytes]] = {}
+
+    def capture(self, headers: Mapping[str, Payload]) -> None:
+        """Keep a forward activity's headers for `build_origin`."""
+        context = {name: value for name, value in headers.items() if self._is_context(name)}
+        get_activity_state().step_headers = {
+            name: value if name in self._stored else _compute_checksum(value)
+            for name, value in context.items()
+        }
+        if context and (info := activity.info()).is_local:
+            serialized = {name: value.SerializeToString() for name, value in context.items()}
+            self._local_headers[info.workflow_run_id, info.activity_id] = serialized
+            if len(self._local_headers) > _MAX_LOCAL_STEPS:
+                del self._local_headers[next(iter(self._local_headers))]
+
+    async def restore(self, step: StepRef, received: Mapping[str, Payload]) -> Mapping[str, Payload]:
+        """Load the step's origin into the activity's state, and return the headers to run with."""
+        origin = await self._fetch_origin(step)
+        if origin is None:
+            return received
+        state = get_activity_state()
+        state.origin, state.forward_activity_id = origin, origin.activity_id
+        headers = {name: value for name, value in received.items() if not self._is_context(name)}
+        stored = filter(self._is_context, origin.headers)
+        headers |= {name: Payload.FromString(b64decode(origin.headers[name])) for name in stored}
+        if needed := list(filter(self._is_context, origin.dropped_headers)):
+            source = await self._history.fetch(origin)
+            if not source and activity.info().workflow_id == origin.workflow_id:
+                source = self._recall_headers(origin, received)
+            headers |= {name: source[name] for name in needed if name in source}
+            state.missing_headers = tuple(name for name in needed if name not in source)
+        return headers
+
+    def _recall_headers(self, origin: StepOrigin, received: Mapping[str, Payload]) -> Mapping[str, Payload]:
+        """Return the step's headers from memory, or those that its workflow still propagates unchanged."""
+        if kept := self._local_headers.get((origin.run_id, origin.activity_id)):
+            return {name: Payload.FromString(value) for name, value in kept.items()}
+        return {
+            name: value
+            for name, value in received.items()
+            if origin.header_checksums.get(name) in (None, _compute_checksum(value))
+        }
+
+    def _is_context(self, name: str) -> bool:
+        return name not in self._ignored and not name.startswith("rescind-")
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +218,7 @@ class _ScheduledActivity:
     headers: dict[str, bytes]  # a `Payload` would keep its whole history page in memory
 
 
-class HistoryHeaders:
+class _HistoryHeaders:
     """Caches the activity headers of recent runs, so that an unwind reads its history once."""
 
     def __init__(self) -> None:
@@ -116,220 +279,3 @@ async def _decode(event: _ScheduledActivity, origin: StepOrigin) -> dict[str, Pa
     ):
         return headers
     return {name: (await codec.decode([value]))[0] for name, value in headers.items()}
-
-
-def find_local_tool(catalogue: Catalogue, effect: OutstandingEffectRow | OpenEffect) -> AnyTool | None:
-    """Return the step's tool, unless the step ran on another queue, where the same name may mean another system."""
-    is_local = effect.origin is None or effect.origin["task_queue"] == activity.info().task_queue
-    return catalogue.get(effect.tool) if is_local else None
-
-
-def choose_undo_spec(catalogue: Catalogue, effect: OutstandingEffectRow | OpenEffect) -> UndoSpec | None:
-    """Return how to undo a step on its own queue, or None if it has neither an origin nor a registered tool."""
-    tool, origin = find_local_tool(catalogue, effect), parse_origin(effect.origin)
-    if tool is not None:
-        return build_undo_spec(tool).model_copy(update={"queue": origin and origin.task_queue})
-    return origin.undo.model_copy(update={"is_stored": True}) if origin else None
-
-
-def format_missing_tool(tool: str) -> str:
-    """Explain that the current activity's worker lacks a tool."""
-    return (
-        f"the tool {tool!r} is not registered on this worker; it may have been renamed or removed. Nothing was "
-        "changed. Start a worker that has the tool and run `rescind retry`, or undo the step manually"
-    )
-
-
-async def has_activity_workers(client: Client, task_queue: str, since: datetime | None = None) -> bool:
-    """Return whether a worker has recently polled a queue or its companion, and has done so after `since`."""
-    recent = datetime.now(UTC) - TIMINGS.max_worker_poll_interval
-    for name in (task_queue, get_companion_queue(task_queue)):
-        request = DescribeTaskQueueRequest(
-            namespace=client.namespace,
-            task_queue=TaskQueue(name=name),
-            task_queue_type=TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY,
-        )
-        pollers = (await client.workflow_service.describe_task_queue(request, retry=True)).pollers
-        if any(poller.last_access_time.ToDatetime(UTC) > max(recent, since or recent) for poller in pollers):
-            return True
-    return False
-
-
-_TRACING_HEADERS = (
-    "_tracer-data",
-    "__openai_span",
-    "_temporal-langsmith-context",
-    "traceparent",
-    "tracestate",
-)
-
-_MAX_LOCAL_STEPS = 10_000
-"""How many local activities' headers a process keeps in memory."""
-
-current_origin: ContextVar[StepOrigin | None] = ContextVar("rescind_origin", default=None)
-"""The recorded origin of the step that this activity retries, settles or undoes."""
-
-_missing_headers: ContextVar[tuple[str, ...]] = ContextVar("rescind_missing_headers", default=())
-_received_headers: ContextVar[Mapping[str, Payload | str] | None] = ContextVar(
-    "rescind_headers", default=None
-)
-"""The headers of a forward activity. Those that must not be stored are replaced by a checksum."""
-
-
-def build_origin(
-    tool: AnyTool, *, may_duplicate: bool = False, concurrent_steps: tuple[str, ...] | None = None
-) -> StepOrigin:
-    """Describe the current forward activity."""
-    info, headers = activity.info(), _received_headers.get() or {}
-    dropped = {name: value for name, value in headers.items() if isinstance(value, str)}
-    return StepOrigin(
-        task_queue=info.task_queue,
-        workflow_id=info.workflow_id or "",
-        run_id=info.workflow_run_id or "",
-        workflow_type=info.workflow_type or "",
-        activity_id=info.activity_id,
-        scheduled_at=None if info.is_local else info.scheduled_time,
-        headers={
-            name: b64encode(value.SerializeToString()).decode()
-            for name, value in headers.items()
-            if isinstance(value, Payload)
-        },
-        dropped_headers=tuple(sorted(dropped)),
-        header_checksums=dropped if info.is_local else {},
-        undo=build_undo_spec(tool).model_copy(update={"queue": info.task_queue}),
-        risk=tool.risk,
-        undo_within=tool.undo_within.total_seconds() if tool.undo_within else None,
-        parameters=get_step_kind(tool).list_parameters(),
-        may_duplicate=may_duplicate,
-        concurrent_steps=concurrent_steps,
-    )
-
-
-def _compute_checksum(header: Payload) -> str:
-    """Return 16 bits: enough to notice another tenant, and too few to recover a credential."""
-    return hashlib.sha256(header.data).hexdigest()[:4]
-
-
-def get_original_identity() -> dict[str, str]:
-    """Return the fields of `activity.Info` that identify the workflow that ran the step, if they are recorded."""
-    origin = current_origin.get()
-    if origin is None:
-        return {}
-    return {
-        "workflow_id": origin.workflow_id,
-        "workflow_run_id": origin.run_id,
-        "workflow_type": origin.workflow_type,
-    }
-
-
-def explain_missing_context() -> str | None:
-    """Return why the step's lookup and compensation must not run in this activity, or None if they can."""
-    names = list(_missing_headers.get())
-    if not names:
-        return None
-    return (
-        f"the step ran with the headers {names}, which are in neither the ledger nor the workflow's history, so "
-        "nothing was called. If the undo does not need them, add them to RescindPlugin(ignored_headers=...) and retry. "
-        "Otherwise undo the step manually, and add them to stored_headers for future steps"
-    )
-
-
-_APPROVAL_INPUTS = (RequestApprovalInput, RecordDecisionInput)
-"""An approval belongs to the current run, even if a run before a reset recorded the step."""
-
-
-class OriginInterceptor(client.Interceptor, worker.Interceptor):
-    """Gives each activity that handles a recorded step the workflow identity and headers of that step.
-
-    It must be the client's first interceptor, so that it runs before those of the application.
-
-    Raises:
-        ValueError: A setting is a string instead of a list, or a header is both stored and ignored.
-    """
-
-    def __init__(
-        self,
-        fetch_origin: Callable[[StepRef], Awaitable[StepOrigin | None]],
-        *,
-        stored_headers: Iterable[str] = (),
-        ignored_headers: Iterable[str] = (),
-    ) -> None:
-        if isinstance(stored_headers, str) or isinstance(ignored_headers, str):
-            raise ValueError("stored_headers and ignored_headers take a list of names, such as ['tenant']")
-        self._stored, ignored = frozenset(stored_headers), frozenset(ignored_headers)
-        if both := self._stored & ignored:
-            raise ValueError(f"{sorted(both)} is in both stored_headers and ignored_headers; choose one")
-        self._ignored = ignored.union(_TRACING_HEADERS) - self._stored
-        self._fetch_origin, self._history = fetch_origin, HistoryHeaders()
-        self._local_headers: dict[tuple[str | None, str], dict[str, bytes]] = {}
-
-    def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:  # noqa: A002  (Temporal's own parameter name)
-        """Wrap the next activity interceptor."""
-        return _OriginInboundInterceptor(next, self)
-
-    def capture(self, headers: Mapping[str, Payload]) -> None:
-        """Keep a forward activity's headers for `build_origin`."""
-        context = {name: value for name, value in headers.items() if self._is_context(name)}
-        _received_headers.set(
-            {
-                name: value if name in self._stored else _compute_checksum(value)
-                for name, value in context.items()
-            }
-        )
-        if context and (info := activity.info()).is_local:
-            serialized = {name: value.SerializeToString() for name, value in context.items()}
-            self._local_headers[info.workflow_run_id, info.activity_id] = serialized
-            if len(self._local_headers) > _MAX_LOCAL_STEPS:
-                del self._local_headers[next(iter(self._local_headers))]
-
-    async def restore(self, step: StepRef, received: Mapping[str, Payload]) -> Mapping[str, Payload]:
-        """Load the step's origin into the current context, and return the headers to run with."""
-        origin = await self._fetch_origin(step)
-        if origin is None:
-            return received
-        current_origin.set(origin)
-        forward_activity_id.set(origin.activity_id)
-        headers = {name: value for name, value in received.items() if not self._is_context(name)}
-        stored = filter(self._is_context, origin.headers)
-        headers |= {name: Payload.FromString(b64decode(origin.headers[name])) for name in stored}
-        if needed := list(filter(self._is_context, origin.dropped_headers)):
-            source = await self._history.fetch(origin)
-            if not source and activity.info().workflow_id == origin.workflow_id:
-                source = self._recall_headers(origin, received)
-            headers |= {name: source[name] for name in needed if name in source}
-            _missing_headers.set(tuple(name for name in needed if name not in source))
-        return headers
-
-    def _recall_headers(self, origin: StepOrigin, received: Mapping[str, Payload]) -> Mapping[str, Payload]:
-        """Return the step's headers from memory, or those that its workflow still propagates unchanged."""
-        if kept := self._local_headers.get((origin.run_id, origin.activity_id)):
-            return {name: Payload.FromString(value) for name, value in kept.items()}
-        return {
-            name: value
-            for name, value in received.items()
-            if origin.header_checksums.get(name) in (None, _compute_checksum(value))
-        }
-
-    def _is_context(self, name: str) -> bool:
-        return name not in self._ignored and not name.startswith("rescind-")
-
-
-class _OriginInboundInterceptor(ActivityInboundInterceptor):
-    def __init__(self, inbound: ActivityInboundInterceptor, root: OriginInterceptor) -> None:
-        super().__init__(inbound)
-        self._root = root
-
-    def init(self, outbound: worker.ActivityOutboundInterceptor) -> None:
-        super().init(InfoOverrideInterceptor(outbound))
-
-    async def execute_activity(self, input: worker.ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
-        params = input.args[0] if input.args else None
-        if isinstance(params, ForwardInput):
-            self._root.capture(input.headers)
-        elif isinstance(params, StepRef) and params.saga and not isinstance(params, _APPROVAL_INPUTS):
-            headers = await self._root.restore(params, input.headers)
-            if _missing_headers.get():  # an interceptor that requires a header would prevent the escalation
-                return await input.fn(*input.args)
-            with override_info(get_original_identity()):
-                return await super().execute_activity(dataclasses.replace(input, headers=headers))
-        return await super().execute_activity(input)

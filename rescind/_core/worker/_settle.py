@@ -95,13 +95,13 @@ def _keep_failure(params: StepRef, settled: StepResult) -> StepResult:
 
 
 async def _settle_unregistered_tool(runtime: WorkerRuntime, params: StepRef) -> StepResult:
-    fenced = await runtime.ledger.fence(runtime.effect_address(params))
+    fenced = await runtime.steps.fence(runtime.effect_address(params))
     if fenced.state is not RecordState.INTENDED:
         return _recorded_step_result(fenced, serialize_result(None, fenced.result))
     if fenced.wait > 0:
         raise attempt_in_flight_error(fenced.wait)
     reason = f"the tool {params.tool!r} is not registered on this worker; look for the key {provider_key(params.key)}"
-    settled = await runtime.ledger.settle(runtime.effect_address(params), RecordState.IN_DOUBT, note=reason)
+    settled = await runtime.steps.settle(runtime.effect_address(params), RecordState.IN_DOUBT, note=reason)
     if isinstance(settled, Wait):
         raise attempt_in_flight_error(settled.wait)
     return StepResult(state=settled, why=reason)
@@ -109,7 +109,7 @@ async def _settle_unregistered_tool(runtime: WorkerRuntime, params: StepRef) -> 
 
 async def _fence_and_settle(tool: AnyTool, runtime: WorkerRuntime, params: StepRef) -> StepResult:
     ends_at = compute_attempt_deadline(tool.undo_timeout)
-    fenced = await runtime.ledger.fence(runtime.effect_address(params))
+    fenced = await runtime.steps.fence(runtime.effect_address(params))
     if fenced.state not in (RecordState.INTENDED, RecordState.IN_DOUBT):
         return await _already_settled_result(tool, runtime, params, fenced, ends_at)
     if fenced.wait > 0 and (
@@ -123,7 +123,7 @@ async def _fence_and_settle(tool: AnyTool, runtime: WorkerRuntime, params: StepR
     verdict, reason = _state_from_lookup(lookup_result)
     address = runtime.effect_address(params)
     result = tag_result_version(tool, serialized.value, fenced.version)
-    settled = await runtime.ledger.settle(address, verdict, result=result, note=reason)
+    settled = await runtime.steps.settle(address, verdict, result=result, note=reason)
     if isinstance(settled, Wait):
         raise attempt_in_flight_error(settled.wait)
     if settled is not RecordState.APPLIED or (isinstance(lookup_result, Applied) and lookup_result.partial):

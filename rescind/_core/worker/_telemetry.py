@@ -1,4 +1,4 @@
-"""Rescind's metrics, on the meter of Temporal's runtime. No label holds an ID, a resource name or payload data."""
+"""Rescind's metrics and spans. No label holds an ID, a resource name or payload data."""
 
 import asyncio
 import logging
@@ -7,22 +7,31 @@ import time
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from types import TracebackType
-from typing import Any, LiteralString, Self, TypeVar
+from typing import Any, LiteralString, Self, TypeVar, Unpack
 
+from pydantic import JsonValue
 from temporalio import activity
 from temporalio.client import Client
 from temporalio.common import MetricMeter
 from temporalio.runtime import Runtime
 
 from rescind._core._timings import TIMINGS
-from rescind._core.ledger._client import Ledger
+from rescind._core.ledger._client import FinishOptions, Ledger, StepStore, StoreWrapper
 from rescind._core.ledger._connection import ResultDecoder, object_decoder
 from rescind._core.ledger._errors import LedgerError
 from rescind._core.ledger._results import EffectAddress, Finished
 from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
 
-COUNTERS = {
+T = TypeVar("T")
+
+_LOG = logging.getLogger(__name__)
+
+_DECODE_GAUGES: ResultDecoder[dict[str, float]] = object_decoder(dict[str, float])
+
+_OUTCOME_LABELS = {"nothing": "no_effect", "refused": "rejected", "unmade": "not_sent", "final": "rejected"}
+
+_COUNTERS = {
     "step_attempts": "Attempts of steps, by outcome",
     "compensation_attempts": "Attempts of compensations, by outcome",
     "ledger_errors": "Failed ledger calls",
@@ -57,7 +66,7 @@ class WorkerMetrics:
         self.is_enabled = meter is not MetricMeter.noop
         meter = meter.with_additional_attributes({"namespace": client.namespace})
         self._counters = {
-            name: meter.create_counter(f"rescind_{name}", text) for name, text in COUNTERS.items()
+            name: meter.create_counter(f"rescind_{name}", text) for name, text in _COUNTERS.items()
         }
         self._gauges = {
             name: meter.create_gauge_float(f"rescind_{name}", text) for name, text in GAUGES.items()
@@ -70,7 +79,9 @@ class WorkerMetrics:
     def count_attempt(self, counter: str, outcome: str) -> None:
         """Count an attempt of the current activity."""
         activity_type = activity.info().activity_type if activity.in_activity() else ""
-        self._counters[counter].add(1, {"activity_type": activity_type, "outcome": outcome})
+        self._counters[counter].add(
+            1, {"activity_type": activity_type, "outcome": _OUTCOME_LABELS.get(outcome, outcome)}
+        )
 
     def record_ledger_call(self, operation: str, seconds: float, error_type: str | None) -> None:
         """Record the duration of a call, and its error if it failed."""
@@ -85,7 +96,7 @@ class WorkerMetrics:
 
 
 @contextmanager
-def trace_ledger_call(operation: str) -> Generator[None]:
+def _trace_ledger_call(operation: str) -> Generator[None]:
     """Add a span to the current trace, if any. It has no parameters or error messages, which can hold payload data."""
     if "opentelemetry.trace" not in sys.modules:
         yield
@@ -110,18 +121,35 @@ def trace_ledger_call(operation: str) -> Generator[None]:
         span.end()
 
 
-T = TypeVar("T")
+class CountingStore(StoreWrapper):
+    """Counts the outcomes of attempts."""
 
-_LOG = logging.getLogger(__name__)
+    def __init__(self, inner: StepStore, metrics: WorkerMetrics) -> None:
+        super().__init__(inner)
+        self._metrics = metrics
 
+    async def finish(
+        self, at: EffectAddress, attempt: int, outcome: AttemptOutcome, **options: Unpack[FinishOptions]
+    ) -> Finished:
+        """Count and record an attempt's outcome."""
+        self._metrics.count_attempt("step_attempts", outcome.value)
+        return await self.inner.finish(at, attempt, outcome, **options)
 
-_DECODE_GAUGES: ResultDecoder[dict[str, float]] = object_decoder(dict[str, float])
-
-_OUTCOME_LABELS = {"nothing": "no_effect", "refused": "rejected", "unmade": "not_sent", "final": "rejected"}
+    async def undo_finish(
+        self,
+        at: EffectAddress,
+        attempt: int,
+        outcome: UndoOutcome,
+        restoration: JsonValue = None,
+        error: str | None = None,
+    ) -> RecordState:
+        """Count and record an undo attempt's outcome."""
+        self._metrics.count_attempt("compensation_attempts", outcome.value)
+        return await self.inner.undo_finish(at, attempt, outcome, restoration, error)
 
 
 class ObservedLedger(Ledger):
-    """A ledger client that emits metrics and spans."""
+    """A ledger client that times and traces every call, and publishes the gauges."""
 
     def __init__(self, dsn: str, *, metrics: WorkerMetrics | None = None, **options: Any) -> None:
         super().__init__(dsn, **options)
@@ -142,29 +170,11 @@ class ObservedLedger(Ledger):
             await asyncio.wait([self._gauge_task])
         await super().__aexit__(kind, error, trace)
 
-    async def finish(
-        self, at: EffectAddress, attempt: int, outcome: AttemptOutcome, **options: Any
-    ) -> Finished:
-        """Count and record an attempt's outcome."""
-        self._count_attempt("step_attempts", outcome.value)
-        return await super().finish(at, attempt, outcome, **options)
-
-    async def undo_finish(
-        self, at: EffectAddress, attempt: int, outcome: UndoOutcome, *args: Any, **options: Any
-    ) -> RecordState:
-        """Count and record an undo attempt's outcome."""
-        self._count_attempt("compensation_attempts", outcome.value)
-        return await super().undo_finish(at, attempt, outcome, *args, **options)
-
-    def _count_attempt(self, counter: str, outcome: str) -> None:
-        if self._metrics:
-            self._metrics.count_attempt(counter, _OUTCOME_LABELS.get(outcome, outcome))
-
     async def _call_function(self, decoder: ResultDecoder[T], function: LiteralString, *values: object) -> T:
         started = time.monotonic()
         error_type: str | None = None
         try:
-            with trace_ledger_call(function):
+            with _trace_ledger_call(function):
                 return await super()._call_function(decoder, function, *values)
         except Exception as error:
             error_type = type(error).__name__

@@ -12,10 +12,7 @@ from pydantic import JsonValue
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind._core.adapters._declaration import (
-    ExplicitUndoCall,
-    explicit_undo_call,
-)
+from rescind._core.adapters._activity_context import ExplicitUndoCall
 from rescind._core.adapters._lookup import EffectRemains
 from rescind._core.adapters._signature import encode_value, get_payload_converter
 from rescind._core.adapters._step_kind import can_duplicate, get_step_kind
@@ -69,12 +66,12 @@ class _UndoAttempt:
         self.timeout = tool.undo_timeout * (2 if params.look_first else 1)
         self.deadline = _runtime.compute_attempt_deadline(self.timeout)
         self.before: JsonValue = None
+        self._explicit = None if params.arguments is None else ExplicitUndoCall(params.arguments)
         self.max_attempts = params.last_try or tool.undo_retries.tries
         self._is_retry = self._has_called = self._has_compensated = False
 
     async def run(self) -> Restoration:
-        explicit = None if self.params.arguments is None else ExplicitUndoCall(self.params.arguments)
-        explicit_undo_call.set(explicit)
+        explicit = self._explicit
         async with self.runtime.reserve_thread(self.tool):
             restoration = await self._begin_and_execute()
         if explicit is None:
@@ -88,7 +85,7 @@ class _UndoAttempt:
         try:
             admission = await admit_undo(
                 self.runtime,
-                lambda: self.runtime.ledger.undo_begin(
+                lambda: self.runtime.steps.undo_begin(
                     self.address, ttl=ttl, whole=self.params.whole, was_applied=True
                 ),
             )
@@ -175,7 +172,7 @@ class _UndoAttempt:
             if get_step_kind(self.tool).unkeyed_lookup:
                 raise PossibleDuplicate  # the remaining effect may belong to another saga
             receipt = receipt.model_copy(update={"result": lookup_result.result})
-            explicit_undo_call.set(None)  # the workflow's arguments name the first effect
+            self._explicit = None  # the workflow's arguments name the first effect
         raise StillFound(
             f"the lookup still finds the effect after the compensation returned {restoration.grade.value!r}. "
             "Check the provider. If the effect is gone, run `rescind resolve` and fix the lookup, which must not "
@@ -185,7 +182,7 @@ class _UndoAttempt:
     async def _count_extra_attempts(self) -> int:
         """Count the attempts that may have had an effect besides the recorded one."""
         try:
-            recorded = await self.runtime.ledger.fetch_step(self.address)
+            recorded = await self.runtime.steps.fetch_step(self.address)
         except LedgerUnavailable as error:
             raise TooLate(f"the ledger is unavailable, so the call was not made: {error}") from None
         return max(0, len(recorded.unproven) - recorded.found) if recorded else 0
@@ -234,7 +231,10 @@ class _UndoAttempt:
         return timeout if first else max(_MIN_CALL_TIMEOUT, min(timeout, remaining))
 
     def _build_context(self) -> AttemptContext:
-        return AttemptContext(self.before, forbid_before_image, self.deadline, asyncio.get_running_loop())
+        loop = asyncio.get_running_loop()
+        return AttemptContext(
+            self.before, forbid_before_image, self.deadline, loop, explicit_undo=self._explicit
+        )
 
     async def _build_receipt(self, admission: UndoGo) -> Receipt[Any, Any]:
         """Build the receipt from the ledger, using the lookup if the stored result is unreadable."""
@@ -273,7 +273,7 @@ class _UndoAttempt:
         await self._mark_stuck(reason, error)
 
     async def _mark_stuck(self, reason: str, error: Exception | None) -> NoReturn:
-        await self.runtime.ledger.give_up(self.address, reason)
+        await self.runtime.steps.give_up(self.address, reason)
         cause = None if error is None else error_if_serializable(error)
         message = f"{self.params.step} could not be undone and is still applied: {reason}"
         raise _stuck_error(message, "Stuck") from cause
@@ -281,7 +281,7 @@ class _UndoAttempt:
     async def _record_outcome(
         self, admission: UndoGo, outcome: UndoOutcome, restoration: JsonValue = None, error: str | None = None
     ) -> RecordState:
-        return await self.runtime.ledger.undo_finish(
+        return await self.runtime.steps.undo_finish(
             self.address, admission.attempt, outcome, restoration=restoration, error=error
         )
 

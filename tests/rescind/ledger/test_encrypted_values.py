@@ -79,15 +79,15 @@ async def test_keyed_digests(dsn: str, address: At) -> None:
     """Only new steps get one. Retries match across a rotation, and wait if the digest key differs."""
     old, new = address("a"), address("b")
     async with WorkerLedger(dsn) as plain, WorkerLedger(dsn, keys=KEYS) as ledger:
-        await applied(plain, old)
-        await applied(ledger, new)
+        await applied(plain.steps, old)
+        await applied(ledger.steps, new)
     assert read_row(dsn, old, "digest") == ("digest",) != read_row(dsn, new, "digest")
     async with WorkerLedger(dsn, keys=make_keys("new", "old")) as rotated:
-        assert await begin(rotated, old) == await begin(rotated, new) == Replay({"id": 1})
-        assert (await begin(rotated, new, digest="other")).why is Refusal.KEY_REUSED
+        assert await begin(rotated.steps, old) == await begin(rotated.steps, new) == Replay({"id": 1})
+        assert (await begin(rotated.steps, new, digest="other")).why is Refusal.KEY_REUSED
     async with WorkerLedger(dsn, keys=make_keys("old", digest="changed")) as misconfigured:
         with pytest.raises(LedgerKeyUnavailable):
-            await begin(misconfigured, new)
+            await begin(misconfigured.steps, new)
 
 
 async def test_opting_in(dsn: str, address: At, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -95,7 +95,7 @@ async def test_opting_in(dsn: str, address: At, monkeypatch: pytest.MonkeyPatch)
     columns, decrypt_only = "request ->> 'name', min_version", EncryptionConfig.load(KEYS, encrypt=False)
     for name, options in (("a", {"codec": Compression()}), ("b", {"keys": decrypt_only})):
         async with WorkerLedger(dsn, **options) as ledger:
-            await applied(ledger, address(name))
+            await applied(ledger.steps, address(name))
         assert read_row(dsn, address(name), columns) == ("x", None)
     async with Ledger(dsn, codec=Compression(), keys=make_keys()) as ledger:
         await applied(ledger, at := address("c"))
