@@ -42,7 +42,6 @@ from rescind.ledger import (
 
 T = TypeVar("T")
 
-
 _MAX_RETRY_INTERVAL = timedelta(seconds=1)
 """Caps the tool's retry interval, since tests need no backoff."""
 
@@ -51,6 +50,19 @@ _REPORTED_RETRY_INTERVAL = timedelta(seconds=5)
 
 _MAX_ATTEMPTS = 200
 _NO_EFFECT_STATES = frozenset({RecordState.ABSENT, RecordState.UNDONE})
+
+_EXPIRE_IN_FLIGHT_SQL = (
+    "with landed as (update rescind.effect set landing = '-infinity', landings = null, undo_landing = '-infinity'"
+    " where saga = $1 returning 1) select jsonb_build_object('effects', count(*)) from landed"
+)
+
+
+class SimulatedCrash(BaseException):
+    """Simulates SIGKILL: the rest of the attempt does not run."""
+
+
+class NoTestLedger(RescindError):
+    """No usable test ledger is available."""
 
 
 class AttemptPause:
@@ -338,20 +350,6 @@ async def _run_in_activity_env(environment: ActivityEnvironment, function: Any, 
 def _get_state_from_error(error: ApplicationError) -> RecordState | None:
     detail = next(iter(error.details), None)
     return detail.state if isinstance(detail, FailedAttempt) else None
-
-
-_EXPIRE_IN_FLIGHT_SQL = (
-    "with landed as (update rescind.effect set landing = '-infinity', landings = null, undo_landing = '-infinity'"
-    " where saga = $1 returning 1) select jsonb_build_object('effects', count(*)) from landed"
-)
-
-
-class SimulatedCrash(BaseException):
-    """Simulates SIGKILL: the rest of the attempt does not run."""
-
-
-class NoTestLedger(RescindError):
-    """No usable test ledger is available."""
 
 
 def create_crashing_runtime(catalogue: Catalogue, dsn: str) -> CrashingRuntime:

@@ -51,9 +51,8 @@ _PAYLOAD_WRAPPER_KEY = "rescind.payload"
 def encode_value(value: Any, converter: PayloadConverter) -> JsonValue:
     """Encode a value as JSON for the ledger and for reports."""
     payload = converter.to_payload(value)
-    match (
-        payload.metadata["encoding"] if len(payload.metadata) == 1 else None
-    ):  # JSON cannot keep other metadata
+    # JSON cannot keep other metadata.
+    match payload.metadata["encoding"] if len(payload.metadata) == 1 else None:
         case b"json/plain":
             with suppress(ValueError):  # Temporal's converter can emit JSON that strict parsers reject
                 return cast("JsonValue", from_json(payload.data, allow_inf_nan=False))
@@ -226,15 +225,12 @@ class AdaptedSignature:
             if item.is_variadic:
                 return tuple(decode_value(value, None, converter) for value in fields[item.field])
             value = decode_value(fields[item.field], item.kind, converter)
-            with suppress(
-                Exception
-            ):  # a stored default can decode as another type, such as a list for a tuple
-                is_untyped = isinstance(value, dict | list | str) and type(cast("object", value)) is not type(
-                    item.default
-                )
+            # A stored default can decode as another type, such as a list for a tuple.
+            is_untyped = type(value) is not type(item.default) and isinstance(value, dict | list | str)
+            with suppress(Exception):
                 if is_untyped and encode_value(item.default, converter) == fields[item.field]:
                     return item.default
-            return cast("Any", value)
+            return value
 
         return {name: decode(item) for name, item in self.parameters.items()}
 

@@ -1,4 +1,4 @@
-"""Validates the definitions, signatures and payload models of a tool's activities."""
+"""Validates a tool's declaration: its option names, and its activities' definitions, signatures and models."""
 
 from __future__ import annotations
 
@@ -29,10 +29,22 @@ from rescind._core.contract._models import (
 from rescind._core.contract._serialization import find_round_trip_problems
 from rescind._temporal_compat import get_activity_definition
 
-BLOCKING_PACKAGES = frozenset({"boto3", "botocore", "docker", "requests", "smtplib", "subprocess", "urllib3"})
+_RESERVED_ACTIVITY_PREFIX = "rescind."
+
+_SECRET_TYPES = (Secret, SecretBytes, SecretStr)
+
+_VARIADIC_PREFIXES: dict[object, str] = {
+    inspect.Parameter.VAR_POSITIONAL: "*",
+    inspect.Parameter.VAR_KEYWORD: "**",
+}
+_POSITIONAL_KINDS = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
+
+_BLOCKING_PACKAGES = frozenset(
+    {"boto3", "botocore", "docker", "requests", "smtplib", "subprocess", "urllib3"}
+)
 """Packages in which every call blocks."""
 
-BLOCKING_FUNCTIONS = frozenset(
+_BLOCKING_FUNCTIONS = frozenset(
     {
         "time.sleep",
         "psycopg.connect",
@@ -43,73 +55,6 @@ BLOCKING_FUNCTIONS = frozenset(
     }
 )
 """Blocking functions in other packages."""
-
-
-def find_blocking_call(activity: Callable[..., Any]) -> str | None:
-    """Return the name of a blocking function that the activity uses, or None.
-
-    The scan follows functions in the activity's own module. It misses clients that are injected or created in other
-    modules, and ignores the exceptions and constants of blocking packages.
-    """
-    function = inspect.unwrap(activity)
-    function = getattr(function, "__func__", function)
-    return next(_iter_blocking_calls(function, set()), None) if isinstance(function, FunctionType) else None
-
-
-def _iter_blocking_calls(function: FunctionType, seen: set[FunctionType]) -> Iterator[str]:
-    if function in seen:
-        return
-    seen.add(function)
-    for name, attributes in _iter_global_references(function.__code__):
-        value = function.__globals__.get(name)
-        if isinstance(value, FunctionType) and value.__module__ == function.__module__ and not attributes:
-            if not inspect.iscoroutinefunction(value):
-                yield from _iter_blocking_calls(value, seen)
-        elif (path := _get_name_if_blocking(value, attributes)) is not None:
-            yield path
-    for module in _iter_imported_modules(function.__code__):
-        if module.split(".")[0] in BLOCKING_PACKAGES:
-            yield module
-
-
-def _get_name_if_blocking(value: Any, attributes: tuple[str, ...]) -> str | None:
-    path = value.__name__ if isinstance(value, ModuleType) else _get_qualified_name(value)
-    for attribute in attributes:
-        if path in BLOCKING_FUNCTIONS:
-            break
-        value, path = getattr(value, attribute, None), f"{path}.{attribute}"
-    if not callable(value) or (inspect.isclass(value) and issubclass(value, BaseException)):
-        return None
-    blocks = path in BLOCKING_FUNCTIONS or path.split(".")[0] in BLOCKING_PACKAGES
-    return path if blocks else None
-
-
-def _iter_global_references(code: CodeType) -> Iterator[tuple[str, tuple[str, ...]]]:
-    """Yield each global name that the code loads, with the attribute chain that follows it."""
-    name, attributes = "", list[str]()
-    for instruction in dis.get_instructions(code):
-        if instruction.opname in ("LOAD_ATTR", "LOAD_METHOD") and name:
-            attributes.append(str(instruction.argval))
-            continue
-        if name:
-            yield name, tuple(attributes)
-        name, attributes = (str(instruction.argval), []) if instruction.opname == "LOAD_GLOBAL" else ("", [])
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _iter_global_references(constant)
-
-
-def _iter_imported_modules(code: CodeType) -> Iterator[str]:
-    for instruction in dis.get_instructions(code):
-        if instruction.opname == "IMPORT_NAME":
-            yield str(instruction.argval)
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _iter_imported_modules(constant)
-
-
-def _get_qualified_name(value: object) -> str:
-    return f"{getattr(value, '__module__', '')}.{getattr(value, '__qualname__', '')}"
 
 
 def list_option_names(model: type[BaseModel]) -> set[str]:
@@ -128,9 +73,6 @@ def find_unknown_options(
             similar = get_close_matches(name, known, n=1)
             guess = f"did you mean {similar[0]}=?" if similar else f"remove it, or see help({owner})"
             yield f"{owner} has no option {name}; {fixes.get(name, guess)}"
-
-
-_RESERVED_ACTIVITY_PREFIX = "rescind."
 
 
 def check_tool_activities(activities: Mapping[str, Callable[..., Any] | None]) -> Iterator[str]:
@@ -180,7 +122,7 @@ def _check_forward_signature(forward: ActivitySignature) -> Iterator[str]:
     else:
         yield from _check_payload_model(arguments[0], "request")
     if not _is_subclass(forward.returns, Result):
-        yield f"forward: returns {format_annotation(forward.returns)}, but must return a rescind.Result"
+        yield f"forward: returns {_format_annotation(forward.returns)}, but must return a rescind.Result"
     else:
         yield from _check_payload_model(forward.returns, "result")
 
@@ -194,7 +136,7 @@ def _check_non_forward_signatures(signatures: dict[str, ActivitySignature]) -> I
                 f"{result.__name__}]"
             )
         if undo.returns is not Restoration:
-            yield f"compensate: returns {format_annotation(undo.returns)}, but must return Restoration"
+            yield f"compensate: returns {_format_annotation(undo.returns)}, but must return Restoration"
     for role in ("lookup", "check"):
         related = signatures.get(role)
         if related and (related.parameter_origin is not Call or related.parameter_arguments != (request,)):
@@ -206,7 +148,7 @@ def _check_non_forward_signatures(signatures: dict[str, ActivitySignature]) -> I
         yield from _check_lookup_return_type(lookup, result)
     if (check := signatures.get("check")) and check.returns is not type(None):
         yield (
-            f"check: returns {format_annotation(check.returns)}, but must return None; raise rescind.evidence.Refused "
+            f"check: returns {_format_annotation(check.returns)}, but must return None; raise rescind.evidence.Refused "
             "to prevent the call"
         )
 
@@ -216,7 +158,7 @@ def _check_lookup_return_type(lookup: ActivitySignature, result: type[Result]) -
     return_types = _get_union_members(lookup.returns)
     if len(return_types) < 2 or not return_types <= {applied, Absent, Unknown}:
         yield (
-            f"lookup: returns {format_annotation(lookup.returns)}, but must return a union of at least two of "
+            f"lookup: returns {_format_annotation(lookup.returns)}, but must return a union of at least two of "
             f"Applied[{result.__name__}], Absent and Unknown"
         )
 
@@ -230,11 +172,11 @@ def _check_activity_definition(activity: Callable[..., Any]) -> Iterator[str]:
         return
     definition = get_activity_definition(activity)
     if definition is None:
-        yield f"{format_annotation(activity)} is not an activity; decorate it with @activity.defn"
+        yield f"{_format_annotation(activity)} is not an activity; decorate it with @activity.defn"
         return
     yield from _check_activity_name(definition.name)
     if inspect.iscoroutinefunction(activity):
-        if used := find_blocking_call(activity):
+        if used := _find_blocking_call(activity):
             yield (
                 f"the async activity uses {used}, which blocks the worker's event loop; to run it in a thread, use "
                 "`def` with @activity.defn(no_thread_cancel_exception=True)"
@@ -271,9 +213,6 @@ def _get_union_members(annotation: Any) -> set[Any]:
     if typing.get_origin(annotation) in (typing.Union, UnionType):
         return set(typing.get_args(annotation))
     return set() if annotation is None else {annotation}
-
-
-_SECRET_TYPES = (Secret, SecretBytes, SecretStr)
 
 
 @functools.lru_cache(maxsize=512)  # bounded: the sandbox can create new model classes for each workflow
@@ -314,13 +253,6 @@ def _is_secret_type(annotation: Any) -> bool:
     return inspect.isclass(annotation) and issubclass(annotation, _SECRET_TYPES)
 
 
-_VARIADIC_PREFIXES: dict[object, str] = {
-    inspect.Parameter.VAR_POSITIONAL: "*",
-    inspect.Parameter.VAR_KEYWORD: "**",
-}
-_POSITIONAL_KINDS = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
-
-
 @functools.cache
 def read_activity_signature(activity: Callable[..., Any]) -> ActivitySignature:
     """Read an activity's annotations. Raise `NameError` if one cannot be resolved at run time."""
@@ -335,12 +267,12 @@ def read_activity_signature(activity: Callable[..., Any]) -> ActivitySignature:
     return ActivitySignature(f"({formatted})", parameter, origin, type_args, hints.get("return"))
 
 
-def format_annotation(annotation: Any) -> str:
+def _format_annotation(annotation: Any) -> str:
     """Format an annotation roughly as it appears in source code."""
     if annotation is None:
         return "an unannotated value"
     if typing.get_origin(annotation) in (typing.Union, UnionType):
-        return " | ".join(map(format_annotation, typing.get_args(annotation)))
+        return " | ".join(map(_format_annotation, typing.get_args(annotation)))
     if annotation is type(None):
         return "None"
     named = inspect.isclass(annotation) or inspect.isroutine(annotation)
@@ -349,5 +281,72 @@ def format_annotation(annotation: Any) -> str:
 
 def _format_parameter(parameter: inspect.Parameter, hints: dict[str, Any]) -> str:
     stars = _VARIADIC_PREFIXES.get(parameter.kind, "")
-    annotation = f": {format_annotation(hints[parameter.name])}" if parameter.name in hints else ""
+    annotation = f": {_format_annotation(hints[parameter.name])}" if parameter.name in hints else ""
     return f"{stars}{parameter.name}{annotation}"
+
+
+def _find_blocking_call(activity: Callable[..., Any]) -> str | None:
+    """Return the name of a blocking function that the activity uses, or None.
+
+    The scan follows functions in the activity's own module. It misses clients that are injected or created in other
+    modules, and ignores the exceptions and constants of blocking packages.
+    """
+    function = inspect.unwrap(activity)
+    function = getattr(function, "__func__", function)
+    return next(_iter_blocking_calls(function, set()), None) if isinstance(function, FunctionType) else None
+
+
+def _iter_blocking_calls(function: FunctionType, seen: set[FunctionType]) -> Iterator[str]:
+    if function in seen:
+        return
+    seen.add(function)
+    for name, attributes in _iter_global_references(function.__code__):
+        value = function.__globals__.get(name)
+        if isinstance(value, FunctionType) and value.__module__ == function.__module__ and not attributes:
+            if not inspect.iscoroutinefunction(value):
+                yield from _iter_blocking_calls(value, seen)
+        elif (path := _get_name_if_blocking(value, attributes)) is not None:
+            yield path
+    for module in _iter_imported_modules(function.__code__):
+        if module.split(".")[0] in _BLOCKING_PACKAGES:
+            yield module
+
+
+def _get_name_if_blocking(value: Any, attributes: tuple[str, ...]) -> str | None:
+    path = value.__name__ if isinstance(value, ModuleType) else _get_qualified_name(value)
+    for attribute in attributes:
+        if path in _BLOCKING_FUNCTIONS:
+            break
+        value, path = getattr(value, attribute, None), f"{path}.{attribute}"
+    if not callable(value) or (inspect.isclass(value) and issubclass(value, BaseException)):
+        return None
+    blocks = path in _BLOCKING_FUNCTIONS or path.split(".")[0] in _BLOCKING_PACKAGES
+    return path if blocks else None
+
+
+def _iter_global_references(code: CodeType) -> Iterator[tuple[str, tuple[str, ...]]]:
+    """Yield each global name that the code loads, with the attribute chain that follows it."""
+    name, attributes = "", list[str]()
+    for instruction in dis.get_instructions(code):
+        if instruction.opname in ("LOAD_ATTR", "LOAD_METHOD") and name:
+            attributes.append(str(instruction.argval))
+            continue
+        if name:
+            yield name, tuple(attributes)
+        name, attributes = (str(instruction.argval), []) if instruction.opname == "LOAD_GLOBAL" else ("", [])
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _iter_global_references(constant)
+
+
+def _iter_imported_modules(code: CodeType) -> Iterator[str]:
+    for instruction in dis.get_instructions(code):
+        if instruction.opname == "IMPORT_NAME":
+            yield str(instruction.argval)
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _iter_imported_modules(constant)
+
+
+def _get_qualified_name(value: object) -> str:
+    return f"{getattr(value, '__module__', '')}.{getattr(value, '__qualname__', '')}"

@@ -19,6 +19,15 @@ from rescind.evidence._exception_utils import error_message, iter_causes
 
 TAKEN_OVER_FAILURE_TYPE = "SagaTakenOver"
 
+_WRAPPER_FAILURE_TYPES = frozenset(
+    {"StepFailed", "RollbackIncomplete", "SagaTakenOver", "SagaUndone", "UndoIncomplete"}
+)
+
+_MAX_MESSAGE_CHARS = 4_000
+_MAX_TRUNCATION_NOTE_CHARS = 60  # leaves room for the note, so that a message is not truncated twice
+_MAX_DETAILS_BYTES = 500_000
+_MAX_CAUSE_DEPTH = 50
+
 
 class RescindError(Exception):
     """Base class of the errors raised outside workflows."""
@@ -117,11 +126,6 @@ def raise_if_taken_over(error: BaseException) -> None:
         raise SagaTakenOver(get_cause_message(error)) from error
 
 
-_WRAPPER_FAILURE_TYPES = frozenset(
-    {"StepFailed", "RollbackIncomplete", "SagaTakenOver", "SagaUndone", "UndoIncomplete"}
-)
-
-
 def get_cause_message(error: BaseException) -> str:
     """Return the message of the first cause that is not a Temporal or saga wrapper.
 
@@ -139,12 +143,6 @@ def _is_wrapper_error(error: BaseException) -> bool:
     if isinstance(error, ApplicationError):
         return error.type in _WRAPPER_FAILURE_TYPES
     return isinstance(error, TemporalError)
-
-
-_MAX_MESSAGE_CHARS = 4_000
-_MAX_TRUNCATION_NOTE_CHARS = 60  # leaves room for the note, so that a message is not truncated twice
-_MAX_DETAILS_BYTES = 500_000
-_MAX_CAUSE_DEPTH = 50
 
 
 def truncate_and_escape(message: str) -> str:

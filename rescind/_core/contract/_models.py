@@ -1,4 +1,4 @@
-"""Inputs and results of a tool's forward, compensation and lookup activities."""
+"""The inputs and results of a tool's activities, and the annotations of their fields."""
 
 from __future__ import annotations
 
@@ -13,96 +13,16 @@ from pydantic_core import CoreSchema, core_schema
 
 from rescind._core.contract._serialization import parse_stored_model
 
-READS_BY_REQUEST: dict[int, set[str]] = {}
-"""By `id`. A context variable would miss reads in the tool's own threads."""
-
-ALL_FIELDS = "__dict__"
-"""The attribute that dumping, copying, formatting or iterating a request reads."""
-
-
-@contextmanager
-def record_reads(request: object, attributes: set[str]) -> Generator[None]:
-    """Add the names of the request's attributes that are read in the block to `attributes`."""
-    READS_BY_REQUEST[id(request)] = attributes
-    try:
-        yield
-    finally:
-        del READS_BY_REQUEST[id(request)]
-
-
 T = TypeVar("T")
-
-
-class ResponseOnlyMark:
-    """The annotation that `ResponseOnly` adds."""
-
-
-ResponseOnly: TypeAlias = Annotated[T, ResponseOnlyMark]
-"""Marks a result field, as in `message: ResponseOnly[str | None] = None`, that a lookup cannot recover.
-
-The field needs a default, which it has after a lost response. The compensation must work without the field.
-"""
-
-
-def find_response_only_names(model: type[BaseModel]) -> set[str]:
-    """Return the names and aliases of a result model's response-only fields."""
-    return {
-        alias
-        for name, field in model.model_fields.items()
-        if ResponseOnlyMark in field.metadata
-        for alias in (name, field.serialization_alias)
-        if alias
-    }
-
 
 NEW: Mapping[str, bool] = {"rescind_new": True}
 """The Pydantic validation context that marks input as new."""
 
+_READS_BY_REQUEST: dict[int, set[str]] = {}
+"""By `id`. A context variable would miss reads in the tool's own threads."""
 
-@dataclass(frozen=True)
-class WhenNew:
-    """A field validator that applies to new input but not to stored requests or workflow inputs.
-
-    Attributes:
-        check: Raises `ValueError` if the value is invalid.
-        first: Check the raw value, before the field's own validation and conversion.
-    """
-
-    check: Callable[[Any], object]
-    first: bool = False
-
-    def __get_pydantic_core_schema__(self, source: Any, handler: GetCoreSchemaHandler) -> CoreSchema:
-        """Add the check to the field's schema."""
-        if self.first:
-            return core_schema.with_info_before_validator_function(self._validate_if_new, handler(source))
-        return core_schema.with_info_after_validator_function(self._validate_if_new, handler(source))
-
-    def _validate_if_new(self, value: Any, info: ValidationInfo) -> Any:
-        if info.context and info.context.get("rescind_new"):
-            self.check(value)
-        return value
-
-
-class CertifiedGrade(StrEnum):
-    """How well the undo restored external state during the conformance checks, from best to worst."""
-
-    EXACT = "exact"
-    EQUIVALENT = "equivalent"
-    RESIDUE = "residue"
-    UNVERIFIED = "unverified"
-
-    @property
-    def sentence(self) -> str:
-        """A one-sentence description of the grade."""
-        return _GRADE_DESCRIPTIONS[self]
-
-
-_GRADE_DESCRIPTIONS = {
-    CertifiedGrade.EXACT: "The undo restored the external state exactly.",
-    CertifiedGrade.EQUIVALENT: "The undo restored an equivalent state; nothing depends on the differences.",
-    CertifiedGrade.RESIDUE: "The undo reverses what it can and reports what remains.",
-    CertifiedGrade.UNVERIFIED: "No undo was verified.",
-}
+ALL_FIELDS = "__dict__"
+"""The attribute that dumping, copying, formatting or iterating a request reads."""
 
 
 class FrozenModel(BaseModel):
@@ -121,7 +41,7 @@ class Request(FrozenModel, extra="forbid", strict=True):
     if not TYPE_CHECKING:  # type checkers would accept any attribute
 
         def __getattribute__(self, name: str) -> object:
-            if (reads := READS_BY_REQUEST.get(id(self))) is not None:
+            if (reads := _READS_BY_REQUEST.get(id(self))) is not None:
                 reads.add(name)
             return object.__getattribute__(self, name)
 
@@ -258,3 +178,81 @@ class Repeat(StrEnum):
     """After a lookup, once the earlier attempt can no longer take effect."""
     NEVER = "never"
     """The call is not retried."""
+
+
+@contextmanager
+def record_reads(request: object, attributes: set[str]) -> Generator[None]:
+    """Add the names of the request's attributes that are read in the block to `attributes`."""
+    _READS_BY_REQUEST[id(request)] = attributes
+    try:
+        yield
+    finally:
+        del _READS_BY_REQUEST[id(request)]
+
+
+class ResponseOnlyMark:
+    """The annotation that `ResponseOnly` adds."""
+
+
+ResponseOnly: TypeAlias = Annotated[T, ResponseOnlyMark]
+"""Marks a result field, as in `message: ResponseOnly[str | None] = None`, that a lookup cannot recover.
+
+The field needs a default, which it has after a lost response. The compensation must work without the field.
+"""
+
+
+def find_response_only_names(model: type[BaseModel]) -> set[str]:
+    """Return the names and aliases of a result model's response-only fields."""
+    return {
+        alias
+        for name, field in model.model_fields.items()
+        if ResponseOnlyMark in field.metadata
+        for alias in (name, field.serialization_alias)
+        if alias
+    }
+
+
+@dataclass(frozen=True)
+class WhenNew:
+    """A field validator that applies to new input but not to stored requests or workflow inputs.
+
+    Attributes:
+        check: Raises `ValueError` if the value is invalid.
+        first: Check the raw value, before the field's own validation and conversion.
+    """
+
+    check: Callable[[Any], object]
+    first: bool = False
+
+    def __get_pydantic_core_schema__(self, source: Any, handler: GetCoreSchemaHandler) -> CoreSchema:
+        """Add the check to the field's schema."""
+        if self.first:
+            return core_schema.with_info_before_validator_function(self._validate_if_new, handler(source))
+        return core_schema.with_info_after_validator_function(self._validate_if_new, handler(source))
+
+    def _validate_if_new(self, value: Any, info: ValidationInfo) -> Any:
+        if info.context and info.context.get("rescind_new"):
+            self.check(value)
+        return value
+
+
+class CertifiedGrade(StrEnum):
+    """How well the undo restored external state during the conformance checks, from best to worst."""
+
+    EXACT = "exact"
+    EQUIVALENT = "equivalent"
+    RESIDUE = "residue"
+    UNVERIFIED = "unverified"
+
+    @property
+    def sentence(self) -> str:
+        """A one-sentence description of the grade."""
+        return _GRADE_DESCRIPTIONS[self]
+
+
+_GRADE_DESCRIPTIONS = {
+    CertifiedGrade.EXACT: "The undo restored the external state exactly.",
+    CertifiedGrade.EQUIVALENT: "The undo restored an equivalent state; nothing depends on the differences.",
+    CertifiedGrade.RESIDUE: "The undo reverses what it can and reports what remains.",
+    CertifiedGrade.UNVERIFIED: "No undo was verified.",
+}

@@ -1,4 +1,4 @@
-"""Deterministic JSON serialization of tool models, and checks that they survive a round trip."""
+"""Serializes tool models deterministically, checks that they survive a round trip, and parses stored ones."""
 
 from __future__ import annotations
 
@@ -17,6 +17,13 @@ from pydantic.fields import FieldInfo
 from pydantic_core import from_json, to_json
 
 from rescind._core.contract._sensitive import track_secrets
+
+ModelT = TypeVar("ModelT", bound=BaseModel)
+
+_Problem: TypeAlias = tuple[tuple[int | str, ...], str]
+"""The location and type of a Pydantic error."""
+
+_UNKNOWN_FIELD_ERRORS = ("extra_forbidden", "unexpected_keyword_argument")
 
 
 def dump_request(request: BaseModel) -> JsonValue:
@@ -44,8 +51,8 @@ def strip_computed_fields(model_type: type[BaseModel], data: JsonValue) -> JsonV
 @functools.cache
 def _find_computed_field_names(model_type: type[BaseModel]) -> frozenset[str]:
     """Return the names that are computed in some nested model and a regular field in none."""
-    computed = {name for model in iter_nested_models(model_type) for name in model.model_computed_fields}
-    declared = {name for model in iter_nested_models(model_type) for name in model.model_fields}
+    computed = {name for model in _iter_nested_models(model_type) for name in model.model_computed_fields}
+    declared = {name for model in _iter_nested_models(model_type) for name in model.model_fields}
     return frozenset(computed - declared)
 
 
@@ -87,22 +94,22 @@ def _pair_keys_with_originals(value: object, data: dict[str, JsonValue]) -> Iter
     yield from ((name, getattr(value, names[name], None) if has_fields else None) for name in data)
 
 
-def iter_nested_models(annotation: Any, seen: set[Any] | None = None) -> Iterator[type[BaseModel]]:
+def _iter_nested_models(annotation: Any, seen: set[Any] | None = None) -> Iterator[type[BaseModel]]:
     """Yield each Pydantic model in a type once, including the type itself."""
     seen = set() if seen is None else seen
     for argument in typing.get_args(annotation):
-        yield from iter_nested_models(argument, seen)
+        yield from _iter_nested_models(argument, seen)
     if isclass(annotation) and issubclass(annotation, BaseModel) and annotation not in seen:
         seen.add(annotation)
         yield annotation
         for field in annotation.model_fields.values():
-            yield from iter_nested_models(field.annotation, seen)
+            yield from _iter_nested_models(field.annotation, seen)
 
 
 def find_round_trip_problems(model_type: type[BaseModel], role: str) -> Iterator[str]:
     """Describe each field of a request or result that would be lost or rejected on deserialization."""
     by_alias = role == "result" or _requires_aliases(model_type)
-    for model in iter_nested_models(model_type):
+    for model in _iter_nested_models(model_type):
         config = model.model_config
         if config.get("ser_json_bytes", "utf8") != config.get("val_json_bytes", "utf8"):
             yield (
@@ -144,7 +151,7 @@ def _requires_aliases(model_type: type[BaseModel]) -> bool:
     """Return whether any field is accepted only by alias. Other models keep their stored field names."""
     return any(
         name not in _get_accepted_names(model, name, field)
-        for model in iter_nested_models(model_type)
+        for model in _iter_nested_models(model_type)
         for name, field in model.model_fields.items()
     )
 
@@ -161,14 +168,6 @@ def _get_accepted_names(model: type[BaseModel], name: str, field: FieldInfo) -> 
     by_name = config.get("populate_by_name") or config.get("validate_by_name")
     choices = alias.choices if isinstance(alias, AliasChoices) else [alias]
     return {item for item in choices if isinstance(item, str)} | ({name} if by_name else set())
-
-
-ModelT = TypeVar("ModelT", bound=BaseModel)
-
-_Problem: TypeAlias = tuple[tuple[int | str, ...], str]
-"""The location and type of a Pydantic error."""
-
-_UNKNOWN_FIELD_ERRORS = ("extra_forbidden", "unexpected_keyword_argument")
 
 
 def parse_stored_model(model: type[ModelT], value: JsonValue) -> ModelT:

@@ -1,4 +1,4 @@
-"""`Tool`, its options, and the rules for combining them."""
+"""`Tool`, the rules for combining its options, and the `Catalogue` of a worker's tools."""
 
 from __future__ import annotations
 
@@ -292,7 +292,7 @@ class Tool(
 
     @model_validator(mode="after")
     def _validate_declaration(self) -> Tool[RequestT, ToolResultT]:
-        validate_tool(self)
+        _validate_tool(self)
         return self
 
     @property
@@ -343,7 +343,7 @@ def _request_field_equals(request: object, condition: tuple[str, str] | None) ->
     return actual == value
 
 
-def validate_tool(tool: Tool[Any, Any]) -> None:
+def _validate_tool(tool: Tool[Any, Any]) -> None:
     """Raise `ToolRefused` listing every problem in the declaration."""
     activities = {role: getattr(tool, role) for role in ("forward", "compensate", "lookup", "check")}
     problems = [

@@ -28,7 +28,6 @@ POSSIBLE_DUPLICATE_MESSAGE = (
 _RETRY_MARGIN_SECONDS = 0.05
 """Added to a retry delay so that the next attempt does not start just before the deadline."""
 
-
 _RESERVED_FAILURE_TYPES = frozenset(
     {TAKEN_OVER_FAILURE_TYPE, "ContractBroken", "ResultTooLarge", "KeyReused", BLOCKED_FAILURE_TYPE}
 )
@@ -41,6 +40,10 @@ _FAILURE_TYPE_BY_REFUSAL = {
     Refusal.KEY_REUSED: "KeyReused",
 }
 """Ledger rejections that have their own failure type."""
+
+
+class TooLate(NothingHappened):
+    """The worker started an attempt too late to meet its deadline. No call was made; the attempt is not counted."""
 
 
 @contextmanager
@@ -79,21 +82,17 @@ def truncate_error_messages() -> Generator[None]:
     try:
         yield
     except Exception as error:
-        _truncate_cause_messages(error)
+        seen: list[BaseException] = []
+        current: BaseException | None = error
+        while current is not None and current not in seen:
+            seen.append(current)
+            current.args = tuple(
+                truncate_and_escape(arg) if isinstance(arg, str) else arg for arg in current.args
+            )
+            if not error_message(current):
+                current.args = (_describe_blank_error(current),)
+            current = current.__cause__ or current.__context__
         raise
-
-
-def _truncate_cause_messages(error: BaseException) -> None:
-    seen: list[BaseException] = []
-    current: BaseException | None = error
-    while current is not None and current not in seen:
-        seen.append(current)
-        current.args = tuple(
-            truncate_and_escape(arg) if isinstance(arg, str) else arg for arg in current.args
-        )
-        if not error_message(current):
-            current.args = (_describe_blank_error(current),)
-        current = current.__cause__ or current.__context__
 
 
 def truncated_message(error: BaseException) -> str:
@@ -164,10 +163,6 @@ def thread_pool_full_error(threads: int) -> ApplicationError:
     )
 
 
-class TooLate(NothingHappened):
-    """The worker started an attempt too late to meet its deadline. No call was made; the attempt is not counted."""
-
-
 def lookup_failed_error(error: BaseException) -> ApplicationError:
     """Build the retryable failure for a lookup error. The step stays unsettled."""
     message = f"the lookup failed: {type(error).__name__}: {truncated_message(error)}"
@@ -196,6 +191,16 @@ def seal_rejected_error(refused: Refused) -> ApplicationError:
 def taken_over_error(error: TakenOver | IllegalTransition) -> ApplicationError:
     """Build the failure for a saga that another workflow has claimed or finished."""
     return permanent_error(str(error), type=TAKEN_OVER_FAILURE_TYPE)
+
+
+@contextmanager
+def fail_on_takeover(*also: type[IllegalTransition]) -> Generator[None]:
+    """Raise a non-retryable failure if the ledger reports that this run no longer owns the saga."""
+    errors: tuple[type[TakenOver | IllegalTransition], ...] = (TakenOver, *also)
+    try:
+        yield
+    except errors as error:
+        raise taken_over_error(error) from error
 
 
 def contract_broken_error(message: str, *, state: RecordState | None) -> ApplicationError:

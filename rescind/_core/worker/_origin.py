@@ -12,7 +12,7 @@ from temporalio import activity
 from temporalio.api.common.v1 import Payload
 from temporalio.api.enums.v1 import TaskQueueType
 from temporalio.api.taskqueue.v1 import TaskQueue
-from temporalio.api.workflowservice.v1 import DescribeTaskQueueRequest
+from temporalio.api.workflowservice.v1 import DescribeTaskQueueRequest, DescribeTaskQueueResponse
 from temporalio.client import Client
 from temporalio.common import HeaderCodecBehavior
 from temporalio.converter import ActivitySerializationContext
@@ -128,16 +128,24 @@ def format_missing_tool(tool: str) -> str:
     )
 
 
+async def describe_activity_queue(
+    client: Client, task_queue: str, *, report_stats: bool = True
+) -> DescribeTaskQueueResponse:
+    """Return a task queue's recent activity pollers and its backlog."""
+    request = DescribeTaskQueueRequest(
+        namespace=client.namespace,
+        task_queue=TaskQueue(name=task_queue),
+        task_queue_type=TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY,
+        report_stats=report_stats,
+    )
+    return await client.workflow_service.describe_task_queue(request, retry=True)
+
+
 async def has_activity_workers(client: Client, task_queue: str, since: datetime | None = None) -> bool:
     """Return whether a worker has recently polled a queue or its companion, and has done so after `since`."""
     recent = datetime.now(UTC) - TIMINGS.max_worker_poll_interval
     for name in (task_queue, get_companion_queue(task_queue)):
-        request = DescribeTaskQueueRequest(
-            namespace=client.namespace,
-            task_queue=TaskQueue(name=name),
-            task_queue_type=TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY,
-        )
-        pollers = (await client.workflow_service.describe_task_queue(request, retry=True)).pollers
+        pollers = (await describe_activity_queue(client, name, report_stats=False)).pollers
         if any(poller.last_access_time.ToDatetime(UTC) > max(recent, since or recent) for poller in pollers):
             return True
     return False

@@ -44,12 +44,10 @@ from rescind._core.worker._tool_values import (
     upgrade_step,
 )
 
-MAX_LOOKUPS_PER_ATTEMPT = 4
-
+_MAX_LOOKUPS_PER_ATTEMPT = 4
 
 _HUNG_LOOKUP_TIMEOUT_FACTOR = 5
 """A lookup that hangs is retried for this multiple of its timeout."""
-
 
 _PARTIAL_EFFECT_MESSAGE = "the step was only partially applied"
 
@@ -199,7 +197,7 @@ async def _lookup_with_retries(
 
     try:
         async for retry in stamina.retry_context(
-            on=lambda _: has_time(), attempts=MAX_LOOKUPS_PER_ATTEMPT, timeout=limit, wait_initial=0.2
+            on=lambda _: has_time(), attempts=_MAX_LOOKUPS_PER_ATTEMPT, timeout=limit, wait_initial=0.2
         ):
             with retry:
                 lookup_count += has_time()
@@ -208,7 +206,7 @@ async def _lookup_with_retries(
     except Exception as error:  # noqa: BLE001  (any lookup error leaves the step in doubt)
         hung_seconds = _HUNG_LOOKUP_TIMEOUT_FACTOR * limit.total_seconds()
         retry_seconds = (
-            TIMINGS.lookup_retry_seconds if lookup_count >= MAX_LOOKUPS_PER_ATTEMPT else hung_seconds
+            TIMINGS.lookup_retry_seconds if lookup_count >= _MAX_LOOKUPS_PER_ATTEMPT else hung_seconds
         )
         if not lookup_count or _lookup_elapsed_seconds(fenced) < retry_seconds:
             raise lookup_failed_error(error) from error_if_serializable(error)

@@ -1,4 +1,4 @@
-"""Builds the `Call` passed to a tool and runs the checks that precede the call."""
+"""Converts between stored JSON and a tool's call, result and receipt, and runs the checks that precede a call."""
 
 from __future__ import annotations
 
@@ -37,25 +37,27 @@ from rescind._core.worker._origin import explain_missing_context
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind.evidence import NothingHappened, Refused, classify_error
 
+_MAX_REPR_CHARS = 500
 
-def parse_json_as_model(model: type[ModelT], value: JsonValue) -> ModelT:
-    """Validate a JSON value against a model.
+_VERSION_KEY = "rescind.version"
+
+_encode_strict_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+
+
+def build_tool_call(tool: AnyTool, key: str, request: JsonValue) -> Call[Any]:
+    """Build the `Call` for a tool.
 
     Raises:
-        ValueError: The value is invalid, or a validator crashed, for example on a string where it expects a date.
+        ValueError: The request is invalid, or a validator crashed, for example on a string where it expects a date.
     """
-    track_secrets(model, value)
+    model = tool.request_type
+    track_secrets(model, request)
     try:
-        return model.model_validate_json(to_json(value))
+        return make_call(tool, key, model.model_validate_json(to_json(request)))
     except ValueError:
         raise
     except Exception as error:
         raise ValueError(f"{model.__name__}: {type(error).__name__}: {truncated_message(error)}") from error
-
-
-def build_tool_call(tool: AnyTool, key: str, request: JsonValue) -> Call[Any]:
-    """Build the `Call` for a tool. Raise ValueError if the request does not match the tool's model."""
-    return make_call(tool, key, parse_json_as_model(tool.request_type, request))
 
 
 def make_call(tool: AnyTool, key: str, model: BaseModel) -> Call[Any]:
@@ -73,13 +75,13 @@ def build_call_from_input(tool: AnyTool, params: ForwardInput) -> Call[Any]:
         ApplicationError: Type `ContractBroken` if the request is invalid. The tool was not called.
     """
     try:
-        return build_tool_call(tool, params.key, rename_parameters(tool, params.request, params.parameters))
+        return build_tool_call(tool, params.key, _rename_parameters(tool, params.request, params.parameters))
     except ValueError as error:
         message = f"{tool.name}: invalid request; the tool was not called: {truncated_message(error)}"
         raise contract_broken_error(message, state=None) from None
 
 
-def rename_parameters(tool: AnyTool, request: JsonValue, stored_names: Sequence[str]) -> JsonValue:
+def _rename_parameters(tool: AnyTool, request: JsonValue, stored_names: Sequence[str]) -> JsonValue:
     """Match renamed required parameters by position, as Temporal does."""
     fields = tool.request_type.model_fields
     if not isinstance(request, dict) or len(stored_names) > len(fields):
@@ -94,7 +96,7 @@ def rename_parameters(tool: AnyTool, request: JsonValue, stored_names: Sequence[
 
 def add_defaults(tool: AnyTool, params: ForwardInput, call: Call[Any]) -> JsonValue:
     """Return the request with the defaults that this worker applies, so that a later release undoes the same call."""
-    request = rename_parameters(tool, params.request, params.parameters)
+    request = _rename_parameters(tool, params.request, params.parameters)
     defaults = get_step_kind(tool).encode_defaults()
     if defaults is not None and isinstance(request, dict):
         return defaults | request
@@ -114,55 +116,6 @@ def _add_missing_fields(sent: JsonValue, complete: JsonValue, parsed: object) ->
             for name, value in sent.items()
         }
     return sent
-
-
-async def record_baseline(
-    tool: AnyTool, runtime: WorkerRuntime, call: Call[Any], attempt: AttemptContext, *, limit: timedelta
-) -> None:
-    """Store what an `undoable` lookup finds before the call, unless the lookup uses the idempotency key."""
-    lookup = get_step_kind(tool).unkeyed_lookup
-    if lookup is None:
-        return
-    observe = lookup.observe if lookup.is_async else lookup.observe_blocking
-    limit = min(limit / 2, tool.undo_timeout)
-    try:
-        async with asyncio.timeout(limit.total_seconds()):
-            baseline = (await runtime.run_tool_function(observe, call, attempt, limit=limit)).to_baseline()
-    except Exception:  # noqa: BLE001  (a failing lookup must not prevent the call)
-        baseline = Baseline(lookup="unavailable")
-    attempt.before = await attempt.store_before_image(dump_baseline(baseline))
-
-
-async def run_precondition_check(
-    tool: AnyTool, runtime: WorkerRuntime, call: Call[Any], attempt: AttemptContext, *, limit: timedelta
-) -> timedelta:
-    """Run the tool's `check` with half of the attempt's timeout and return the elapsed time.
-
-    Raises:
-        Refused: The call can no longer succeed.
-        NothingHappened: The check failed with a retryable error. The next attempt repeats it.
-    """
-    assert tool.check is not None  # noqa: S101  (checked by the caller)
-    half, started = limit / 2, time.monotonic()
-    check_attempt = dataclasses.replace(attempt, deadline=attempt.deadline - half.total_seconds())
-    try:
-        await runtime.run_tool_function(tool.check, call, check_attempt, limit=half)
-    except TooLate:
-        raise
-    except Exception as error:  # noqa: BLE001  (any error prevents the call)
-        evidence = classify_error(error, tool.proves)
-        message = f"{truncated_message(error)} (from the precondition check; the call was not made)"
-        if evidence.try_again:
-            raise NothingHappened(message, retry_after=evidence.retry_after) from None
-        raise Refused(message) from None
-    return timedelta(seconds=time.monotonic() - started)
-
-
-_MAX_REPR_CHARS = 500
-
-_VERSION_KEY = "rescind.version"
-
-_encode_strict_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,7 +142,7 @@ def serialize_result(tool: AnyTool | None, result: object, *, stored: bool = Fal
     """
     try:
         value = to_jsonable_python(result, round_trip=True, fallback=repr)
-        value = split_result_version(value)[0]
+        value = _split_result_version(value)[0]
         value = value if tool is None else strip_computed_fields(tool.result_type, value)
         if tool is not None:
             track_secrets(tool.result_type, value)
@@ -216,7 +169,7 @@ def tag_result_version(tool: AnyTool, result: JsonValue, step_version: int | Non
     return result
 
 
-def split_result_version(result: JsonValue) -> tuple[JsonValue, JsonValue]:
+def _split_result_version(result: JsonValue) -> tuple[JsonValue, JsonValue]:
     """Return a stored result without the mark of `tag_result_version`, and the marked version or None."""
     if not isinstance(result, dict) or _VERSION_KEY not in result:
         return result, None
@@ -295,7 +248,7 @@ def read_call(tool: AnyTool, stored: StoredStep) -> Call[Any]:
     if problem := explain_missing_context():
         raise UnreadableStepError(problem)
     stored = upgrade_step(tool, stored)
-    request = rename_parameters(tool, stored.request, stored.origin.parameters if stored.origin else ())
+    request = _rename_parameters(tool, stored.request, stored.origin.parameters if stored.origin else ())
     with _explain_failure(tool, "request"):
         parsed = _parse(tool.request_type, request)
         _reject_renames(request, get_step_kind(tool).decode_request(parsed))
@@ -311,7 +264,7 @@ def upgrade_step(tool: AnyTool, stored: StoredStep) -> StoredStep:
             raise ValueError(
                 f"it was written by version {stored.version}, and this worker has {tool.version}"
             )
-        result, result_version = split_result_version(stored.result)
+        result, result_version = _split_result_version(stored.result)
         values = {
             "request": stored.request,
             "result": None if result_version else result,
@@ -391,3 +344,45 @@ def _list_members(
 def _can_replace(default: object, stored: JsonValue) -> bool:
     value = to_jsonable_python(default, fallback=repr)
     return stored not in (None, "", value) and (value is None or type(value) is type(stored))
+
+
+async def record_baseline(
+    tool: AnyTool, runtime: WorkerRuntime, call: Call[Any], attempt: AttemptContext, *, limit: timedelta
+) -> None:
+    """Store what an `undoable` lookup finds before the call, unless the lookup uses the idempotency key."""
+    lookup = get_step_kind(tool).unkeyed_lookup
+    if lookup is None:
+        return
+    observe = lookup.observe if lookup.is_async else lookup.observe_blocking
+    limit = min(limit / 2, tool.undo_timeout)
+    try:
+        async with asyncio.timeout(limit.total_seconds()):
+            baseline = (await runtime.run_tool_function(observe, call, attempt, limit=limit)).to_baseline()
+    except Exception:  # noqa: BLE001  (a failing lookup must not prevent the call)
+        baseline = Baseline(lookup="unavailable")
+    attempt.before = await attempt.store_before_image(dump_baseline(baseline))
+
+
+async def run_precondition_check(
+    tool: AnyTool, runtime: WorkerRuntime, call: Call[Any], attempt: AttemptContext, *, limit: timedelta
+) -> timedelta:
+    """Run the tool's `check` with half of the attempt's timeout and return the elapsed time.
+
+    Raises:
+        Refused: The call can no longer succeed.
+        NothingHappened: The check failed with a retryable error. The next attempt repeats it.
+    """
+    assert tool.check is not None  # noqa: S101  (checked by the caller)
+    half, started = limit / 2, time.monotonic()
+    check_attempt = dataclasses.replace(attempt, deadline=attempt.deadline - half.total_seconds())
+    try:
+        await runtime.run_tool_function(tool.check, call, check_attempt, limit=half)
+    except TooLate:
+        raise
+    except Exception as error:  # noqa: BLE001  (any error prevents the call)
+        evidence = classify_error(error, tool.proves)
+        message = f"{truncated_message(error)} (from the precondition check; the call was not made)"
+        if evidence.try_again:
+            raise NothingHappened(message, retry_after=evidence.retry_after) from None
+        raise Refused(message) from None
+    return timedelta(seconds=time.monotonic() - started)

@@ -6,6 +6,7 @@ import asyncio
 import time
 from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 from typing import Any, NoReturn
 
 from pydantic import JsonValue
@@ -19,7 +20,7 @@ from rescind._core.adapters._step_kind import can_duplicate, get_step_kind
 from rescind._core.contract._errors import error_if_serializable, truncate_and_escape
 from rescind._core.contract._models import Absent, Applied, Call, Grade, Receipt, Repeat, Restoration, Unknown
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool, get_activity_names
-from rescind._core.ledger._errors import IllegalTransition, LedgerUnavailable, TakenOver
+from rescind._core.ledger._errors import IllegalTransition, LedgerUnavailable
 from rescind._core.ledger._results import Busy, UndoDone, UndoGo
 from rescind._core.ledger._results import LedgerRefusal as LedgerRefused
 from rescind._core.protocol._payloads import ExplicitUndoResult, FailedAttempt, UndoInput, parse_origin
@@ -30,10 +31,10 @@ from rescind._core.worker._failures import (
     POSSIBLE_DUPLICATE_MESSAGE,
     TooLate,
     attempt_in_flight_error,
+    fail_on_takeover,
     get_tool_error_type,
     ledger_rejection_error,
     permanent_error,
-    taken_over_error,
     truncated_message,
 )
 from rescind._core.worker._isolation import admit_undo, attribute_conflict, format_conflict
@@ -41,12 +42,26 @@ from rescind.evidence import Conflict, Refused, classify_error
 from rescind.evidence._classification import StatedEvidence
 from rescind.evidence._exception_utils import iter_leaf_errors
 
-KEEP_EFFECT_MESSAGE = "the request specifies that the effect is kept, so no compensation was run"
+_KEEP_EFFECT_MESSAGE = "the request specifies that the effect is kept, so no compensation was run"
 
 _LEDGER_WRITE_RESERVE = timedelta(seconds=1)
 """Time that follow-up calls in an attempt leave for recording the outcome."""
 
 _MIN_CALL_TIMEOUT = timedelta(milliseconds=100)
+
+
+class StillFound(Refused):
+    """The lookup still finds the effect after every allowed compensation reported success."""
+
+
+class PossibleDuplicate(Refused):
+    """One effect was undone, and nothing shows whether another attempt left a second one."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            f"the compensation ran once, but {POSSIBLE_DUPLICATE_MESSAGE}. Check the provider, remove any duplicate "
+            "and run `rescind resolve`. To avoid this, declare `idempotent` or a lookup by idempotency key"
+        )
 
 
 def create_undo_activity(tool: AnyTool, runtime: _runtime.WorkerRuntime) -> Any:
@@ -82,15 +97,11 @@ class _UndoAttempt:
 
     async def _begin_and_execute(self) -> Restoration:
         ttl = (self.timeout + ATTEMPT_OVERHEAD).total_seconds()
-        try:
-            admission = await admit_undo(
-                self.runtime,
-                lambda: self.runtime.steps.undo_begin(
-                    self.address, ttl=ttl, whole=self.params.whole, was_applied=True
-                ),
-            )
-        except (TakenOver, IllegalTransition) as error:
-            raise taken_over_error(error) from error
+        begin = partial(
+            self.runtime.steps.undo_begin, self.address, ttl=ttl, whole=self.params.whole, was_applied=True
+        )
+        with fail_on_takeover(IllegalTransition):
+            admission = await admit_undo(self.runtime, begin)
         match admission:
             case UndoDone():
                 return Restoration.model_validate(admission.restoration)
@@ -113,7 +124,7 @@ class _UndoAttempt:
         except Exception as error:  # noqa: BLE001  (the lookup for an unreadable result failed)
             await self._handle_failure(admission, error)
         if self.tool.stands(receipt.call.request):
-            await self._mark_stuck_without_call(admission, KEEP_EFFECT_MESSAGE, None)
+            await self._mark_stuck_without_call(admission, _KEEP_EFFECT_MESSAGE, None)
         return await self._compensate_and_record(receipt, admission)
 
     async def _compensate_and_record(self, receipt: Receipt[Any, Any], admission: UndoGo) -> Restoration:
@@ -122,12 +133,16 @@ class _UndoAttempt:
         except Conflict as error:
             message = await attribute_conflict(self.runtime.ledger, self.address, error)
             await self._record_outcome(admission, UndoOutcome.CONFLICT, error=message)
-            failure = _stuck_error(f"conflict, nothing was changed: {message}", "Conflict")
+            failure = permanent_error(
+                f"conflict, nothing was changed: {message}", RecordState.STUCK, type="Conflict"
+            )
             raise failure from error_if_serializable(error)
         except Exception as error:  # noqa: BLE001  (every compensation error is recorded, and most are retried)
             if _is_non_retryable(self.tool, error):
                 await self._record_outcome(admission, UndoOutcome.FINAL, error=truncated_message(error))
-                failure = _stuck_error(truncated_message(error), get_tool_error_type(error))
+                failure = permanent_error(
+                    truncated_message(error), RecordState.STUCK, type=get_tool_error_type(error)
+                )
                 raise failure from error_if_serializable(error)
             await self._handle_failure(admission, error)
         state = await self._record_outcome(admission, UndoOutcome.UNDONE, restoration.model_dump(mode="json"))
@@ -159,9 +174,8 @@ class _UndoAttempt:
     ) -> Restoration:
         restoration = Restoration.nothing()
         for number in range(duplicates + 1):
-            with suppress(
-                *([EffectRemains] if needs_proof else [])
-            ):  # the remaining effect may be a duplicate
+            # The remaining effect may be a duplicate.
+            with suppress(*([EffectRemains] if needs_proof else [])):
                 latest = await self._call_compensation(receipt)
                 restoration = restoration if number and latest.grade is Grade.NOTHING else latest
             lookup_result = await self._run_lookup(receipt.call)
@@ -276,27 +290,13 @@ class _UndoAttempt:
         await self.runtime.steps.give_up(self.address, reason)
         cause = None if error is None else error_if_serializable(error)
         message = f"{self.params.step} could not be undone and is still applied: {reason}"
-        raise _stuck_error(message, "Stuck") from cause
+        raise permanent_error(message, RecordState.STUCK, type="Stuck") from cause
 
     async def _record_outcome(
         self, admission: UndoGo, outcome: UndoOutcome, restoration: JsonValue = None, error: str | None = None
     ) -> RecordState:
         return await self.runtime.steps.undo_finish(
             self.address, admission.attempt, outcome, restoration=restoration, error=error
-        )
-
-
-class StillFound(Refused):
-    """The lookup still finds the effect after every allowed compensation reported success."""
-
-
-class PossibleDuplicate(Refused):
-    """One effect was undone, and nothing shows whether another attempt left a second one."""
-
-    def __init__(self) -> None:
-        super().__init__(
-            f"the compensation ran once, but {POSSIBLE_DUPLICATE_MESSAGE}. Check the provider, remove any duplicate "
-            "and run `rescind resolve`. To avoid this, declare `idempotent` or a lookup by idempotency key"
         )
 
 
@@ -307,7 +307,3 @@ def _is_non_retryable(tool: AnyTool, error: Exception) -> bool:
         return True
     explicit = [leaf for leaf in leaves if isinstance(leaf, StatedEvidence | ApplicationError)]
     return any(not classify_error(leaf, None).try_again for leaf in explicit)
-
-
-def _stuck_error(message: str, failure_type: str) -> ApplicationError:
-    return permanent_error(message, RecordState.STUCK, type=failure_type)

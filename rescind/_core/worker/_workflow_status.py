@@ -25,10 +25,121 @@ from rescind._core.protocol._saga_activities import (
 )
 from rescind._core.protocol._states import SagaState
 
+LOCAL_ACTIVITY_MARKER = "core_local_activity"
+
+_MAX_RUNS_SEARCHED = 50
+"""How many runs to search for a saga whose workflow ID has been reused."""
+
 _NEW_EXECUTION_INITIATORS = (
     ContinueAsNewInitiator.CONTINUE_AS_NEW_INITIATOR_RETRY,
     ContinueAsNewInitiator.CONTINUE_AS_NEW_INITIATOR_CRON_SCHEDULE,
 )
+
+
+class SagaWorkflowState(StrEnum):
+    """The state of a saga's workflow. CLOSED is any end other than COMPLETED; GONE means unknown to Temporal."""
+
+    RUNNING = "running"
+    COMPLETED = "completed"
+    CLOSED = "closed"
+    GONE = "gone"
+
+
+@dataclass(frozen=True, slots=True)
+class OwnerWorkflowStatus:
+    """The workflow that owns a saga.
+
+    Attributes:
+        state: The simplified execution status.
+        status_text: The status as shown in messages.
+        task_queue: The workflow's task queue, or None if the workflow is gone.
+        run: The description of the latest run, or None if the workflow is gone.
+    """
+
+    state: SagaWorkflowState
+    status_text: str
+    task_queue: str | None = None
+    run: WorkflowExecutionDescription | None = None
+
+
+async def describe_owner_workflow(client: Client, saga: str) -> OwnerWorkflowStatus:
+    """Describe the latest run of a saga's workflow, following resets and continue-as-new.
+
+    Raises:
+        temporalio.service.RPCError: The server is unavailable.
+    """
+    workflow_id, first_run = split_saga_id(saga)
+    last = await describe_workflow_or_none(client, workflow_id)
+    if last is not None and _get_first_run_id(last) != first_run:
+        last = await _find_last_run_in_chain(client, workflow_id, first_run)
+    if last is None:
+        return OwnerWorkflowStatus(SagaWorkflowState.GONE, "no longer known to Temporal")
+    return _to_owner_workflow_status(last)
+
+
+def _get_first_run_id(run: WorkflowExecutionDescription) -> str:
+    """Return the ID of the first run in the execution chain."""
+    return run.raw_description.workflow_execution_info.first_run_id or run.run_id
+
+
+async def describe_workflow_or_none(
+    client: Client, workflow_id: str, run_id: str | None = None
+) -> WorkflowExecutionDescription | None:
+    """Describe the given run, by default the latest. Return None if it does not exist."""
+    try:
+        handle = client.get_workflow_handle(workflow_id, run_id=run_id)
+        return await handle.describe(rpc_timeout=TIMINGS.workflow_describe_timeout)
+    except RPCError as error:
+        if error.status in (RPCStatusCode.NOT_FOUND, RPCStatusCode.INVALID_ARGUMENT):
+            return None
+        raise
+
+
+async def _find_last_run_in_chain(
+    client: Client, workflow_id: str, first_run: str
+) -> WorkflowExecutionDescription | None:
+    """Find the last run of a closed execution chain whose workflow ID has been reused."""
+    quoted = workflow_id.replace("\\", "\\\\").replace("'", "\\'")
+    runs = client.list_workflows(f"WorkflowId = '{quoted}'", limit=_MAX_RUNS_SEARCHED)
+    async for run in runs:  # newest first
+        description = await describe_workflow_or_none(client, workflow_id, run.run_id)
+        if description is not None and _get_first_run_id(description) == first_run:
+            return description
+    return await describe_workflow_or_none(client, workflow_id, first_run)
+
+
+def _to_owner_workflow_status(run: WorkflowExecutionDescription) -> OwnerWorkflowStatus:
+    status = run.status or WorkflowExecutionStatus.RUNNING
+    state = {
+        WorkflowExecutionStatus.RUNNING: SagaWorkflowState.RUNNING,
+        WorkflowExecutionStatus.CONTINUED_AS_NEW: SagaWorkflowState.RUNNING,  # the next run is about to start
+        WorkflowExecutionStatus.COMPLETED: SagaWorkflowState.COMPLETED,
+    }.get(status, SagaWorkflowState.CLOSED)
+    return OwnerWorkflowStatus(state, status.name.lower().replace("_", " "), run.task_queue, run)
+
+
+async def describe_saga_owner(
+    client: Client, saga: str, row: Unfinished, *, grace: timedelta = timedelta(0)
+) -> OwnerWorkflowStatus:
+    """Like `describe_owner_workflow`, but CLOSED whenever the workflow will neither commit nor undo this saga.
+
+    A keyed saga is committed only by its own block, and a running workflow can have left or forgotten a saga. After a
+    reset, the workflow may enter the block again, so a saga that is not unwinding must have been inactive for `grace`.
+    Read the ledger again before acting on the result.
+    """
+    owner, is_keyed = await describe_owner_workflow(client, saga), bool(parse_saga_id(saga).key)
+    if is_keyed and owner.state is SagaWorkflowState.COMPLETED:
+        return replace(owner, state=SagaWorkflowState.CLOSED)
+    can_be_forgotten = is_keyed or (row.state is SagaState.OPEN and row.has_quick_step)
+    if owner.run is None or owner.state is not SagaWorkflowState.RUNNING or not can_be_forgotten:
+        return owner
+    if row.state not in (SagaState.COMMITTED, SagaState.CLOSED):
+        if not await is_saga_forgotten(client, saga):
+            return owner
+        can_resume = row.state is not SagaState.UNWINDING and row.quiet < grace.total_seconds()
+        if can_resume and await _was_reset(client, owner.run):
+            return owner
+    return replace(owner, state=SagaWorkflowState.CLOSED, status_text="running without this saga")
 
 
 async def is_saga_forgotten(client: Client, saga: str) -> bool:
@@ -68,119 +179,6 @@ async def _query_open_saga(client: Client, workflow_id: str, saga: str) -> list[
     )
     response = await client.workflow_service.query_workflow(request, timeout=TIMINGS.open_saga_query_timeout)
     return await converter.decode(response.query_result.payloads)
-
-
-LOCAL_ACTIVITY_MARKER = "core_local_activity"
-
-
-_MAX_RUNS_SEARCHED = 50
-"""How many runs to search for a saga whose workflow ID has been reused."""
-
-
-class SagaWorkflowState(StrEnum):
-    """The state of a saga's workflow. CLOSED is any end other than COMPLETED; GONE means unknown to Temporal."""
-
-    RUNNING = "running"
-    COMPLETED = "completed"
-    CLOSED = "closed"
-    GONE = "gone"
-
-
-@dataclass(frozen=True, slots=True)
-class OwnerWorkflowStatus:
-    """The workflow that owns a saga.
-
-    Attributes:
-        state: The simplified execution status.
-        status_text: The status as shown in messages.
-        task_queue: The workflow's task queue, or None if the workflow is gone.
-        run: The description of the latest run, or None if the workflow is gone.
-    """
-
-    state: SagaWorkflowState
-    status_text: str
-    task_queue: str | None = None
-    run: WorkflowExecutionDescription | None = None
-
-
-async def describe_owner_workflow(client: Client, saga: str) -> OwnerWorkflowStatus:
-    """Describe the latest run of a saga's workflow, following resets and continue-as-new.
-
-    Raises:
-        temporalio.service.RPCError: The server is unavailable.
-    """
-    workflow_id, first_run = split_saga_id(saga)
-    last = await describe_workflow_or_none(client, workflow_id)
-    if last is not None and get_first_run_id(last) != first_run:
-        last = await _find_last_run_in_chain(client, workflow_id, first_run)
-    if last is None:
-        return OwnerWorkflowStatus(SagaWorkflowState.GONE, "no longer known to Temporal")
-    return _to_owner_workflow_status(last)
-
-
-def get_first_run_id(run: WorkflowExecutionDescription) -> str:
-    """Return the ID of the first run in the execution chain."""
-    return run.raw_description.workflow_execution_info.first_run_id or run.run_id
-
-
-async def describe_workflow_or_none(
-    client: Client, workflow_id: str, run_id: str | None = None
-) -> WorkflowExecutionDescription | None:
-    """Describe the given run, by default the latest. Return None if it does not exist."""
-    try:
-        handle = client.get_workflow_handle(workflow_id, run_id=run_id)
-        return await handle.describe(rpc_timeout=TIMINGS.workflow_describe_timeout)
-    except RPCError as error:
-        if error.status in (RPCStatusCode.NOT_FOUND, RPCStatusCode.INVALID_ARGUMENT):
-            return None
-        raise
-
-
-async def _find_last_run_in_chain(
-    client: Client, workflow_id: str, first_run: str
-) -> WorkflowExecutionDescription | None:
-    """Find the last run of a closed execution chain whose workflow ID has been reused."""
-    quoted = workflow_id.replace("\\", "\\\\").replace("'", "\\'")
-    runs = client.list_workflows(f"WorkflowId = '{quoted}'", limit=_MAX_RUNS_SEARCHED)
-    async for run in runs:  # newest first
-        description = await describe_workflow_or_none(client, workflow_id, run.run_id)
-        if description is not None and get_first_run_id(description) == first_run:
-            return description
-    return await describe_workflow_or_none(client, workflow_id, first_run)
-
-
-def _to_owner_workflow_status(run: WorkflowExecutionDescription) -> OwnerWorkflowStatus:
-    status = run.status or WorkflowExecutionStatus.RUNNING
-    state = {
-        WorkflowExecutionStatus.RUNNING: SagaWorkflowState.RUNNING,
-        WorkflowExecutionStatus.CONTINUED_AS_NEW: SagaWorkflowState.RUNNING,  # the next run is about to start
-        WorkflowExecutionStatus.COMPLETED: SagaWorkflowState.COMPLETED,
-    }.get(status, SagaWorkflowState.CLOSED)
-    return OwnerWorkflowStatus(state, status.name.lower().replace("_", " "), run.task_queue, run)
-
-
-async def describe_saga_owner(
-    client: Client, saga: str, row: Unfinished, *, grace: timedelta = timedelta(0)
-) -> OwnerWorkflowStatus:
-    """Like `describe_owner_workflow`, but CLOSED whenever the workflow will neither commit nor undo this saga.
-
-    A keyed saga is committed only by its own block, and a running workflow can have left or forgotten a saga. After a
-    reset, the workflow may enter the block again, so a saga that is not unwinding must have been inactive for `grace`.
-    Read the ledger again before acting on the result.
-    """
-    owner, is_keyed = await describe_owner_workflow(client, saga), bool(parse_saga_id(saga).key)
-    if is_keyed and owner.state is SagaWorkflowState.COMPLETED:
-        return replace(owner, state=SagaWorkflowState.CLOSED)
-    can_be_forgotten = is_keyed or (row.state is SagaState.OPEN and row.has_quick_step)
-    if owner.run is None or owner.state is not SagaWorkflowState.RUNNING or not can_be_forgotten:
-        return owner
-    if row.state not in (SagaState.COMMITTED, SagaState.CLOSED):
-        if not await is_saga_forgotten(client, saga):
-            return owner
-        can_resume = row.state is not SagaState.UNWINDING and row.quiet < grace.total_seconds()
-        if can_resume and await _was_reset(client, owner.run):
-            return owner
-    return replace(owner, state=SagaWorkflowState.CLOSED, status_text="running without this saga")
 
 
 async def _was_reset(client: Client, run: WorkflowExecutionDescription) -> bool:
