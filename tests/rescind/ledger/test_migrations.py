@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
@@ -61,6 +62,14 @@ def dsn(server: Server, fresh: dict[str, str]) -> Iterator[str]:
     server.drop_database(DATABASE)
 
 
+@pytest.fixture
+def owner_dsn(server: Server, dsn: str) -> Iterator[str]:
+    """A login that can only assume the owner's role."""
+    run_sql(dsn, "create role migrator login noinherit in role rescind_owner")
+    yield server.dsn(DATABASE, "migrator")
+    run_sql(dsn, "drop role migrator")
+
+
 def run_sql(dsn: str, statements: str) -> None:
     with psycopg.connect(dsn, options="-c search_path=rescind") as connection:
         connection.execute(statements.encode())
@@ -84,6 +93,15 @@ def test_migrated_ledger_equals_fresh_ledger(dsn: str, fresh: dict[str, str], re
     restore_release(dsn, release)
     assert list_differences(describe_schema(dsn), fresh)
     install(dsn)
+    assert list_differences(describe_schema(dsn), fresh) == []
+
+
+def test_concurrent_upgrades_without_superuser_give_fresh_ledger(
+    dsn: str, owner_dsn: str, fresh: dict[str, str]
+) -> None:
+    restore_release(dsn, "0.2.0")
+    with ThreadPoolExecutor(3) as pool:
+        list(pool.map(install, [owner_dsn] * 3))
     assert list_differences(describe_schema(dsn), fresh) == []
 
 
@@ -135,7 +153,7 @@ async def test_installer_of_0_3_0_works_on_current_ledger(
 
 
 async def test_call_that_waits_for_an_upgrade_can_use_renamed_functions(
-    dsn: str, fresh: dict[str, str], server: Server
+    dsn: str, owner_dsn: str, fresh: dict[str, str], server: Server
 ) -> None:
     """The call is in the old body of `begin` when the installation commits, and continues only after that."""
     restore_release(dsn, "0.3.0")
@@ -150,7 +168,9 @@ async def test_call_that_waits_for_an_upgrade_can_use_renamed_functions(
     async with Ledger(server.dsn(DATABASE, "worker"), connections=1) as ledger:
         with psycopg.connect(dsn, autocommit=True) as control:
             control.execute("select pg_advisory_lock(1), pg_advisory_lock(2)")
-            installing = asyncio.create_task(asyncio.to_thread(run_sql, dsn, build_install_sql(scripts)))
+            installing = asyncio.create_task(
+                asyncio.to_thread(run_sql, owner_dsn, build_install_sql(scripts))
+            )
             await eventually(lambda: count_backends(dsn, "wait_event = 'advisory'"))
             calling = asyncio.create_task(applied(ledger, at))
             await eventually(lambda: count_backends(dsn, "wait_event = 'relation'"))
