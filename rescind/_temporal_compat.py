@@ -193,6 +193,11 @@ def get_workflow_run_method(class_or_run_method: object) -> Callable[..., Any]:
     return method
 
 
+def set_workflow_run_method(workflow_class: type, method: Callable[..., Any]) -> None:
+    """Make workers call `method` in place of the workflow's run method, even if they have none of our interceptors."""
+    object.__setattr__(getattr(workflow_class, _WORKFLOW_DEFINITION), "run_fn", method)  # a frozen dataclass
+
+
 def is_dynamic_workflow(workflow_class: type) -> bool:
     """Return whether the class is declared with `dynamic=True`. The SDK has no public accessor."""
     return getattr(workflow_class, _WORKFLOW_DEFINITION).name is None

@@ -15,12 +15,13 @@ from rescind._core.protocol._report import Record, has_no_outstanding_effect
 SAGA_HEADER = "rescind-saga"
 """Carries the checkpoint. Payload codecs skip headers by default, so it must contain no request data."""
 
-MAX_HEADER_BYTES = 500_000
+_MAX_HEADER_BYTES = 500_000
 """The header and the workflow input share one event of at most 2 MiB."""
-
 
 NumberRanges = tuple[tuple[int, int], ...]
 """Ascending, inclusive `(first, last)` ranges."""
+
+KEYED_SAGAS_HEADER = "rescind-keyed-sagas"
 
 
 class ChildSagaPosition(FrozenModel):
@@ -135,10 +136,10 @@ class SagaCheckpoint(FrozenModel):
 def encode_header(value: FrozenModel) -> Payload:
     """Serialize checkpoints as a header, or raise `SagaRefused` if they are too large."""
     data = value.model_dump_json(exclude_defaults=True).encode()
-    if len(data) > MAX_HEADER_BYTES:
+    if len(data) > _MAX_HEADER_BYTES:
         raise SagaRefused(
             f"the workflow can't continue as new: its saga checkpoint has {len(data)} bytes, and the limit is "
-            f"{MAX_HEADER_BYTES}. Use fewer distinct step names; steps with the same name are numbered automatically"
+            f"{_MAX_HEADER_BYTES}. Use fewer distinct step names; steps with the same name are numbered automatically"
         )
     return Payload(metadata={"encoding": b"json/plain"}, data=data)
 
@@ -164,9 +165,6 @@ def _extend_ranges(ranges_by_name: dict[str, NumberRanges], name: str, numbers: 
             ranges.append((number, number))
     if ranges:
         ranges_by_name[name] = tuple(ranges)
-
-
-KEYED_SAGAS_HEADER = "rescind-keyed-sagas"
 
 
 class InterruptedSaga(FrozenModel):

@@ -13,17 +13,23 @@ from rescind._core.contract._sensitive import find_sensitive_names, mask_fields
 _CELL_PADDING = "\u00a0\u00a0\u00a0"
 """Web UI tables have no space between columns, and Markdown drops ordinary trailing spaces."""
 
-
-def format_approver_count(number: int) -> str:
-    """Format the number of required approvers."""
-    return "1 approver" if number == 1 else f"{number} different approvers"
-
-
 _INLINE_MARKUP_PATTERN = re.compile(r"[\\`*<\[|~]|&(?=#?\w+;)|(?<![^\W_])_|_(?![^\W_])")
 """Inline Markdown or HTML syntax. An underscore inside a word is not markup."""
 
 _BLOCK_MARKUP_PATTERN = re.compile(r"^(?=[#+=>-])|^(\d+)(?=[.)])")
 """The start of a heading, list or block quote."""
+
+_MAX_CELL_CHARS = 200
+
+_MAX_SUMMARY_FIELD_CHARS = 40
+
+_INVISIBLE_CATEGORIES = frozenset({"Cc", "Cf", "Cs", "Zl", "Zp"})
+"""Unicode categories without a glyph: control, format, surrogate, and line and paragraph separators."""
+
+
+def format_approver_count(number: int) -> str:
+    """Format the number of required approvers."""
+    return "1 approver" if number == 1 else f"{number} different approvers"
 
 
 def escape_markdown(text: str) -> str:
@@ -42,16 +48,10 @@ def fits_in_table_cell(text: str) -> bool:
     return len(text) <= _MAX_CELL_CHARS and text == " ".join(text.split())
 
 
-_MAX_CELL_CHARS = 200
-
-
 def table_row(cells: Iterable[str]) -> str:
     """Format a Markdown table row, truncating and escaping each cell."""
     truncated = (truncate_text(" ".join(cell.split()), _MAX_CELL_CHARS) for cell in cells)
     return "| " + " | ".join(escape_markdown(cell) + _CELL_PADDING for cell in truncated) + " |"
-
-
-_MAX_SUMMARY_FIELD_CHARS = 40
 
 
 def format_step_summary(tool: str, request: BaseModel | JsonValue, sensitive: Collection[str] = ()) -> str:
@@ -80,10 +80,6 @@ def mask_stored_request(request: JsonValue, origin: dict[str, JsonValue] | None)
 def fits_in_summary(value: object) -> bool:
     """Return whether a request value is short enough for a step summary."""
     return isinstance(value, str | int) and len(str(value)) <= _MAX_SUMMARY_FIELD_CHARS
-
-
-_INVISIBLE_CATEGORIES = frozenset({"Cc", "Cf", "Cs", "Zl", "Zp"})
-"""Unicode categories without a glyph: control, format, surrogate, and line and paragraph separators."""
 
 
 def escape_control_characters(text: str) -> str:

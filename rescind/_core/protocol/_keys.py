@@ -1,4 +1,4 @@
-"""Saga IDs, effect keys, idempotency keys and digests. All are stored, so their formats must not change."""
+"""Saga IDs, effect keys, idempotency keys, digests and queue names. All are stored, so they must not change."""
 
 import hashlib
 import re
@@ -18,6 +18,13 @@ _MAX_ID_SUFFIX_BYTES = 40
 
 _STEP_ACTIVITY_ID_PATTERN = re.compile(r"(.*#\d+)(/[^#]*)?", re.DOTALL)
 
+_FOREIGN_SAGA_PREFIX = "elsewhere:"
+
+_MAX_SAGA_KEY_BYTES = 80
+_UNSAFE_KEY_BYTE_PATTERN = re.compile(rb"[^A-Za-z0-9_.:-]")
+
+_COMPANION_SUFFIX = ".rescind"
+
 
 def shorten_id(text: str, limit: int = MAX_ID_BYTES) -> str:
     """Return the text, or a prefix plus a hash if it exceeds `limit` bytes."""
@@ -33,9 +40,6 @@ def shorten_activity_id(full_id: str) -> str:
     if parts:
         return f"{shorten_id(parts[1], MAX_ID_BYTES - _MAX_ID_SUFFIX_BYTES)}{parts[2] or ''}"
     return shorten_id(full_id)
-
-
-_FOREIGN_SAGA_PREFIX = "elsewhere:"
 
 
 def make_foreign_saga_id(saga_id: str) -> str:
@@ -92,10 +96,6 @@ def split_saga_id(saga: str) -> tuple[str, str]:
     return parts.workflow_id, parts.first_run_id
 
 
-_MAX_SAGA_KEY_BYTES = 80
-_UNSAFE_KEY_BYTE_PATTERN = re.compile(rb"[^A-Za-z0-9_.:-]")
-
-
 def escape_saga_key(key: str) -> str:
     """Escape a key for a saga ID, so that it needs no shell quoting. A long key ends in `+` and a hash.
 
@@ -141,9 +141,6 @@ def seal_digest(keys: Iterable[str]) -> str:
     """Hash the applied keys, in any order. Sealing compares this digest with the ledger's."""
     ordered = sorted(key.encode() for key in set(keys))
     return hashlib.sha256(b"".join(b"%d:%b," % (len(key), key) for key in ordered)).hexdigest()
-
-
-_COMPANION_SUFFIX = ".rescind"
 
 
 def get_companion_queue(task_queue: str) -> str:

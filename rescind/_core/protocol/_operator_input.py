@@ -1,4 +1,4 @@
-"""Parses the JSON argument of an Update sent by an operator or approver."""
+"""The decision of an operator or approver: the argument of its Update, its proof and its author."""
 
 from __future__ import annotations
 
@@ -12,6 +12,18 @@ from temporalio.exceptions import ApplicationError
 
 from rescind._core.contract._errors import format_validation_errors
 from rescind._core.contract._models import FrozenModel
+
+UpdateInputT = TypeVar("UpdateInputT", bound=BaseModel)
+
+MAX_OPERATOR_NAME_CHARS = 200
+MAX_NOTE_CHARS = 2000
+_MAX_STEP_NAME_CHARS = 2500  # no saga accepts a longer step name
+
+StepName: TypeAlias = Annotated[str, Field(min_length=1, max_length=_MAX_STEP_NAME_CHARS)]
+OperatorName: TypeAlias = Annotated[
+    str, Field(min_length=1, max_length=MAX_OPERATOR_NAME_CHARS, pattern=r"\S")
+]
+OperatorNote: TypeAlias = Annotated[str, Field(min_length=1, max_length=MAX_NOTE_CHARS, pattern=r"\S")]
 
 
 class Proof(FrozenModel, extra="forbid"):
@@ -51,19 +63,6 @@ class Identity(FrozenModel):
     method: IdentityMethod = IdentityMethod.UNVERIFIED
     proof: AcceptedProof | None = None
     policy: str | None = None
-
-
-UpdateInputT = TypeVar("UpdateInputT", bound=BaseModel)
-
-MAX_OPERATOR_NAME_CHARS = 200
-MAX_NOTE_CHARS = 2000
-MAX_STEP_NAME_CHARS = 2500  # no saga accepts a longer step name
-
-StepName: TypeAlias = Annotated[str, Field(min_length=1, max_length=MAX_STEP_NAME_CHARS)]
-OperatorName: TypeAlias = Annotated[
-    str, Field(min_length=1, max_length=MAX_OPERATOR_NAME_CHARS, pattern=r"\S")
-]
-OperatorNote: TypeAlias = Annotated[str, Field(min_length=1, max_length=MAX_NOTE_CHARS, pattern=r"\S")]
 
 
 def format_decision_summary(action: str, who: str, proof: Proof | None) -> str:

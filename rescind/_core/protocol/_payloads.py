@@ -17,6 +17,29 @@ from rescind._core.protocol._keys import make_effect_key
 from rescind._core.protocol._states import RecordState
 from rescind.evidence import Refused
 
+InputT = TypeVar("InputT")
+ResultT = TypeVar("ResultT")
+
+_MAX_SUMMARY_CHARS = 200
+_MAX_SUMMARY_BYTES = 360
+"""The server limits a summary payload to 400 bytes, including its encoding metadata."""
+
+_UNLIMITED_RETRY_POLICY = RetryPolicy(
+    initial_interval=timedelta(milliseconds=200), maximum_interval=timedelta(seconds=10)
+)
+"""For activities that call only the ledger or Temporal, and must outlast any outage of either."""
+
+MODEL_REQUEST_HEADER = "rescind-model-request"
+"""Marks an activity that a saga started to query a model."""
+
+_RETRYABLE_CLIENT_STATUSES = frozenset({408, 409, 425, 429})
+
+GENERIC_SETTLE_ACTIVITY = "rescind.settle"
+"""The activity that settles a step of any tool without a lookup."""
+
+MAX_PAYLOAD_BYTES = 1_500_000
+"""Limits a request or result. Temporal rejects 2 MiB, and a codec may add overhead."""
+
 
 class UndoOrder(FrozenModel):
     """What the ledger knows about a step's dependencies. A step without this is undone on its own.
@@ -50,19 +73,6 @@ def choose_heartbeat_timeout(start_to_close: timedelta) -> timedelta | None:
     return TIMINGS.heartbeat_timeout if start_to_close > HEARTBEAT_THRESHOLD else None
 
 
-InputT = TypeVar("InputT")
-ResultT = TypeVar("ResultT")
-
-MAX_SUMMARY_CHARS = 200
-_MAX_SUMMARY_BYTES = 360
-"""The server limits a summary payload to 400 bytes, including its encoding metadata."""
-
-UNLIMITED_RETRY_POLICY = RetryPolicy(
-    initial_interval=timedelta(milliseconds=200), maximum_interval=timedelta(seconds=10)
-)
-"""For activities that call only the ledger or Temporal, and must outlast any outage of either."""
-
-
 class InternalName(str):
     """An application's activity type, marked because Rescind makes the call: a step, an undo or a failure notice.
 
@@ -92,7 +102,7 @@ class ActivitySpec(Generic[InputT, ResultT]):
         result_type: type[ResultT] | None,
         *,
         start_to_close: timedelta = timedelta(seconds=10),
-        retry_policy: RetryPolicy = UNLIMITED_RETRY_POLICY,
+        retry_policy: RetryPolicy = _UNLIMITED_RETRY_POLICY,
         heartbeats: bool = False,
         wait_for_cancellation: bool = True,
     ) -> None:
@@ -105,10 +115,10 @@ class ActivitySpec(Generic[InputT, ResultT]):
 
 def truncate_summary(summary: str) -> str:
     """Truncate a summary to the server's size limit."""
-    kept = summary[:MAX_SUMMARY_CHARS]
+    kept = summary[:_MAX_SUMMARY_CHARS]
     while len(to_json(kept)) > _MAX_SUMMARY_BYTES:
         kept = kept[:-4]
-    return summary if kept == summary else kept[: MAX_SUMMARY_CHARS - 1] + "…"
+    return summary if kept == summary else kept[: _MAX_SUMMARY_CHARS - 1] + "…"
 
 
 class StepNeedsApproval(Refused):
@@ -122,19 +132,9 @@ def add_approval_reason(request: JsonValue, reason: str | None) -> JsonValue:
     return {"needs approval because": reason, **request}  # hashed: do not reword
 
 
-MODEL_REQUEST_HEADER = "rescind-model-request"
-"""Marks an activity that a saga started to query a model."""
-
-_RETRYABLE_CLIENT_STATUSES = frozenset({408, 409, 425, 429})
-
-
 def is_permanent_status(status: int) -> bool:
     """Return whether a provider would give the same HTTP error to a retry."""
     return 400 <= status < 500 and status not in _RETRYABLE_CLIENT_STATUSES
-
-
-GENERIC_SETTLE_ACTIVITY = "rescind.settle"
-"""The activity that settles a step of any tool without a lookup."""
 
 
 class UndoSpec(FrozenModel):
@@ -183,10 +183,6 @@ def build_undo_spec(tool: AnyTool) -> UndoSpec:
         quick=tool.quick,
         sensitive=find_sensitive_names(tool.request_type, tool.result_type),
     )
-
-
-MAX_PAYLOAD_BYTES = 1_500_000
-"""Limits a request or result. Temporal rejects 2 MiB, and a codec may add overhead."""
 
 
 def get_changed_flag(result: JsonValue) -> bool:

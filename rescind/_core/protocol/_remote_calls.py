@@ -89,4 +89,6 @@ class RemoteCallResult(FrozenModel):
 
 
 FINISH_REMOTE_ACTIVITY = ActivitySpec("rescind.finish_remote", FinishRemoteInput, StepResult)
+
+
 FENCE_STEP_ACTIVITY = ActivitySpec("rescind.fence_step", StepRef, StepResult)

@@ -1,4 +1,4 @@
-"""The saga report: the overall outcome and the status of each step."""
+"""A workflow's record of each step, and the saga report that is built from the records."""
 
 from __future__ import annotations
 
@@ -12,6 +12,13 @@ from pydantic_core import to_json
 from rescind._core.contract._models import FrozenModel, Grade, Restoration
 from rescind._core.protocol._payloads import UndoOrder, UndoSpec
 from rescind._core.protocol._states import CLEARED_STATES, OUTSTANDING_STATES, RecordState
+
+MAX_REPORT_STEPS = 30
+"""Reports are sent in failure details, so their size is bounded."""
+
+_MAX_REPORT_RESULT_BYTES = 300_000
+
+_MAX_STEP_ERROR_CHARS = 2_000
 
 
 class StepCounts(FrozenModel):
@@ -129,15 +136,9 @@ def has_no_outstanding_effect(record: Record) -> bool:
     return record.state in CLEARED_STATES or (record.state is RecordState.APPLIED and not record.changed)
 
 
-def has_no_residue(record: Record) -> bool:
+def _has_no_residue(record: Record) -> bool:
     """Return True unless the compensation reported residue."""
     return record.restoration is None or record.restoration.grade is not Grade.RESIDUE
-
-
-MAX_REPORT_STEPS = 30
-"""Reports are sent in failure details, so their size is bounded."""
-
-_MAX_REPORT_RESULT_BYTES = 300_000
 
 
 def count_by_status(records: Iterable[Record]) -> StepCounts:
@@ -147,7 +148,7 @@ def count_by_status(records: Iterable[Record]) -> StepCounts:
         steps=len(steps),
         standing=sum(not has_no_outstanding_effect(record) for record in steps),
         undone=sum(record.state is RecordState.UNDONE and record.changed for record in steps),
-        residue=sum(not has_no_residue(record) for record in steps),
+        residue=sum(not _has_no_residue(record) for record in steps),
     )
 
 
@@ -196,9 +197,6 @@ def drop_oversized_results(steps: list[StepReport]) -> list[StepReport]:
     if len(to_json([step.result for step in steps])) <= _MAX_REPORT_RESULT_BYTES:
         return steps
     return [step.model_copy(update={"result": None}) for step in steps]
-
-
-_MAX_STEP_ERROR_CHARS = 2_000
 
 
 class Outcome(StrEnum):

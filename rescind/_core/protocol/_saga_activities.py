@@ -1,4 +1,4 @@
-"""Specs of the internal activities that a saga schedules."""
+"""The internal activities, the query and the search attribute that a saga shares with workers and recovery."""
 
 from __future__ import annotations
 
@@ -43,9 +43,21 @@ FIND_UNCLAIMED_STEPS_ACTIVITY = ActivitySpec(
 SEAL_ACTIVITY_NAME = "rescind.seal"
 SEAL_ACTIVITY = ActivitySpec(SEAL_ACTIVITY_NAME, SealInput, FinalStepTable)
 
-
 COMPENSATED_STATES = (RecordState.APPLIED, RecordState.UNDOING, RecordState.UNDONE, RecordState.STUCK)
 """The states of a step whose compensation the saga has run, or would run."""
+
+OPEN_SAGA_QUERY = "__stack_trace"
+"""Given the header below, the plugin answers this built-in query with a boolean.
+
+A workflow that has forgotten its saga has no query handler of Rescind's, and registering one in every workflow would
+change workflows without a saga. Workers of earlier releases return the stack trace.
+"""
+
+OPEN_SAGA_HEADER_PREFIX = "rescind-owns-saga:"
+"""Precedes the saga ID in the header's name, which no codec changes. The SDK drops a built-in query's arguments."""
+
+STATE_ATTRIBUTE = SearchAttributeKey.for_keyword("RescindState")
+"""Set only if registered in the namespace: an unknown search attribute fails the workflow task indefinitely."""
 
 
 class FindCompensatedStepInput(SagaRef):
@@ -76,21 +88,6 @@ FIND_COMPENSATED_STEP_ACTIVITY = ActivitySpec(
 RECORD_EXPLICIT_UNDO_ACTIVITY = ActivitySpec(
     "rescind.record_explicit_undo", RecordExplicitUndoInput, StepResult
 )
-
-
-OPEN_SAGA_QUERY = "__stack_trace"
-"""Given the header below, the plugin answers this built-in query with a boolean.
-
-A workflow that has forgotten its saga has no query handler of Rescind's, and registering one in every workflow would
-change workflows without a saga. Workers of earlier releases return the stack trace.
-"""
-
-OPEN_SAGA_HEADER_PREFIX = "rescind-owns-saga:"
-"""Precedes the saga ID in the header's name, which no codec changes. The SDK drops a built-in query's arguments."""
-
-
-STATE_ATTRIBUTE = SearchAttributeKey.for_keyword("RescindState")
-"""Set only if registered in the namespace: an unknown search attribute fails the workflow task indefinitely."""
 
 
 class StateAttributeValue(StrEnum):

@@ -30,6 +30,18 @@ OPERATIONS_QUEUES = (OPERATIONS_QUEUE, OPERATIONS_QUEUE_V5)
 SYSTEM_WORKFLOW_VERSION = 5
 """The highest `min_version` of a saga that this release's system workflows can process."""
 
+RECONCILE_WORKFLOW = "rescind.Reconcile"
+REFRESH_SIGNAL = "look_again"
+RETRY_NOW_SIGNAL = "rescind_retry_now"
+
+UNDO_SAGA_WORKFLOW = "rescind.UndoSaga"
+
+SWEEPER_NAME = "the sweeper"
+"""The `who` of an automatic undo."""
+
+REQUESTED_UNDO_PREFIX = "undone after the fact, "
+"""Prefixes a report's error if the undo was requested rather than caused by a failure. Stored and parsed."""
+
 
 def choose_operations_queue(min_version: int) -> str:
     """Return the task queue for the system workflows of a saga with this minimum ledger version."""
@@ -106,11 +118,6 @@ class Reconciled(FrozenModel):
     closed: dict[str, str]
 
 
-RECONCILE_WORKFLOW = "rescind.Reconcile"
-REFRESH_SIGNAL = "look_again"
-RETRY_NOW_SIGNAL = "rescind_retry_now"
-
-
 def reconciliation_id(saga: str, longest: int = MAX_ID_BYTES) -> str:
     """Return the workflow ID of a saga's reconciliation, hashed if it exceeds `longest` bytes."""
     return make_system_workflow_id("rescind-reconcile", saga, longest)
@@ -132,19 +139,9 @@ def format_static_reconciliation_details(saga: str) -> str:
     )
 
 
-UNDO_SAGA_WORKFLOW = "rescind.UndoSaga"
-
-
 def undo_id(saga: str, longest: int = MAX_ID_BYTES) -> str:
     """Return the ID of a saga's undo workflow, hashed if it exceeds `longest` bytes. Only one runs at a time."""
     return make_system_workflow_id("rescind-undo", saga, longest)
-
-
-SWEEPER_NAME = "the sweeper"
-"""The `who` of an automatic undo."""
-
-REQUESTED_UNDO_PREFIX = "undone after the fact, "
-"""Prefixes a report's error if the undo was requested rather than caused by a failure. Stored and parsed."""
 
 
 def format_undo_reason(failed_at: str | None, error: str) -> str:

@@ -32,12 +32,10 @@ AGENT_STOP_ERRORS = {"agents.exceptions.AgentsException", "langgraph.errors.Grap
 
 ActivityKind: TypeAlias = Literal["model request", "tracked elsewhere"] | None
 
-
 activity_classifier = ContextVar[Callable[[str], ActivityKind]](
     "rescind_activity_kind", default=lambda _: None
 )
 """Set by a framework whose activities have no fixed names."""
-
 
 model_request_counts = WeakKeyDictionary[SagaContext, int]()
 """The number of recognized model requests of each saga that has made any."""

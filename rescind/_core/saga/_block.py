@@ -48,6 +48,11 @@ _MAX_LISTED_STEPS = 10
 enclosing_blocks = ContextVar[tuple["SagaBlock", ...]]("rescind_blocks", default=())
 """The blocks that the current task is in or was created in, innermost last."""
 
+_TAKEN_OVER = "taken over by another workflow"
+
+_runs_without_declarations = WeakSet[asyncio.AbstractEventLoop]()
+"""The event loops of the runs that have the marker. It applies to the rest of a run, as it does on replay."""
+
 
 def raise_unwind_outcome(report: SagaReport, error: BaseException, raised: BaseException | None) -> None:
     """Raise the error that ends the workflow, or return to let the original cancellation propagate.
@@ -122,12 +127,6 @@ def _format_residue(report: SagaReport) -> str:
     more = report.tally.residue - len(residue[:_MAX_LISTED_STEPS])
     suffix = f"; and from {more} more steps" if more else ""
     return f", but residue remains: {'; '.join(residue[:_MAX_LISTED_STEPS])}{suffix}"
-
-
-_TAKEN_OVER = "taken over by another workflow"
-
-_runs_without_declarations = WeakSet[asyncio.AbstractEventLoop]()
-"""The event loops of the runs that have the marker. It applies to the rest of a run, as it does on replay."""
 
 
 class SagaBlock:

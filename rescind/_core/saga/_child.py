@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import functools
 from collections.abc import Awaitable, Callable
 from typing import Any, NoReturn, TypeVar, get_type_hints
 
-from pydantic import JsonValue, TypeAdapter
+from pydantic import JsonValue, RootModel, TypeAdapter, ValidationError
 from pydantic_core import to_json
 from temporalio import workflow
 from temporalio.api.common.v1 import Payload
@@ -21,6 +22,7 @@ from temporalio.exceptions import (
 from temporalio.workflow import ChildWorkflowHandle
 
 from rescind._core._timings import TIMINGS
+from rescind._core.adapters._undoable import CHILD_SAGA_WORKFLOWS
 from rescind._core.contract._errors import (
     StepFailed,
     get_cause_message,
@@ -36,15 +38,16 @@ from rescind._core.protocol._report import Record, SagaReport
 from rescind._core.protocol._saga_activities import HAS_CHILD_CLOSED_ACTIVITY
 from rescind._core.protocol._states import RecordState
 from rescind._core.saga._concurrency import await_shielded
+from rescind._core.saga._preconditions import require_plugin
 from rescind._core.saga._scheduling import choose_id, start_internal_activity
 from rescind._core.saga._stack import push_step
-from rescind._core.saga._state import SagaContext
+from rescind._core.saga._state import SagaContext, get_inherited_header
 from rescind._core.saga._step import raise_if_cancelled
-from rescind._temporal_compat import get_workflow_name
+from rescind._temporal_compat import get_workflow_name, get_workflow_run_method, set_workflow_run_method
 
 ChildInputT = TypeVar("ChildInputT")
 ChildResultT = TypeVar("ChildResultT")
-
+WorkflowT = TypeVar("WorkflowT")
 
 pending_child_header: contextvars.ContextVar[Payload | None] = contextvars.ContextVar(
     "rescind_child", default=None
@@ -57,6 +60,33 @@ class ChildSagaResult(FrozenModel):
 
     result: JsonValue
     part: SagaCheckpoint
+
+
+class _UncheckedResult(RootModel[JsonValue]):
+    """A `ChildSagaResult`, or the workflow's own result if its worker lacks the plugin."""
+
+
+def saga_part(definition: type[WorkflowT]) -> type[WorkflowT]:
+    """Make an existing workflow class a child saga whenever it is started as a child inside a saga block.
+
+    Its calls to undoable activities become steps of the parent's saga and are undone with it, even after the child has
+    completed. The workflow must not open its own `Saga`, and is unaffected when started in any other way. As a child
+    saga, it waits for a worker that has the plugin.
+
+    Returns:
+        The class, so that this function also works as a decorator.
+    """
+    CHILD_SAGA_WORKFLOWS.add(get_workflow_name(definition))
+    run = get_workflow_run_method(definition)
+
+    @functools.wraps(run)
+    async def run_with_plugin(*args: Any) -> Any:
+        if get_inherited_header() is not None:  # without the plugin, nothing would open the saga
+            await require_plugin()
+        return await run(*args)
+
+    set_workflow_run_method(definition, run_with_plugin)
+    return definition
 
 
 async def run_child_saga(
@@ -103,7 +133,7 @@ async def _execute_child_step(
     execution = _execute_child_workflow(header, workflow_type, arg, child_id, record.summary)
     task = asyncio.ensure_future(execution)
     try:
-        return await context.in_flight.wait_for_step(record.step, task)
+        result = await context.in_flight.wait_for_step(record.step, task)
     except WorkflowAlreadyStartedError as error:
         reason = f"a workflow with the id {child_id} is running already"  # do not reword: see below
         context.set_state(record, RecordState.ABSENT, error=reason)
@@ -111,21 +141,38 @@ async def _execute_child_step(
     except ChildWorkflowError as error:
         _record_child_failure(context, record, error)
         _raise_child_failure(record, error)
+    try:
+        return ChildSagaResult.model_validate(result.root if isinstance(result, _UncheckedResult) else result)
+    except ValidationError:
+        _fail_unrecorded_child(context, record, workflow_type, child_id)
+
+
+def _fail_unrecorded_child(
+    context: SagaContext, record: Record, workflow_type: str, child_id: str
+) -> NoReturn:
+    """Leave a child that completed as an ordinary workflow in doubt, because the ledger has none of its effects."""
+    message = (
+        f"{child_id} ran on a worker without RescindPlugin, so its effects were not recorded and can't be undone. "
+        "Undo them manually, and add the plugin to that worker"
+    )
+    record.is_saga = False  # no steps of its own stand for it in an unwind
+    context.add_untracked_calls([workflow_type])
+    context.set_state(record, RecordState.IN_DOUBT, error=message)
+    _raise_child_failure(record, ApplicationError(message, type="StepNotRegistered", non_retryable=True))
 
 
 async def _execute_child_workflow(
     header: Payload, workflow_type: str, arg: object, child_id: str, summary: str
-) -> ChildSagaResult:
+) -> object:
     pending_child_header.set(header)
     handle = await workflow.start_child_workflow(
         workflow_type,
         arg,
         id=child_id,
-        result_type=ChildSagaResult,
+        result_type=_UncheckedResult,
         static_summary=truncate_summary(escape_markdown(summary)),
     )
-    child_result: ChildSagaResult = await wait_for_child(handle)
-    return child_result
+    return await wait_for_child(handle)
 
 
 def _record_child_failure(context: SagaContext, record: Record, error: ChildWorkflowError) -> None:

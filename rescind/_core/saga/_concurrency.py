@@ -20,6 +20,17 @@ T = TypeVar("T")
 is_cancellation_handled = contextvars.ContextVar("rescind_cancellation_handled", default=False)
 """True in a keyed saga that cleans up after the workflow's cancellation."""
 
+_MAX_WORKFLOW_TASK_BYTES = 2 * MAX_PAYLOAD_BYTES
+"""The server terminates a workflow if the commands of one workflow task exceed 4 MiB."""
+
+_MAX_CONCURRENT_STEPS = 500
+"""With more than 2,000 pending activities, the server fails the workflow task indefinitely."""
+
+MAX_CONCURRENT_UNDOS = 32
+
+_MAX_LISTED_BYTES = 1_000
+"""The list is part of each step's input, and a workflow task can schedule 500 steps."""
+
 
 def is_workflow_cancelled() -> bool:
     """Return whether the workflow has a cancellation request that applies to the current task's saga."""
@@ -66,13 +77,6 @@ class InFlightTasks:
             if step in self._cancelled:
                 task.cancel()
         self._cancelled.clear()
-
-
-_MAX_WORKFLOW_TASK_BYTES = 2 * MAX_PAYLOAD_BYTES
-"""The server terminates a workflow if the commands of one workflow task exceed 4 MiB."""
-
-_MAX_CONCURRENT_STEPS = 500
-"""With more than 2,000 pending activities, the server fails the workflow task indefinitely."""
 
 
 class StepThrottle:
@@ -204,13 +208,6 @@ async def await_shielded(task: asyncio.Task[T], on_cancel: Callable[[], object])
             if task.done():
                 raise
             on_cancel()
-
-
-MAX_CONCURRENT_UNDOS = 32
-
-
-_MAX_LISTED_BYTES = 1_000
-"""The list is part of each step's input, and a workflow task can schedule 500 steps."""
 
 
 def limit_concurrent_steps(newest_first: Iterable[str]) -> tuple[str, ...]:

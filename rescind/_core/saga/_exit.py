@@ -36,6 +36,10 @@ from rescind._core.saga._unwind import make_record_from_effect
 from rescind._temporal_compat import get_activity_name, has_runnable_tasks
 from rescind.evidence._exception_utils import iter_leaf_errors
 
+_NOTICE_RETRY_POLICY = RetryPolicy(
+    initial_interval=timedelta(seconds=1), maximum_interval=timedelta(seconds=8), maximum_attempts=5
+)
+
 
 class ExitAction(Enum):
     """The action on leaving a saga block that needs no unwind."""
@@ -108,11 +112,6 @@ def _is_failure_or_cancellation(error: BaseException) -> bool:
         or workflow.is_failure_exception(error)
         or is_agent_stop_error(error)
     )
-
-
-_NOTICE_RETRY_POLICY = RetryPolicy(
-    initial_interval=timedelta(seconds=1), maximum_interval=timedelta(seconds=8), maximum_attempts=5
-)
 
 
 async def seal_saga(context: SagaContext) -> BaseException | None:

@@ -19,8 +19,9 @@ from rescind._core.adapters._compensation_calls import (
     find_compensated_tools,
     is_compensation_of,
 )
-from rescind._core.adapters._remote import REMOTE_TOOL_PREFIX, find_remote_declaration
+from rescind._core.adapters._remote import find_remote_declaration
 from rescind._core.adapters._signature import decode_value, encode_value
+from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._errors import get_cause_message, raise_if_taken_over
 from rescind._core.contract._models import Restoration
@@ -254,7 +255,7 @@ async def _send_and_record(context: SagaContext, record: Record, call: _Call) ->
         record.state = recorded.state
 
     # A remote call lacks the step's key, and so may have done nothing.
-    if not record.tool.startswith(REMOTE_TOOL_PREFIX):
+    if not is_remote_tool(record.tool):
         await run_shielded(record_undo())
         _raise_if_task_cancelled()
     return result

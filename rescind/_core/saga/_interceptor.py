@@ -1,4 +1,4 @@
-"""The worker interceptors that validate workflow input, protect open sagas and show their steps in the Web UI."""
+"""The workflow interceptors that the plugin installs: one runs workflows and their handlers, one routes activities."""
 
 from __future__ import annotations
 
@@ -47,6 +47,21 @@ from rescind._core.saga._step import fail_if_unregistered
 from rescind._core.saga._ui_details import LazyStepTable, current_live_details
 from rescind._core.saga._workflow_end import run_signal_handler, run_update_handler, run_with_inherited_saga
 from rescind._temporal_compat import METADATA_QUERY, redirect_failures_to_awaiters
+
+ROUTE_EXTERN_FUNCTION = "rescind_route"
+UNREGISTERED_TOOLS_EXTERN_FUNCTION = "rescind_unregistered_tools"
+
+LEDGER_ONLY_ACTIVITIES = frozenset(
+    spec.name
+    for spec in (
+        REQUEST_APPROVAL_ACTIVITY,
+        POLL_APPROVAL_ACTIVITY,
+        RECORD_DECISION_ACTIVITY,
+        MARK_STUCK_ACTIVITY,
+        FENCE_STEP_ACTIVITY,
+    )
+)
+"""These name a tool in their input but can run without it."""
 
 
 def describe_argument_mismatch(name: str, run: Callable[..., Any], args: Sequence[Any]) -> str:
@@ -217,22 +232,6 @@ def _uses_saga(cls: type) -> bool:
 def _is_validation_error_fatal() -> bool:
     """Return whether the workflow's failure exception types include `ValidationError`."""
     return workflow.is_failure_exception(ValidationError.from_exception_data("", []))
-
-
-ROUTE_EXTERN_FUNCTION = "rescind_route"
-UNREGISTERED_TOOLS_EXTERN_FUNCTION = "rescind_unregistered_tools"
-
-LEDGER_ONLY_ACTIVITIES = frozenset(
-    spec.name
-    for spec in (
-        REQUEST_APPROVAL_ACTIVITY,
-        POLL_APPROVAL_ACTIVITY,
-        RECORD_DECISION_ACTIVITY,
-        MARK_STUCK_ACTIVITY,
-        FENCE_STEP_ACTIVITY,
-    )
-)
-"""These name a tool in their input but can run without it."""
 
 
 class RoutingInterceptor(worker.WorkflowInboundInterceptor):

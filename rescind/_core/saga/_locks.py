@@ -21,7 +21,6 @@ from rescind._core.saga._state import SagaContext, is_savepoint_rolled_back
 
 T = TypeVar("T")
 
-
 _MAX_LISTED_SAGAS = 3
 
 

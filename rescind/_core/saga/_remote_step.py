@@ -1,4 +1,8 @@
-"""Runs a remote call as a step: record the attempt, make the unchanged call, record the outcome."""
+"""Calls to workers without the plugin.
+
+A step records the attempt, makes the unchanged call and records the outcome. `rescind.RemoteCall` makes the calls of
+its compensation and lookup, with the step's headers.
+"""
 
 from __future__ import annotations
 
@@ -56,10 +60,10 @@ from rescind._core.saga._scheduling import make_activity_error, start_internal_a
 from rescind.evidence._classification import AttemptOutcome
 from rescind.evidence._exception_utils import error_message, iter_causes
 
-NEXUS_HEADER_ENCODING = b"rescind/nexus-header"
+_NEXUS_HEADER_ENCODING = b"rescind/nexus-header"
 """Marks a payload that holds the text of a Nexus header, so that it is stored like an activity's header."""
 
-forwarded_headers = ContextVar[Mapping[str, Payload] | None]("rescind_forwarded_headers", default=None)
+_forwarded_headers = ContextVar[Mapping[str, Payload] | None]("rescind_forwarded_headers", default=None)
 """Headers for the current task's activity and Nexus calls."""
 
 
@@ -81,7 +85,7 @@ class _ForwardedHeadersInbound(worker.WorkflowInboundInterceptor):
 
 class _ForwardedHeadersOutbound(worker.WorkflowOutboundInterceptor):
     def start_activity(self, input: worker.StartActivityInput) -> workflow.ActivityHandle[Any]:  # noqa: A002  (Temporal's own parameter name)
-        if headers := forwarded_headers.get():
+        if headers := _forwarded_headers.get():
             return super().start_activity(dataclasses.replace(input, headers={**input.headers, **headers}))
         return super().start_activity(input)
 
@@ -91,8 +95,8 @@ class _ForwardedHeadersOutbound(worker.WorkflowOutboundInterceptor):
     ) -> workflow.NexusOperationHandle[Any]:
         if texts := {
             name: value.data.decode()
-            for name, value in (forwarded_headers.get() or {}).items()
-            if value.metadata.get("encoding") == NEXUS_HEADER_ENCODING
+            for name, value in (_forwarded_headers.get() or {}).items()
+            if value.metadata.get("encoding") == _NEXUS_HEADER_ENCODING
         }:
             input.headers = {**(input.headers or {}), **texts}
         return await super().start_nexus_operation(input)
@@ -186,7 +190,7 @@ class RemoteStep:
         if isinstance(self._call, StartActivityInput):
             return self._call.headers
         return {
-            name: Payload(metadata={"encoding": NEXUS_HEADER_ENCODING}, data=text.encode())
+            name: Payload(metadata={"encoding": _NEXUS_HEADER_ENCODING}, data=text.encode())
             for name, text in (self._call.headers or {}).items()
         }
 
@@ -362,7 +366,7 @@ class RemoteCallWorkflow:
         converter, timeout = workflow.payload_converter(), timedelta(seconds=params.seconds)
         args = [decode_value(value, RawValue, converter) for value in params.args]
         headers = {name: Payload.FromString(b64decode(value)) for name, value in params.headers.items()}
-        forwarded_headers.set(headers)
+        _forwarded_headers.set(headers)
         result: Any
         if params.service is None:
             result = await workflow.execute_activity(

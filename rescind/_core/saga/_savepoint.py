@@ -17,11 +17,7 @@ from rescind._core.protocol._report import Record, has_no_outstanding_effect, so
 from rescind._core.protocol._saga_activities import READ_UNDO_ORDER_ACTIVITY
 from rescind._core.protocol._states import CLEARED_STATES
 from rescind._core.saga import _exit, _unwind
-from rescind._core.saga._concurrency import (
-    is_workflow_cancelled,
-    raise_if_evicted,
-    run_shielded,
-)
+from rescind._core.saga._concurrency import is_workflow_cancelled, raise_if_evicted, run_shielded
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._scheduling import start_internal_activity
 from rescind._core.saga._state import SagaContext, SavepointScope, set_savepoint_scope

@@ -60,7 +60,7 @@ def fail_if_unregistered(call: StartActivityInput) -> StartActivityInput:
     )
 
 
-async def run_when_registered(
+async def _run_when_registered(
     context: SagaContext, record: Record, run_forward: Callable[[], Awaitable[StepResult]]
 ) -> StepResult:
     """Run a step's forward activity, retrying for a limited time while its workers do not know it."""
@@ -159,7 +159,7 @@ async def execute_step(
 
     try:
         result = await run_when_admitted(
-            context, record, lambda: run_when_registered(context, record, run_forward)
+            context, record, lambda: _run_when_registered(context, record, run_forward)
         )
     except ActivityError as error:
         await _handle_forward_failure(context, record, error)

@@ -40,13 +40,15 @@ from rescind._core.saga._state import SagaContext
 _MAX_START_ATTEMPTS = 3
 """A terminated undo workflow is restarted and resumes where it stopped."""
 
-
 _UNDO_INTERRUPTED_MESSAGE = (
     "the undo workflow was stopped externally; wait for the sweeper to restart it, or run `rescind undo`"
 )
 
 _LEGACY_MAX_ID_BYTES = 900
 """The limit before IDs had to fit Temporal's SQL stores."""
+
+_WORKFLOW_ONLY_STATES = frozenset({RecordState.IN_DOUBT, RecordState.ABSENT})
+"""States of steps that the ledger may not have: lost rows, and steps rejected before they started."""
 
 
 def _choose_workflow_id(make_id: Callable[[str, int], str], saga: str) -> str:
@@ -127,10 +129,6 @@ def _copy_report_to_record(record: Record | None, step: StepReport) -> Record:
     record.state, record.changed, record.restoration = step.state, step.changed, step.restoration
     record.error = step.error or record.error
     return record
-
-
-_WORKFLOW_ONLY_STATES = frozenset({RecordState.IN_DOUBT, RecordState.ABSENT})
-"""States of steps that the ledger may not have: lost rows, and steps rejected before they started."""
 
 
 def _mark_undo_interrupted(context: SagaContext) -> None:

@@ -26,7 +26,7 @@ from rescind._core.protocol._report import (
 )
 from rescind._core.protocol._states import RecordState
 
-MAX_TABLE_ROWS = 30
+_MAX_TABLE_ROWS = 30
 
 _STATE_SYMBOLS = {
     RecordState.INTENDED: "…",
@@ -44,7 +44,7 @@ def render_step_table(
     headline: str, records: Sequence[Record], unlisted: StepCounts, *, key: str = ""
 ) -> list[str]:
     """Render a headline and the newest steps as Markdown lines. Other steps are only counted."""
-    shown = records[-MAX_TABLE_ROWS:]
+    shown = records[-_MAX_TABLE_ROWS:]
     waiting = [record.step for record in shown if record.waits]
     if waiting:
         headline = f"waits for approval: {', '.join(waiting)}"
@@ -84,7 +84,7 @@ def _render_approval_request(record: Record, pending: PendingApproval, step: str
     fields = request.items() if isinstance(request, dict) else [("request", request)]
     values = [
         (name, value if isinstance(value, str) else to_json(value).decode())
-        for name, value in list(fields)[:MAX_TABLE_ROWS]
+        for name, value in list(fields)[:_MAX_TABLE_ROWS]
     ]
     undo = "can be undone" if record.reversal and record.reversal.compensate else "can't be undone"
     approved_by = f"{'; '.join(pending.given) or 'none yet'}; needs {format_approver_count(pending.people)}"

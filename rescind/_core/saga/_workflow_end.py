@@ -1,4 +1,4 @@
-"""Ends a run's sagas before the workflow closes, and a handler's unwinds before the handler returns."""
+"""Wraps a workflow's run method and handlers, so that their sagas end or pass to the parent or the next run."""
 
 from __future__ import annotations
 

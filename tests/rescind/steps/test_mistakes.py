@@ -13,7 +13,8 @@ from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.worker import Replayer, UnsandboxedWorkflowRunner, Worker
 from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner, SandboxRestrictions
 
-from rescind import RescindPlugin, Saga, Tool, ToolRefused, undoable, undoable_remote
+from rescind import RescindPlugin, Saga, Tool, ToolRefused, saga_part, undoable, undoable_remote
+from rescind._core.adapters._undoable import CHILD_SAGA_WORKFLOWS
 from rescind._core.saga import _step
 from tests.rescind.sagas import Handle
 from tests.rescind.steps import forgetful_workflows
@@ -134,6 +135,82 @@ async def test_step_with_wrong_argument_is_refused(app: App, tool: Any, request_
             await (await app.start(run_step(tool, request_value))).result()
     assert (failed.value.cause.type, failed.value.cause.cause.type) == ("SagaUndone", "SagaRefused")
     assert fix in failed.value.cause.message
+
+
+async def test_step_with_activity_options_is_refused(app: App) -> None:
+    async def body() -> None:
+        async with Saga() as saga:
+            await saga.step(create_item, args=[Item()])
+
+    async with app.serve():
+        with pytest.raises(WorkflowFailureError) as failed:
+            await (await app.start(body)).result()
+    assert "workflow.execute_activity" in failed.value.cause.message
+
+
+async def test_commit_without_entering_the_block_is_refused(app: App) -> None:
+    async with app.serve():
+        with pytest.raises(WorkflowFailureError) as failed:
+            await (await app.start(lambda: Saga().commit())).result()
+    assert "async with Saga()" in failed.value.cause.message
+
+
+@saga_part
+@workflow.defn(sandboxed=False)
+class ChargeAsPart:
+    """Charges in its parent's saga, if it has one."""
+
+    @workflow.run
+    async def run(self) -> None:
+        await charge()
+
+
+@workflow.defn(sandboxed=False)
+class ChargeUndeclared:
+    """Only its parent's process declares it as a part."""
+
+    @workflow.run
+    async def run(self, result: Any) -> Any:
+        await charge()
+        return result
+
+
+CHILD_SAGA_WORKFLOWS.add("ChargeUndeclared")
+
+
+async def test_saga_part_without_plugin_waits_only_as_a_child_saga(app: App, bank: Bank) -> None:
+    plain, queue = await Client.connect(app.address, namespace=app.namespace), f"{app.queue}-part"
+
+    async def body() -> None:
+        child = await workflow.start_child_workflow(ChargeAsPart.run, id=queue, task_queue=queue)
+        workflow.instance().is_paused = True
+        await child
+
+    async with (
+        app.serve(),
+        Worker(plain, task_queue=queue, workflows=[ChargeAsPart], activities=bank.activities),
+    ):
+        handle = await app.start(in_saga(body))
+        await handle.execute_update(RunBody.wait_until_paused)
+        assert "RescindPlugin" in await wait_for_task_failure(plain.get_workflow_handle(queue))
+        await handle.terminate()
+        assert bank.payments == {}
+        await plain.execute_workflow(ChargeAsPart.run, id=f"{queue}-alone", task_queue=queue)
+    assert len(bank.payments) == 1
+
+
+@pytest.mark.parametrize("result", [None, "paid", {"result": 1}])
+async def test_child_that_completes_without_plugin_leaves_the_undo_incomplete(
+    app: App, bank: Bank, result: Any
+) -> None:
+    plain, queue = await Client.connect(app.address, namespace=app.namespace), f"{app.queue}-part"
+    body = in_saga(lambda: workflow.execute_child_workflow(ChargeUndeclared.run, result, task_queue=queue))
+    worker = Worker(plain, task_queue=queue, workflows=[ChargeUndeclared], activities=bank.activities)
+    async with app.serve(), worker:
+        with pytest.raises(WorkflowFailureError) as failed:
+            await (await app.start(body)).result()
+    assert (failed.value.cause.type, len(bank.payments)) == ("UndoIncomplete", 1)
+    assert "RescindPlugin" in failed.value.cause.message
 
 
 @pytest.mark.slow
