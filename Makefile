@@ -9,7 +9,7 @@ PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check 
 PYTHON ?=
 unexport PYTHONHOME PYTHONPATH PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo up down world test test-all check mypy pyright docs soak venv servers
+.PHONY: help demo up down world test test-all check lint mypy pyright docs soak venv servers
 
 # The markers are explained in pyproject.toml.
 LONG := slow or docker or browser
@@ -64,18 +64,21 @@ test: $(DEV_INSTALLED)
 # More would starve the tests with real deadlines on two cores.
 test-all: $(DEV_INSTALLED)
 	@$(call ensure_servers)
-	@$(BIN)/python -m pytest -m "$(LONG)" --numprocesses 4 --dist loadfile --no-loadscope-reorder
+	@$(BIN)/python -m pytest -m "$(LONG)" --numprocesses 4 --dist loadfile --no-loadscope-reorder \
+	  --durations 40
 
 soak: $(DEV_INSTALLED)
 	@$(call ensure_servers)
 	@RESCIND_SOAK=1 $(BIN)/python -m pytest -m "$(LONG)" --timeout=3600
 
-# The type checks cover the Sphinx extensions in docs/_ext, so they need Sphinx.
-check: $(DOCS_INSTALLED)
-	$(BIN)/ruff format --check .
-	$(BIN)/ruff check .
+check: lint
 	@$(MAKE) --no-print-directory --jobs=2 mypy pyright
 
+lint: $(DOCS_INSTALLED)
+	$(BIN)/ruff format --check .
+	$(BIN)/ruff check .
+
+# The type checks cover the Sphinx extensions in docs/_ext, so they need Sphinx.
 mypy: $(DOCS_INSTALLED)
 	$(BIN)/mypy
 

@@ -1,4 +1,4 @@
-"""The test stage of `.ci/run` fails whenever a test fails."""
+"""The test stage of `.ci/run` fails whenever a test, a check or the manual's build fails."""
 
 import os
 import shutil
@@ -25,6 +25,8 @@ def test_fails_once():
     assert is_rerun
 """
 MAKEFILE = """
+check docs:
+\t@echo "ran $@"; [ $@ != {failing_target} ]
 test:
 \t.venv/bin/python -m pytest test_quick.py
 test-all:
@@ -34,17 +36,22 @@ test-all:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("quick", "slow", "is_green"),
-    [(PASSES, PASSES, True), (LEAKS, PASSES, False), (PASSES, FAILS_ONCE, False)],
-    ids=["passing", "leak", "intermittent"],
+    ("quick", "slow", "failing_target", "is_green"),
+    [
+        pytest.param(PASSES, PASSES, "none", True, id="passing"),
+        pytest.param(LEAKS, PASSES, "none", False, id="leak"),
+        pytest.param(PASSES, FAILS_ONCE, "none", False, id="intermittent"),
+        pytest.param(PASSES, PASSES, "check", False, id="check"),
+        pytest.param(PASSES, PASSES, "docs", False, id="docs"),
+    ],
 )
-def test_exit_code(tmp_path, quick, slow, is_green):
+def test_exit_code(tmp_path, quick, slow, failing_target, is_green):
     """Both suites run once, and a failure in either fails the run even if it would pass alone."""
-    stage = (ROOT / ".ci/run").read_text().partition("\nmake check\n")[2]
+    stage = (ROOT / ".ci/run").read_text().partition("\nmake lint\n")[2]
     (tmp_path / ".venv").symlink_to(sys.prefix)
     shutil.copy(ROOT / "tests/leftovers.py", tmp_path / "conftest.py")
     (tmp_path / "pytest.ini").write_text("[pytest]\nfilterwarnings = error\n")
-    (tmp_path / "Makefile").write_text(MAKEFILE)
+    (tmp_path / "Makefile").write_text(MAKEFILE.format(failing_target=failing_target))
     (tmp_path / "test_quick.py").write_text(quick)
     (tmp_path / "test_slow.py").write_text(slow)
     result = subprocess.run(
@@ -56,4 +63,5 @@ def test_exit_code(tmp_path, quick, slow, is_green):
         check=False,
     )
     assert result.stdout.count("test session starts") == 2, result.stdout + result.stderr
+    assert {"ran check", "ran docs"} <= set(result.stdout.splitlines())
     assert (result.returncode == 0) is is_green, result.stdout
