@@ -3,14 +3,32 @@
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from typing_extensions import override
 
 from embedded import Description, Stack, environment
 from rescind_dev.postgres import binaries
-from rescind_dev.temporal import find_program
+from rescind_dev.processes import Program
+from rescind_dev.temporal import TemporalProgram, find_program
 from tests.support.machine_lock import alone
+
+
+class _SharedStack(Stack):
+    """Servers for thousands of task queues, whose separate metrics would cost Temporal processor time and memory."""
+
+    @override
+    def _prepare_temporal(
+        self, found: TemporalProgram, port: dict[str, int], environment: dict[str, str]
+    ) -> Program:
+        program = super()._prepare_temporal(found, port, environment)
+        options = [
+            f"--dynamic-config-value=metrics.breakdownBy{tag}=false"
+            for tag in ("TaskQueue", "Partition", "BuildID")
+        ]
+        return replace(program, command=[*program.command, *options])
 
 
 @pytest.fixture(scope="session")
@@ -18,7 +36,7 @@ def stack() -> Iterator[Description]:
     """All servers, with empty data and on free ports."""
     with tempfile.TemporaryDirectory(prefix="rescind-") as directory, ExitStack() as cleanup:
         with alone("start"):  # the other test servers choose their ports without a reservation
-            started = cleanup.enter_context(Stack(directory, ui_port=0))
+            started = cleanup.enter_context(_SharedStack(directory, ui_port=0))
         yield started.description
 
 
