@@ -11,13 +11,16 @@ from embedded.botocore_files import read_once
 from rescind_dev.user_directory import DIRECTORY_VARIABLE
 from tests.leftovers import nothing_left_open, pytest_collection_finish
 from tests.longest_first import pytest_collection_modifyitems
+from tests.support.app import connect_app, ledger_dsn
 from tests.support.application import application, empty_operations_queue, idle_application
 from tests.support.stack_fixture import stack, stack_environment
 
 __all__ = [
     "application",
+    "connect_app",
     "empty_operations_queue",
     "idle_application",
+    "ledger_dsn",
     "nothing_left_open",
     "pytest_collection_finish",
     "pytest_collection_modifyitems",

@@ -5,7 +5,6 @@ import os
 import pytest
 
 from tests.docs.pages import run_python, write_files
-from tests.rescind.conftest import ledger_dsn  # noqa: F401  (a fixture)
 from tests.rescind.namespaces import new_namespace
 
 SERVICES = """

@@ -9,20 +9,13 @@ import pytest
 from temporalio.client import Client
 from temporalio.worker import Worker
 
-from rescind import RescindPlugin
-from rescind.ledger import Ledger, install
+from rescind.ledger import Ledger
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import WORKFLOWS
 from tests.rescind.toy_world import TOOLS, WORLDS, World
+from tests.support.app import define_client
 
 NewWorker = Callable[..., AbstractAsyncContextManager[Worker]]
-
-
-@pytest.fixture(scope="session")
-def ledger_dsn(stack_environment: dict[str, str]) -> str:
-    """The worker role's DSN of an installed ledger."""
-    install(stack_environment["RESCIND_LEDGER_ADMIN_DSN"], workers=["rescind_ledger_worker"])
-    return stack_environment["RESCIND_LEDGER_DSN"]
 
 
 @pytest.fixture(scope="session")
@@ -32,11 +25,8 @@ async def ledger(ledger_dsn: str) -> AsyncIterator[Ledger]:
         yield opened
 
 
-@pytest.fixture(scope="session")
-async def client(stack_environment: dict[str, str], ledger_dsn: str) -> Client:
-    """A client of the dev server with the plugin and the toy tools."""
-    plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None)
-    return await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
+client = define_client(TOOLS, scope="session")
+"""A client of the dev server with the plugin and the toy tools."""
 
 
 @pytest.fixture

@@ -15,12 +15,12 @@ from activities.crm import SET_STATUS
 from activities.flights import BOOK_FLIGHT
 from activities.hotels import BOOK_ROOM, BOOK_ROOM_BLIND
 from activities.operations import NOTICES
-from rescind import RescindPlugin, SagaReport, Tool
-from rescind.ledger import install
+from rescind import SagaReport, Tool
 from rescind.plans import ExecutePlan
 from rescind.tools.smtp import SEND_EMAIL
 from rescind.tools.stripe import CREATE_INVOICE
 from tests.activities.fake_providers import FakeProviders, new_address, sandbox
+from tests.support.app import ConnectApp
 from workflows.book_trip import BookTrip
 from workflows.fulfil_order import FulfilOrder
 
@@ -80,15 +80,13 @@ def states(report: SagaReport) -> dict[str, str]:
 
 @pytest.fixture
 async def business(
-    sandbox: FakeProviders, stack_environment: dict[str, str], monkeypatch: pytest.MonkeyPatch
+    sandbox: FakeProviders, connect_app: ConnectApp, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[Business]:
     """The business with a worker at work, without a workflow cache, so that each task replays from the start."""
     operations = new_address()
     monkeypatch.setenv("RESCIND_OPERATIONS_WEBHOOK", "ops")
     monkeypatch.setenv("RESCIND_OPERATIONS_ADDRESS", operations)
-    install(stack_environment["RESCIND_LEDGER_ADMIN_DSN"], workers=["rescind_ledger_worker"])
-    plugin = RescindPlugin(TOOLS, ledger=stack_environment["RESCIND_LEDGER_DSN"], sweeping=None)
-    client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
+    client = await connect_app(TOOLS)
     made = Business(client, sandbox, operations)
     async with Worker(
         client,

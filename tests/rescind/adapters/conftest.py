@@ -9,15 +9,15 @@ import pytest
 from temporalio.client import Client
 from temporalio.worker import Worker
 
-from rescind import RescindPlugin
 from tests.rescind.adapters import providers
 from tests.rescind.adapters.congress import ACTIVITIES, InviteByHand, Lodge
 from tests.rescind.adapters.converted import Greet, GreetAndLeave, Invite
+from tests.support.app import ConnectApp
 
 
 @pytest.fixture(scope="module")
 async def congress(
-    stack_environment: dict[str, str], ledger_dsn: str, tmp_path_factory: pytest.TempPathFactory
+    connect_app: ConnectApp, tmp_path_factory: pytest.TempPathFactory
 ) -> AsyncIterator[Client]:
     """The client of a running worker on the queue `congress`.
 
@@ -28,8 +28,7 @@ async def congress(
     with pytest.MonkeyPatch.context() as patched:
         patched.setenv("PROVIDERS", str(folder / "world.sqlite"))
         providers.build()
-        plugin = RescindPlugin(ledger=ledger_dsn, sweeping=None)
-        client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
+        client = await connect_app()
         with ThreadPoolExecutor(20) as threads:
             async with Worker(
                 client,

@@ -3,10 +3,8 @@
 from collections.abc import AsyncIterator
 
 import pytest
-from temporalio.client import Client
 from temporalio.worker import Worker
 
-from rescind import RescindPlugin
 from rescind.planner import planner_activities
 from tests.rescind.agents.chat_scenarios import *  # noqa: F403
 from tests.rescind.agents.driver import TOOLS
@@ -14,14 +12,12 @@ from tests.rescind.agents.loop_workflows import MakeByLoop
 from tests.rescind.agents.scenarios import *  # noqa: F403
 from tests.rescind.agents.scenarios import Agent
 from tests.rescind.conftest import NewWorker
+from tests.support.app import define_client
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("worker")]
 
 
-@pytest.fixture(scope="session")
-async def client(stack_environment: dict[str, str], ledger_dsn: str) -> Client:
-    plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None)
-    return await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
+client = define_client(TOOLS, scope="session")
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """An agent of the OpenAI Agents SDK whose calls are steps: what it does stands together, or is taken back."""
 
 import os
-from collections.abc import AsyncIterator
 from datetime import timedelta
 from typing import Any
 
@@ -23,9 +22,9 @@ from tests.rescind.agents.framework_scenarios import *  # noqa: F403
 from tests.rescind.agents.openai_workflows import MakeByOpenAI
 from tests.rescind.agents.scenarios import *  # noqa: F403  (the tests that each framework has)
 from tests.rescind.agents.scenarios import ASKED, DONE, Agent, make
-from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import World
+from tests.support.app import define_worker
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("worker")]
 
@@ -49,11 +48,8 @@ async def client(stack_environment: dict[str, str], ledger_dsn: str, one_model: 
     return await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=plugins(ledger_dsn))
 
 
-@pytest.fixture
-async def worker(new_worker: NewWorker) -> AsyncIterator[Worker]:
-    """One worker, with a cache."""
-    async with new_worker(workflows=[MakeByOpenAI], max_cached_workflows=100) as running:
-        yield running
+worker = define_worker(workflows=[MakeByOpenAI], max_cached_workflows=100)
+"""One worker, with a cache."""
 
 
 @pytest.fixture

@@ -2,7 +2,6 @@
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator
 
 import pytest
 from pydantic_ai.durable_exec.temporal import PydanticAIPlugin
@@ -18,9 +17,9 @@ from tests.rescind.agents.framework_scenarios import *  # noqa: F403
 from tests.rescind.agents.scenarios import *  # noqa: F403  (the tests that each framework has)
 from tests.rescind.agents.scenarios import ASKED, DONE, Agent, make
 from tests.rescind.approvals.conftest import People
-from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas, get_undone_things
 from tests.rescind.toy_world import World
+from tests.support.app import define_worker
 
 pytestmark = pytest.mark.usefixtures("worker")
 
@@ -33,11 +32,8 @@ async def client(stack_environment: dict[str, str], ledger_dsn: str, one_model: 
     return await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=plugins)
 
 
-@pytest.fixture
-async def worker(new_worker: NewWorker) -> AsyncIterator[Worker]:
-    """One worker, with a cache: to replay each task took most of these tests' time."""
-    async with new_worker(workflows=[MakeByAgent], max_cached_workflows=100) as running:
-        yield running
+worker = define_worker(workflows=[MakeByAgent], max_cached_workflows=100)
+"""One worker, with a cache: to replay each task took most of these tests' time."""
 
 
 @pytest.fixture

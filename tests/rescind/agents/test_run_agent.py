@@ -1,20 +1,18 @@
 """Rescind's own agent: a model that sees what came of each step, and whose work stands only when it has finished."""
 
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
-from temporalio.worker import Worker
 
 from embedded.scripted_model import Http, Raw, Scripted, Words, calls
 from rescind.agents import AgentCheckInput, AgentDone, RunAgent, RunAgentInput
 from rescind.planner import planner_activities
 from tests.rescind.agents.scenarios import make
-from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas, get_undone_things
 from tests.rescind.toy_world import TOOLS, World
+from tests.support.app import define_worker
 
 pytestmark = pytest.mark.usefixtures("worker")
 
@@ -32,13 +30,8 @@ async def require_two_steps(params: AgentCheckInput) -> str | None:
     return None if len(params.report.steps) == 2 else "b is missing"
 
 
-@pytest.fixture
-async def worker(new_worker: NewWorker) -> AsyncIterator[Worker]:
-    """One worker that has the model's key, and replays each task from the start."""
-    async with new_worker(
-        workflows=[RunAgent], activities=[*planner_activities(TOOLS), require_two_steps]
-    ) as running:
-        yield running
+worker = define_worker(workflows=[RunAgent], activities=[*planner_activities(TOOLS), require_two_steps])
+"""One worker that has the model's key, and replays each task from the start."""
 
 
 async def test_another_way(model: Scripted, world: World, sagas: Sagas) -> None:

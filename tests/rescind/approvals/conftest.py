@@ -1,28 +1,22 @@
 """Workers over the toy world whose sagas wait for people."""
 
 import asyncio
-from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import Any
 
 import pytest
 from temporalio.client import WorkflowQueryFailedError, WorkflowUpdateFailedError
-from temporalio.worker import Worker
 
 from rescind import SagaReport
 from rescind._core.contract._errors import get_cause_message
 from rescind._core.protocol._report import PendingApproval
 from rescind.saga import QUERY
 from tests.rescind.approvals.gated_workflows import AskDeafly, AskPeople
-from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Handle, Sagas
+from tests.support.app import define_worker
 
-
-@pytest.fixture
-async def worker(new_worker: NewWorker) -> AsyncIterator[Worker]:
-    """One worker of these workflows."""
-    async with new_worker(workflows=[AskPeople, AskDeafly]) as running:
-        yield running
+worker = define_worker(workflows=[AskPeople, AskDeafly])
+"""One worker of these workflows."""
 
 
 @dataclass

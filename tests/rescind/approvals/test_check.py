@@ -1,24 +1,17 @@
 """The check before a call: the world is asked again after people have approved, and what it refuses is not called."""
 
-from collections.abc import AsyncIterator
-
 import pytest
-from temporalio.worker import Worker
 
 from rescind.ledger import SagaView
 from tests.rescind.approvals.conftest import People, lines
 from tests.rescind.approvals.gated_workflows import Asking, AskPeople
-from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import Behaviour, World
+from tests.support.app import define_worker
 
-
-@pytest.fixture(autouse=True)
-async def worker(new_worker: NewWorker) -> AsyncIterator[Worker]:
-    """One worker of these workflows."""
-    async with new_worker(workflows=[AskPeople, MakeThings]) as running:
-        yield running
+worker = define_worker(workflows=[AskPeople, MakeThings], autouse=True)
+"""One worker of these workflows."""
 
 
 def begun(view: SagaView, step: str) -> list[str]:

@@ -4,10 +4,9 @@ import asyncio
 
 import pytest
 from temporalio import workflow
-from temporalio.client import Client
 from temporalio.worker import Worker
 
-from rescind import RescindPlugin, Saga
+from rescind import Saga
 from rescind.tools.postgres import MIGRATE, Migrate
 from tests.activities.postgres_fixtures import database, run, server, snapshot
 from tests.rescind.approvals.conftest import People
@@ -27,11 +26,10 @@ class RunMigration:
 
 
 @pytest.fixture
-async def handle(stack_environment, ledger_dsn, sagas, database):
+async def handle(connect_app, sagas, database):
     run(database, "ALTER TABLE orders ADD note text")
     up, down = "ALTER TABLE orders DROP item, DROP note", "ALTER TABLE orders ADD item text, ADD note text"
-    plugin = RescindPlugin([MIGRATE], ledger=ledger_dsn, sweeping=None)
-    client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
+    client = await connect_app([MIGRATE])
     async with Worker(client, task_queue=sagas.task_queue, workflows=[RunMigration], max_cached_workflows=0):
         yield await sagas.start(RunMigration.run, Migrate(database="app", name="m", up=up, down=down))
 

@@ -6,16 +6,15 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import pytest
-from temporalio.client import Client, WorkflowFailureError
+from temporalio.client import WorkflowFailureError
 from temporalio.worker import Worker
 
-from rescind import RescindPlugin
 from rescind.ledger import Ledger
 from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.isolation.club import ACTIVITIES, MEMBERS, TOOLS, Member
 from tests.rescind.isolation.scripted import LateReward, Script, Scripted
-from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import Handle, Sagas, until
+from tests.support.app import ConnectApp
 
 
 @dataclass
@@ -78,12 +77,8 @@ class Club(Sagas):
 
 
 @pytest.fixture(scope="module")
-async def club_worker(stack_environment: dict[str, str], ledger_dsn: str) -> AsyncIterator[Worker]:
-    address = stack_environment["TEMPORAL_ADDRESS"]
-    plugin = RescindPlugin(
-        TOOLS.values(), ledger=ledger_dsn, ledger_connections=2, sweeping=None, quick_steps=True
-    )
-    client = await Client.connect(address, namespace=await new_namespace(address, "club"), plugins=[plugin])
+async def club_worker(connect_app: ConnectApp) -> AsyncIterator[Worker]:
+    client = await connect_app(TOOLS.values(), own_namespace="club", ledger_connections=2, quick_steps=True)
     async with Worker(
         client,
         task_queue="club",

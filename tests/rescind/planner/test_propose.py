@@ -12,11 +12,12 @@ from temporalio.client import Client, WorkflowExecutionStatus
 from temporalio.worker import Worker
 
 from embedded.scripted_model import HANG, KEY, Http, Raw, Scripted, Words
-from rescind import RescindPlugin, Tool
+from rescind import Tool
 from rescind.planner import ModelFailed, NotReady, PlanRequest, ProposePlan, planner_activities, propose
 from tests.rescind.planner.conftest import ALLOWED, Propose, make
 from tests.rescind.sagas import eventually
 from tests.rescind.toy_world import MAKE_THING, TOOLS, WORLDS
+from tests.support.app import ConnectApp
 from tests.support.cases import one_quick
 
 GOOD = {"steps": [make("a"), make("b", "a")]}
@@ -207,13 +208,10 @@ async def test_no_key_gets_into_the_history(model: Scripted, client: Client) -> 
     assert KEY not in history
 
 
-async def test_a_worker_of_the_application(
-    model: Scripted, stack_environment: dict[str, str], ledger_dsn: str
-) -> None:
+async def test_a_worker_of_the_application(model: Scripted, connect_app: ConnectApp) -> None:
     """With the plugin, in the sandbox and replayed at every task, the workflow does the same."""
     model.answers = [{"steps": [make("a", "nobody")]}, GOOD]
-    plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None, operations=False)
-    client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
+    client = await connect_app(TOOLS, operations=False)
     name = f"proposal-{uuid.uuid4()}"
     ask = PlanRequest(goal="make a and b", model="openai-chat:scripted", tools=ALLOWED)
     asking = Worker(

@@ -10,16 +10,17 @@ from typing import Annotated, Any
 import pytest
 from pydantic import Field
 from temporalio import activity
-from temporalio.client import Client, WorkflowHandle
+from temporalio.client import WorkflowHandle
 from temporalio.worker import Worker
 
-from rescind import Call, Request, RescindPlugin, SagaReport, Tool
+from rescind import Call, Request, SagaReport, Tool
 from rescind.evidence import Refused
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan, PlanDone
 from tests.rescind.conftest import NewWorker
 from tests.rescind.plans.sample_tools import TOOLS as YARD
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import TOOLS, WORLDS, Thing, World
+from tests.support.app import define_client
 
 TOLD = "toy.tell_world"
 
@@ -45,11 +46,8 @@ FIND_NAMED = Tool(
 )
 
 
-@pytest.fixture(scope="session")
-async def client(stack_environment: dict[str, str], ledger_dsn: str) -> Client:
-    """A client of the dev server with the plugin, the toy tools, one that is choosy about names, and the yard."""
-    plugin = RescindPlugin([*TOOLS, FIND_NAMED, *YARD], ledger=ledger_dsn, sweeping=None)
-    return await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
+client = define_client([*TOOLS, FIND_NAMED, *YARD], scope="session")
+"""A client of the dev server with the plugin, the toy tools, one that is choosy about names, and the yard."""
 
 
 @dataclass

@@ -11,11 +11,11 @@ from temporalio.client import Client, WorkflowFailureError
 from temporalio.common import RetryPolicy
 from temporalio.worker import Worker
 
-from rescind import RescindPlugin
 from rescind.reconciliation import Alert
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
+from tests.support.app import ConnectApp
 
 
 @activity.defn
@@ -79,15 +79,13 @@ async def test_a_failed_activity(
 
 @pytest.mark.parametrize("alerts", [[], [Pager()]])
 async def test_a_worker_whose_alerts_reach_nobody(
-    stack_environment: dict[str, str],
-    ledger_dsn: str,
+    connect_app: ConnectApp,
     task_queue: str,
     caplog: pytest.LogCaptureFixture,
     alerts: list[Pager],
 ) -> None:
     """It says so at its start, once for all workers of a plugin, and how to change that."""
-    plugin = RescindPlugin(ledger=ledger_dsn, sweeping=None, alerts=alerts)
-    client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
+    client = await connect_app(alerts=alerts)
     with caplog.at_level(logging.WARNING, "rescind"):
         for number in range(2):
             async with Worker(client, task_queue=f"{task_queue}-{number}", activities=[fail]) as worker:

@@ -8,13 +8,13 @@ import pytest
 from temporalio.client import Client
 from temporalio.worker import Worker
 
-from rescind import RescindPlugin
 from rescind.ledger import Ledger
 from rescind.reconciliation import AlertChannel, Pace
 from tests.rescind.reconciliation.driver import ReconciliationDriver
 from tests.rescind.reconciliation.receiver import FailingChannel, Receiver, Webhook, receiver
 from tests.rescind.toy_workflows import WORKFLOWS
 from tests.rescind.toy_world import TOOLS
+from tests.support.app import ConnectApp
 
 HASTY = Pace(
     alerts=(timedelta(seconds=3),),
@@ -34,18 +34,16 @@ def posts() -> Iterator[Receiver]:
 
 
 @pytest.fixture(scope="session")
-async def client(stack_environment: dict[str, str], ledger_dsn: str, posts: Receiver) -> Client:
+async def client(connect_app: ConnectApp, posts: Receiver) -> Client:
     """A client whose reconciliations do nothing by themselves within a test, beside the first alert."""
-    plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, alerts=[Webhook(posts.url)], pace=PATIENT, sweeping=None)
-    return await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
+    return await connect_app(TOOLS, alerts=[Webhook(posts.url)], pace=PATIENT)
 
 
 @pytest.fixture(scope="session")
-async def hasty_client(stack_environment: dict[str, str], ledger_dsn: str, posts: Receiver) -> Client:
+async def hasty_client(connect_app: ConnectApp, posts: Receiver) -> Client:
     """A client whose reconciliations try again every second, and that has a channel which never works."""
     channels: list[AlertChannel] = [FailingChannel(), Webhook(posts.url)]
-    plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, alerts=channels, pace=HASTY, sweeping=None)
-    return await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
+    return await connect_app(TOOLS, alerts=channels, pace=HASTY)
 
 
 @pytest.fixture

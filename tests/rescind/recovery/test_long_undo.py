@@ -6,17 +6,17 @@ from datetime import timedelta
 
 import psutil
 import pytest
-from temporalio.client import Client, WorkflowHandle
+from temporalio.client import WorkflowHandle
 from temporalio.worker import Worker
 
 from rescind._core._timings import TIMINGS
-from rescind._core.plugin._plugin import RescindPlugin
 from rescind._core.protocol._states import SagaState
 from rescind.ledger import Ledger
 from rescind.recovery import undo_id
 from tests.rescind.continued_workflows import WORKFLOWS, MakeInStages, Stages
 from tests.rescind.sagas import Handle, Sagas, eventually, get_undone_things
 from tests.rescind.toy_world import TOOLS, World
+from tests.support.app import ConnectApp
 
 pytestmark = pytest.mark.slow
 
@@ -32,12 +32,9 @@ def page() -> int:
 
 
 @pytest.fixture
-async def paging(
-    stack_environment: dict[str, str], ledger_dsn: str, ledger: Ledger, task_queue: str, page: int
-) -> AsyncIterator[Sagas]:
+async def paging(connect_app: ConnectApp, ledger: Ledger, task_queue: str, page: int) -> AsyncIterator[Sagas]:
     """Sagas of a worker, without a workflow cache, that undoes small pages."""
-    plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, undo_page=page, sweeping=None)
-    client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
+    client = await connect_app(TOOLS, undo_page=page)
     cached = 100 if SOAK else 0  # without one, two thousand steps would be replayed at each of them
     async with Worker(client, task_queue=task_queue, workflows=WORKFLOWS, max_cached_workflows=cached):
         yield Sagas(client, ledger, task_queue)

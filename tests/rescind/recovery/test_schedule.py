@@ -5,27 +5,20 @@ from datetime import timedelta
 
 import pytest
 from temporalio.client import (
-    Client,
     ScheduleActionExecutionStartWorkflow,
     ScheduleActionStartWorkflow,
     ScheduleOverlapPolicy,
 )
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind import RescindPlugin
 from rescind._core.recovery._sweep_workflow import SweepResult
 from rescind.recovery import SWEEP_ID, Sweeping, keep_sweeping
-from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import Sagas, until
 from tests.rescind.toy_world import TOOLS
+from tests.support.app import define_client
 
-
-@pytest.fixture(scope="module")
-async def client(stack_environment: dict[str, str], ledger_dsn: str) -> Client:
-    """A separate namespace: a sweep can outlive its deleted schedule, and would undo another file's sagas."""
-    address = stack_environment["TEMPORAL_ADDRESS"]
-    plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None)
-    return await Client.connect(address, namespace=await new_namespace(address, "schedule"), plugins=[plugin])
+client = define_client(TOOLS, own_namespace="schedule")
+"""A separate namespace: a sweep can outlive its deleted schedule, and would undo another file's sagas."""
 
 
 @pytest.mark.slow

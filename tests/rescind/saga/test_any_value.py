@@ -22,7 +22,6 @@ from rescind import (
     Call,
     Receipt,
     Request,
-    RescindPlugin,
     Restoration,
     Result,
     Saga,
@@ -35,6 +34,7 @@ from rescind.ledger import Ledger
 from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.approvals.conftest import People
 from tests.rescind.sagas import Sagas, eventually
+from tests.support.app import ConnectApp
 
 FORMLESS: list[JsonValue] = [{"cut": "caf\ud83d"}, [float("inf")]]
 """Values that models take and JSON has no form for."""
@@ -207,15 +207,12 @@ def cases(number: int) -> list[Case]:
 
 
 @pytest.fixture
-async def client(
-    stack_environment: dict[str, str], ledger_dsn: str, task_queue: str
-) -> AsyncIterator[Client]:
+async def client(connect_app: ConnectApp, task_queue: str) -> AsyncIterator[Client]:
     """A client whose worker knows the tool, and replays most tasks.
 
     With no cache at all the SDK drops local activities under load, as it warns itself (docs/guarantees.md).
     """
-    plugin = RescindPlugin([KEEP], ledger=ledger_dsn, sweeping=None)
-    opened = await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
+    opened = await connect_app([KEEP])
     async with Worker(opened, task_queue=task_queue, workflows=[KeepAll], max_cached_workflows=2):
         yield opened
 

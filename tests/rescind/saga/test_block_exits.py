@@ -1,18 +1,14 @@
 """Every way of leaving a saga or savepoint block either commits, compensates or pauses the workflow."""
 
 import asyncio
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
 from pydantic import ValidationError
 from temporalio import workflow
-from temporalio.client import Client, WorkflowFailureError, WorkflowUpdateFailedError
+from temporalio.client import WorkflowFailureError, WorkflowUpdateFailedError
 from temporalio.worker import Worker
 
-from rescind import RescindPlugin
-from tests.rescind.conftest import NewWorker
-from tests.rescind.namespaces import new_namespace
 from tests.rescind.saga.scripted import (
     BUG,
     COMMIT,
@@ -29,19 +25,12 @@ from tests.rescind.saga.scripted import (
 )
 from tests.rescind.sagas import Sagas, eventually, until
 from tests.rescind.toy_world import TOOLS, World
+from tests.support.app import define_client, define_worker
+
+client = define_client(TOOLS, own_namespace="exits")
 
 
-@pytest.fixture(scope="module")
-async def client(stack_environment: dict[str, str], ledger_dsn: str) -> Client:
-    address = stack_environment["TEMPORAL_ADDRESS"]
-    plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None)
-    return await Client.connect(address, namespace=await new_namespace(address, "exits"), plugins=[plugin])
-
-
-@pytest.fixture(autouse=True)
-async def worker(new_worker: NewWorker) -> AsyncIterator[None]:
-    async with new_worker(**WORKER):
-        yield
+worker = define_worker(**WORKER, autouse=True)
 
 
 CAUGHT = {

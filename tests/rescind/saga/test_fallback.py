@@ -1,18 +1,17 @@
 """A step that has acted, and of which the workflow was told otherwise, does not stand beside what takes its place."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from datetime import timedelta
 
 import pytest
 from pydantic import BaseModel
 from temporalio import workflow
-from temporalio.worker import Worker
 
 from rescind import Saga, SagaState, StepFailed
-from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import World
+from tests.support.app import define_worker
 from tests.support.cases import one_quick
 
 with workflow.unsafe.imports_passed_through():
@@ -87,11 +86,8 @@ class TakeAnother:
         return has
 
 
-@pytest.fixture(autouse=True)
-async def worker(new_worker: NewWorker) -> AsyncIterator[Worker]:
-    """A worker of this workflow, which replays at every task."""
-    async with new_worker(workflows=[TakeAnother]) as running:
-        yield running
+worker = define_worker(workflows=[TakeAnother], autouse=True)
+"""A worker of this workflow, which replays at every task."""
 
 
 @pytest.mark.parametrize("instead", ["b", None])

@@ -2,19 +2,15 @@
 
 import asyncio
 import json
-from collections.abc import AsyncIterator
 from datetime import timedelta
 from typing import Any
 
 import pytest
-from temporalio.client import Client, WorkflowUpdateFailedError
+from temporalio.client import WorkflowUpdateFailedError
 from temporalio.common import RetryPolicy
 
-from rescind import RescindPlugin
 from rescind.recovery import Sweeping
 from tests.forked import CommandResult, run
-from tests.rescind.conftest import NewWorker
-from tests.rescind.namespaces import new_namespace
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.saga.scripted import (
     COMMIT,
@@ -30,21 +26,15 @@ from tests.rescind.saga.scripted import (
 from tests.rescind.saga.test_live_details import details
 from tests.rescind.sagas import Sagas, eventually, until
 from tests.rescind.toy_world import TOOLS, World
+from tests.support.app import define_client, define_worker
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("worker")]
 
 
-@pytest.fixture(scope="module")
-async def client(stack_environment: dict[str, str], ledger_dsn: str) -> Client:
-    address = stack_environment["TEMPORAL_ADDRESS"]
-    plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None)
-    return await Client.connect(address, namespace=await new_namespace(address, "keyed"), plugins=[plugin])
+client = define_client(TOOLS, own_namespace="keyed")
 
 
-@pytest.fixture
-async def worker(new_worker: NewWorker) -> AsyncIterator[None]:
-    async with new_worker(**WORKER):
-        yield
+worker = define_worker(**WORKER)
 
 
 def order(key: str, *ending: Any, **options: Any) -> Any:

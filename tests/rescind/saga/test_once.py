@@ -1,17 +1,13 @@
 """The same case twice: a saga that may be done once begins only while no other one of its workflow id stands."""
 
-from collections.abc import AsyncIterator
-
-import pytest
 from temporalio import workflow
-from temporalio.worker import Worker
 
 from rescind import Saga
 from rescind.recovery import UndoSagaInput, start_undo
-from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import Plan
 from tests.rescind.toy_world import World
+from tests.support.app import define_worker
 
 with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy
@@ -30,11 +26,8 @@ class MakeOnce:
             await saga.commit()
 
 
-@pytest.fixture(autouse=True)
-async def worker(new_worker: NewWorker) -> AsyncIterator[Worker]:
-    """A worker of this workflow, which replays at every task."""
-    async with new_worker(workflows=[MakeOnce]) as running:
-        yield running
+worker = define_worker(workflows=[MakeOnce], autouse=True)
+"""A worker of this workflow, which replays at every task."""
 
 
 async def test_the_same_again(sagas: Sagas, world: World) -> None:

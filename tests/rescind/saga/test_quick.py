@@ -4,15 +4,15 @@ from collections.abc import AsyncIterator
 
 import pytest
 from temporalio import workflow
-from temporalio.client import Client
 from temporalio.worker import Worker
 
-from rescind import RescindPlugin, Saga
+from rescind import Saga
 from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.savepoint_workflows import FallbackInput, TryTwoWays
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, MakeTogether, Plan
 from tests.rescind.toy_world import TOOLS, World
+from tests.support.app import define_client
 
 with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy
@@ -50,11 +50,8 @@ class MakeThenTell:
             await saga.commit()
 
 
-@pytest.fixture(scope="module")
-async def client(stack_environment: dict[str, str], ledger_dsn: str) -> Client:
-    """A client whose workers run quick steps in the workflow task."""
-    plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None, operations=False, quick_steps=True)
-    return await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
+client = define_client(TOOLS, operations=False, quick_steps=True)
+"""A client whose workers run quick steps in the workflow task."""
 
 
 @pytest.fixture

@@ -1,18 +1,16 @@
 """Errors for which Temporal would close a workflow without its `finally`: the saga hears of them, and is undone."""
 
-from collections.abc import AsyncIterator
 from datetime import timedelta
 
 import pytest
 from temporalio import activity, workflow
 from temporalio.exceptions import ApplicationError
-from temporalio.worker import Worker
 
 from rescind import Saga
-from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_workflows import Plan
 from tests.rescind.toy_world import World
+from tests.support.app import define_worker
 
 with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy
@@ -69,11 +67,8 @@ class Count:
         return f"many in {world}"
 
 
-@pytest.fixture(autouse=True)
-async def worker(new_worker: NewWorker) -> AsyncIterator[Worker]:
-    """A worker of these workflows, which replays at every task."""
-    async with new_worker(workflows=[WaitInVain, Count], activities=[count]) as running:
-        yield running
+worker = define_worker(workflows=[WaitInVain, Count], activities=[count], autouse=True)
+"""A worker of these workflows, which replays at every task."""
 
 
 @pytest.mark.parametrize(

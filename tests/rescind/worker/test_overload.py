@@ -3,24 +3,22 @@
 import asyncio
 
 import pytest
-from temporalio.client import Client
 from temporalio.worker import Worker
 
-from rescind import RescindPlugin
 from tests.rescind.adapters import converted
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, Plan
 from tests.rescind.toy_world import TOOLS, World
+from tests.support.app import ConnectApp
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("tool", "call"), [("toy.make_in_thread", "make"), ("toy.count_in_thread", "count")])
 async def test_one_thread_for_five_tools(
-    stack_environment: dict[str, str], ledger_dsn: str, sagas: Sagas, world: World, tool: str, call: str
+    connect_app: ConnectApp, sagas: Sagas, world: World, tool: str, call: str
 ) -> None:
     """All complete, with one call each, though some wait longer than a tool's tries: that is no try."""
-    plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None, threads=1, operations=False)
-    client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
+    client = await connect_app(TOOLS, threads=1, operations=False)
     names = [f"slow-{number}" for number in range(5)]
     for name in names:
         world.plan[f"{call} {name}"] = ["slow"]

@@ -6,10 +6,10 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 import pytest
-from temporalio.client import Client, WorkflowFailureError
+from temporalio.client import WorkflowFailureError
 from temporalio.worker import Worker
 
-from rescind import Catalogue, Grade, RecordState, RescindPlugin
+from rescind import Catalogue, Grade, RecordState
 from rescind.mcp.declarations import DeclaredTools, find_bundled_declaration
 from rescind.mcp.declarations._actions import ActionRunner
 from rescind.plans import ExecutePlan, ExecutePlanInput, check
@@ -595,10 +595,9 @@ async def test_conformance(write, servers, admin_dsn) -> None:
 
 
 @pytest.fixture
-async def temporal(servers, stack_environment, ledger_dsn, task_queue):
+async def temporal(servers, connect_app, task_queue):
     tools = Catalogue([*servers["filesystem"].steps.tools, *servers["memory"].steps.tools])
-    plugin = RescindPlugin(tools, ledger=ledger_dsn, sweeping=None)
-    client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
+    client = await connect_app(tools)
     async with Worker(
         client, task_queue=task_queue, workflows=[Publish, ExecutePlan], max_cached_workflows=0
     ):

@@ -5,10 +5,8 @@ from pathlib import Path
 
 import pytest
 from jmespath.functions import Functions
-from temporalio.client import Client
 from temporalio.worker import Worker
 
-from rescind import RescindPlugin
 from rescind.mcp.declarations import DeclarationError, DeclaredTools, _grammar, load_declaration
 from rescind.mcp.declarations._functions import DeclarationFunctions
 from rescind.mcp.declarations._local import LOCAL_OPERATIONS
@@ -16,6 +14,7 @@ from rescind.testing import check_tool
 from tests.docs.pages import text, write_files
 from tests.rescind.mcp.declarations.crm import Crm
 from tests.rescind.mcp.declarations.support import connect
+from tests.support.app import ConnectApp
 
 PAGE = "docs/mcp-declarations.md"
 
@@ -49,17 +48,14 @@ async def test_the_example_conforms(tmp_path: Path, admin_dsn) -> None:
 
 
 @pytest.mark.slow
-async def test_the_samples_run(
-    tmp_path: Path, monkeypatch, stack_environment, ledger_dsn, task_queue
-) -> None:
+async def test_the_samples_run(tmp_path: Path, monkeypatch, connect_app: ConnectApp, task_queue) -> None:
     write_files(PAGE, tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     crm, workflow = Crm(), importlib.import_module("crm_workflow").RenameContact
     await crm.reset()
     async with connect(crm.server) as server:
         tools = await importlib.import_module("crm_tools").load_crm_tools(server, str(tmp_path / "crm.yaml"))
-        plugin = RescindPlugin(tools, ledger=ledger_dsn, sweeping=None)
-        client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
+        client = await connect_app(tools)
         async with Worker(client, task_queue=task_queue, workflows=[workflow]):
             await client.execute_workflow(workflow.run, "Bob", id=task_queue, task_queue=task_queue)
     assert crm.contacts[1].name == "Bob"
