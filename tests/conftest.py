@@ -13,6 +13,7 @@ from tests.leftovers import nothing_left_open, pytest_collection_finish
 from tests.longest_first import pytest_collection_modifyitems
 from tests.support.app import connect_app, ledger_dsn
 from tests.support.application import application, empty_operations_queue, idle_application
+from tests.support.short_waits import short_waits
 from tests.support.stack_fixture import stack, stack_environment
 
 __all__ = [
@@ -24,6 +25,7 @@ __all__ = [
     "nothing_left_open",
     "pytest_collection_finish",
     "pytest_collection_modifyitems",
+    "short_waits",
     "stack",
     "stack_environment",
 ]

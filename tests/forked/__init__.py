@@ -21,6 +21,8 @@ from typing_extensions import override
 
 ROOT = Path(__file__).parents[2]
 MAX_MESSAGE_BYTES = 1 << 20
+TIMING_OVERRIDES: dict[str, float] = {}
+"""Fields of `TIMINGS` to set in each forked program. An ordinary subprocess keeps the real values."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +121,13 @@ class _ForkedProcess(subprocess.Popen[str]):
         self.args, self.returncode = command, None
         self.stdin = self.stdout = self.stderr = None
         write_fd = os.dup(out.fileno()) if out else self._pipe()
-        job = {"args": command, "environment": dict(environment), "cwd": str(cwd), "session": session}
+        job = {
+            "args": command,
+            "environment": dict(environment),
+            "cwd": str(cwd),
+            "session": session,
+            "timings": TIMING_OVERRIDES,
+        }
         self._status_socket, status_sender = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with status_sender, Path(os.devnull).open() as devnull:
             files = [status_sender.fileno(), devnull.fileno(), write_fd, err.fileno() if err else write_fd]

@@ -16,6 +16,7 @@ from typing import Any
 
 import starter
 import worker
+from rescind._core._timings import TIMINGS
 from tests.forked import MAX_MESSAGE_BYTES
 from tests.rescind import toy_workflows
 from tests.rescind.recovery import shelf
@@ -70,6 +71,8 @@ def run_job(job: dict[str, Any], streams: list[int]) -> None:
     os.environ.clear()
     os.environ.update(job["environment"])
     os.chdir(job["cwd"])
+    for name, seconds in job["timings"].items():
+        setattr(TIMINGS, name, seconds)
     sys.stdin = open(0, closefd=False)  # noqa: SIM115  (a descriptor, which stays open)
     sys.stdout = open(1, "w", closefd=False)  # noqa: SIM115
     sys.stderr = open(2, "w", buffering=1, errors="backslashreplace", closefd=False)  # noqa: SIM115

@@ -30,6 +30,7 @@ async def _verify_journal(dsn: str) -> None:
         assert (await ledger.verify()).differences == []
 
 
+@pytest.mark.usefixtures("short_waits")
 async def test_lost_writes_are_restored_from_history(stack_environment: dict[str, str]) -> None:
     """The worker is replaced too, so only Temporal knows what happened."""
     with run_replicated_ledger() as pair:
@@ -83,6 +84,7 @@ async def test_lost_writes_are_restored_from_history(stack_environment: dict[str
         await _verify_journal(pair.dsn)
 
 
+@pytest.mark.usefixtures("short_waits")
 async def test_locks_order_and_approvers_are_restored(stack_environment: dict[str, str]) -> None:
     """No worker remembers the quick steps, whose requests are not in the history."""
     with run_replicated_ledger() as pair:
@@ -132,6 +134,7 @@ async def test_no_saga_of_a_surviving_worker_fails(
         await _verify_journal(pair.dsn)
 
 
+@pytest.mark.usefixtures("short_waits")
 async def test_a_call_without_any_record_is_not_repeated(stack_environment: dict[str, str]) -> None:
     """The attempt number is the only trace. A lookup resolves the step; without one it is in doubt."""
     with run_replicated_ledger() as pair:
@@ -153,6 +156,7 @@ async def test_a_call_without_any_record_is_not_repeated(stack_environment: dict
             await eventually(lambda: bank.pager.was_alerted(blind), within=60)
 
 
+@pytest.mark.usefixtures("short_waits")
 async def test_an_undetected_loss_is_reported_and_repaired_on_request(
     stack_environment: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
