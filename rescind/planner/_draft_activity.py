@@ -31,7 +31,7 @@ def planner_activities(tools: Iterable[Tool[Any, Any]]) -> list[Callable[..., An
     catalogue = list(tools)
 
     @activity.defn(name=ASK_MODEL)
-    async def ask_model(params: Question) -> PlanDraftResult:
+    async def draft_plan(params: Question) -> PlanDraftResult:
         allowed = [tool for tool in catalogue if tool.name in params.ask.tools]
         metadata = entries(allowed)
         try:
@@ -47,7 +47,7 @@ def planner_activities(tools: Iterable[Tool[Any, Any]]) -> list[Callable[..., An
             return make_no_plan_result(str(error))
         return validate_draft(draft, params, allowed)
 
-    return [ask_model, request_model_turn]
+    return [draft_plan, request_model_turn]
 
 
 MAX_DRAFT_BYTES = 64_000

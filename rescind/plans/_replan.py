@@ -124,7 +124,7 @@ class Replanner:
             return []
         self._replan_count += 1
         replan = await self._request_replan(options, self._executor.get_progress(failures))
-        return await self._record_and_approve(replan, failures, ask=not options.approved)
+        return await self._record_and_approve(replan, failures, needs_approval=not options.approved)
 
     async def _request_replan(
         self, options: _payloads.ReplanOptions, progress: _payloads.PlanProgress
@@ -161,7 +161,7 @@ class Replanner:
         return _ReplannedSteps(step_ids, steps, validation.stages, validation.dry_run, recorded)
 
     async def _record_and_approve(
-        self, replan: _ReplannedSteps, failures: Mapping[str, StepFailed], *, ask: bool
+        self, replan: _ReplannedSteps, failures: Mapping[str, StepFailed], *, needs_approval: bool
     ) -> list[list[str]]:
         """Record the replan, or why there is none, as a step. Return no stages if it is absent or not approved."""
         first = next(iter(failures.values()))
@@ -174,7 +174,9 @@ class Replanner:
             steps=replan.steps,
         )
         try:
-            await self._saga.step(REPLAN_TOOL, request, name="go_on", ask=ask and bool(replan.steps))
+            await self._saga.step(
+                REPLAN_TOOL, request, name="go_on", ask=needs_approval and bool(replan.steps)
+            )
         except StepFailed:
             return []
         self._executor.replace_pending_steps(replan.steps)

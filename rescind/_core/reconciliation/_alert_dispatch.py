@@ -23,7 +23,7 @@ from rescind._core.reconciliation._payloads import (
     get_suggested_action,
 )
 
-AlertSender = Callable[[str, Alert, timedelta], Awaitable[None]]
+_AlertSender = Callable[[str, Alert, timedelta], Awaitable[None]]
 
 
 class SendAlertInput(FrozenModel):
@@ -50,7 +50,7 @@ class AlertDispatcher:
         was_interrupted: Whether an alert was cancelled before every channel delivered it.
     """
 
-    def __init__(self, params: ReconcileInput, send: AlertSender, progress: ReconciliationProgress) -> None:
+    def __init__(self, params: ReconcileInput, send: _AlertSender, progress: ReconciliationProgress) -> None:
         self.delivery_errors: dict[str, str] = {}
         self.was_interrupted = False
         self._params, self._send, self._progress = params, send, progress

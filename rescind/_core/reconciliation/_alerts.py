@@ -17,6 +17,8 @@ from rescind._core.protocol._system_workflows import format_undo_reason
 MAX_ALERT_ITEMS = 30
 """Maximum number of steps or findings listed in an alert. The rest are only counted."""
 
+_DEFAULT_PORTS = {"http": ":80", "https": ":443"}
+
 
 class Severity(StrEnum):
     """Alert severity: CRITICAL if an irreversible step is still applied, otherwise HIGH."""
@@ -225,6 +227,3 @@ def resolve_console_url(url: str | None) -> str | None:
             "host without a path, such as https://rescind.example.com."
         )
     return origin.removesuffix(_DEFAULT_PORTS[parts.scheme])
-
-
-_DEFAULT_PORTS = {"http": ":80", "https": ":443"}

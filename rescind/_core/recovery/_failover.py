@@ -29,7 +29,6 @@ from rescind._core.worker._start_recovery import request_recovery
 
 _LOG = logging.getLogger(__name__)
 
-
 _MAX_CLOCK_SKEW = timedelta(minutes=1)
 
 
@@ -47,9 +46,8 @@ async def repair_ledger(
             activities = await scan_histories(
                 client, status.complete_at - _MAX_CLOCK_SKEW, skip_unreadable=skip_unreadable
             )
-            await asyncio.sleep(
-                TIMINGS.failover_report_seconds
-            )  # workers report the attempts that the scan has counted
+            # Workers report the attempts that the scan has counted.
+            await asyncio.sleep(TIMINGS.failover_report_seconds)
             await rebuilder.apply(activities)
             await _wait_for_tool_settings(ledger, namespace_id)
             await ledger.compare(namespace_id, await fetch_sweep_count(client), is_look=False)

@@ -1,4 +1,7 @@
-"""Repeats the ledger writes of the activities in Temporal's histories. Writes that were not lost change nothing."""
+"""Brings the ledger back in sync with Temporal's histories, after a failover or the restore of a backup.
+
+The ledger writes of recent activities are repeated. Writes that were not lost change nothing.
+"""
 
 from __future__ import annotations
 

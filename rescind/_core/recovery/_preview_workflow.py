@@ -27,7 +27,6 @@ PREVIEW_UNDO_WORKFLOW = "rescind.PreviewUndo"
 
 _PREVIEW_TIMEOUT = timedelta(minutes=2)
 
-
 MAX_CONCURRENT_CHECKS = 5
 
 

@@ -28,6 +28,18 @@ _MAX_CHILDREN_CHECKED = 10
 
 _SCHEDULED = PendingActivityState.PENDING_ACTIVITY_STATE_SCHEDULED
 
+_UNRUNNABLE_ALERT_ATTEMPTS = 5
+"""Fewer rejected attempts than this can be caused by a rolling upgrade."""
+
+# Matched against the Temporal SDK's error messages.
+_UNRUNNABLE_ERROR_FRAGMENTS = ("is not registered on this worker", "Failed decoding arguments")
+
+_FAILURE_ALERT_ATTEMPTS = 100
+"""Failures of one activity before operators are alerted. About an hour with most retry policies."""
+
+_INFRASTRUCTURE_FAILURE_TYPES = frozenset({"LedgerUnavailable", "InFlight", "Overloaded", "WaitingForSaga"})
+"""Failures caused by Rescind's own infrastructure, which operators learn about in other ways."""
+
 
 @dataclass(frozen=True)
 class ProgressCheck:
@@ -40,12 +52,11 @@ class ProgressCheck:
     async def find_stall(self, run: WorkflowExecutionDescription | None) -> SweepFinding | None:
         """Return the most specific reason why the saga makes no progress, or None if it does or need not."""
         runs = await self._add_children(run) if run and run.status is WorkflowExecutionStatus.RUNNING else []
-        for workflow_id, pending in (
-            (run.id, pending) for run in runs for pending in self._list_activities(run)
-        ):
-            await decode_failure_messages(
-                pending.last_failure, get_workflow_converter(self.client, workflow_id)
-            )
+        for each in runs:
+            for pending in self._list_activities(each):
+                await decode_failure_messages(
+                    pending.last_failure, get_workflow_converter(self.client, each.id)
+                )
         if finding := next(filter(None, map(self._check_run, runs)), None):
             return finding
         return self._check_undo(runs) or self._check_locks()
@@ -103,10 +114,8 @@ class ProgressCheck:
         ]
 
     def _check_run(self, run: WorkflowExecutionDescription) -> SweepFinding | None:
-        failures, activities = (
-            run.raw_description.pending_workflow_task.attempt - 1,
-            self._list_activities(run),
-        )
+        failures = run.raw_description.pending_workflow_task.attempt - 1
+        activities = self._list_activities(run)
         is_system = run.task_queue in OPERATIONS_QUEUES
         if failures >= self.sweeping.stalled_after:
             if is_system:
@@ -157,16 +166,6 @@ def _describe_unstarted_task(
     return None
 
 
-_UNRUNNABLE_ALERT_ATTEMPTS = 5
-"""Fewer rejected attempts than this can be caused by a rolling upgrade."""
-
-# Matched against the Temporal SDK's error messages.
-_UNRUNNABLE_ERROR_FRAGMENTS = ("is not registered on this worker", "Failed decoding arguments")
-
-_FAILURE_ALERT_ATTEMPTS = 100
-"""Failures of one activity before operators are alerted. About an hour with most retry policies."""
-
-
 def _describe_failing_activity(activities: Sequence[PendingActivityInfo]) -> str | None:
     for pending in activities:
         name, failure, failures = pending.activity_type.name, pending.last_failure, pending.attempt - 1
@@ -180,7 +179,3 @@ def _describe_failing_activity(activities: Sequence[PendingActivityInfo]) -> str
             last_error = truncate_and_escape(failure.message)
             return f"the activity {name!r} has failed {failures} times, the last with: {last_error}"
     return None
-
-
-_INFRASTRUCTURE_FAILURE_TYPES = frozenset({"LedgerUnavailable", "InFlight", "Overloaded", "WaitingForSaga"})
-"""Failures caused by Rescind's own infrastructure, which operators learn about in other ways."""

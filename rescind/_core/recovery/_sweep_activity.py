@@ -39,10 +39,8 @@ _MAX_CONCURRENT_RPCS = 10
 
 _MAX_LISTED_SAGAS = 50
 
-
 _SWEEP_TIME_BUDGET = timedelta(minutes=4)
 """A sweep starts no new page after this long, because its activity times out after five minutes."""
-
 
 _TRANSIENT_RPC_STATUSES = (
     RPCStatusCode.UNAVAILABLE,
@@ -83,13 +81,13 @@ class Sweeper:
         params: SweepInput,
         alerting: AlertConfig,
         *,
-        longest: timedelta = _SWEEP_TIME_BUDGET,
+        time_budget: timedelta = _SWEEP_TIME_BUDGET,
     ) -> None:
         self.runtime, self.client, self.params, self.alerting = runtime, client, params, alerting
         self.tally = _SweepTally()
         self.sweep_count = 0
         self._recovery = SagaRecovery(client, runtime.ledger, params.sweeping.grace)
-        self._deadline = time.monotonic() + longest.total_seconds()
+        self._deadline = time.monotonic() + time_budget.total_seconds()
         self._rpc_slots = asyncio.Semaphore(_MAX_CONCURRENT_RPCS)
 
     async def run(self) -> SweepResult:
@@ -115,13 +113,13 @@ class Sweeper:
         self.tally.findings += _sweep_alerts.unswept_namespace_findings(
             await self.runtime.ledger.unattended(self.runtime.namespace_id, TIMINGS.unswept_namespace_age)
         )
-        return self._add_alert_state(self._build_result(next_after), round_over=not next_after)
+        return self._add_alert_state(self._build_result(next_after), is_pass_complete=not next_after)
 
     def _skip_sweep(self, finding: SweepFinding | None) -> SweepResult:
         """End the sweep without acting on a ledger that may lack writes, preserving Temporal's count."""
         self.tally.findings += [finding] if finding else []
         result = SweepResult(looks=self.params.looks or 0, next_after=self.params.after)
-        return self._add_alert_state(result, round_over=False)
+        return self._add_alert_state(result, is_pass_complete=False)
 
     async def _sweep_pages(self, after: str) -> str:
         """Sweep pages until none remain or time runs out. Return the cursor for the next sweep."""
@@ -252,11 +250,11 @@ class Sweeper:
             stalled=tally.stalled[:_MAX_LISTED_SAGAS],
         )
 
-    def _add_alert_state(self, result: SweepResult, *, round_over: bool) -> SweepResult:
+    def _add_alert_state(self, result: SweepResult, *, is_pass_complete: bool) -> SweepResult:
         """Add the findings and any due alert to the result. The alert is always logged too."""
         pace, previous, findings = self.alerting.pace, self.params.asking, self.tally.findings
         sweeper = f"the sweeper of the namespace {self.client.namespace}"
-        merged = previous.merge_findings(findings, round_over=round_over)
+        merged = previous.merge_findings(findings, is_pass_complete=is_pass_complete)
         alert_state, alert = merged.take_due_alert(previous, sweeper, pace)
         if alert is not None:
             activity.logger.log(logging.ERROR if alert.number else logging.WARNING, alert.text)

@@ -23,10 +23,15 @@ from rescind._core.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, Pace, S
 from rescind._core.recovery._claim_activity import format_duration
 from rescind._core.saga._scheduling import start_internal_activity
 
-SWEEP_ALERT_WORKFLOW = "rescind.Ask"
+_SWEEP_ALERT_WORKFLOW = "rescind.Ask"
 
-SWEEP_ALERT_WORKFLOW_ID = "rescind-ask"
+_SWEEP_ALERT_WORKFLOW_ID = "rescind-ask"
 """A fixed ID, so that only one alert is sent at a time."""
+
+_MAX_OPEN_FINDINGS = 100
+"""Further findings are reported once earlier ones are resolved."""
+
+_MAX_EXAMPLE_SAGAS = 3
 
 
 class SweepAlertInput(FrozenModel):
@@ -37,7 +42,7 @@ class SweepAlertInput(FrozenModel):
     limit: timedelta
 
 
-@workflow.defn(name=SWEEP_ALERT_WORKFLOW)
+@workflow.defn(name=_SWEEP_ALERT_WORKFLOW)
 class SendSweepAlert:
     """Sends one alert to every channel. A failed delivery is logged and covered by the next reminder."""
 
@@ -52,9 +57,9 @@ async def start_sweep_alert(params: SweepAlertInput) -> bool:
     """Start the alert workflow without awaiting it. Return False if the previous alert is still being sent."""
     try:
         await workflow.start_child_workflow(
-            SWEEP_ALERT_WORKFLOW,
+            _SWEEP_ALERT_WORKFLOW,
             params,
-            id=SWEEP_ALERT_WORKFLOW_ID,
+            id=_SWEEP_ALERT_WORKFLOW_ID,
             parent_close_policy=ParentClosePolicy.ABANDON,
             cancellation_type=ChildWorkflowCancellationType.ABANDON,
             id_reuse_policy=WorkflowIDReusePolicy.ALLOW_DUPLICATE,
@@ -79,10 +84,6 @@ async def _send_to_channel(params: SweepAlertInput, channel: str) -> str | None:
     return None
 
 
-_MAX_OPEN_FINDINGS = 100
-"""Further findings are reported once earlier ones are resolved."""
-
-
 class SweepAlertState(FrozenModel):
     """Alert state that the schedule carries from one sweep to the next.
 
@@ -98,20 +99,20 @@ class SweepAlertState(FrozenModel):
     alerts: int = 0
     next_alert: datetime | None = None
 
-    def merge_findings(self, findings: Sequence[SweepFinding], *, round_over: bool) -> SweepAlertState:
+    def merge_findings(self, findings: Sequence[SweepFinding], *, is_pass_complete: bool) -> SweepAlertState:
         """Return the state after another sweep. A new finding restarts the alert schedule."""
         known = {finding.key for finding in self.open}
         latest = {finding.key: finding for finding in findings}
         new = [finding for key, finding in latest.items() if key not in known]
         seen = {*self.seen, *latest}
         open_ = [latest.get(finding.key, finding) for finding in self.open] + new
-        if round_over:
+        if is_pass_complete:
             open_ = [finding for finding in open_ if finding.key in seen]
         open_ = open_[:_MAX_OPEN_FINDINGS]
         is_new = any(finding.key not in known for finding in open_)
         return SweepAlertState(
             open=open_,
-            seen=[] if round_over else [finding.key for finding in open_ if finding.key in seen],
+            seen=[] if is_pass_complete else [finding.key for finding in open_ if finding.key in seen],
             alerts=0 if is_new else self.alerts,
             next_alert=None if is_new else self.next_alert,
         )
@@ -142,9 +143,6 @@ class SweepAlertState(FrozenModel):
             total=len(self.open),
             questions=self.open[:MAX_ALERT_ITEMS],
         )
-
-
-_MAX_EXAMPLE_SAGAS = 3
 
 
 def missing_workflows_finding(sagas: Sequence[str], scanned: int) -> SweepFinding:

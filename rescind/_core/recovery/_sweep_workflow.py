@@ -1,4 +1,4 @@
-"""The sweep workflow, its settings and its payloads."""
+"""The sweep workflow with its settings and payloads, and the schedule that runs it."""
 
 from __future__ import annotations
 
@@ -36,6 +36,17 @@ from rescind._core.saga._scheduling import start_internal_activity
 from rescind._core.worker._start_recovery import DEFAULT_GRACE
 
 _DEFAULT_NO_PROGRESS_AFTER = timedelta(minutes=5)
+
+SWEEP_WORKFLOW = "rescind.Sweep"
+
+SWEEP_ID = "rescind-sweep"
+"""The ID of the sweep schedule in each namespace, and the prefix of its workflow IDs."""
+
+_SCHEDULE_UNREADABLE_STATUSES = (
+    RPCStatusCode.NOT_FOUND,
+    RPCStatusCode.PERMISSION_DENIED,
+    RPCStatusCode.UNIMPLEMENTED,
+)
 
 
 class Sweeping(FrozenModel, extra="forbid"):
@@ -147,8 +158,6 @@ SWEEP_ACTIVITY = ActivitySpec(
 )
 """After three failed attempts, the next scheduled sweep resumes from the last successful one."""
 
-SWEEP_WORKFLOW = "rescind.Sweep"
-
 
 @workflow.defn(name=SWEEP_WORKFLOW)
 class SweepWorkflow:
@@ -170,10 +179,6 @@ class SweepWorkflow:
         if result.ask is None or not result.ask.channels or await start_sweep_alert(result.ask):
             return result
         return result.model_copy(update={"asking": result.asking.mark_undelivered(last.asking)})
-
-
-SWEEP_ID = "rescind-sweep"
-"""The ID of the sweep schedule in each namespace, and the prefix of its workflow IDs."""
 
 
 async def keep_sweeping(client: Client, sweeping: Sweeping) -> None:
@@ -220,13 +225,6 @@ def _build_schedule(sweeping: Sweeping) -> Schedule:
         # Workers of every release compare this note to detect changed settings. Do not reword it.
         state=ScheduleState(note=f"kept by Rescind's workers with {sweeping.model_dump_json()}"),
     )
-
-
-_SCHEDULE_UNREADABLE_STATUSES = (
-    RPCStatusCode.NOT_FOUND,
-    RPCStatusCode.PERMISSION_DENIED,
-    RPCStatusCode.UNIMPLEMENTED,
-)
 
 
 async def fetch_sweep_count(client: Client) -> int | None:

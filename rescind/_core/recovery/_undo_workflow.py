@@ -62,7 +62,6 @@ _UNDO_APPROVAL_TOOL = "rescind.undo"
 
 _REQUIRED_APPROVERS = 2
 
-
 _MAX_LISTED_CRITICAL_STEPS = 30
 
 
@@ -112,7 +111,7 @@ def _build_approval_request(params: UndoSagaInput, critical: list[str]) -> dict[
     }
 
 
-async def wait_for_undo_approval(context: SagaContext, params: UndoSagaInput, critical: list[str]) -> None:
+async def _wait_for_undo_approval(context: SagaContext, params: UndoSagaInput, critical: list[str]) -> None:
     """Wait until an approver other than the requester sends the `approve` Update.
 
     Raises:
@@ -182,7 +181,7 @@ class UndoSagaWorkflow:
         self._context = SagaContext.from_claimed_saga(
             params.saga, claim.seen, [], whole=False, queue=self._choose_ledger_queue(params)
         )
-        await wait_for_undo_approval(self._context, params, claim.critical)
+        await _wait_for_undo_approval(self._context, params, claim.critical)
 
     async def _undo_page(self, params: UndoSagaInput, claim: ClaimSagaResult) -> SagaReport | UndoSagaInput:
         whole = params.steps is None
@@ -212,10 +211,8 @@ class UndoSagaWorkflow:
 
 
 async def _claim_saga(params: UndoSagaInput, queues: StepQueues) -> ClaimSagaResult:
-    claim, summary = (
-        params.model_copy(update={"workflow_version": SYSTEM_WORKFLOW_VERSION}),
-        f"take over {params.saga}",
-    )
+    claim = params.model_copy(update={"workflow_version": SYSTEM_WORKFLOW_VERSION})
+    summary = f"take over {params.saga}"
     try:
         return await queues.run_with_fallback(
             params.task_queue,

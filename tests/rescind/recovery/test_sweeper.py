@@ -302,7 +302,7 @@ async def test_look_without_time(toolbox: WorkerRuntime, client: Client, ledger:
     """It ends behind a page, and says where the next one begins."""
     sagas = await left_behind(ledger, toolbox, *(f"~~{uuid.uuid4()}" for _ in range(3)))
     order = SweepInput(sweeping=Sweeping(limit=2), after=f"{toolbox.namespace_id}/~~")
-    swept = await Sweeper(toolbox, client, order, AlertConfig(), longest=timedelta(0)).run()
+    swept = await Sweeper(toolbox, client, order, AlertConfig(), time_budget=timedelta(0)).run()
     assert (swept.looked_at, swept.next_after) == (2, sorted(sagas)[1])
 
 
