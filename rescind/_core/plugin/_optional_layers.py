@@ -67,7 +67,7 @@ def create_layer_activities(runtime: WorkerRuntime) -> Activities:
     """Return the layers' activities that belong to no tool."""
 
     def serve(layer: str, names: Iterable[str]) -> Activities:
-        inputs = dict.fromkeys(names, _JsonInput)
+        inputs: dict[str, type[BaseModel]] = dict.fromkeys(names, _JsonInput)
         return _serve(layer, inputs, lambda: _import_layer(layer).create_activities(runtime))
 
     return [function for item in _ACTIVITY_NAMES_BY_LAYER.items() for function in serve(*item)]
