@@ -156,6 +156,7 @@ def _fail_unrecorded_child(
         "Undo them manually, and add the plugin to that worker"
     )
     record.is_saga = False  # no steps of its own stand for it in an unwind
+    context.unrecorded_children.append(record)
     context.add_untracked_calls([workflow_type])
     context.set_state(record, RecordState.IN_DOUBT, error=message)
     _raise_child_failure(record, ApplicationError(message, type="StepNotRegistered", non_retryable=True))

@@ -16,6 +16,7 @@ from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner, SandboxR
 from rescind import RescindPlugin, Saga, Tool, ToolRefused, saga_part, undoable, undoable_remote
 from rescind._core.adapters._undoable import CHILD_SAGA_WORKFLOWS
 from rescind._core.saga import _step
+from rescind.ledger import Ledger
 from tests.rescind.sagas import Handle
 from tests.rescind.steps import forgetful_workflows
 from tests.rescind.steps.app import SECOND, App, RunBody, call, get_outcome, in_saga, pause
@@ -201,16 +202,17 @@ async def test_saga_part_without_plugin_waits_only_as_a_child_saga(app: App, ban
 
 @pytest.mark.parametrize("result", [None, "paid", {"result": 1}])
 async def test_child_that_completes_without_plugin_leaves_the_undo_incomplete(
-    app: App, bank: Bank, result: Any
+    app: App, bank: Bank, ledger: Ledger, result: Any
 ) -> None:
     plain, queue = await Client.connect(app.address, namespace=app.namespace), f"{app.queue}-part"
     body = in_saga(lambda: workflow.execute_child_workflow(ChargeUndeclared.run, result, task_queue=queue))
     worker = Worker(plain, task_queue=queue, workflows=[ChargeUndeclared], activities=bank.activities)
     async with app.serve(), worker:
         with pytest.raises(WorkflowFailureError) as failed:
-            await (await app.start(body)).result()
+            await (handle := await app.start(body)).result()
     assert (failed.value.cause.type, len(bank.payments)) == ("UndoIncomplete", 1)
-    assert "RescindPlugin" in failed.value.cause.message
+    assert "RescindPlugin" in failed.value.cause.details[0]["steps"][0]["error"]
+    assert any(handle.id in unresolved.id for unresolved in await ledger.desk(limit=1_000))
 
 
 @pytest.mark.slow
