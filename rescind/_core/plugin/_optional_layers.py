@@ -67,7 +67,7 @@ def create_layer_activities(runtime: WorkerRuntime) -> Activities:
     """Return the layers' activities that belong to no tool."""
 
     def serve(layer: str, names: Iterable[str]) -> Activities:
-        inputs: dict[str, type[BaseModel]] = dict.fromkeys(names, _JsonInput)
+        inputs = dict.fromkeys(names, _JsonInput)
         return _serve(layer, inputs, lambda: _import_layer(layer).create_activities(runtime))
 
     return [function for item in _ACTIVITY_NAMES_BY_LAYER.items() for function in serve(*item)]
@@ -81,7 +81,7 @@ def create_layer_tool_activities(create: Callable[[str], Activities]) -> dict[st
     }
 
 
-def _serve(layer: str, inputs: Mapping[str, type[BaseModel]], create: Callable[[], Activities]) -> Activities:
+def _serve(layer: str, inputs: Mapping[str, type], create: Callable[[], Activities]) -> Activities:
     """Return the activities if the program has imported their layer, and otherwise proxies with the same names."""
     if layer in sys.modules:
         return create()
@@ -90,7 +90,7 @@ def _serve(layer: str, inputs: Mapping[str, type[BaseModel]], create: Callable[[
 
 
 def _create_proxy(
-    layer: str, name: str, input_type: type[BaseModel], create: Callable[[], Activities]
+    layer: str, name: str, input_type: type, create: Callable[[], Activities]
 ) -> Callable[..., Any]:
     async def proxy(params: BaseModel) -> Any:
         await asyncio.to_thread(_import_layer, layer)  # other activities run on this event loop
