@@ -6,7 +6,7 @@ import asyncio
 import dataclasses
 import time
 import uuid
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine
 from datetime import timedelta
 from enum import Enum, auto
 from functools import cached_property
@@ -20,7 +20,13 @@ from temporalio.testing import ActivityEnvironment
 from rescind._core.contract._errors import RescindError
 from rescind._core.contract._models import Request, Restoration
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool, Catalogue, Retries
-from rescind._core.ledger._client import BeginOptions, BeginResult, FinishOptions, StepStore, StoreWrapper
+from rescind._core.ledger._client import (
+    BeginOptions,
+    BeginResult,
+    FinishOptions,
+    StepStore,
+    StoreWrapper,
+)
 from rescind._core.ledger._errors import LedgerNotInstalled, LedgerUnavailable
 from rescind._core.protocol._payloads import FailedAttempt, ForwardInput, StepResult, UndoInput
 from rescind._core.protocol._states import RecordState, UndoOutcome
@@ -99,17 +105,9 @@ class CrashingStore(StoreWrapper):
             await self._pause_if_requested()
         return result
 
-    async def remember(
-        self,
-        at: EffectAddress,
-        attempt: int,
-        before: JsonValue,
-        *,
-        fields: Iterable[str] = (),
-        resources: Iterable[str] = (),
-    ) -> JsonValue:
+    async def remember(self, at: EffectAddress, attempt: int, before: JsonValue, **options: Any) -> JsonValue:
         """Store the before-image, then crash if requested."""
-        stored = await self.inner.remember(at, attempt, before, fields=fields, resources=resources)
+        stored = await self.inner.remember(at, attempt, before, **options)
         self._crash_if_requested(CrashPoint.AFTER_BEFORE_IMAGE)
         return stored
 
@@ -123,17 +121,12 @@ class CrashingStore(StoreWrapper):
         return await self.inner.finish(at, attempt, outcome, **options)
 
     async def undo_finish(
-        self,
-        at: EffectAddress,
-        attempt: int,
-        outcome: UndoOutcome,
-        restoration: JsonValue = None,
-        error: str | None = None,
+        self, at: EffectAddress, attempt: int, outcome: UndoOutcome, **options: Any
     ) -> RecordState:
         """Record the undo outcome, unless a crash is requested first."""
         if outcome is UndoOutcome.UNDONE:
             self._crash_if_requested(CrashPoint.AFTER_UNDO)
-        return await self.inner.undo_finish(at, attempt, outcome, restoration, error)
+        return await self.inner.undo_finish(at, attempt, outcome, **options)
 
     def _crash_if_requested(self, point: CrashPoint) -> None:
         if self.kill_at is point:

@@ -230,7 +230,7 @@ class AdaptedSignature:
             with suppress(Exception):
                 if is_untyped and encode_value(item.default, converter) == fields[item.field]:
                     return item.default
-            return value
+            return cast("Any", value)
 
         return {name: decode(item) for name, item in self.parameters.items()}
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any, NotRequired, Protocol, TypeAlias, TypedDict, Unpack
+from typing import NotRequired, Protocol, TypeAlias, TypedDict, Unpack
 
 from pydantic import JsonValue
 
@@ -119,6 +119,13 @@ class BeginOptions(TypedDict):
     isolation: NotRequired[StepIsolation | None]
 
 
+class RememberOptions(TypedDict, total=False):
+    """The keywords of `Ledger.remember`."""
+
+    fields: Iterable[str]
+    resources: Iterable[str]
+
+
 class FinishOptions(TypedDict, total=False):
     """The keywords of `Ledger.finish`."""
 
@@ -130,18 +137,19 @@ class FinishOptions(TypedDict, total=False):
     fingerprint: str | None
 
 
+class UndoFinishOptions(TypedDict, total=False):
+    """The keywords of `Ledger.undo_finish`."""
+
+    restoration: JsonValue
+    error: str | None
+
+
 class StepStore(Protocol):
     """The calls with which a worker runs, settles and undoes a step. `Ledger` documents and implements them."""
 
     async def begin(self, at: EffectAddress, **options: Unpack[BeginOptions]) -> BeginResult: ...
     async def remember(
-        self,
-        at: EffectAddress,
-        attempt: int,
-        before: JsonValue,
-        *,
-        fields: Iterable[str] = (),
-        resources: Iterable[str] = (),
+        self, at: EffectAddress, attempt: int, before: JsonValue, **options: Unpack[RememberOptions]
     ) -> JsonValue: ...
     async def finish(
         self, at: EffectAddress, attempt: int, outcome: AttemptOutcome, **options: Unpack[FinishOptions]
@@ -155,24 +163,53 @@ class StepStore(Protocol):
         self, at: EffectAddress, *, ttl: float, whole: bool, was_applied: bool = False
     ) -> UndoBeginResult: ...
     async def undo_finish(
-        self,
-        at: EffectAddress,
-        attempt: int,
-        outcome: UndoOutcome,
-        restoration: JsonValue = None,
-        error: str | None = None,
+        self, at: EffectAddress, attempt: int, outcome: UndoOutcome, **options: Unpack[UndoFinishOptions]
     ) -> RecordState: ...
     async def give_up(self, at: EffectAddress, why: str) -> RecordState: ...
 
 
-class StoreWrapper:
-    """A `StepStore` that passes to `inner` the calls that its subclass does not define."""
+class StoreWrapper(StepStore):
+    """Passes every call to another store. A subclass overrides the calls that it changes."""
 
     def __init__(self, inner: StepStore) -> None:
         self.inner = inner
 
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self.inner, name)
+    async def begin(self, at: EffectAddress, **options: Unpack[BeginOptions]) -> BeginResult:
+        return await self.inner.begin(at, **options)
+
+    async def remember(
+        self, at: EffectAddress, attempt: int, before: JsonValue, **options: Unpack[RememberOptions]
+    ) -> JsonValue:
+        return await self.inner.remember(at, attempt, before, **options)
+
+    async def finish(
+        self, at: EffectAddress, attempt: int, outcome: AttemptOutcome, **options: Unpack[FinishOptions]
+    ) -> Finished:
+        return await self.inner.finish(at, attempt, outcome, **options)
+
+    async def fetch_step(self, at: EffectAddress) -> RecordedStep | None:
+        return await self.inner.fetch_step(at)
+
+    async def fence(self, at: EffectAddress) -> Fenced:
+        return await self.inner.fence(at)
+
+    async def settle(
+        self, at: EffectAddress, verdict: RecordState, result: JsonValue = None, note: str | None = None
+    ) -> RecordState | Wait:
+        return await self.inner.settle(at, verdict, result, note)
+
+    async def undo_begin(
+        self, at: EffectAddress, *, ttl: float, whole: bool, was_applied: bool = False
+    ) -> UndoBeginResult:
+        return await self.inner.undo_begin(at, ttl=ttl, whole=whole, was_applied=was_applied)
+
+    async def undo_finish(
+        self, at: EffectAddress, attempt: int, outcome: UndoOutcome, **options: Unpack[UndoFinishOptions]
+    ) -> RecordState:
+        return await self.inner.undo_finish(at, attempt, outcome, **options)
+
+    async def give_up(self, at: EffectAddress, why: str) -> RecordState:
+        return await self.inner.give_up(at, why)
 
 
 class Ledger(

@@ -8,7 +8,7 @@ import logging
 import time
 import uuid
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Generator, Iterable
+from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager, suppress
 from types import TracebackType
 from typing import Any, TypeVar, Unpack
@@ -23,9 +23,11 @@ from rescind._core.ledger._client import (
     CallAddress,
     FinishOptions,
     Ledger,
+    RememberOptions,
     StepStore,
     StoreWrapper,
     UndoBeginResult,
+    UndoFinishOptions,
 )
 from rescind._core.ledger._connection import ResultDecoder, object_decoder
 from rescind._core.ledger._errors import LedgerError, LedgerKeyUnavailable, LedgerUnavailable, SagaPurged
@@ -176,7 +178,7 @@ class _ResendingStore(StoreWrapper):
     """Ensures that a database outage alone leaves no attempt with an unknown outcome, as long as the worker lives."""
 
     def __init__(self, ledger: WorkerLedger) -> None:
-        super().__init__(ledger)
+        super().__init__(ledger)  # pyright: ignore[reportArgumentType]  # (it matches no named keywords with `Unpack`; mypy does)
         self._ledger = ledger
         self._resends: dict[tuple[str, object], asyncio.Task[None]] = {}  # by effect key and write
 
@@ -192,16 +194,10 @@ class _ResendingStore(StoreWrapper):
         return await self._start_attempt(at, lambda call: self.inner.begin(call, **options))
 
     async def remember(
-        self,
-        at: EffectAddress,
-        attempt: int,
-        before: JsonValue,
-        *,
-        fields: Iterable[str] = (),
-        resources: Iterable[str] = (),
+        self, at: EffectAddress, attempt: int, before: JsonValue, **options: Unpack[RememberOptions]
     ) -> JsonValue:
         try:
-            return await self.inner.remember(at, attempt, before, fields=fields, resources=resources)
+            return await self.inner.remember(at, attempt, before, **options)
         except LedgerUnavailable as error:  # a tool stores its before-image before it acts
             raise TooLate(f"the before-image was not stored, so the call was not made: {error}") from error
 
@@ -222,17 +218,12 @@ class _ResendingStore(StoreWrapper):
         )
 
     async def undo_finish(
-        self,
-        at: EffectAddress,
-        attempt: int,
-        outcome: UndoOutcome,
-        restoration: JsonValue = None,
-        error: str | None = None,
+        self, at: EffectAddress, attempt: int, outcome: UndoOutcome, **options: Unpack[UndoFinishOptions]
     ) -> RecordState:
         return await self._report(
             at.key,
             (attempt, outcome),
-            lambda: self.inner.undo_finish(at, attempt, outcome, restoration, error),
+            lambda: self.inner.undo_finish(at, attempt, outcome, **options),
         )
 
     async def _start_attempt(self, at: EffectAddress, begin: Callable[[CallAddress], Awaitable[T]]) -> T:
@@ -313,15 +304,9 @@ class _RememberingStore(StoreWrapper):
         return result
 
     async def remember(
-        self,
-        at: EffectAddress,
-        attempt: int,
-        before: JsonValue,
-        *,
-        fields: Iterable[str] = (),
-        resources: Iterable[str] = (),
+        self, at: EffectAddress, attempt: int, before: JsonValue, **options: Unpack[RememberOptions]
     ) -> JsonValue:
-        kept = await self.inner.remember(at, attempt, before, fields=fields, resources=resources)
+        kept = await self.inner.remember(at, attempt, before, **options)
         if admission := get_activity_state().memory.admission:
             admission.before = [kept]
         return kept

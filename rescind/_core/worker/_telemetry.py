@@ -9,14 +9,13 @@ from contextlib import contextmanager
 from types import TracebackType
 from typing import Any, LiteralString, Self, TypeVar, Unpack
 
-from pydantic import JsonValue
 from temporalio import activity
 from temporalio.client import Client
 from temporalio.common import MetricMeter
 from temporalio.runtime import Runtime
 
 from rescind._core._timings import TIMINGS
-from rescind._core.ledger._client import FinishOptions, Ledger, StepStore, StoreWrapper
+from rescind._core.ledger._client import FinishOptions, Ledger, StepStore, StoreWrapper, UndoFinishOptions
 from rescind._core.ledger._connection import ResultDecoder, object_decoder
 from rescind._core.ledger._errors import LedgerError
 from rescind._core.ledger._results import EffectAddress, Finished
@@ -136,16 +135,11 @@ class CountingStore(StoreWrapper):
         return await self.inner.finish(at, attempt, outcome, **options)
 
     async def undo_finish(
-        self,
-        at: EffectAddress,
-        attempt: int,
-        outcome: UndoOutcome,
-        restoration: JsonValue = None,
-        error: str | None = None,
+        self, at: EffectAddress, attempt: int, outcome: UndoOutcome, **options: Unpack[UndoFinishOptions]
     ) -> RecordState:
         """Count and record an undo attempt's outcome."""
         self._metrics.count_attempt("compensation_attempts", outcome.value)
-        return await self.inner.undo_finish(at, attempt, outcome, restoration, error)
+        return await self.inner.undo_finish(at, attempt, outcome, **options)
 
 
 class ObservedLedger(Ledger):

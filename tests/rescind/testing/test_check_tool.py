@@ -19,6 +19,7 @@ from rescind.testing import (
     Verdict,
     check_tool,
 )
+from tests.rescind.encryption.vault import make_keys
 from tests.rescind.testing.graded_notes import GRADED_NOTE, GradedNote, PutGradedNote
 from tests.rescind.testing.notes import PUT_NOTE, Notes, PutNote
 
@@ -195,3 +196,20 @@ async def test_an_existing_activity(
     )
     assert why(certificate, Law.CRASH_AFTER) == after_a_crash
     assert (pinned(str(tmp_path)) is None) is bool(options)  # what is in doubt stands
+
+
+async def test_check_with_encryption_stores_keyed_digests_as_a_worker_does(
+    tmp_path: Path, test_ledger: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("RESCIND_KEYS", make_keys("new"))
+    tool = PUT_NOTE.model_copy(update={"name": "notes.put_encrypted"})
+    certificate = await check_tool(
+        tool, PutNote(folder=str(tmp_path)), OnlySeen(tmp_path), ledger=test_ledger
+    )
+    assert certificate.failed == ()
+    with psycopg.connect(test_ledger) as connection:
+        digests = connection.execute(
+            "select digest from rescind.effect where tool = %s", [tool.name]
+        ).fetchall()
+    assert digests
+    assert all("~" in digest for (digest,) in digests)
