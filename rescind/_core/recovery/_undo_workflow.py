@@ -56,7 +56,7 @@ from rescind._core.saga._unwind import finish_unwind, undo_steps
 from rescind._core.worker._origin import find_local_tool
 
 _UNDO_APPROVAL_STEP = "undo"
-"""Must match the key suffix in the ledger's SQL function `undo_question`."""
+"""Must match the key suffix in the ledger's SQL function `undo_approval_key`."""
 
 _UNDO_APPROVAL_TOOL = "rescind.undo"
 
