@@ -50,9 +50,13 @@ activity_secrets: ContextVar[set[str] | None] = ContextVar("rescind_activity_sec
 """The sensitive values that the current activity has seen. Its tasks and threads share the set."""
 
 
-@functools.lru_cache(maxsize=1024)
 def find_sensitive_names(*types: Any) -> tuple[str, ...]:
     """Return the names and aliases of the sensitive fields in these types, at any depth."""
+    return _collect_names(types)
+
+
+@functools.lru_cache(maxsize=1024)  # on the public function, it would hide the signature from type checkers
+def _collect_names(types: tuple[Any, ...]) -> tuple[str, ...]:
     seen: set[object] = set()
     return tuple(sorted({name for hint in types for name in _iter_names(hint, (), seen)}))
 

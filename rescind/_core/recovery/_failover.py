@@ -13,6 +13,7 @@ from pydantic import JsonValue
 from temporalio.client import Client
 
 from rescind._core._timings import TIMINGS
+from rescind._core.adapters._step_kind import can_duplicate, choose_repeat
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._errors import LedgerUnavailable
@@ -21,7 +22,6 @@ from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._payloads import build_undo_spec
 from rescind._core.recovery._ledger_rebuild import LedgerRebuilder, scan_histories
 from rescind._core.recovery._sweep_workflow import fetch_sweep_count
-from rescind._core.worker._existing_activities import can_duplicate, choose_repeat
 from rescind._core.worker._isolation import build_step_isolation
 from rescind._core.worker._ledger import AttemptMemory
 from rescind._core.worker._runtime import WorkerRuntime

@@ -24,8 +24,6 @@ from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._step_kind import CompletedCall
-from rescind._core.adapters._step_kind import can_duplicate as can_duplicate  # noqa: PLC0414  (re-exported)
-from rescind._core.adapters._step_kind import choose_repeat as choose_repeat  # noqa: PLC0414  (re-exported)
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD
 from rescind._core.ledger._values import hash_text, resource_scope
 from rescind._core.protocol._payloads import FailedAttempt, ForwardInput

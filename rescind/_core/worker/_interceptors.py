@@ -86,26 +86,15 @@ class InnerInterceptor(Interceptor):
     Args:
         undoable: The names of this worker's `undoable` activities.
         workflows: This worker's workflow types. They share its declarations, except during a deploy.
+        memory: Keeps the forward attempts for a failover repair.
     """
 
-    def __init__(self, undoable: Collection[str], workflows: Collection[str]) -> None:
-        self.undoable, self.workflows = undoable, workflows
-        self.memory: AttemptMemory | None = None
+    def __init__(self, undoable: Collection[str], workflows: Collection[str], memory: AttemptMemory) -> None:
+        self.undoable, self.workflows, self.memory = undoable, workflows, memory
 
     def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:  # noqa: A002  (Temporal's own parameter name)
         """Wrap the next activity interceptor."""
         return _InnerInbound(next, self)
-
-
-ForeignCallInterceptor = InnerInterceptor
-
-
-def connect_attempt_memory(interceptors: Collection[Interceptor]) -> None:
-    """Give a worker's `InnerInterceptor` the `AttemptMemory` that its configuration carries."""
-    memory = next((item for item in interceptors if isinstance(item, AttemptMemory)), None)
-    for item in interceptors:
-        if isinstance(item, InnerInterceptor):
-            item.memory = memory
 
 
 class _InnerInbound(ActivityInboundInterceptor):
@@ -130,11 +119,7 @@ class _InnerInbound(ActivityInboundInterceptor):
         get_activity_state().headers = input.headers
         params, memory = input.args[0] if input.args else None, self._root.memory
         try:
-            with (
-                memory.track(params)
-                if memory and isinstance(params, ForwardInput) and params.seq
-                else nullcontext()
-            ):
+            with memory.track(params) if isinstance(params, ForwardInput) and params.seq else nullcontext():
                 return await super().execute_activity(input)
         except Exception as error:
             is_final = MODEL_REQUEST_HEADER in input.headers and _should_stop_retrying(error)

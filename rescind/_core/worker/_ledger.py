@@ -14,7 +14,7 @@ from types import TracebackType
 from typing import Any, TypeVar, Unpack
 
 from pydantic import JsonValue
-from temporalio import activity, worker
+from temporalio import activity
 
 from rescind._core._timings import TIMINGS
 from rescind._core.ledger._client import (
@@ -32,7 +32,8 @@ from rescind._core.ledger._client import (
 from rescind._core.ledger._connection import ResultDecoder, object_decoder
 from rescind._core.ledger._errors import LedgerError, LedgerKeyUnavailable, LedgerUnavailable, SagaPurged
 from rescind._core.ledger._failover import ActivityAttempt, RestoredStep
-from rescind._core.ledger._results import EffectAddress, Fenced, Finished, GateAnswer, Go, Refusal
+from rescind._core.ledger._recovery import Claimed
+from rescind._core.ledger._results import Blocked, EffectAddress, Fenced, Finished, GateAnswer, Go, Refusal
 from rescind._core.ledger._results import LedgerRefusal as Refused
 from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.protocol._states import RecordState, UndoOutcome
@@ -106,7 +107,9 @@ class WorkerLedger(ObservedLedger):
         """Record an approver's decision."""
         return await super().decide(at, digest=await self.match_approval_digest(at.key, digest), **options)
 
-    async def claim(self, saga: str, *args: Any, agreed: str | None = None, **options: Any) -> Any:
+    async def claim(
+        self, saga: str, *args: Any, agreed: str | None = None, **options: Any
+    ) -> Claimed | Refused | Blocked:
         """Claim a saga for an undo."""
         agreed = agreed and await self.match_approval_digest(f"{saga.partition('/')[2]}/undo", agreed)
         return await super().claim(saga, *args, agreed=agreed, **options)
@@ -320,11 +323,8 @@ class _RememberingStore(StoreWrapper):
         return finished
 
 
-class AttemptMemory(worker.Interceptor):
-    """The forward attempts of one worker whose result is not known to be in Temporal's history.
-
-    It intercepts nothing, and is an interceptor so that the worker's configuration can carry it.
-    """
+class AttemptMemory:
+    """The forward attempts of one worker whose result is not known to be in Temporal's history."""
 
     def __init__(self) -> None:
         self._attempts: OrderedDict[RememberedAttempt, ActivityAttempt] = OrderedDict()
