@@ -83,7 +83,7 @@ class _UndoAttempt:
         self.before: JsonValue = None
         self._explicit = None if params.arguments is None else ExplicitUndoCall(params.arguments)
         self.max_attempts = params.last_try or tool.undo_retries.tries
-        self._is_retry = self._has_called = self._has_compensated = False
+        self._has_called = self._has_compensated = False
 
     async def run(self) -> Restoration:
         explicit = self._explicit
@@ -113,7 +113,6 @@ class _UndoAttempt:
                 return await self._validate_and_compensate(admission)
 
     async def _validate_and_compensate(self, admission: UndoGo) -> Restoration:
-        self._is_retry = admission.tries > 1
         if admission.tries > self.max_attempts:
             reason = f"{self.max_attempts} attempts were started and none reported success"
             await self._mark_stuck_without_call(admission, reason, None)
@@ -204,18 +203,9 @@ class _UndoAttempt:
     async def _call_compensation(self, receipt: Receipt[Any, Any]) -> Restoration:
         assert self.tool.compensate is not None  # noqa: S101  (registered only for tools with a compensation)
         compensate = _runtime.with_fault_injection(self.tool.compensate)
-        try:
-            restoration = await self.runtime.run_tool_function(
-                compensate, receipt, self._build_context(), limit=self._next_call_timeout()
-            )
-        except Exception as error:
-            # A rejection such as "already refunded" says nothing about an earlier attempt whose response was lost.
-            is_rejected = not isinstance(error, Conflict) and _is_non_retryable(self.tool, error)
-            if not (is_rejected and self._is_retry and await self._is_effect_absent(receipt.call)):
-                raise
-            restoration = Restoration.unverified(
-                "a retry of the undo was rejected, and the lookup no longer finds the effect"
-            )
+        restoration = await self.runtime.run_tool_function(
+            compensate, receipt, self._build_context(), limit=self._next_call_timeout()
+        )
         self._has_compensated = True
         if not isinstance(restoration, Restoration):
             actual = type(restoration).__name__

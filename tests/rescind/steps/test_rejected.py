@@ -159,10 +159,11 @@ def test_listed_class_does_not_match_another_class_of_the_same_name(option: str)
         assert tool.proves(error).nothing_happened
 
 
-@pytest.mark.parametrize(("is_deleted", "outcome"), [(True, "Later"), (False, "UndoIncomplete")])
-async def test_rejected_retry_of_an_undo_is_stuck_only_if_the_effect_remains(
-    app: App, is_deleted: bool, outcome: str
+@pytest.mark.parametrize("is_deleted", [True, False])
+async def test_rejected_retry_of_an_undo_is_stuck_whatever_the_lookup_finds(
+    app: App, is_deleted: bool
 ) -> None:
+    """The lookup may cover only a part of what the compensation has to do."""
     tenants = Tenants("")
 
     @activity.defn
@@ -174,7 +175,7 @@ async def test_rejected_retry_of_an_undo_is_stuck_only_if_the_effect_remains(
 
     undoable(Tenants.insert, undo=delete_once, lookup=Tenants.find, rejected=[NameTaken])
     async with app.serve(*tenants.activities, delete_once):
-        assert await app.run(in_saga(insert, fail=True)) == outcome
+        assert await app.run(in_saga(insert, fail=True)) == "UndoIncomplete"
     assert tenants.undo_attempts == 2
 
 
