@@ -49,6 +49,8 @@ ChildInputT = TypeVar("ChildInputT")
 ChildResultT = TypeVar("ChildResultT")
 WorkflowT = TypeVar("WorkflowT")
 
+_CHECKS_PLUGIN = "rescind_checks_plugin"
+
 pending_child_header: contextvars.ContextVar[Payload | None] = contextvars.ContextVar(
     "rescind_child", default=None
 )
@@ -78,6 +80,10 @@ def saga_part(definition: type[WorkflowT]) -> type[WorkflowT]:
     """
     CHILD_SAGA_WORKFLOWS.add(get_workflow_name(definition))
     run = get_workflow_run_method(definition)
+    if hasattr(
+        run, _CHECKS_PLUGIN
+    ):  # the sandbox repeats this call for each run, on a class that it passes through
+        return definition
 
     @functools.wraps(run)
     async def run_with_plugin(*args: Any) -> Any:
@@ -85,6 +91,7 @@ def saga_part(definition: type[WorkflowT]) -> type[WorkflowT]:
             await require_plugin()
         return await run(*args)
 
+    setattr(run_with_plugin, _CHECKS_PLUGIN, True)
     set_workflow_run_method(definition, run_with_plugin)
     return definition
 
@@ -155,11 +162,15 @@ def _fail_unrecorded_child(
         f"{child_id} ran on a worker without RescindPlugin, so its effects were not recorded and can't be undone. "
         "Undo them manually, and add the plugin to that worker"
     )
-    record.is_saga = False  # no steps of its own stand for it in an unwind
-    context.unrecorded_children.append(record)
+    _mark_unrecorded(context, record)
     context.add_untracked_calls([workflow_type])
     context.set_state(record, RecordState.IN_DOUBT, error=message)
     _raise_child_failure(record, ApplicationError(message, type="StepNotRegistered", non_retryable=True))
+
+
+def _mark_unrecorded(context: SagaContext, record: Record) -> None:
+    record.is_saga = False  # its steps in the ledger do not cover its effects, so an unwind must not clear it
+    context.unrecorded_children.append(record)
 
 
 async def _execute_child_workflow(
@@ -182,7 +193,12 @@ def _record_child_failure(context: SagaContext, record: Record, error: ChildWork
     cause: BaseException | None = error.cause
     failure_type = get_failure_type(cause) if cause else None
     if isinstance(cause, ApplicationError) and failure_type in ("SagaUndone", "UndoIncomplete"):
-        context.add_untracked_calls(SagaReport.model_validate(cause.details[0]).beside)
+        report = SagaReport.model_validate(cause.details[0])
+        context.add_untracked_calls(report.beside)
+        if any(
+            not step.tool for step in report.left
+        ):  # only a child that was not recorded is left without a tool
+            _mark_unrecorded(context, record)
     nothing_left = failure_type == "SagaUndone" or is_cancelled_exception(error)
     state = RecordState.ABSENT if nothing_left else RecordState.IN_DOUBT
     context.set_state(record, state, error=get_cause_message(error))

@@ -13,9 +13,20 @@ from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.worker import Replayer, UnsandboxedWorkflowRunner, Worker
 from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner, SandboxRestrictions
 
-from rescind import RescindPlugin, Saga, Tool, ToolRefused, saga_part, undoable, undoable_remote
+from rescind import (
+    Outcome,
+    RescindPlugin,
+    Saga,
+    Tool,
+    ToolRefused,
+    get_saga_report,
+    saga_part,
+    undoable,
+    undoable_remote,
+)
 from rescind._core.adapters._undoable import CHILD_SAGA_WORKFLOWS
 from rescind._core.saga import _step
+from rescind._temporal_compat import get_workflow_run_method
 from rescind.ledger import Ledger
 from tests.rescind.sagas import Handle
 from tests.rescind.steps import forgetful_workflows
@@ -198,6 +209,37 @@ async def test_saga_part_without_plugin_waits_only_as_a_child_saga(app: App, ban
         assert bank.payments == {}
         await plain.execute_workflow(ChargeAsPart.run, id=f"{queue}-alone", task_queue=queue)
     assert len(bank.payments) == 1
+
+
+def test_saga_part_declared_repeatedly_wraps_its_workflow_once() -> None:
+    before = get_workflow_run_method(ChargeAsPart)
+    assert get_workflow_run_method(saga_part(ChargeAsPart)) is before
+
+
+@saga_part
+@workflow.defn(sandboxed=False)
+class DelegateCharge:
+    """Starts `ChargeUndeclared` on another task queue."""
+
+    @workflow.run
+    async def run(self, queue: str) -> None:
+        await workflow.execute_child_workflow(ChargeUndeclared.run, "paid", task_queue=queue)
+
+
+async def test_grandchild_that_completes_without_plugin_leaves_the_undo_incomplete(
+    app: App, bank: Bank
+) -> None:
+    plain, queue = await Client.connect(app.address, namespace=app.namespace), f"{app.queue}-part"
+    body = in_saga(
+        lambda: workflow.execute_child_workflow(DelegateCharge.run, queue, task_queue=f"{queue}-mid")
+    )
+    async with (
+        app.serve(),
+        Worker(app.client, task_queue=f"{queue}-mid", workflows=[DelegateCharge], activities=bank.activities),
+        Worker(plain, task_queue=queue, workflows=[ChargeUndeclared], activities=bank.activities),
+    ):
+        await get_outcome(handle := await app.start(body))
+    assert ((await get_saga_report(handle)).outcome, len(bank.payments)) == (Outcome.INCOMPLETE, 1)
 
 
 @pytest.mark.parametrize("result", [None, "paid", {"result": 1}])
