@@ -100,6 +100,23 @@ async def test_workflow_without_saga_with_rescind_argument_gets_no_marker(app: A
     assert not any(event.HasField("marker_recorded_event_attributes") for event in events)
 
 
+async def test_report_passed_to_activity_after_block_gets_no_marker(app: App, tickets: Tickets) -> None:
+    """A worker of 0.3.0 could not replay it during an upgrade."""
+
+    async def body() -> None:
+        async with Saga() as saga:
+            await saga.commit()
+        await call(Tickets.notify, saga.report())
+
+    async with app.serve(*tickets.activities):
+        await (handle := await app.start(body)).result()
+    history = await handle.fetch_history()
+    assert tickets.log == ["notify"]
+    assert not any(
+        b"rescind-explicit-internal-calls" in event.SerializeToString() for event in history.events
+    )
+
+
 async def test_run_that_skipped_the_step_before_the_patch_still_replays(
     app: App, tickets: Tickets, monkeypatch: pytest.MonkeyPatch
 ) -> None:
