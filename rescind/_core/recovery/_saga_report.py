@@ -95,10 +95,22 @@ async def get_saga_report(handle: WorkflowHandle[Any, Any], *, key: str | None =
     Raises:
         temporalio.service.RPCError: The workflow does not exist, or the server is unavailable.
     """
-    client = get_handle_client(handle)
+    return _combine_reports(await _read_reports(handle, key and escape_saga_key(key)))
+
+
+async def add_committed_sagas(handle: WorkflowHandle[Any, Any], report: SagaReport) -> SagaReport:
+    """Return the report of a failed workflow's saga, as `INCOMPLETE` if another of its sagas committed."""
+    others = [other for other in await _read_reports(handle, None) if other.saga != report.saga]
+    return (
+        _combine_reports([*(other for other in others if other.outcome is Outcome.COMPLETED), report])
+        or report
+    )
+
+
+async def _read_reports(handle: WorkflowHandle[Any, Any], key: str | None) -> list[SagaReport]:
     run_id = handle.result_run_id or handle.run_id or (await handle.describe()).run_id
-    reports = await _list_reports(client, handle.id, run_id, key and escape_saga_key(key), is_child=False)
-    return _combine_reports([report for _, report in sorted(reports, key=lambda item: item[0])])
+    reports = await _list_reports(get_handle_client(handle), handle.id, run_id, key, is_child=False)
+    return [report for _, report in sorted(reports, key=lambda item: item[0])]
 
 
 def _combine_reports(reports: Sequence[SagaReport]) -> SagaReport | None:

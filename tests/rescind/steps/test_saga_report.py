@@ -23,6 +23,8 @@ from rescind import (
     Tool,
     get_saga_report,
 )
+from rescind.cli import ExitCode, Server
+from rescind.cli._watch import wait_for_saga_result
 from rescind.evidence import Refused
 from rescind.ledger import Ledger
 from tests.rescind.sagas import Handle, Sagas
@@ -229,6 +231,22 @@ async def test_report_of_committed_and_undone_sagas_is_incomplete(
     report = await get_saga_report(handle)
     assert (report.outcome, len(report.left), len(bank.payments)) == (Outcome.INCOMPLETE, 1, 1)
     assert report.error.startswith(f"{handle.id}{committed} committed, but {handle.id}")
+
+
+async def test_watch_with_ledger_is_not_clean_if_another_saga_committed(
+    app: App, bank: Bank, ledger_dsn: str
+) -> None:
+    async def body() -> None:
+        async with Saga(key="kept") as saga:
+            await charge()
+            await saga.commit()
+        await in_saga(charge, fail=True)()
+
+    async with app.serve(*bank.activities, cache=10):
+        finished = await wait_for_saga_result(
+            Server(app.client, "", ledger=ledger_dsn), await app.start(body)
+        )
+    assert (finished.code, len(bank.payments)) == (ExitCode.NOT_CLEAN, 1)
 
 
 async def test_report_by_key_is_of_that_saga_alone(app: App, bank: Bank) -> None:
