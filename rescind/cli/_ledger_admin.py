@@ -19,7 +19,7 @@ from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._ledger_retention import export_to_file, parse_age, purge_and_print, verify_file
 from rescind.ledger import Ledger, LedgerError, Verified, install
 
-ledger_app: typer.Typer = typer.Typer(
+ledger_app = typer.Typer(
     add_completion=False, no_args_is_help=True, help="Install, verify, export or purge the ledger database."
 )
 

@@ -22,7 +22,7 @@ _PROGRAMS = {
     "rescind": "rescind.cli._app",
     "starter.py": "starter",
     "worker.py": "worker",
-    "python -m rescind.ledger": "rescind.cli._ledger_admin",
+    "python -m rescind.ledger": "rescind.ledger.__main__",
     "python -m embedded": "embedded.__main__",
 }
 _PLAN = {"steps": [{"id": "a", "tool": "s3.create_bucket", "arguments": {"bucket": "example-bucket"}}]}

@@ -5,6 +5,7 @@ import dataclasses
 import gc
 from collections.abc import Sequence
 from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import psycopg
@@ -38,6 +39,7 @@ from temporalio.worker import (
 from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
 
 from rescind import PluginConfigurationError, RescindPlugin, Saga, SagaState
+from rescind._core.saga._stack import run_block
 from rescind.ledger import Ledger, LedgerError
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, Plan
@@ -407,10 +409,9 @@ async def test_a_worker_that_is_told_to_stop_in_mid_step(
 async def test_a_block_that_is_thrown_away_in_parts() -> None:
     """The garbage collector may end the block's generator before the workflow that is in the block."""
     saga = object.__new__(Saga)
-    vars(saga).update(_block=None, _context=None, _locks=())
-    block: Any = saga._run_block(is_cleanup=False)
+    block: Any = run_block(SimpleNamespace(enter=lambda: asyncio.sleep(0)))  # has no `exit` to call
     saga._scope = block
-    assert await block.__aenter__() is saga
+    await block.__aenter__()
     await block.gen.aclose()
     assert await saga.__aexit__(GeneratorExit, GeneratorExit(), None) is None
 

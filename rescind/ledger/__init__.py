@@ -105,9 +105,3 @@ __all__ = [
     "seal_digest",
     "verify_export",
 ]
-
-if __name__ == "__main__":  # `python -m rescind.ledger` is equivalent to `rescind ledger`
-    from rescind.cli._exit import run
-    from rescind.cli._ledger_admin import ledger_app
-
-    run(ledger_app)
