@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -98,12 +98,14 @@ async def get_saga_report(handle: WorkflowHandle[Any, Any], *, key: str | None =
     return _combine_reports(await _read_reports(handle, key and escape_saga_key(key)))
 
 
-async def add_committed_sagas(handle: WorkflowHandle[Any, Any], report: SagaReport) -> SagaReport:
-    """Return the report of a failed workflow's saga, as `INCOMPLETE` if another of its sagas committed."""
-    others = [other for other in await _read_reports(handle, None) if other.saga != report.saga]
+async def add_other_sagas(
+    handle: WorkflowHandle[Any, Any], report: SagaReport, is_undone: Callable[[str], Awaitable[bool]]
+) -> SagaReport:
+    """Combine the report of a failed workflow's saga with those of its other sagas that have steps to undo."""
+    reports = await _read_reports(handle, None)
+    others = [other for other in reports if other.saga != report.saga and other.steps]
     return (
-        _combine_reports([*(other for other in others if other.outcome is Outcome.COMPLETED), report])
-        or report
+        _combine_reports([*[other for other in others if not await is_undone(other.saga)], report]) or report
     )
 
 

@@ -44,6 +44,7 @@ from rescind._core.saga._stack import push_step
 from rescind._core.saga._state import SagaContext, get_inherited_header
 from rescind._core.saga._step import raise_if_cancelled
 from rescind._temporal_compat import get_workflow_name, get_workflow_run_method, set_workflow_run_method
+from rescind.evidence._exception_utils import iter_causes
 
 ChildInputT = TypeVar("ChildInputT")
 ChildResultT = TypeVar("ChildResultT")
@@ -193,15 +194,20 @@ def _record_child_failure(context: SagaContext, record: Record, error: ChildWork
     cause: BaseException | None = error.cause
     failure_type = get_failure_type(cause) if cause else None
     if isinstance(cause, ApplicationError) and failure_type in ("SagaUndone", "UndoIncomplete"):
-        report = SagaReport.model_validate(cause.details[0])
-        context.add_untracked_calls(report.beside)
-        if any(
-            not step.tool for step in report.left
-        ):  # only a child that was not recorded is left without a tool
-            _mark_unrecorded(context, record)
+        context.add_untracked_calls(SagaReport.model_validate(cause.details[0]).beside)
+    if any(_reports_unrecorded_child(context, failure) for failure in iter_causes(error)):
+        _mark_unrecorded(context, record)
     nothing_left = failure_type == "SagaUndone" or is_cancelled_exception(error)
     state = RecordState.ABSENT if nothing_left else RecordState.IN_DOUBT
     context.set_state(record, state, error=get_cause_message(error))
+
+
+def _reports_unrecorded_child(context: SagaContext, error: BaseException) -> bool:
+    """Return whether an unwind of this saga left a step without a tool, which only an unrecorded child is."""
+    if not (isinstance(error, ApplicationError) and error.type == "UndoIncomplete" and error.details):
+        return False
+    report = SagaReport.model_validate(error.details[0])
+    return report.saga == context.saga and any(not step.tool for step in report.left)
 
 
 def _raise_child_failure(record: Record, error: BaseException) -> NoReturn:

@@ -233,20 +233,23 @@ async def test_report_of_committed_and_undone_sagas_is_incomplete(
     assert report.error.startswith(f"{handle.id}{committed} committed, but {handle.id}")
 
 
-async def test_watch_with_ledger_is_not_clean_if_another_saga_committed(
-    app: App, bank: Bank, ledger_dsn: str
+@pytest.mark.parametrize("other", ["committed", "stuck"])
+async def test_watch_with_ledger_is_not_clean_if_another_saga_has_effects(
+    app: App, bank: Bank, ledger_dsn: str, other: str
 ) -> None:
     async def body() -> None:
-        async with Saga(key="kept") as saga:
-            await charge()
-            await saga.commit()
+        with suppress(ApplicationError):
+            async with Saga(key="kept") as saga:
+                await saga.step(CREATE, Item(can_delete=False))
+                if other == "committed":
+                    await saga.commit()
         await in_saga(charge, fail=True)()
 
-    async with app.serve(*bank.activities, cache=10):
+    async with app.serve(*bank.activities, tools=[CREATE], cache=10):
         finished = await wait_for_saga_result(
             Server(app.client, "", ledger=ledger_dsn), await app.start(body)
         )
-    assert (finished.code, len(bank.payments)) == (ExitCode.NOT_CLEAN, 1)
+    assert (finished.code, len(finished.report.left), bank.payments) == (ExitCode.NOT_CLEAN, 1, {})
 
 
 async def test_report_by_key_is_of_that_saga_alone(app: App, bank: Bank) -> None:
