@@ -41,7 +41,7 @@ class Ended:
         saga: The saga's id in the ledger, without the namespace's.
         trouble: What went wrong with the test itself, empty if nothing did.
         seconds: From the saga's start to its end.
-        missed: No call stood at the point when the worker was struck; `trouble` says why.
+        missed: No call stood at the point when the worker was struck or the saga cancelled; `trouble` says why.
     """
 
     cell: Cell
@@ -135,10 +135,8 @@ async def _missed(point: Point) -> str:
 async def _run(cell: Cell, point: Point, client: Client, queue: str) -> Ended:
     handle = await start(cell, client, queue)
     if cell.trouble is Trouble.CANCELLED:
-        try:
-            await point.reached()
-        except TimeoutError as error:
-            return await _ended(cell, point, handle, str(error))
+        if reason := await _missed(point):
+            return replace(await _ended(cell, point, handle, reason), missed=True)
         await handle.cancel()
         await asyncio.sleep(0.5)
         await point.provider.release()
