@@ -14,8 +14,8 @@ from tests.leftovers import nothing_left_open, pytest_collection_finish
 from tests.longest_first import get_start_order
 from tests.support.app import connect_app, ledger_dsn
 from tests.support.application import application, empty_operations_queue, idle_application
-from tests.support.short_waits import short_waits
 from tests.support.stack_fixture import stack, stack_environment
+from tests.support.timings import shorten_waits
 
 __all__ = [
     "application",
@@ -25,12 +25,12 @@ __all__ = [
     "ledger_dsn",
     "nothing_left_open",
     "pytest_collection_finish",
-    "short_waits",
     "stack",
     "stack_environment",
 ]
 
 read_once()
+shorten_waits()
 # Hypothesis mixes in the literals of whichever project modules are loaded, so a seed alone would not fix the examples.
 providers._get_local_constants = lambda: providers._local_constants
 pytest.register_assert_rewrite(

@@ -1,29 +1,29 @@
 """Runs the project's programs from their command lines without paying for their imports each time.
 
-On Linux, Python programs are forked from a server that has preloaded the modules (see `__main__.py`). Other programs
-and platforms use an ordinary subprocess.
+On Linux, Python programs are forked from a server that has preloaded the modules (see `__main__.py`), and get the
+test's current `TIMINGS`. Other programs and platforms use an ordinary subprocess, which keeps the real values.
 """
 
 import atexit
 import functools
-import json
 import os
+import pickle
 import socket
 import subprocess
 import sys
 import tempfile
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import IO
 
 from typing_extensions import override
 
+from rescind._core._timings import TIMINGS
+
 ROOT = Path(__file__).parents[2]
 MAX_MESSAGE_BYTES = 1 << 20
-TIMING_OVERRIDES: dict[str, float] = {}
-"""Fields of `TIMINGS` to set in each forked program. An ordinary subprocess keeps the real values."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,12 +127,12 @@ class _ForkedProcess(subprocess.Popen[str]):
             "environment": dict(environment),
             "cwd": str(cwd),
             "session": session,
-            "timings": TIMING_OVERRIDES,
+            "timings": asdict(TIMINGS),
         }
         self._status_socket, status_sender = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with status_sender, Path(os.devnull).open() as devnull:
             files = [status_sender.fileno(), devnull.fileno(), write_fd, err.fileno() if err else write_fd]
-            socket.send_fds(_start_fork_server()[0], [json.dumps(job).encode()], files)
+            socket.send_fds(_start_fork_server()[0], [pickle.dumps(job)], files)
         os.close(write_fd)
         self.pid = int(self._status_socket.recv(20))
 

@@ -1,12 +1,12 @@
 """A fork server that preloads the programs under test, whose imports take longer than most tests.
 
-`python -m tests.forked FD` reads jobs from that socket. A job is a JSON object with file descriptors for a status
+`python -m tests.forked FD` reads jobs from that socket. A job is a pickled dictionary with file descriptors for a status
 socket and the standard streams. The forked child runs the program in its main thread and exits normally.
 """
 
 import gc
-import json
 import os
+import pickle
 import runpy
 import select
 import signal
@@ -59,7 +59,7 @@ def fork_job(
     if not (pid := os.fork()):
         for inherited in (jobs, status_socket, *running.values()):
             inherited.close()
-        return json.loads(message), streams
+        return pickle.loads(message), streams
     running[pid] = status_socket
     status_socket.send(b"%d" % pid)
     for stream in streams:
@@ -86,8 +86,8 @@ def run_job(job: dict[str, Any], streams: list[int]) -> None:
     os.environ.clear()
     os.environ.update(job["environment"])
     os.chdir(job["cwd"])
-    for name, seconds in job["timings"].items():
-        setattr(TIMINGS, name, seconds)
+    for name, value in job["timings"].items():
+        setattr(TIMINGS, name, value)
     sys.stdin = open(0, closefd=False)  # noqa: SIM115  (a descriptor, which stays open)
     sys.stdout = open(1, "w", closefd=False)  # noqa: SIM115
     sys.stderr = open(2, "w", buffering=1, errors="backslashreplace", closefd=False)  # noqa: SIM115

@@ -30,7 +30,6 @@ async def _verify_journal(dsn: str) -> None:
         assert (await ledger.verify()).differences == []
 
 
-@pytest.mark.usefixtures("short_waits")
 async def test_lost_writes_are_restored_from_history(stack_environment: dict[str, str]) -> None:
     """The worker is replaced too, so only Temporal knows what happened."""
     with run_replicated_ledger() as pair:
@@ -84,7 +83,6 @@ async def test_lost_writes_are_restored_from_history(stack_environment: dict[str
         await _verify_journal(pair.dsn)
 
 
-@pytest.mark.usefixtures("short_waits")
 async def test_locks_order_and_approvers_are_restored(stack_environment: dict[str, str]) -> None:
     """No worker remembers the quick steps, whose requests are not in the history."""
     with run_replicated_ledger() as pair:
@@ -134,7 +132,6 @@ async def test_no_saga_of_a_surviving_worker_fails(
         await _verify_journal(pair.dsn)
 
 
-@pytest.mark.usefixtures("short_waits")
 async def test_call_whose_record_was_lost_in_failover_is_not_repeated(
     stack_environment: dict[str, str],
 ) -> None:
@@ -158,7 +155,6 @@ async def test_call_whose_record_was_lost_in_failover_is_not_repeated(
             await eventually(lambda: bank.pager.was_alerted(blind), within=60)
 
 
-@pytest.mark.usefixtures("short_waits")
 async def test_undetected_data_loss_is_reported_and_repaired_on_request(
     stack_environment: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

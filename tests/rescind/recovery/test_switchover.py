@@ -36,7 +36,6 @@ from rescind._core.worker._origin import describe_activity_queue
 from rescind._core.worker._workflow_status import OPEN_RUNS_QUERY
 from rescind.cli._connection import fetch_namespace_id
 from rescind.ledger import LedgerUnavailable
-from tests import forked
 from tests.rescind.recovery.bank import TOOLS
 from tests.rescind.recovery.deployment import Deployment, resume
 from tests.rescind.sagas import eventually, until
@@ -92,7 +91,6 @@ async def switchover(
 ) -> AsyncIterator[Switchover]:
     for name in ("failover_report_seconds", "failover_paused_poll_seconds"):
         monkeypatch.setattr(TIMINGS, name, 0.05)
-        monkeypatch.setitem(forked.TIMING_OVERRIDES, name, 0.05)
     bank = await Deployment.create(stack_environment, ledger_dsn)
     service, namespace = bank.client.workflow_service, await fetch_namespace_id(bank.client)
     read = service.get_workflow_execution_history

@@ -1,0 +1,31 @@
+"""Shortens the engine's polling intervals and backoffs in every test, by one factor.
+
+Deadlines keep their real values, because a shorter one would fail on a busy machine. A test of a deadline sets that one
+field of `TIMINGS` itself. `RESCIND_WAIT_FACTOR=1` runs the tests at the pace of production.
+"""
+
+import os
+
+from rescind._core._timings import TIMINGS, Timings
+
+FACTOR = float(os.environ.get("RESCIND_WAIT_FACTOR") or 0.2)
+POLLS_AND_BACKOFFS = (
+    "deploy_retry_interval",
+    "failover_paused_poll_seconds",
+    "failover_poll_seconds",
+    "in_flight_poll_seconds",
+    "initial_child_poll_interval",
+    "ledger_reconnect_seconds",
+    "ledger_resend_seconds",
+    "lock_holder_recovery_seconds",
+    "max_lock_poll_seconds",
+    "min_verify_poll_seconds",
+    "takeover_retry_delay",
+    "undo_restart_delay",
+)
+
+
+def shorten_waits() -> None:
+    """Apply the factor in this process."""
+    for name in POLLS_AND_BACKOFFS:
+        setattr(TIMINGS, name, getattr(Timings(), name) * FACTOR)
