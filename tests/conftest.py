@@ -10,10 +10,10 @@ from hypothesis.internal.conjecture import providers
 
 from embedded.botocore_files import read_once
 from rescind_dev.user_directory import DIRECTORY_VARIABLE
-from tests.leftovers import nothing_left_open, pytest_collection_finish
 from tests.longest_first import get_start_order
 from tests.support.app import connect_app, ledger_dsn
 from tests.support.application import application, empty_operations_queue, idle_application
+from tests.support.leftovers import nothing_left_open, pytest_collection_finish
 from tests.support.stack_fixture import stack, stack_environment
 from tests.support.timings import shorten_waits
 

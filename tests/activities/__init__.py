@@ -1,1 +1,1 @@
-"""Tests of the tools, each against a real server of its system."""
+"""Tests of the example application's own tools."""

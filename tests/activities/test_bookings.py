@@ -14,8 +14,8 @@ from activities.flights import BOOK_FLIGHT, BookFlight
 from activities.hotels import BOOK_ROOM, BOOK_ROOM_BLIND, BookRoom
 from rescind import Absent, Applied, Call, Grade, Receipt, Repeat, Tool
 from rescind.evidence import REFUSED, UNKNOWN, Conflict, NothingHappened, classify_error
-from tests.activities.fake_providers import FakeProviders, make_call
 from tests.docs.errors.sockets import answering, http
+from tests.rescind.tools.fake_providers import FakeProviders, make_call
 
 
 @dataclass

@@ -9,7 +9,7 @@ import pytest
 from activities.chat import NOTIFY, Notification, Notify, notify
 from rescind import Call
 from rescind.evidence import NothingHappened, Refused, Unproven, classify_error
-from tests.activities.webhook import webhook
+from tests.rescind.tools.webhook import webhook
 
 CALL: Call[Notify] = Call(
     request=Notify(webhook="ops", text="50 % done, 日本"), key="rsc-1", undo_key="rsc-2"

@@ -9,8 +9,8 @@ from activities._http import Unreadable
 from activities.crm import OrderStatus, SetStatus, find_status, set_status, set_status_back
 from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
 from rescind.evidence import Conflict, NothingHappened, Refused
-from tests.activities.attempts import AttemptRunner
-from tests.activities.fake_providers import FakeProviders, make_call
+from tests.rescind.tools.attempts import AttemptRunner
+from tests.rescind.tools.fake_providers import FakeProviders, make_call
 
 Set = Call[SetStatus]
 

@@ -17,7 +17,7 @@ from activities.operations import (
 from rescind import FailureNotice, Grade, Outcome, RecordState, Restoration, SagaReport, StepReport
 from rescind._core.protocol._report import CompensationStatus
 from rescind.reconciliation import Alert, Question, Severity
-from tests.activities.fake_providers import FakeProviders, new_address
+from tests.rescind.tools.fake_providers import FakeProviders, new_address
 
 NOTICE = FailureNotice(
     reference="Trip 17",

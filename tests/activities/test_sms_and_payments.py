@@ -21,7 +21,7 @@ from activities.sms import SEND_SMS, SendSms
 from rescind import Absent, Applied, Repeat, Risk, Tool
 from rescind.evidence import REFUSED, Refused, classify_error
 from rescind.parsing import validate_new_input
-from tests.activities.fake_providers import FakeProviders, make_call
+from tests.rescind.tools.fake_providers import FakeProviders, make_call
 
 
 @dataclass(frozen=True)

@@ -21,10 +21,10 @@ import pytest
 
 from embedded import Description, environment
 from rescind_dev.ports import OURS, is_free
-from tests.activities.fake_providers import connect_fake_providers
 from tests.deploy.conftest import build_job_path
 from tests.deploy.runners import ContainerRunner, ProcessRunner, Services, resolve_command
 from tests.install.environments import run_command
+from tests.rescind.tools.fake_providers import connect_fake_providers
 from tests.support.compose_file import services
 from tests.support.private_docker import why_no_engine
 from tests.support.stack_fixture import fresh_stack

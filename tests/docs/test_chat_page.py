@@ -15,10 +15,10 @@ from temporalio.client import Client, WorkflowUpdateStage
 
 from embedded.scripted_model import Held, calls, scripted_model
 from tests.docs.pages import write_files
-from tests.forked import kill_on_exit
 from tests.rescind.agents.chat_scenarios import read_output, undo
 from tests.rescind.agents.scenarios import DONE, GIVE_UP
 from tests.rescind.sagas import eventually
+from tests.support.forked import kill_on_exit
 
 pytestmark = pytest.mark.slow
 

@@ -9,9 +9,9 @@ import pytest
 
 from rescind.evidence import Proves, aws, classify_error, docker, http, postgres, smtp, stripe
 from rescind.tools import git
-from tests.activities.postgres_fixtures import server
 from tests.docs.errors.http_clients import BOTO3, DOCKER, HTTP, STRIPE
 from tests.docs.errors.other_clients import GIT, POSTGRES, SMTP
+from tests.rescind.tools.postgres_fixtures import server
 
 __all__ = ["server"]
 

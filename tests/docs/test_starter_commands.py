@@ -15,8 +15,8 @@ import pytest
 from embedded import isolated
 from embedded.scripted_model import calls, scripted_model
 from tests.docs.pages import ROOT, text
-from tests.forked import kill_on_exit, read_until, run, start
 from tests.support.containers import none_stays
+from tests.support.forked import kill_on_exit, read_until, run, start
 from tests.support.stack_fixture import server_binary_variables
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]

@@ -12,7 +12,7 @@ from botocore.exceptions import ClientError
 from moto.moto_api._internal.models import moto_api_backend
 
 from embedded.aws import Remembering
-from tests.activities.aws_stubs import serve_fake_aws
+from tests.rescind.tools.aws_stubs import serve_fake_aws
 from tests.support.machines import an_image
 
 pytestmark = pytest.mark.slow

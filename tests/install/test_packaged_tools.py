@@ -8,10 +8,10 @@ from botocore.config import Config
 from psycopg.conninfo import conninfo_to_dict
 
 from rescind_dev.isolated import isolated
-from tests.activities.postgres_fixtures import database, server, snapshot
 from tests.docs.conftest import project
 from tests.docs.pages import text, write_files
 from tests.install.environments import CLEAN_ENVIRONMENT, VirtualEnv, run_command
+from tests.rescind.tools.postgres_fixtures import database, server, snapshot
 from tests.support.real_servers import PASSWORD, USER, run_minio
 
 __all__ = ["database", "project", "server"]

@@ -10,7 +10,7 @@ from demo.scenario import DemoContext
 from embedded import Description, addresses, environment
 from rescind.cli import ExitCode, Stopped
 from rescind_dev.isolated import isolated
-from tests.forked import ROOT, run
+from tests.support.forked import ROOT, run
 
 KEPT = """
     AWS_SHOWN_WITHIN CODEC CONDA_MIRROR CONSOLE_CLIENT_SECRET CONSOLE_SESSION_KEY DIRECTORY ENCRYPT HTTP_SECONDS KEYS

@@ -15,7 +15,7 @@ from embedded.environment import SOCKET_VARIABLE
 from embedded.world import World, snapshot
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUES
 from rescind.ledger import install
-from tests.forked import CommandResult, kill_on_exit, read_until, run, start
+from tests.support.forked import CommandResult, kill_on_exit, read_until, run, start
 
 LEDGER_LOGIN = "rescind_ledger_worker"
 

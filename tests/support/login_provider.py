@@ -7,7 +7,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 
 from rescind_dev import ports
-from tests.forked import kill_on_exit
+from tests.support.forked import kill_on_exit
 
 
 @contextmanager

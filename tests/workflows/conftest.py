@@ -19,7 +19,7 @@ from rescind import SagaReport, Tool
 from rescind.plans import ExecutePlan
 from rescind.tools.smtp import SEND_EMAIL
 from rescind.tools.stripe import CREATE_INVOICE
-from tests.activities.fake_providers import FakeProviders, new_address, sandbox
+from tests.rescind.tools.fake_providers import FakeProviders, new_address, sandbox
 from tests.support.app import ConnectApp
 from workflows.book_trip import BookTrip
 from workflows.fulfil_order import FulfilOrder

@@ -15,7 +15,7 @@ from rescind import RescindPlugin
 from rescind.ledger import install
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
 from rescind.testing import SagaCheck, check_saga
-from tests.activities.fake_providers import FakeProviders, new_address, sandbox
+from tests.rescind.tools.fake_providers import FakeProviders, new_address, sandbox
 from tests.workflows.test_book_trip import trip
 from tests.workflows.test_provision_environment import wanted
 from workflows.book_trip import BookTrip, Trip

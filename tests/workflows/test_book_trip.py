@@ -8,7 +8,7 @@ import pytest
 from activities.flights import BookFlight
 from activities.hotels import BookRoom
 from rescind import Outcome
-from tests.activities.fake_providers import new_address
+from tests.rescind.tools.fake_providers import new_address
 from tests.support.cases import one_quick
 from tests.workflows.conftest import Business, report_of, states
 from workflows.book_trip import Booked, BookTrip, Trip

@@ -12,7 +12,7 @@ from temporalio.worker import Replayer
 
 from rescind import Grade, Outcome, RescindPlugin
 from rescind.tools.smtp._client import send_via_smtp
-from tests.activities.fake_providers import new_address
+from tests.rescind.tools.fake_providers import new_address
 from tests.workflows.conftest import TOOLS, Business, report_of, states
 from workflows.fulfil_order import CustomerOrder, Fulfilled, FulfilOrder
 

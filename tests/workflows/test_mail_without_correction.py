@@ -4,8 +4,8 @@ from rescind import Outcome, RecordState
 from rescind._core.reconciliation._payloads import ReconciliationStatus
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
 from rescind.reconciliation import reconciliation_id
-from tests.activities.fake_providers import new_address
 from tests.rescind.sagas import until
+from tests.rescind.tools.fake_providers import new_address
 from tests.workflows.conftest import Business, report_of
 
 

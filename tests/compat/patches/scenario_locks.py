@@ -6,7 +6,7 @@ from temporalio import workflow
 
 with workflow.unsafe.imports_passed_through():
     from rescind import Saga
-    from tests.rescind.isolation import club
+    from tests.rescind.worker.isolation import club
 
 
 @workflow.defn

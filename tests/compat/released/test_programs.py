@@ -19,9 +19,9 @@ from tests.compat.discovery import ROOT
 from tests.compat.released.workers import create_environment
 from tests.docs.conftest import project
 from tests.docs.pages import run_pytest, run_python
-from tests.forked import kill_on_exit, read_until, start
 from tests.rescind.ledger.conftest import server
 from tests.rescind.ledger.postgres import Server
+from tests.support.forked import kill_on_exit, read_until, start
 from tests.support.stack_fixture import server_binary_variables
 
 __all__ = ["project", "server"]

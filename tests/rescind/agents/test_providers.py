@@ -10,10 +10,10 @@ from datetime import timedelta
 import pytest
 
 from activities.catalogue import CATALOGUE
-from tests.forked import kill_on_exit, read_until
 from tests.rescind.agents.providers import OUTCOME, Endpoint, serve_endpoint
 from tests.rescind.sagas import Sagas, get_undone_things
 from tests.rescind.toy_world import World
+from tests.support.forked import kill_on_exit, read_until
 from tests.system.model.remote_state import served
 
 pytestmark = pytest.mark.slow

@@ -8,8 +8,8 @@ from temporalio.worker import Worker
 
 from rescind import Saga
 from rescind.tools.postgres import MIGRATE, Migrate
-from tests.activities.postgres_fixtures import database, run, server, snapshot
 from tests.rescind.approvals.conftest import People
+from tests.rescind.tools.postgres_fixtures import database, run, server, snapshot
 
 __all__ = ["database", "server"]
 pytestmark = pytest.mark.slow

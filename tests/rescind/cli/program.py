@@ -6,7 +6,7 @@ from collections.abc import Generator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 
-from tests.forked import CommandResult, kill_on_exit, read_until, run, start
+from tests.support.forked import CommandResult, kill_on_exit, read_until, run, start
 
 
 @dataclass(frozen=True, slots=True)

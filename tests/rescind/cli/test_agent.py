@@ -20,11 +20,11 @@ from typer.testing import CliRunner, Result
 
 from embedded.scripted_model import HANG, KEY, Http, Scripted, scripted_model
 from rescind.cli import ExitCode, Stopped, agent_command
-from tests.forked import ROOT
 from tests.rescind.cli.program import Program
 from tests.rescind.cli.toy_program import server
 from tests.rescind.planner.conftest import make
 from tests.rescind.toy_world import TOOLS
+from tests.support.forked import ROOT
 
 app = typer.Typer()
 agent_command(app, server, lambda: TOOLS, command="toy")

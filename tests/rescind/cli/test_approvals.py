@@ -7,8 +7,8 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from typing import Any
 
-from tests.forked import read_until
 from tests.rescind.cli.program import Program
+from tests.support.forked import read_until
 
 
 @contextmanager

@@ -10,8 +10,8 @@ from temporalio.client import Client, WorkflowExecutionStatus
 
 from rescind.cli import _connection
 from rescind.cli._connection import find_unpolled_task_types, recheck_unpolled_task_types
-from tests.forked import read_until
 from tests.rescind.cli.program import Program
+from tests.support.forked import read_until
 
 
 def test_successful_saga_shows_steps_and_exits_0(program: Program, workflow_id: str) -> None:

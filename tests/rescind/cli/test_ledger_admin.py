@@ -10,8 +10,8 @@ import pytest
 
 from rescind.cli import ExitCode
 from rescind.ledger import install
-from tests.forked import run
 from tests.rescind.ledger.postgres import Server
+from tests.support.forked import run
 
 pytestmark = pytest.mark.parametrize("entry_point", ["rescind ledger", "rescind.ledger"])
 both_commands = pytest.mark.parametrize("command", ["install", "verify"])

@@ -7,7 +7,7 @@ import pytest
 from rescind.cli import ExitCode
 from rescind.ledger import install
 from rescind_dev.found import NAMED_BY
-from tests.forked import run, start
+from tests.support.forked import run, start
 
 RESCIND = ("-m", "rescind")
 

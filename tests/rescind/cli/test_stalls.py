@@ -20,12 +20,12 @@ from rescind.cli._watch import poll_progress
 from rescind.evidence import NothingHappened
 from rescind.ledger import Ledger, SagaStatus, install
 from rescind.recovery import Sweeping
+from tests.rescind.adapters.steps.app import BODIES, SECOND, App, RunBody, call, get_outcome, in_saga, pause
 from tests.rescind.cli.test_status import Case, Views
 from tests.rescind.console.site import Inbox
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.sagas import Handle, until
-from tests.rescind.steps.app import BODIES, SECOND, App, RunBody, call, get_outcome, in_saga, pause
 from tests.rescind.toy_world import MAKE_DEDUPLICATED, MAKE_THING, TELL_WORLD, WORLDS, MakeThing, Thing
 from tests.support.application import LEDGER_LOGIN
 from tests.support.databases import create_database

@@ -47,11 +47,11 @@ from rescind.history import HistoryQuery, fetch_changes
 from rescind.ledger import Ledger, SagaStatus, install
 from rescind.recovery import Sweeping
 from rescind.saga import QUERY
+from tests.rescind.adapters.steps.app import App, Body, RunBody, get_outcome, pause
 from tests.rescind.console.site import Inbox, connect_to, open_client, run_console
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.sagas import Handle, until
-from tests.rescind.steps.app import App, Body, RunBody, get_outcome, pause
 from tests.rescind.toy_world import (
     MAKE_BLIND,
     MAKE_THING,

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from tests.forked import read_until
 from tests.rescind.cli.program import Program
+from tests.support.forked import read_until
 
 DEAR = json.dumps({"tool": "toy.make_dear"})
 

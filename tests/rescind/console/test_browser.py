@@ -13,9 +13,9 @@ from starlette.responses import Response
 
 from rescind.console._cookies import SESSION_COOKIE, Session
 from tests.rescind.console.site import Site
+from tests.rescind.saga.test_web_ui import CHROMIUM, OPTIONS
 from tests.rescind.sagas import eventually
 from tests.rescind.toy_world import World
-from tests.test_web_ui import CHROMIUM, OPTIONS
 
 pytestmark = [
     pytest.mark.browser,

@@ -9,7 +9,7 @@ from temporalio import activity
 
 from rescind import Catalogue, Retries, Saga, Tool, ToolRefused, undoable
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
-from tests.typing.things import hang, take_down
+from tests.rescind.contract.typing.things import hang, take_down
 
 SECOND = timedelta(seconds=1)
 

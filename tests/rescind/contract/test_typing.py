@@ -13,7 +13,7 @@ import pytest
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[3]
-GOOD, BAD = ROOT / "tests/typing/good.py", ROOT / "tests/typing/bad.py"
+GOOD, BAD = ROOT / "tests/rescind/contract/typing/good.py", ROOT / "tests/rescind/contract/typing/bad.py"
 Errors = Callable[[Path, Path], set[int]]
 MARK = re.compile(r"# E: ([a-z,]+)$")
 

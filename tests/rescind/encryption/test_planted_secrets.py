@@ -28,10 +28,10 @@ from rescind.planner import PlanRequest, planner_worker
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan, ReplanOptions
 from rescind_dev import DevServers, settings
 from rescind_dev.postgres import LEDGER_LOGIN, binaries
-from tests.forked import run
 from tests.rescind.encryption import vault
 from tests.rescind.sagas import eventually, until
 from tests.support.application import Application
+from tests.support.forked import run
 from tests.support.machine_lock import alone
 from tests.support.stack_fixture import fresh_stack
 

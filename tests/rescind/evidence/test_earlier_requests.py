@@ -22,9 +22,9 @@ from rescind.evidence import docker as docker_evidence
 from rescind.evidence import http as http_evidence
 from rescind.evidence import postgres as postgres_evidence
 from rescind.evidence import stripe as stripe_evidence
-from tests.activities.postgres_fixtures import server
 from tests.docs.errors.sockets import http
 from tests.rescind.evidence.scripted import LOST, serving
+from tests.rescind.tools.postgres_fixtures import server
 
 __all__ = ["server"]
 

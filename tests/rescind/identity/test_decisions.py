@@ -26,11 +26,11 @@ from rescind.identity import OperatorPolicy, Proof, ProofRejected, Statement
 from rescind.ledger import OpenGate
 from rescind.reconciliation import reconciliation_id
 from rescind.recovery import UndoSagaInput, start_undo
-from tests.forked import CommandResult, run
 from tests.rescind.identity.conftest import ENCRYPTION_KEYS, People
 from tests.rescind.identity.workflows import RunScript, Script, UndoChanges
 from tests.rescind.sagas import Handle, Sagas, eventually, until
 from tests.rescind.toy_world import TOOLS, World
+from tests.support.forked import CommandResult, run
 from tests.support.login_provider import run_login_provider
 
 pytestmark = pytest.mark.slow

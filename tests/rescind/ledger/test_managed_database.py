@@ -12,8 +12,8 @@ import pytest
 from rescind._core.ledger._install import build_install_sql, load_sql_scripts
 from rescind.cli._doctor import _check_ledger
 from rescind.ledger import EffectAddress, Go, Ledger, LedgerNotInstalled, LedgerUnavailable, install
-from tests.forked import run
 from tests.rescind.ledger.steps import begin
+from tests.support.forked import run
 from tests.support.postgres_cluster import DurablePostgres, run_pgbouncer, run_replicated_ledger, wait_until
 
 pytestmark = pytest.mark.slow

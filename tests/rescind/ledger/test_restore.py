@@ -8,8 +8,8 @@ import pytest
 from rescind._core.protocol._states import RecordState
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Finished, Go, Ledger, LedgerBehind, Refusal, Refused
-from tests.forked import ROOT
 from tests.rescind.ledger.steps import applied, begin, begin_admitted_attempt, in_doubt, state_of, undoing
+from tests.support.forked import ROOT
 
 At = Callable[..., EffectAddress]
 

@@ -16,8 +16,8 @@ from temporalio.worker import Worker
 from rescind import Call, Receipt, Request, RescindPlugin, Restoration, Result, Saga, Tool
 from rescind.ledger import Ledger
 from rescind_dev.postgres import binaries
-from tests.forked import run
 from tests.rescind.ledger.postgres import Server
+from tests.support.forked import run
 
 # The names in `public` are also those of the ledger's tables, views, sequence and functions.
 APPLICATION_SQL = """

@@ -14,8 +14,8 @@ import mcp_types as types
 import psutil
 from mcp import Client, StdioServerParameters
 
-from tests import forked
 from tests.rescind.mcp.backend.support import wait_until
+from tests.support import forked
 
 NOTES_DECLARATION = ("--declaration", str(Path(__file__).with_name("notes.yaml")))
 PATIENT = ("--timeout", "90")

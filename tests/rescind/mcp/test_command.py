@@ -18,9 +18,9 @@ from rescind.mcp._catalogue_source import CatalogueSource
 from rescind.mcp._identity import HistoryOptions, identify_catalogue, identify_upstream
 from rescind.mcp._records import StartCommand, UpstreamFolder, list_upstream_ids
 from rescind.mcp._upstream import Upstream, UpstreamConfig
-from tests import forked
 from tests.rescind.encryption import vault
 from tests.rescind.mcp.proxies import notes_command
+from tests.support import forked
 
 
 @pytest.mark.parametrize(

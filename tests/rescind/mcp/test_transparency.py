@@ -14,11 +14,11 @@ from rescind.mcp._history_tools import DEFINITIONS
 from rescind.mcp._roots import RootsLog
 from rescind.mcp._tool_names import ToolNames
 from rescind.mcp.declarations import DeclaredTools, find_bundled_declaration
-from tests import forked
 from tests.rescind.mcp.backend.support import wait_until
 from tests.rescind.mcp.declarations.support import open_steps
 from tests.rescind.mcp.proxies import PATIENT, connect, get_text, notes_command, run_proxy, run_rescind
 from tests.rescind.mcp.upstreams import filesystem_server
+from tests.support import forked
 
 PLAIN = [definition["name"] for definition in DEFINITIONS]
 

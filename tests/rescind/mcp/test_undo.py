@@ -21,7 +21,6 @@ from temporalio.client import Client, WorkflowFailureError
 
 from rescind.ledger import Ledger
 from rescind.recovery import UndoSagaInput, start_undo
-from tests import forked
 from tests.rescind.mcp.backend.support import wait_until
 from tests.rescind.mcp.proxies import (
     NOTES_DECLARATION,
@@ -35,6 +34,7 @@ from tests.rescind.mcp.proxies import (
     run_rescind,
 )
 from tests.rescind.mcp.upstreams import filesystem_server, memory_server
+from tests.support import forked
 
 pytestmark = pytest.mark.slow
 

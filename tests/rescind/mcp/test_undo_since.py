@@ -19,10 +19,10 @@ from rescind.mcp._clients import ClientIndex
 from rescind.mcp._records import BackendRecord, UpstreamFolder
 from rescind.mcp._selection import UndoRejected
 from rescind.mcp._undo_run import UndoRun
-from tests import forked
 from tests.rescind.mcp.backend.support import wait_until
 from tests.rescind.mcp.proxies import NOTES_DECLARATION, PATIENT, Proxy, notes_command, run_proxy, run_rescind
 from tests.rescind.mcp.upstreams import filesystem_server, git_server
+from tests.support import forked
 
 pytestmark = pytest.mark.slow
 

@@ -16,13 +16,13 @@ from rescind._core.saga._concurrency import MAX_CONCURRENT_UNDOS
 from rescind.ledger import Ledger
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
 from rescind.recovery import undo_id
-from tests.faults.process import Process
-from tests.forked import ROOT
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.recovery import gated
 from tests.rescind.recovery.conftest import Look, Undo
 from tests.rescind.saga.scripted import COMMIT, FAIL, WAIT, Script, saga
 from tests.rescind.sagas import Handle, Sagas, eventually, until
+from tests.support.faults.process import Process
+from tests.support.forked import ROOT
 
 SOAK = bool(os.environ.get("RESCIND_SOAK"))
 

@@ -10,7 +10,6 @@ from temporalio.client import WorkflowUpdateFailedError
 from temporalio.common import RetryPolicy
 
 from rescind.recovery import Sweeping
-from tests.forked import CommandResult, run
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.saga.scripted import (
     COMMIT,
@@ -27,6 +26,7 @@ from tests.rescind.saga.test_live_details import details
 from tests.rescind.sagas import Sagas, eventually, until
 from tests.rescind.toy_world import TOOLS, World
 from tests.support.app import define_client, define_worker
+from tests.support.forked import CommandResult, run
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("worker")]
 

@@ -24,7 +24,7 @@ from activities.settings import settings
 from rescind.evidence import Refused
 from rescind.testing import Certificate, check_tool
 from rescind.tools._aws import ec2_client, ecs_client, s3_client
-from tests.activities.fake_providers import FakeProviders
+from tests.rescind.tools.fake_providers import FakeProviders
 from tests.system.certificates import business, cloud, local_systems
 from tests.system.certificates.cases import Case
 

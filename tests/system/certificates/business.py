@@ -27,7 +27,7 @@ from activities.sms import SendSms
 from rescind.tools.smtp import SendEmail
 from rescind.tools.stripe import CreateInvoice
 from rescind.tools.webhook import PostEvent
-from tests.activities.fake_providers import FakeProviders
+from tests.rescind.tools.fake_providers import FakeProviders
 
 _numbers = count(1)
 

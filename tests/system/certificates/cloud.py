@@ -14,7 +14,7 @@ from rescind.tools.ec2 import LaunchInstance
 from rescind.tools.ecs import DeployService
 from rescind.tools.s3 import CreateBucket, PutObject
 from rescind.tools.s3.find import FindBucket
-from tests.activities.s3_snapshot import snapshot as bucket_snapshot
+from tests.rescind.tools.s3_snapshot import snapshot as bucket_snapshot
 from tests.support.machines import an_image
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from enum import StrEnum
 
-from tests.faults import Fault
+from tests.support.faults import Fault
 
 
 class Step(StrEnum):

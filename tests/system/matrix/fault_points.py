@@ -6,11 +6,11 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 
-from tests.faults import Fault, FaultyProvider, Seen
-from tests.faults.git import GitFaults
-from tests.faults.http_proxy import Dialect, HttpFaults
-from tests.faults.postgres import PostgresFaults
-from tests.faults.providers import CHAT, DOCKER, ECS, S3
+from tests.support.faults import Fault, FaultyProvider, Seen
+from tests.support.faults.git import GitFaults
+from tests.support.faults.http_proxy import Dialect, HttpFaults
+from tests.support.faults.postgres import PostgresFaults
+from tests.support.faults.providers import CHAT, DOCKER, ECS, S3
 from tests.system.matrix.cells import FAULTS, LATE_SECONDS, Cell, Step
 from tests.system.matrix.resources import Places
 

@@ -10,8 +10,8 @@ from typing import Any, TypeAlias
 
 from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
 
-from tests.faults import Seen
-from tests.faults.process import Process
+from tests.support.faults import Seen
+from tests.support.faults.process import Process
 from tests.system.matrix.cells import Cell, Trouble
 from tests.system.matrix.fault_points import Point, points_of
 from tests.system.matrix.resources import Places, request_of

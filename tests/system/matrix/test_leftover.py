@@ -12,7 +12,7 @@ from temporalio.contrib.pydantic import pydantic_data_converter
 
 from embedded.world import snapshot
 from rescind.ledger import install
-from tests.faults.one_call import AWS
+from tests.support.faults.one_call import AWS
 from tests.system.matrix.cells import Cell, Step, Trouble
 from tests.system.matrix.harness import run_bench
 from tests.system.matrix.resources import Places, places_of

@@ -14,7 +14,7 @@ from temporalio.contrib.pydantic import pydantic_data_converter
 from embedded.world import World, difference, snapshot
 from rescind import SagaState
 from rescind.ledger import Ledger, SagaView, install
-from tests.faults import Fault
+from tests.support.faults import Fault
 from tests.system.matrix.cells import Cell, Step, Trouble
 from tests.system.matrix.fault_points import Point, points_of
 from tests.system.matrix.harness import SAGA_SECONDS, closed, run_bench, start, worker

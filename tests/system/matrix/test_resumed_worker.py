@@ -16,10 +16,10 @@ from temporalio.contrib.pydantic import pydantic_data_converter
 from embedded.world import World, difference, snapshot
 from rescind import RecordState, SagaState
 from rescind.ledger import Ledger, SagaView, install
-from tests.activities.fake_providers import connect_fake_providers
-from tests.faults import Fault
-from tests.faults.http_proxy import Dialect, HttpFaults
-from tests.faults.http_wire import Answer
+from tests.rescind.tools.fake_providers import connect_fake_providers
+from tests.support.faults import Fault
+from tests.support.faults.http_proxy import Dialect, HttpFaults
+from tests.support.faults.http_wire import Answer
 from tests.system.matrix.cells import Cell, Step, Trouble
 from tests.system.matrix.fault_points import Point, points_of
 from tests.system.matrix.harness import closed, start, strike, wake, worker

@@ -19,10 +19,10 @@ from rescind._core.protocol._system_workflows import UNDO_SAGA_WORKFLOW
 from rescind.ledger import Ledger, LedgerUnavailable, SagaView
 from rescind.recovery import Sweeping
 from rescind_dev.stack import DevServers
-from tests.faults.process import Process
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.sagas import until
+from tests.support.faults.process import Process
 from tests.support.postgres_cluster import ReplicatedLedger, run_replicated_ledger
 from tests.system.model.driver import STALL_SECONDS, Driver
 from tests.system.model.provider import serve_providers

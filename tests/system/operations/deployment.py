@@ -15,8 +15,8 @@ from temporalio.client import Client, WorkflowFailureError
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin
-from tests.forked import run
 from tests.rescind.encryption import vault
+from tests.support.forked import run
 
 QUEUE = "vault"
 

@@ -16,11 +16,11 @@ from rescind.cli import Server, Stopped
 from rescind.cli._rerun_guard import confirm_rerun
 from rescind.ledger import Ledger
 from tests.docs.pages import text
-from tests.forked import run
 from tests.rescind.encryption import vault
 from tests.rescind.ledger import steps
 from tests.rescind.ledger.contenders import Contender
 from tests.rescind.sagas import until
+from tests.support.forked import run
 from tests.system.operations.deployment import QUEUE, Deployment, reset_and_fail
 
 pytestmark = pytest.mark.slow

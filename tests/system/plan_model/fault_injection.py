@@ -5,12 +5,12 @@ from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 
 from rescind._core.protocol._keys import provider_key, provider_undo_key
-from tests.activities.fake_providers import FakeProviders
-from tests.faults import Fault, FaultyProvider
-from tests.faults.git import GitFaults
-from tests.faults.http_proxy import Dialect, HttpFaults
-from tests.faults.postgres import PostgresFaults
-from tests.faults.providers import DOCKER, EC2, ECS, S3
+from tests.rescind.tools.fake_providers import FakeProviders
+from tests.support.faults import Fault, FaultyProvider
+from tests.support.faults.git import GitFaults
+from tests.support.faults.http_proxy import Dialect, HttpFaults
+from tests.support.faults.postgres import PostgresFaults
+from tests.support.faults.providers import DOCKER, EC2, ECS, S3
 from tests.support.keys import effect_key
 from tests.system.plan_model.generated import Alternative, InjectedFault, Step
 from tests.system.plan_model.requests import DATABASE

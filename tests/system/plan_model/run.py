@@ -22,9 +22,9 @@ from rescind.ledger import Ledger, SagaView, install
 from rescind.plans import ExecutePlan
 from rescind.plans._payloads import EXECUTE_PLAN_WORKFLOW
 from rescind.reconciliation import reconciliation_id
-from tests.activities.fake_providers import FakeProviders, connect_fake_providers
-from tests.faults import FaultyProvider
+from tests.rescind.tools.fake_providers import FakeProviders, connect_fake_providers
 from tests.support.containers import none_stays
+from tests.support.faults import FaultyProvider
 from tests.system.matrix.run import saga_view
 from tests.system.plan_model.fault_injection import inject_faults, proxies
 from tests.system.plan_model.generated import GeneratedPlan

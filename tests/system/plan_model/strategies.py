@@ -4,7 +4,7 @@ from hypothesis import strategies as st
 from pydantic import JsonValue
 
 from embedded.sandbox.faults import Fault as SandboxFault
-from tests.faults import Fault
+from tests.support.faults import Fault
 from tests.system.plan_model.generated import NAME, Alternative, GeneratedPlan, InjectedFault, Step
 from tests.system.plan_model.requests import DATABASE, RequestSpec
 from tests.system.plan_model.tool_specs import KINDS, FaultLocation, ToolSpec

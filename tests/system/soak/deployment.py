@@ -15,7 +15,7 @@ from temporalio.exceptions import CancelledError, TerminatedError
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind.ledger import Ledger
-from tests.faults.process import Process
+from tests.support.faults.process import Process
 from tests.support.postgres_cluster import ReplicatedLedger
 from tests.system.soak import memory
 from tests.system.soak.provider import Message, Provider

@@ -17,9 +17,9 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind import RecordState, SagaReport
 from rescind.ledger import Ledger, Verified, install
-from tests.activities.fake_providers import FakeProviders, connect_fake_providers
-from tests.faults.workers import PLACES, Workers
-from tests.forked import ROOT
+from tests.rescind.tools.fake_providers import FakeProviders, connect_fake_providers
+from tests.support.faults.workers import PLACES, Workers
+from tests.support.forked import ROOT
 from tests.system.storm.random_faults import PLANS, break_out
 from workflows.fulfil_order import CustomerOrder, FulfilOrder
 

@@ -1,7 +1,7 @@
 """What goes wrong in the storm: a seeded share of the providers' calls."""
 
 from embedded.sandbox.faults import Fault
-from tests.activities.fake_providers import FakeProviders
+from tests.rescind.tools.fake_providers import FakeProviders
 
 SHARE = 0.3
 """Of the providers' calls; a mail is one call that is hit at one of three commands."""

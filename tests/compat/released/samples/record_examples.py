@@ -11,10 +11,10 @@ from temporalio.client import Client
 
 from embedded import Stack, environment
 from rescind.ledger import install
-from tests.activities.fake_providers import FakeProviders, connect_fake_providers
 from tests.compat.released.samples import save_histories
-from tests.forked import kill_on_exit, read_until
+from tests.rescind.tools.fake_providers import FakeProviders, connect_fake_providers
 from tests.support.application import LEDGER_LOGIN, add_revoked_webhook
+from tests.support.forked import kill_on_exit, read_until
 
 _PROVISION = "provision --pre-approve chat.notify --on ecs --name"
 _TRIP = "trip --flight LH123 --day 2099-01-10 --traveller Ada --hotel Grand --email ada@example.com --trip"

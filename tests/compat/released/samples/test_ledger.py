@@ -17,9 +17,9 @@ from tests.compat.released.compare import FOLDER, list_releases
 from tests.compat.released.samples import TEST_KEYS, read_compressed
 from tests.compat.released.samples.gallery import WALLS, run_gallery
 from tests.compat.released.workers import create_environment
-from tests.forked import run
 from tests.rescind.ledger.conftest import admin_dsn, server
 from tests.rescind.ledger.postgres import Server
+from tests.support.forked import run
 
 __all__ = ["admin_dsn", "server"]
 

@@ -11,9 +11,9 @@ import pytest
 
 from rescind.mcp._records import StartCommand, UpstreamFolder, list_upstream_ids
 from rescind.mcp.backend import open_backend
-from tests import forked
 from tests.rescind.mcp.backend.notes import run_worker, write_note
 from tests.rescind.mcp.backend.support import is_backend_running, stop_backend, wait_until
+from tests.support import forked
 
 
 async def run_rescind(*arguments: str, **variables: str) -> forked.CommandResult:

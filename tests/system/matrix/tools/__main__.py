@@ -12,7 +12,7 @@ import tempfile
 from pathlib import Path
 
 from embedded import Stack, environment
-from tests.forked import ROOT
+from tests.support.forked import ROOT
 from tests.system.matrix.engine import an_engine
 from tests.system.matrix.tools.cells import documented, soak
 from tests.system.matrix.tools.harness import run_cells

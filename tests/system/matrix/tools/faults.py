@@ -6,8 +6,8 @@ from typing import TypeAlias
 from pydantic import JsonValue
 
 from embedded.sandbox.faults import Fault
-from tests import faults
-from tests.activities.fake_providers import FakeProviders
+from tests.rescind.tools.fake_providers import FakeProviders
+from tests.support import faults
 from tests.system.matrix.tools.cells import Cell
 from tests.system.matrix.tools.providers import Case, Keys, plan
 from tests.system.matrix.tools.resources import Places, Scripted, statement

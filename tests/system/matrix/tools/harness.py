@@ -17,7 +17,7 @@ from embedded.world import World, snapshot
 from rescind import RescindPlugin, SagaReport
 from rescind.ledger import Ledger, SagaView, install
 from rescind.reconciliation import Pace
-from tests.activities.fake_providers import FakeProviders, connect_fake_providers
+from tests.rescind.tools.fake_providers import FakeProviders, connect_fake_providers
 from tests.system.matrix.run import saga_view
 from tests.system.matrix.tools.cells import Cell
 from tests.system.matrix.tools.faults import Faults, Over

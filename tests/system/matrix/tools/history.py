@@ -7,8 +7,8 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import Any
 
-from tests.activities.fake_providers import FakeProviders
-from tests.faults.one_call import AWS
+from tests.rescind.tools.fake_providers import FakeProviders
+from tests.support.faults.one_call import AWS
 from tests.system.matrix.tools.providers import Case, Keys
 from tests.system.matrix.tools.resources import Places
 from tests.system.matrix.tools.subjects import Side, Subject

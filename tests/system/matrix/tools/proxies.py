@@ -22,8 +22,8 @@ from embedded.sandbox.plans import Plans
 from embedded.sandbox.storage import Storage, is_stale
 from embedded.stack import SANDBOX_LOGIN
 from rescind_dev.ports import LOOPBACK, any_free
-from tests.faults.http_proxy import Dialect
-from tests.faults.providers import DOCKER, EC2, ECS, S3
+from tests.support.faults.http_proxy import Dialect
+from tests.support.faults.providers import DOCKER, EC2, ECS, S3
 
 _S3_VERBS = {"GET": "get", "HEAD": "get", "PUT": "put", "DELETE": "delete"}
 _NOT_PASSED_ON = ("accept-encoding", "date", "content-length", "transfer-encoding", "connection", "expect")

@@ -15,10 +15,10 @@ import psycopg
 from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from tests.faults import Fault, Seen
-from tests.faults.files import FileFaults
-from tests.faults.git import GitFaults
-from tests.faults.postgres import PostgresFaults
+from tests.support.faults import Fault, Seen
+from tests.support.faults.files import FileFaults
+from tests.support.faults.git import GitFaults
+from tests.support.faults.postgres import PostgresFaults
 from tests.system.matrix.tools.cells import Cell
 from tests.system.matrix.tools.proxies import fronts
 from tests.system.matrix.tools.subjects import DATABASE, GIT, Side, Subject

@@ -14,11 +14,11 @@ from embedded.environment import only
 from rescind import RecordState, RescindPlugin
 from rescind.ledger import EffectView, Ledger, install
 from rescind.tools.s3.object import PUT_OBJECT, PutObject
-from tests.activities.fake_providers import connect_fake_providers
-from tests.faults import Fault
-from tests.faults.http_proxy import HttpFaults
-from tests.faults.one_call import AWS
-from tests.faults.providers import S3
+from tests.rescind.tools.fake_providers import connect_fake_providers
+from tests.support.faults import Fault
+from tests.support.faults.http_proxy import HttpFaults
+from tests.support.faults.one_call import AWS
+from tests.support.faults.providers import S3
 from tests.system.matrix.run import saga_view
 from tests.system.matrix.tools.saga import OneStep, TakeAndGiveBack
 

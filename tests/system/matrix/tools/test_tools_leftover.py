@@ -13,8 +13,8 @@ import pytest
 
 from embedded.sandbox.faults import Fault
 from embedded.world import snapshot
-from tests.activities.fake_providers import FakeProviders, connect_fake_providers
-from tests.faults.one_call import AWS
+from tests.rescind.tools.fake_providers import FakeProviders, connect_fake_providers
+from tests.support.faults.one_call import AWS
 from tests.system.matrix.resources import IMAGE
 from tests.system.matrix.tools.cells import NOTHING, Cell, Trouble
 from tests.system.matrix.tools.harness import run_cells

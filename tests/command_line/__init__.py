@@ -1,0 +1,1 @@
+"""Tests of `starter.py` and `worker.py`."""

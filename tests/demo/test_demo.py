@@ -1,0 +1,130 @@
+"""The demo passes on its own and fails if external state differs after a rollback."""
+
+import os
+import subprocess
+import sys
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import boto3
+import httpx
+import psutil
+import pytest
+from botocore.config import Config
+
+from embedded import environment, isolated, running
+from embedded.world import snapshot
+from tests.docs.pages import text
+from tests.support.containers import none_stays
+from tests.support.forked import ROOT, kill_on_exit, read_until
+from tests.support.stack_fixture import fresh_stack
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+
+@contextmanager
+def demo(directory: Path, *args: str, **settings: str) -> Generator[subprocess.Popen[str]]:
+    """The demo as a process; killed at the end if it still runs."""
+    process = subprocess.Popen(
+        [sys.executable, "-m", "demo", "--directory", str(directory), *args],
+        cwd=ROOT,
+        env=isolated(os.environ, directory) | {"COLUMNS": "80", "PYTHONUNBUFFERED": "1"} | settings,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    )
+    with kill_on_exit(process):
+        yield process
+
+
+@pytest.fixture(autouse=True)
+def no_container_stays() -> Iterator[None]:
+    """The demo leaves containers for people to look at."""
+    with none_stays("demo-"):
+        yield
+
+
+def test_demo_runs_every_scenario_and_exits_0(tmp_path: Path) -> None:
+    """Ten of twelve scenarios roll back, residue is reported, and the hand-written saga fails only on termination."""
+    with demo(tmp_path, "--every") as process:
+        output, _ = process.communicate()
+        assert process.returncode == 0, output
+    rows = [[cell.strip() for cell in line.split("│")[2:4]] for line in output.splitlines() if "│" in line]
+    assert rows == [
+        *[["nothing", "nothing"]] * 3,
+        ["reservation, payment, parcel", "nothing"],
+        ["9 of 12", "12 of 12"],
+    ]
+    assert max(map(len, output.splitlines())) <= 80
+    first = output.partition("\n1/12 ")[2].partition("\n2/12 ")[0]
+    assert first.startswith("Infrastructure")
+    assert "not before Monday" in " ".join(first.split())
+    assert first.count("create_bucket") == 1
+    assert first.count(" undone ") == 4
+    assert output.count("\nVerified ") == 10
+    assert "12.00 EUR" in output.partition("\n3/12 ")[2].partition("\n4/12 ")[0]
+    assert "\nNotified " in output
+    assert "make up" in output.splitlines()[-1]
+    assert running(tmp_path) is None
+    with fresh_stack(tmp_path) as again:
+        world = snapshot(environment(again.description))
+    assert len(world.buckets) == 1  # of the scripted model that went another way
+    assert not world.bookings
+    assert [invoice.status for invoice in world.invoices.values()] == ["open"]
+    assert all(score in text("README.md") for score in rows[-1])
+
+
+@pytest.mark.soak
+def test_demo_reports_injected_leftover_and_exits_3(tmp_path: Path) -> None:
+    """A bucket that somebody makes by hand while a run fails is called left behind, and the code is not 0."""
+    with fresh_stack(tmp_path) as stack, demo(tmp_path, "--runs", "1") as process:
+        read_until(process, "provision-demo-")
+        plant(environment(stack.description))
+        output, _ = process.communicate()
+        assert process.returncode == 3, output
+    assert "\nDIFFERENT " in output
+    assert "planted-by-hand" in output
+
+
+def plant(settings: dict[str, str]) -> None:
+    """Make a bucket with the provider's own client."""
+    s3: Any = boto3.client(
+        "s3",
+        endpoint_url=settings["RESCIND_S3_ENDPOINT"],
+        region_name=settings["AWS_REGION"],
+        aws_access_key_id="other",
+        aws_secret_access_key="other",
+        config=Config(proxies={}),
+    )
+    s3.create_bucket(Bucket="planted-by-hand")
+
+
+def test_demo_up_restarts_killed_worker_and_exits_0_on_sigterm(tmp_path: Path) -> None:
+    """`up` prints addresses and pids, replaces a worker that was killed, and stops all on SIGTERM with 0.
+
+    The worker and the console get the user's operator policy.
+    """
+    policy = tmp_path / "operators.toml"
+    policy.write_text("[people.anna]")
+    arguments = ("up", "--directory", str(tmp_path), "--ui-port", "0")
+    with demo(tmp_path, *arguments, RESCIND_OPERATORS=str(policy)) as process:
+        output = read_until(process, "Ctrl-C finishes")
+        found = running(tmp_path)
+        assert found is not None
+        assert found.web_ui in output
+        console = (
+            next(line for line in output.splitlines() if "Rescind console" in line).split("│")[2].strip()
+        )
+        assert "Nothing needs an operator" in httpx.get(console, trust_env=False).text
+        for program in ("Rescind console", " worker "):
+            pid = next(line for line in output.splitlines() if program in line).split("│")[3]
+            assert psutil.Process(int(pid)).environ()["RESCIND_OPERATORS"] == str(policy)
+        worker = next(line for line in output.splitlines() if " worker " in line).split("│")[3].strip()
+        os.kill(int(worker), 9)
+        assert f"Worker {worker} exited" in read_until(process, "restarted as")
+        process.terminate()
+        rest, _ = process.communicate(timeout=90)
+        assert process.returncode == 0, rest
+    assert running(tmp_path) is None

@@ -1,0 +1,614 @@
+"""Each rule of evidence, with the provider that needs it."""
+
+import asyncio
+import threading
+from typing import Any
+
+import pytest
+from temporalio import activity
+from temporalio.exceptions import ApplicationError
+
+from rescind import (
+    Applied,
+    Grade,
+    Outcome,
+    Restoration,
+    Retries,
+    ToolRefused,
+    get_saga_report,
+    idempotency_key,
+    undoable,
+    undoable_remote,
+)
+from rescind._core._timings import TIMINGS
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind.ledger import Ledger
+from tests.rescind.adapters.steps.app import SECOND, App, RunBody, call, get_outcome, in_saga, pause, retries
+
+
+async def fail_after(app: App, body: Any) -> tuple[Any, Grade | None]:
+    """Run a saga that fails after its body. Return the outcome and the grade of its first step's undo."""
+    handle = await app.start(in_saga(body, fail=True))
+    outcome = await get_outcome(handle)
+    restoration = (await get_saga_report(handle)).steps[0].restoration
+    return outcome, restoration and restoration.grade
+
+
+class Group:
+    """Adding a member twice has the effect of adding it once."""
+
+    def __init__(self, *members: str) -> None:
+        self.members = set(members)
+
+    @activity.defn
+    async def add(self, user: str) -> None:
+        self.members.add(user)
+
+    async def remove(self, user: str) -> None:
+        self.members.discard(user)
+
+    async def find(self, user: str) -> bool | None:
+        return user in self.members or None
+
+    def declare(self, **options: Any) -> None:
+        undoable(Group.add, undo=self.remove, **{"lookup": self.find} | options)
+
+
+def add_ada() -> Any:
+    return call("add", "ada")
+
+
+def by_user(args: Any, _result: Any) -> str:
+    return args.user
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ({"idempotent": True}, ("Later", Grade.NOTHING)),
+        ({"effect_id": by_user}, ("Later", Grade.NOTHING)),
+        ({}, ("UndoIncomplete", None)),
+        ({"idempotent": False}, ("UndoIncomplete", None)),
+    ],
+)
+async def test_membership_that_existed_before_the_call_is_not_removed(app: App, options, expected) -> None:
+    group = Group("ada")
+    group.declare(**options)
+    async with app.serve(group.add):
+        assert (await fail_after(app, add_ada), group.members) == (expected, {"ada"})
+
+
+async def test_lookup_that_reads_the_key_but_is_declared_unkeyed_protects_the_membership(app: App) -> None:
+    group = Group("ada")
+
+    async def find(user: str) -> bool | None:
+        activity.logger.debug(idempotency_key())
+        return await group.find(user)
+
+    group.declare(lookup=find, lookup_by_key=False, idempotent=True)
+    async with app.serve(group.add):
+        assert (await fail_after(app, add_ada), group.members) == (("Later", Grade.NOTHING), {"ada"})
+
+
+async def test_undo_that_could_not_check_for_other_sagas_is_unverified(app: App) -> None:
+    group = Group()
+    group.declare(idempotent=True)
+    async with app.serve(group.add):
+        assert (await fail_after(app, add_ada), group.members) == (("Later", Grade.UNVERIFIED), set())
+
+
+async def test_declared_id_is_kept_for_a_saga_that_relies_on_it_and_can_be_created_again(app: App) -> None:
+    async def add_and_wait() -> None:
+        await call("add", "bob")
+        await pause()
+
+    group = Group()
+    group.declare(idempotent=True, effect_id=by_user)
+    async with app.serve(group.add):
+        assert await fail_after(app, lambda: call("add", "bob")) == ("Later", Grade.EQUIVALENT)
+        creator = await app.start(in_saga(add_and_wait, fail=True))
+        await creator.execute_update(RunBody.wait_until_paused)
+        await app.run(in_saga(lambda: call("add", "bob")))
+        await creator.signal(RunBody.resume)
+        assert (await get_outcome(creator), group.members) == ("UndoIncomplete", {"bob"})
+
+
+@pytest.mark.parametrize(
+    ("lags", "expected"),
+    [(False, ("Later", set(), Grade.EQUIVALENT)), (True, ("UndoIncomplete", {"ada"}, None))],
+)
+async def test_member_that_is_added_again_after_a_concurrent_undo_is_removed_or_escalated(
+    app: App, lags: bool, expected: Any
+) -> None:
+    group, has_looked, may_add = Group(), asyncio.Event(), asyncio.Event()
+
+    @activity.defn
+    async def join(user: str) -> None:
+        if group.members:
+            has_looked.set()
+            await may_add.wait()
+        group.members.add(user)
+
+    async def join_and_wait() -> None:
+        await call(join, "ada")
+        await pause()
+
+    async def find(user: str) -> bool | None:
+        reads_stale_replica = lags and may_add.is_set() and activity.info().activity_type != "join.step"
+        return None if reads_stale_replica else await group.find(user)
+
+    delay = {"max_provider_delay": SECOND} if lags else {}
+    undoable(join, undo=group.remove, lookup=find, idempotent=True, effect_id=lambda *_: app.queue, **delay)
+    async with app.serve(join):
+        first = await app.start(in_saga(join_and_wait, fail=True))
+        await first.execute_update(RunBody.wait_until_paused)
+        second = await app.start(in_saga(lambda: call(join, "ada"), fail=True))
+        await has_looked.wait()
+        await first.signal(RunBody.resume)
+        await get_outcome(first)
+        may_add.set()
+        outcome, restoration = await get_outcome(second), (await get_saga_report(second)).steps[0].restoration
+        assert (outcome, group.members, restoration and restoration.grade) == expected
+
+
+async def test_member_that_an_operator_kept_survives_the_rollback_of_an_equal_call(
+    app: App, ledger: Ledger
+) -> None:
+    async def add_and_wait() -> None:
+        await add_ada()
+        await pause()
+
+    group = Group()
+    group.declare(lookup=None, idempotent=True, effect_id=lambda *_: app.queue)
+    async with app.serve(group.add):
+        kept = await app.start(in_saga(add_and_wait))
+        await kept.execute_update(RunBody.wait_until_paused)
+        (saga,) = await ledger.sagas_of(kept.id)
+        await ledger.keep(saga.id, who="anna", note="she stays")
+        await kept.terminate()
+        assert (await app.run(in_saga(add_ada, fail=True)), group.members) == ("UndoIncomplete", {"ada"})
+
+
+async def test_kept_member_does_not_hide_a_committed_one_from_a_later_undo(app: App, ledger: Ledger) -> None:
+    members = set[str]()
+
+    @activity.defn
+    async def enrol(group: str, user: str) -> dict[str, str]:
+        members.add(user)
+        return {"id": f"member-{group}-{user}"}
+
+    async def enrol_and_wait() -> None:
+        await call(enrol, app.queue, "bob")
+        await pause()
+
+    def expel(user: str) -> None:
+        members.discard(user)
+
+    undoable(enrol, undo=expel, idempotent=True, acts_on=["groups/{group}"])
+    async with app.serve(enrol):
+        await app.run(in_saga(lambda: call(enrol, app.queue, "ada")))
+        kept = await app.start(in_saga(enrol_and_wait))
+        await kept.execute_update(RunBody.wait_until_paused)
+        await ledger.keep((await ledger.sagas_of(kept.id))[0].id, who="anna", note="he stays")
+        await kept.terminate()
+        outcome = await app.run(in_saga(lambda: call(enrol, app.queue, "ada"), fail=True))
+    assert (outcome, members) == ("UndoIncomplete", {"ada", "bob"})
+
+
+async def test_saga_cannot_commit_a_member_whose_removal_is_pending(app: App) -> None:
+    group, is_pending, lookups = Group(), asyncio.Event(), asyncio.Queue()
+
+    async def find(user: str) -> bool | None:
+        lookups.put_nowait(user)
+        return await group.find(user)
+
+    async def add_and_wait() -> None:
+        await add_ada()
+        await pause()
+
+    options = {"lookup": find, "idempotent": True, "effect_id": lambda *_: app.queue}
+    undoable(Group.add, undo=lambda: is_pending.set(), **options)  # noqa: PLW0108  (hides the method's signature)
+    async with app.serve(group.add):
+        first = await app.start(in_saga(add_ada, fail=True))
+        await is_pending.wait()
+        second = await app.start(in_saga(add_and_wait))
+        await second.execute_update(RunBody.wait_until_paused)
+        for _ in range(lookups.qsize() + 2):  # the first saga has verified again since
+            await lookups.get()
+        await second.signal(RunBody.resume)
+        outcome = await get_outcome(second)
+        group.members.clear()
+        assert (outcome is None, await get_outcome(first)) == (False, "Later")
+
+
+@pytest.mark.parametrize(
+    "views",
+    [[Applied(result=True, partial=True), True], [{"seen": 1}, {"seen": 2}]],
+    ids=["completed", "altered"],
+)
+async def test_earlier_effect_that_has_changed_is_escalated(app: App, views) -> None:
+    group, remaining = Group("ada"), list(views)
+    group.declare(lookup=lambda: remaining.pop(0), idempotent=True)
+    async with app.serve(group.add):
+        assert (await fail_after(app, add_ada), group.members) == (("UndoIncomplete", None), {"ada"})
+
+
+class Payments:
+    """Keeps one payment for each order and repeats its first response. A refund shows after `lag` lookups."""
+
+    def __init__(self, lag: int = 0) -> None:
+        self.paid, self.refunds, self.lag, self.account, self.calls = set(), [], lag, "live", 0
+
+    @activity.defn
+    async def charge(self, order: str) -> str:
+        self.calls += 1
+        self.paid.add(order)
+        return f"pay-{order}"
+
+    @activity.defn
+    async def refund(self, order: str) -> None:
+        if self.account == "live":
+            self.refunds.append(order)
+
+    @activity.defn
+    async def find(self, order: str) -> str | None:
+        if order in self.refunds:
+            self.lag -= 1
+        is_visible = (
+            self.account == "live" and order in self.paid and (order not in self.refunds or self.lag >= 0)
+        )
+        return f"pay-{order}" if is_visible else None
+
+    def declare(self, **options: Any) -> None:
+        undoable(Payments.charge, undo=self.refund, **{"lookup": self.find, "idempotent": True} | options)
+
+    def serve(self, app: App) -> Any:
+        return app.serve(self.charge, self.refund, self.find)
+
+
+def charge(order: str) -> Any:
+    return lambda: call("charge", order)
+
+
+async def test_lookup_does_not_adopt_what_a_concurrent_equal_call_returned(app: App) -> None:
+    payments, is_sent, is_other_done = [], asyncio.Event(), asyncio.Event()
+
+    @activity.defn
+    async def pay(customer: str) -> int:
+        if not is_sent.is_set():
+            is_sent.set()
+            await is_other_done.wait()
+            raise ConnectionError("the request was lost")
+        payments.append(customer)
+        return len(payments)
+
+    undoable(
+        pay,
+        undo=payments.remove,
+        undo_args=lambda args, _: [args.customer],
+        lookup=lambda: len(payments) or None,
+    )
+    async with app.serve(pay):
+        first = await app.start(in_saga(lambda: call(pay, app.queue)))
+        await is_sent.wait()
+        await app.run(in_saga(lambda: call(pay, app.queue)))
+        is_other_done.set()
+        assert (await get_outcome(first), len(payments)) == ("UndoIncomplete", 1)
+
+
+async def test_pending_refund_is_verified_again_and_not_repeated(app: App) -> None:
+    payments = Payments(lag=3)
+    payments.declare(undo_retries=Retries(maximum_attempts=1))
+    async with payments.serve(app):
+        assert await fail_after(app, charge(app.queue)) == ("Later", Grade.EQUIVALENT)
+    assert payments.refunds == [app.queue]
+
+
+async def test_change_of_status_after_a_refund_is_not_a_second_payment(app: App) -> None:
+    statuses, refunds = [], []
+
+    @activity.defn
+    async def pay() -> dict[str, str]:
+        if activity.info().attempt == 1:
+            raise ConnectionError("the request was lost")
+        statuses.extend(["paid", "refund pending"])
+        return {"status": "paid"}
+
+    def find() -> dict[str, str] | None:
+        return {"status": statuses.pop(0)} if statuses else None
+
+    undoable(pay, undo=refunds.append, undo_args=lambda _, paid: [paid], lookup=find, lookup_by_key=True)
+    async with app.serve(pay):
+        assert (await fail_after(app, lambda: call(pay)), len(refunds)) == (("Later", Grade.EQUIVALENT), 1)
+
+
+async def test_lookup_that_returns_a_boolean_does_not_prevent_the_undo(app: App) -> None:
+    payments = Payments()
+    payments.declare(lookup=lambda order: order in payments.paid and order not in payments.refunds)
+    async with payments.serve(app):
+        assert (await fail_after(app, charge("bool")), payments.refunds) == (
+            ("Later", Grade.UNVERIFIED),
+            ["bool"],
+        )
+
+
+async def test_repeat_that_is_rejected_as_a_duplicate_commits_the_first_attempt(app: App) -> None:
+    users = []
+
+    @activity.defn
+    async def create() -> str:
+        if users:
+            raise ApplicationError("already exists", non_retryable=True)
+        users.append("ada")
+        raise ConnectionError("the response was lost")
+
+    undoable(
+        create,
+        undo=users.pop,
+        undo_args=lambda *_: [],
+        lookup=lambda: "".join(users) or None,
+        idempotent=True,
+    )
+    async with app.serve(create):
+        assert (await app.run(in_saga(lambda: call(create))), users) == ("ada", ["ada"])
+
+
+async def test_effect_from_before_its_id_was_declared_is_still_protected(app: App) -> None:
+    payments, order = Payments(), app.queue[-8:]
+    payments.declare(lookup=None)
+    async with payments.serve(app):
+        await app.run(in_saga(charge(order)))
+    UNDOABLE_ACTIVITIES.clear()
+    payments.declare(lookup=None, effect_id=lambda _, payment: payment)
+    async with payments.serve(app):
+        assert (await fail_after(app, charge(order)), payments.refunds) == (("UndoIncomplete", None), [])
+
+
+async def test_background_task_of_a_client_does_not_hold_up_a_rejection(app: App) -> None:
+    tasks, stop = [], threading.Event()
+
+    @activity.defn
+    async def pay() -> None:
+        tasks.append(asyncio.create_task(asyncio.to_thread(stop.wait, 60)))
+        await asyncio.sleep(0.1)
+        raise ApplicationError("declined", type="Declined")
+
+    undoable(pay, undo=lambda: None, rejected=["Declined"])
+    async with app.serve(pay):
+        assert (await app.run(in_saga(lambda: call(pay))), tasks[0].done()) == ("ActivityError", False)
+        stop.set()
+        await tasks[0]
+
+
+async def test_refund_that_never_shows_is_escalated_and_not_repeated_by_a_later_undo(app: App) -> None:
+    payments = Payments(lag=1000)
+    payments.declare(verify_within=SECOND / 2)
+    async with app.serve(payments.charge, payments.refund, operations=True):
+        handle = await app.start(in_saga(charge(app.queue), fail=True))
+        assert await get_outcome(handle) == "UndoIncomplete"
+        assert (await app.undo(handle)).outcome is Outcome.INCOMPLETE
+    assert payments.refunds == [app.queue]
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        {"effect_id": lambda _, payment: payment},
+        {"effect_id": lambda _, payment: payment, "lookup": None},
+    ],
+)
+async def test_payment_id_that_was_refunded_cannot_be_committed(app: App, options) -> None:
+    payments = Payments()
+    payments.declare(**options)
+    async with payments.serve(app):
+        order = app.queue[-8:]
+        await fail_after(app, charge(order))
+        assert await app.run(in_saga(charge(order))) == (
+            "UndoIncomplete" if "lookup" in options else "ActivityError"
+        )
+    assert payments.refunds == [order]
+
+
+async def test_remote_payment_id_that_was_refunded_cannot_be_committed(app: App) -> None:
+    def charge_remotely() -> Any:
+        return call("charge", app.queue, schedule_to_close_timeout=60 * SECOND)
+
+    payments = Payments()
+    undoable_remote("charge", undo="refund", idempotent=True, effect_id=lambda _, payment: payment)
+    async with app.serve(payments.charge, payments.refund, operations=True):
+        await fail_after(app, charge_remotely)
+        assert await app.run(in_saga(charge_remotely)) == "UndoIncomplete"
+    assert payments.refunds == [app.queue]
+
+
+@pytest.mark.parametrize("is_declared", [True, False])
+async def test_undo_on_another_account_is_not_clean(app: App, is_declared: bool) -> None:
+    async def charge_and_wait() -> None:
+        await call("charge", app.queue)
+        await pause()
+
+    payments = Payments()
+    payments.declare(system=(lambda _: payments.account) if is_declared else None)
+    async with payments.serve(app):
+        handle = await app.start(in_saga(charge_and_wait, fail=True))
+        await handle.execute_update(RunBody.wait_until_paused)
+        payments.account = "test"
+        await handle.signal(RunBody.resume)
+        outcome = await get_outcome(handle)
+        restoration = (await get_saga_report(handle)).steps[0].restoration
+    expected = ("UndoIncomplete", None) if is_declared else ("Later", Grade.UNVERIFIED)
+    assert (outcome, restoration and restoration.grade) == expected
+
+
+async def test_nothing_to_undo_is_unverified_if_the_system_was_not_recorded(app: App) -> None:
+    payments = Payments()
+    payments.declare()
+    async with payments.serve(app):
+        await (handle := await app.start(in_saga(charge(app.queue)))).result()
+    UNDOABLE_ACTIVITIES.clear()
+    undoable(Payments.charge, undo=lambda: Restoration.nothing(), system=lambda _: "test")  # noqa: PLW0108  (no `why`)
+    async with app.serve(payments.charge, operations=True):
+        assert (await app.undo(handle)).steps[0].restoration.grade is Grade.UNVERIFIED
+
+
+async def test_lost_response_is_neither_retried_nor_looked_up_on_another_account(app: App) -> None:
+    accounts = []
+
+    @activity.defn
+    async def pay() -> None:
+        accounts.append("test" if accounts else "live")
+        raise ConnectionError
+
+    undoable(
+        pay,
+        undo=lambda: None,
+        lookup=lambda: None,
+        idempotent=True,
+        system=lambda _: "test" if accounts else "live",
+    )
+    async with app.serve(pay):
+        assert (await app.run(in_saga(lambda: call(pay))), accounts) == ("UndoIncomplete", ["live"])
+
+
+async def test_call_is_not_made_if_its_system_cannot_be_named(app: App) -> None:
+    payments = Payments()
+    payments.declare(system=lambda args: args.account)
+    async with payments.serve(app):
+        assert (await app.run(in_saga(charge("1"))), payments.calls) == ("ActivityError", 0)
+
+
+async def test_call_whose_effect_id_raises_is_undone(app: App) -> None:
+    payments = Payments()
+    payments.declare(effect_id=lambda _, payment: payment.id)
+    async with payments.serve(app):
+        assert (await app.run(in_saga(charge("1"))), payments.refunds) == ("ActivityError", ["1"])
+
+
+@pytest.mark.parametrize(
+    "options", [{"effect_id": lambda result: result}, {"system": "live"}, {"lookup_by_key": True}]
+)
+def test_unusable_declaration_is_rejected_at_import(options) -> None:
+    with pytest.raises(ToolRefused):
+        undoable(Group.add, undo=Group().remove, **options)
+
+
+class Stock:
+    """Reserves three articles one by one, and raises each of `errors` in turn after the second."""
+
+    def __init__(self, *errors: Exception) -> None:
+        self.held, self.errors = [], list(errors)
+
+    @activity.defn
+    async def reserve(self) -> list[str]:
+        self.held = ["a", "b"]
+        if self.errors:
+            raise self.errors.pop(0)
+        self.held.append("c")
+        return self.held
+
+    async def release(self) -> None:
+        self.held = []
+
+    async def find_any(self) -> Any:
+        return self.held or None
+
+    async def find_all(self) -> Any:
+        return self.held if len(self.held) == 3 else None
+
+    async def find_parts(self) -> Any:
+        return Applied(result=self.held, partial=len(self.held) < 3) if self.held else None
+
+
+PERMANENT = ApplicationError("unknown article", non_retryable=True)
+
+
+@pytest.mark.parametrize(
+    ("errors", "lookup", "options", "held"),
+    [
+        ([ConnectionError()] * 2, "find_any", {"idempotent": True}, ["a", "b", "c"]),
+        ([ConnectionError()] * 3, "find_parts", {"idempotent": True}, []),
+        ([ConnectionError()], "find_parts", {}, []),
+        ([ConnectionError()] * 3, "find_any", {"idempotent": True, "undo_if_unsure": True}, []),
+        ([PERMANENT], "find_parts", {"idempotent": True, "lookup_by_key": False}, []),
+        ([PERMANENT], "find_all", {"undo_if_unsure": True}, []),
+        ([ConnectionError()] * 3, "find_all", {"idempotent": True, "undo_if_unsure": True}, []),
+    ],
+)
+async def test_half_of_a_call_is_completed_or_undone(app: App, errors, lookup, options, held) -> None:
+    stock = Stock(*errors)
+    undoable(
+        Stock.reserve, undo=stock.release, lookup=getattr(stock, lookup), **{"lookup_by_key": True} | options
+    )
+    async with app.serve(stock.reserve):
+        assert (await app.run(in_saga(lambda: call("reserve"))), stock.held) == (
+            held or "ActivityError",
+            held,
+        )
+
+
+async def test_counter_that_returns_an_equal_id_field_is_undone(app: App) -> None:
+    taken = []
+
+    @activity.defn
+    async def take(article: str) -> dict[str, int]:
+        taken.append(article)
+        return {"warehouse_id": 3}
+
+    undoable(take, undo=lambda article: taken.remove(article), idempotent=False)  # noqa: PLW0108  (names the parameter)
+    async with app.serve(take):
+        await app.run(in_saga(lambda: call(take, app.queue)))
+        assert (await app.run(in_saga(lambda: call(take, app.queue), fail=True)), taken) == (
+            "Later",
+            [app.queue],
+        )
+
+
+async def test_setter_that_returns_the_same_old_value_as_an_earlier_saga_is_undone(app: App) -> None:
+    tickets = {app.queue: "open"}
+
+    @activity.defn
+    async def set_status(ticket: str, status: str) -> str:
+        previous, tickets[ticket] = tickets[ticket], status
+        return previous
+
+    undoable(
+        set_status,
+        undo=set_status,
+        undo_args=lambda args, old: [args.ticket, old],
+        acts_on=("tickets/{ticket}",),
+    )
+    async with app.serve(set_status):
+        await app.run(in_saga(lambda: call(set_status, app.queue, "closed")))
+        tickets[app.queue] = "open"
+        assert await app.run(in_saga(lambda: call(set_status, app.queue, "closed"), fail=True)) == "Later"
+    assert tickets[app.queue] == "open"
+
+
+@pytest.mark.slow
+async def test_thread_that_outlives_its_failed_call_is_awaited_and_undone(app: App, monkeypatch) -> None:
+    monkeypatch.setattr(TIMINGS, "in_flight_poll_seconds", 1.0)
+    payments, may_pay = [], threading.Event()
+
+    @activity.defn
+    async def pay() -> None:
+        await asyncio.to_thread(lambda: may_pay.wait(60) and payments.append("paid"))
+
+    @activity.defn
+    async def pay_and_fail() -> None:
+        await asyncio.gather(pay(), asyncio.to_thread(int, "not a number"))
+
+    def run_once(function: Any) -> Any:
+        return in_saga(
+            lambda: call(function, start_to_close_timeout=SECOND, retry_policy=retries(1)), fail=True
+        )
+
+    for function in (pay, pay_and_fail):
+        undoable(function, undo=lambda: payments.clear(), undo_if_unsure=True)  # noqa: PLW0108  (hides the signature)
+    async with app.serve(pay, pay_and_fail):
+        handles = [await app.start(run_once(function)) for function in (pay, pay_and_fail)]
+        await asyncio.sleep(7)  # well past the attempts' first deadline
+        close_times = [(await handle.describe()).close_time for handle in handles]
+        may_pay.set()
+        await asyncio.gather(*map(get_outcome, handles))
+    assert (close_times, payments) == ([None, None], [])

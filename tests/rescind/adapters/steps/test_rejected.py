@@ -1,0 +1,203 @@
+"""`rejected=` ends a call without an effect and without a retry, and proves nothing about earlier attempts."""
+
+import asyncio
+import functools
+from typing import Any
+
+import pytest
+from temporalio import activity
+from temporalio.client import WorkflowFailureError
+from temporalio.exceptions import ActivityError, ApplicationError, RetryState
+
+from rescind import Outcome, RecordState, ToolRefused, get_saga_report, undoable, undoable_remote
+from rescind.cli._connection import fetch_namespace_id
+from rescind.cli._tables import format_attempts_by_step
+from rescind.ledger import Ledger
+from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, retries
+
+
+class InvalidName(Exception):
+    """The base of the provider's errors."""
+
+
+class NameTaken(InvalidName):
+    """Another tenant has the name."""
+
+
+class Tenants:
+    """Each attempt to insert takes the next fault from the script, and the last fault repeats."""
+
+    def __init__(self, *script: str, undo_error: Exception | None = None) -> None:
+        self.script, self.undo_error = script, undo_error
+        self.rows: set[str] = set()
+        self.attempts = self.undo_attempts = 0
+        self.activities = [self.insert, self.delete, self.find]
+
+    @activity.defn
+    async def insert(self, name: str) -> str:
+        fault = self.script[min(self.attempts, len(self.script) - 1)]
+        self.attempts += 1
+        if fault == "taken":
+            raise NameTaken("the name is taken")
+        if fault != "request lost":
+            self.rows.add(name)
+        if fault:
+            raise ConnectionError(fault)
+        return name
+
+    @activity.defn
+    async def delete(self, name: str) -> None:
+        self.undo_attempts += 1
+        if self.undo_error:
+            raise self.undo_error
+        self.rows.discard(name)
+
+    @activity.defn
+    async def find(self, name: str) -> str | None:
+        return name if name in self.rows else None
+
+
+def declare(kind: str, **options: Any) -> None:
+    if kind == "remote":
+        undoable_remote("insert", undo="delete", idempotent=True, **options)
+    else:
+        undoable(Tenants.insert, undo=Tenants.delete, idempotent=True, **options)
+
+
+def insert(name: str = "acme") -> Any:
+    return call("insert", name, retry_policy=retries(0), schedule_to_close_timeout=60 * SECOND)
+
+
+KINDS = pytest.mark.parametrize("kind", ["local", "remote"])
+
+
+@KINDS
+async def test_rejected_call_with_unlimited_retries_fails_once_and_rolls_back(app: App, kind: str) -> None:
+    tenants = Tenants("", "taken")
+    declare(kind, rejected=["NameTaken"])
+
+    async def body() -> None:
+        await insert("first")
+        await insert("second")
+
+    async with app.serve(*tenants.activities, operations=kind == "remote"):
+        handle = await app.start(in_saga(body))
+        with pytest.raises(WorkflowFailureError) as failed:
+            await handle.result()
+    error, report = failed.value.cause, await get_saga_report(handle)
+    assert (type(error), error.retry_state) == (ActivityError, RetryState.NON_RETRYABLE_FAILURE)
+    assert (error.cause.type, error.cause.message) == ("NameTaken", "the name is taken")
+    assert (tenants.attempts, tenants.rows, report.outcome) == (2, set(), Outcome.UNDONE)
+    assert [step.state for step in report.steps] == [RecordState.UNDONE, RecordState.ABSENT]
+
+
+@KINDS
+async def test_rejection_after_lost_response_is_escalated(app: App, kind: str) -> None:
+    tenants = Tenants("response lost", "taken")
+    declare(kind, rejected=["NameTaken"])
+    async with app.serve(*tenants.activities):
+        assert await app.run(in_saga(insert)) == "UndoIncomplete"
+    assert (tenants.attempts, tenants.rows) == (2, {"acme"})
+
+
+async def test_rejection_after_lost_request_is_settled_by_the_lookup(app: App) -> None:
+    tenants = Tenants("request lost", "taken")
+    declare("local", rejected=[NameTaken], lookup=Tenants.find)
+    async with app.serve(*tenants.activities):
+        assert await app.run(in_saga(insert)) == "ActivityError"
+    assert (tenants.attempts, tenants.undo_attempts) == (2, 0)
+
+
+@KINDS
+async def test_rejected_undo_is_stuck_after_one_attempt(app: App, kind: str) -> None:
+    tenants = Tenants("", undo_error=NameTaken("in use"))
+    declare(kind, rejected=["NameTaken"])
+    async with app.serve(*tenants.activities, operations=kind == "remote"):
+        handle = await app.start(in_saga(insert, fail=True))
+        assert await get_outcome(handle) == "UndoIncomplete"
+    report = await get_saga_report(handle)
+    assert (tenants.undo_attempts, [step.state for step in report.left]) == (1, [RecordState.STUCK])
+
+
+async def test_refused_call_is_retried_and_show_counts_its_attempts(app: App, ledger: Ledger) -> None:
+    tenants = Tenants("taken")
+    declare("local", refused=[NameTaken], rejected=[InvalidName])
+    async with app.serve(*tenants.activities):
+        handle = await app.start(in_saga(insert))
+        while tenants.attempts < 3:  # noqa: ASYNC110  (the provider has no event)
+            await asyncio.sleep(0.05)
+    view = await ledger.show(f"{await fetch_namespace_id(app.client)}/{handle.id}/{handle.result_run_id}")
+    await handle.terminate()
+    remark = format_attempts_by_step(view)["insert#1"]
+    assert f"{tenants.attempts} attempts" in remark
+    assert "the name is taken" in remark
+
+
+@pytest.mark.parametrize(
+    ("kind", "options"),
+    [
+        ("local", {"rejected": [NameTaken], "refused": ["NameTaken"]}),
+        ("local", {"rejected": NameTaken}),
+        ("local", {"rejected": "NameTaken"}),
+        ("local", {"rejected": [ApplicationError("an instance")]}),
+        ("remote", {"rejected": ["NameTaken"], "refused": ["NameTaken"]}),
+        ("remote", {"rejected": ["NameTaken"], "service": "Tenants"}),
+    ],
+)
+def test_invalid_rejected_list_is_a_declaration_error(kind: str, options: dict[str, Any]) -> None:
+    with pytest.raises(ToolRefused, match=r"rejected|refused"):
+        declare(kind, **options)
+
+
+@pytest.mark.parametrize("option", ["rejected", "refused"])
+def test_listed_class_does_not_match_another_class_of_the_same_name(option: str) -> None:
+    listed = type("NameTaken", (Exception,), {"__module__": "provider"})
+    imported_again = type("NameTaken", (Exception,), {"__module__": "provider"})
+    tool = undoable(Tenants.insert, undo=Tenants.delete, **{option: [listed]})
+    assert tool.proves(NameTaken()) is None
+    for error in (listed(), imported_again(), ApplicationError("taken", type="NameTaken")):
+        assert tool.proves(error).nothing_happened
+
+
+@pytest.mark.parametrize("is_deleted", [True, False])
+async def test_rejected_retry_of_an_undo_is_stuck_whatever_the_lookup_finds(
+    app: App, is_deleted: bool
+) -> None:
+    """The lookup may cover only a part of what the compensation has to do."""
+    tenants = Tenants("")
+
+    @activity.defn
+    async def delete_once(name: str) -> None:
+        tenants.undo_attempts += 1
+        if is_deleted:
+            tenants.rows.discard(name)
+        raise ConnectionError("response lost") if tenants.undo_attempts == 1 else NameTaken("already deleted")
+
+    undoable(Tenants.insert, undo=delete_once, lookup=Tenants.find, rejected=[NameTaken])
+    async with app.serve(*tenants.activities, delete_once):
+        assert await app.run(in_saga(insert, fail=True)) == "UndoIncomplete"
+    assert tenants.undo_attempts == 2
+
+
+async def test_lookup_and_undo_whose_decorator_supplies_a_parameter_are_called(app: App) -> None:
+    tenants = Tenants("response lost")
+
+    def with_rows(function: Any) -> Any:
+        @functools.wraps(function)
+        async def call_with_rows(*args: Any) -> Any:
+            return await function(*args, rows=tenants.rows)
+
+        return call_with_rows
+
+    @with_rows
+    async def find(name: str, rows: set[str]) -> str | None:
+        return name if name in rows else None
+
+    @with_rows
+    async def delete(name: str, *, rows: set[str]) -> None:
+        rows.discard(name)
+
+    undoable(Tenants.insert, undo=delete, undo_args=lambda _, result: [result], lookup=find, idempotent=True)
+    async with app.serve(*tenants.activities):
+        assert await app.run(in_saga(insert, fail=True)) == "Later"
+    assert tenants.rows == set()
