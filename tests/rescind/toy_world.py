@@ -46,6 +46,7 @@ Behaviour = Literal[
     "garbage",
     "huge",
     "large",
+    "held",
     "slow",
     "conflict",
     "fail",
@@ -63,6 +64,7 @@ Behaviour = Literal[
 ]
 """The scripted behaviour of the next call.
 
+- `held` waits before its effect until the test calls `World.release`.
 - `lose_reply` takes effect and raises; `late` takes effect a second after the client has given up.
 - `not_now` and `later` reject the call for 0.1 s and 10 s; `deaf` has no effect and outlives its attempt.
 - `scratch` makes an undo leave residue; `several` makes it fail with several errors.
@@ -84,6 +86,7 @@ class World:
     plan: defaultdict[str, list[Behaviour]] = field(default_factory=lambda: defaultdict(list))
     makes: defaultdict[str, int] = field(default_factory=lambda: defaultdict(int))
     keys: defaultdict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
+    released: set[str] = field(default_factory=set[str])
     name: str = ""
 
     def next(self, call: str) -> Behaviour:
@@ -91,6 +94,14 @@ class World:
         self.log.append(call)
         planned = self.plan[call]
         return planned.pop(0) if planned else "ok"
+
+    def release(self, *calls: str) -> None:
+        """Let the `held` attempts of these calls continue, now and later."""
+        self.released.update(calls)
+
+    def is_released(self, call: str) -> bool:
+        """Return whether a `held` attempt of this call may continue."""
+        return call in self.released
 
     def plans(self, call: str) -> bool:
         """Return whether a behaviour is scripted for this call."""
@@ -163,6 +174,12 @@ async def make_thing(call: Call[MakeThing]) -> Thing:
     return await _make(world, request, call.key, behaviour)
 
 
+async def wait_for_release(world: World, call: str) -> None:
+    """Hold a call until the test releases it."""
+    while not world.is_released(call):  # noqa: ASYNC110  (the world can live in another process)
+        await asyncio.sleep(0.01)
+
+
 def half_way(world: World, name: str) -> NoReturn:
     """Resume from the previous attempt's heartbeat, advance by one, and fail."""
     before = sum(activity.info().heartbeat_details)
@@ -214,8 +231,8 @@ async def _make(world: World, request: MakeThing, key: str, behaviour: Behaviour
     if behaviour == "late":
         world.make(request.name, key, 1)
         await asyncio.sleep(60)
-    if behaviour == "slow":
-        await asyncio.sleep(2)
+    if behaviour in ("held", "slow"):
+        await (wait_for_release(world, f"make {request.name}") if behaviour == "held" else asyncio.sleep(2))
         if world.owner(request.name) == key:  # the same call has come once more meanwhile
             return Thing(name=request.name, changed=False)
     if behaviour == "deaf":
@@ -242,6 +259,8 @@ async def unmake_thing(receipt: Receipt[MakeThing, Thing]) -> Restoration:
     request, world = receipt.call.request, WORLDS[receipt.call.request.world]
     behaviour = world.next(f"unmake {request.name}")
     world.used(f"undo {request.name}", receipt.call.undo_key)
+    if behaviour == "held":
+        await wait_for_release(world, f"unmake {request.name}")
     if behaviour == "slow":
         await asyncio.sleep(1)
     if behaviour == "fail":
@@ -308,8 +327,6 @@ MAKE_THING = Tool(
     check=may_be_made,
     is_reversible=True,
     quick=True,
-    timeout=timedelta(seconds=4),
-    undo_timeout=timedelta(seconds=4),
     retries=Retries(tries=3, first_wait=timedelta(milliseconds=50)),
     undo_retries=Retries(tries=3, first_wait=timedelta(milliseconds=50)),
 )
@@ -335,8 +352,6 @@ MAKE_BLIND = Tool(
     is_reversible=True,
     quick=True,
     repeat=Repeat.NEVER,
-    timeout=timedelta(seconds=4),
-    undo_timeout=timedelta(seconds=4),
     retries=Retries(tries=3, first_wait=timedelta(milliseconds=50)),
 )
 
@@ -366,8 +381,6 @@ MAKE_DEDUPLICATED = Tool(
     is_reversible=True,
     quick=True,
     repeat=Repeat.DEDUPLICATED,
-    timeout=timedelta(seconds=4),
-    undo_timeout=timedelta(seconds=4),
     retries=Retries(tries=3, first_wait=timedelta(milliseconds=50)),
 )
 
@@ -377,6 +390,8 @@ def make_thing_in_thread(call: Call[MakeThing]) -> Thing:
     """Create the thing with a blocking client."""
     world = WORLDS[call.request.world]
     behaviour = world.next(f"make {call.request.name}")
+    if behaviour == "held":
+        asyncio.run(wait_for_release(world, f"make {call.request.name}"))
     if behaviour == "slow":
         time.sleep(2)
     if behaviour == "half_way":
@@ -400,8 +415,6 @@ MAKE_IN_THREAD = Tool(
     compensate=unmake_thing_in_thread,
     is_reversible=True,
     quick=True,
-    timeout=timedelta(seconds=4),
-    undo_timeout=timedelta(seconds=4),
 )
 
 
@@ -433,8 +446,6 @@ MAKE_DEAR = Tool(
     quick=True,
     loses_if=("padding", "what was there"),
     risk=Risk.CRITICAL,
-    timeout=timedelta(seconds=4),
-    undo_timeout=timedelta(seconds=4),
 )
 
 
@@ -492,8 +503,6 @@ MAKE_ODD = Tool(
     lookup=find_odd,
     is_reversible=True,
     quick=True,
-    timeout=timedelta(seconds=4),
-    undo_timeout=timedelta(seconds=4),
     retries=Retries(tries=3, first_wait=timedelta(milliseconds=50)),
 )
 
@@ -517,8 +526,6 @@ MAKE_ODD_BLIND = Tool(
     compensate=unmake_odd_blind,
     is_reversible=True,
     quick=True,
-    timeout=timedelta(seconds=4),
-    undo_timeout=timedelta(seconds=4),
 )
 
 
