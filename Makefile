@@ -9,14 +9,15 @@ PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check 
 PYTHON ?=
 unexport PYTHONHOME PYTHONPATH PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo up down world test test-all check lint mypy pyright docs soak venv servers
+.PHONY: help demo up down world test test-ci release-check test-all soak mutants test-servers check lint mypy pyright docs venv servers
 
-# The markers are explained in pyproject.toml.
-LONG := slow or soak or docker or browser
-# These files contain only slow tests. `make test` ignores them, which saves importing them in every process.
-ALL_SLOW = $(shell grep -rlE --include='test_*.py' '^pytestmark = .*mark\.slow' tests)
-EXTENDED = $(shell grep '^tests/' tests/extended.txt)
-PYTEST := $(BIN)/python -m pytest --numprocesses 4 --dist loadfile
+# A folder below tests/, such as rescind/recovery. It limits test-ci, test-all, release-check and soak.
+AREA ?=
+# Each process has its own servers and often waits for them, so there are more processes than cores.
+PROCESSES ?= 4
+# Every run leaves the outcome and duration of each test in its own file.
+PYTEST = $(BIN)/python -m pytest --numprocesses $(PROCESSES) --dist loadfile --durations 10 \
+  --junitxml build/test-results/$@-$(START_TIME).xml
 
 # Find or download the servers that can open the data directory $(1). Exit code 3 means that the download failed;
 # other errors, such as a wrong RESCIND_POSTGRES_BIN, get no fallback.
@@ -31,17 +32,20 @@ done
 endef
 
 help:
-	@echo "make demo      run the example workflows, then compare a hand-written saga with Rescind"
-	@echo "make up        run the local servers and a worker on the demo's data; Web UI on port 8233, console on 8234"
-	@echo "make down      stop them from another terminal"
-	@echo "make world     list the state of the fake services: branches, buckets, tables, containers, messages"
-	@echo "make test      run the fast tests"
-	@echo "make test-all  run the remaining tests: extended and slow ones, and those that need Docker or a browser"
-	@echo "make check     check formatting, lint and types"
-	@echo "make docs      build the manual with the API and CLI reference into build/docs"
-	@echo "make soak      run the long versions of the slow tests, and download the servers into an empty cache"
-	@echo "make venv      install the Python packages; PYTHON=... selects the interpreter"
-	@echo "make servers   find Temporal and PostgreSQL, or download them"
+	@echo "make demo           run the example workflows, then compare a hand-written saga with Rescind"
+	@echo "make up             run the local servers and a worker on the demo's data; Web UI on port 8233, console on 8234"
+	@echo "make down           stop them from another terminal"
+	@echo "make world          list the state of the fake services: branches, buckets, tables, containers, messages"
+	@echo "make test           test the ledger, the engine, old histories and the example workflows"
+	@echo "make test-ci        run the tests that CI adds to these"
+	@echo "make release-check  run all other tests; AREA=rescind/recovery selects a folder below tests/"
+	@echo "make test-all       run test-ci and release-check together"
+	@echo "make soak           run every test at full size, and download the servers into an empty cache"
+	@echo "make mutants        plant one-line faults in the engine, and check that make test finds each"
+	@echo "make check          check formatting, lint and types"
+	@echo "make docs           build the manual with the API and CLI reference into build/docs"
+	@echo "make venv           install the Python packages; PYTHON=... selects the interpreter"
+	@echo "make servers        find Temporal and PostgreSQL, or download them"
 
 demo: $(APP_INSTALLED)
 	@$(call ensure_servers,.rescind)
@@ -57,21 +61,29 @@ down: $(APP_INSTALLED)
 world: $(APP_INSTALLED)
 	@$(BIN)/python -m embedded world
 
-test: $(DEV_INSTALLED)
-	@$(call ensure_servers)
-	@$(PYTEST) -m "not ($(LONG))" $(addprefix --ignore=,$(ALL_SLOW) $(EXTENDED)) --durations 5 --durations-min 4
+# tests/README.md describes the tiers.
+test: test-servers
+	@$(PYTEST) --tier fast
 
-# Both groups run, so that one log shows every failure.
-# Most slow tests wait for timeouts, so four files run at a time, the longest first (tests/longest_first.py).
-# More would starve the tests with real deadlines on two cores.
-test-all: $(DEV_INSTALLED)
-	@$(call ensure_servers)
-	@$(PYTEST) -m "not ($(LONG))" $(EXTENDED); extended=$$?; \
-	  $(PYTEST) -m "$(LONG)" --no-loadscope-reorder --durations 40 && exit $$extended
+test-ci: test-servers
+	@$(PYTEST) --tier ci tests/$(AREA)
 
-soak: $(DEV_INSTALLED)
+release-check: test-servers
+	@$(PYTEST) --tier release tests/$(AREA)
+
+test-all: test-servers
+	@$(PYTEST) --tier ci --tier release tests/$(AREA)
+
+# The full sizes saturate the machine, so they run one at a time.
+soak: PROCESSES = 0
+soak: test-servers
+	@RESCIND_SOAK=1 $(PYTEST) --timeout=3600 tests/$(AREA)
+
+mutants: test-servers
+	@$(BIN)/python -m tests.mutants
+
+test-servers: $(DEV_INSTALLED)
 	@$(call ensure_servers)
-	@RESCIND_SOAK=1 $(BIN)/python -m pytest -m "$(LONG)" --timeout=3600
 
 check: lint
 	@$(MAKE) --no-print-directory --jobs=2 mypy pyright

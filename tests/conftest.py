@@ -10,11 +10,11 @@ from hypothesis.internal.conjecture import providers
 
 from embedded.botocore_files import read_once
 from rescind_dev.user_directory import DIRECTORY_VARIABLE
-from tests.longest_first import get_start_order
 from tests.support.app import connect_app, ledger_dsn
 from tests.support.application import application, empty_operations_queue, idle_application
 from tests.support.leftovers import nothing_left_open, pytest_collection_finish
 from tests.support.stack_fixture import stack, stack_environment
+from tests.support.tiers import pytest_addoption, pytest_collect_directory, pytest_collection_modifyitems
 from tests.support.timings import shorten_waits
 
 __all__ = [
@@ -24,7 +24,10 @@ __all__ = [
     "idle_application",
     "ledger_dsn",
     "nothing_left_open",
+    "pytest_addoption",
+    "pytest_collect_directory",
     "pytest_collection_finish",
+    "pytest_collection_modifyitems",
     "stack",
     "stack_environment",
 ]
@@ -43,14 +46,6 @@ def isolate_from_earlier_files(request: pytest.FixtureRequest) -> None:
     """A reconciliation whose worker has stopped moves to any later worker, and alerts through its channels."""
     if any(item.path == request.path and "stack" in item.fixturenames for item in request.session.items):
         request.getfixturevalue("empty_operations_queue")
-
-
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Start the longest files first, and leave out the tests of `make soak` unless RESCIND_SOAK is set."""
-    if not os.environ.get("RESCIND_SOAK"):
-        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("soak")])
-        items[:] = [item for item in items if not item.get_closest_marker("soak")]
-    items.sort(key=get_start_order)
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:

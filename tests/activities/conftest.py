@@ -1,5 +1,9 @@
 """The fixtures that these tests share with those of the bundled tools."""
 
+import pytest
+
 from tests.rescind.tools.conftest import sandbox, unconfigured
+
+pytestmark = pytest.mark.ci
 
 __all__ = ["sandbox", "unconfigured"]

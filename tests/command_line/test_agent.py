@@ -10,7 +10,7 @@ from embedded.scripted_model import Scripted, scripted_model
 from embedded.world import difference
 from tests.support.application import Application
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 def steps(name: str, start: str) -> dict[str, object]:

@@ -12,7 +12,7 @@ import pytest
 from tests.support.application import Application
 from tests.support.forked import ROOT, CommandResult
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 RUNS = 200 if os.environ.get("RESCIND_SOAK") else 20
 AT_ONCE = 2

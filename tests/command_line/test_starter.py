@@ -38,7 +38,7 @@ def wanted(name: str) -> dict[str, object]:
     }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_provision_with_name_only_succeeds(application: Application, name: str) -> None:
     """With a name alone everything is made, the steps are shown, and the code is 0."""
     ran = application.provision("--name", name)
@@ -47,7 +47,7 @@ def test_provision_with_name_only_succeeds(application: Application, name: str) 
     assert f"env-{name}" in application.world().buckets
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["json", "yaml"])
 def test_provision_reads_input_from_json_or_yaml_file(
     application: Application, name: str, kind: str, tmp_path: Path
@@ -76,7 +76,7 @@ def test_provision_rejected_at_last_step_is_undone_and_exits_1(application: Appl
     assert difference(before, application.world()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_provision_with_failed_undo_names_step_and_exits_3(application: Application, name: str) -> None:
     """When a step can't be taken back, it is left, named as what is left, and the code is 3."""
     table = f"{name}_settings"
@@ -120,7 +120,7 @@ def test_invalid_file_exits_2_and_lists_every_problem(
         assert said in ran.err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_unapproved_step_prints_approve_command_and_runs_once_approved(
     application: Application, name: str
 ) -> None:
@@ -147,7 +147,7 @@ def test_provision_without_worker_exits_4_and_starts_nothing(
     assert "Nothing was started" in ran.err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_finds_stand_ins(application: Application, stack: Description, name: str) -> None:
     """With an environment that names no server it uses the stand-ins that run in the folder, and says so."""
     bare = Application(isolated(application.environment, stack.directory), application.task_queue)
@@ -158,7 +158,7 @@ def test_finds_stand_ins(application: Application, stack: Description, name: str
     assert stack.web_ui in ran.out
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_ctrl_c_exits_130_and_saga_continues(application: Application, name: str) -> None:
     """Ctrl-C ends with 130 and says how to watch the saga, which goes on."""
     up = f'CREATE TABLE "{name}" AS SELECT 1 AS one FROM pg_sleep(3)'

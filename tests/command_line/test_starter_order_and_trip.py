@@ -14,7 +14,7 @@ from tests.rescind.tools.fake_providers import FakeProviders, connect_fake_provi
 from tests.support.application import Application
 from tests.support.forked import CommandResult
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 DAY = "2027-01-10"
 

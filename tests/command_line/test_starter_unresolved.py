@@ -11,7 +11,7 @@ from botocore.exceptions import ClientError
 from tests.support.application import Application
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_non_empty_bucket_alerts_and_retry_deletes_it_once_emptied(application: Application) -> None:
     """The bucket is not deleted and operations are alerted; once the file is gone, a retry takes the bucket away."""
     name = f"desk-{uuid.uuid4().hex[:8]}"

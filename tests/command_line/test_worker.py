@@ -11,7 +11,7 @@ from embedded import Description, isolated, running
 from tests.support.application import Application
 from tests.support.forked import read_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 def test_sigterm_finishes_the_step(idle_application: Application) -> None:

@@ -21,7 +21,7 @@ from tests.support.containers import none_stays
 from tests.support.forked import ROOT, kill_on_exit, read_until
 from tests.support.stack_fixture import fresh_stack
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
 
 
 @contextmanager
@@ -76,7 +76,7 @@ def test_demo_runs_every_scenario_and_exits_0(tmp_path: Path) -> None:
     assert all(score in text("README.md") for score in rows[-1])
 
 
-@pytest.mark.soak
+@pytest.mark.release
 def test_demo_reports_injected_leftover_and_exits_3(tmp_path: Path) -> None:
     """A bucket that somebody makes by hand while a run fails is called left behind, and the code is not 0."""
     with fresh_stack(tmp_path) as stack, demo(tmp_path, "--runs", "1") as process:

@@ -12,6 +12,8 @@ from rescind_dev.postgres import binaries
 from rescind_dev.temporal import find_program
 from tests.support.stack_fixture import fresh_stack
 
+pytestmark = pytest.mark.release
+
 DEPLOY = Path(__file__).parent.parent.parent / "deploy"
 
 

@@ -29,7 +29,7 @@ from tests.support.compose_file import services
 from tests.support.private_docker import why_no_engine
 from tests.support.stack_fixture import fresh_stack
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 Runner = ProcessRunner | ContainerRunner
 RUNNERS = [ProcessRunner, ContainerRunner] if os.environ.get("RESCIND_SOAK") else [ProcessRunner]

@@ -15,7 +15,7 @@ from temporalio.client import Client
 from embedded import Description
 from tests.deploy.conftest import DEPLOY
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 def run(script: str, environment: dict[str, str]) -> subprocess.CompletedProcess[str]:

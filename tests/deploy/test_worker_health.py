@@ -10,7 +10,7 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from tests.deploy.conftest import DEPLOY
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @workflow.defn

@@ -43,7 +43,7 @@ def python(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return environment_with(wheel, tmp_path_factory.mktemp("agents") / "venv")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("framework", ["with_pydantic_ai", "with_openai_agents", "with_langgraph"])
 def test_agent_sample_commits_on_success_and_rolls_back_on_failure(
     framework: str, python: Path, project: Path, stack_environment: dict[str, str]
@@ -110,7 +110,7 @@ run(main())
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_wrapped_tool_rollback_removes_new_note_and_keeps_existing(
     project: Path, stack_environment: dict[str, str]
 ) -> None:

@@ -43,7 +43,7 @@ class Club:
         self.members["anna"]["plan"] = "gold"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_set_fields_sample(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A tool made of the sample's activities is graded exact."""
     (tmp_path / "members.py").write_text(text("tests/docs/samples/members.py.txt"))
@@ -63,7 +63,7 @@ async def test_set_fields_sample(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     assert report.require().grade is CertifiedGrade.EXACT
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_early_answer_sample(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, connect_app: ConnectApp
 ) -> None:

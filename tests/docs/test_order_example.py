@@ -146,7 +146,7 @@ def test_demo_runs_same_code_as_generated_project(name: str) -> None:
     assert parse(f"demo/orders/{name}.py") == parse(f"rescind/cli/project/{name}.py.txt")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_example_over_http_survives_faults_and_duplicate_orders(tmp_path: Path) -> None:
     """The project's own `check_saga` test runs too, with the HTTP recipe for payments and shorter waits."""
     write_project(tmp_path)

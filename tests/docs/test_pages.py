@@ -77,7 +77,7 @@ def test_yaml_plan_is_valid() -> None:
     assert not check(yaml.safe_load(plan), CATALOGUE).problems
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("page", PAGES_WITH_SCRIPTS)
 def test_sample_script_prints_documented_output(
     page: str, project: Path, stack_environment: dict[str, str]
@@ -88,7 +88,7 @@ def test_sample_script_prints_documented_output(
     assert run_python(project, stack_environment, "run.py") == expected
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_tutorial_conformance_test_passes(tmp_path: Path) -> None:
     """The tutorial's own test passes."""
     write_files("docs/tutorial.md", tmp_path)
@@ -96,7 +96,7 @@ def test_tutorial_conformance_test_passes(tmp_path: Path) -> None:
     assert process.returncode == 0, process.stdout + process.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_long_sagas_and_plan(project: Path, stack_environment: dict[str, str]) -> None:
     """The plan takes room 1, so the sagas that also want it release rooms 6 to 8."""
     for page in ("tutorial", "long-sagas", "plans"):

@@ -171,7 +171,7 @@ def test_start_section_has_at_most_3000_words() -> None:
     assert sum(len(text(f"docs/{page}").split()) for page in pages) <= 3000
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(900)
 def test_quick_start_prints_shown_output_from_wheel(reader: Reader, tmp_path: Path) -> None:
     """Each command runs in an empty folder, with the minimum version of each dependency."""

@@ -167,7 +167,7 @@ class JoinThenFail:
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_sample_steps_work_in_generated_project(tmp_path: Path) -> None:
     """The first two are run with rejections and lost replies. The decision is the one that the page shows."""
     write_project(tmp_path)

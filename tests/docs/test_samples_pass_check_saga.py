@@ -97,7 +97,7 @@ async def test_other_services(check, rescind_test_temporal):
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("selection", ["not fallback and not services", "fallback", "services"])
 def test_guide_workflows_pass_check_saga(tmp_path, selection):

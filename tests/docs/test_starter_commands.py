@@ -19,7 +19,7 @@ from tests.support.containers import none_stays
 from tests.support.forked import kill_on_exit, read_until, run, start
 from tests.support.stack_fixture import server_binary_variables
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
 
 PAGES = ("README.md", "docs/example.md", "docs/plans.md", "docs/agents.md")
 OTHER_STARTERS = ("docs/quick-start.md", "docs/mcp.md")

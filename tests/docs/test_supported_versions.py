@@ -62,7 +62,7 @@ def find_debian_servers() -> list[Path]:
     return [path for version in range(oldest, newest + 1) if (path := DEBIAN / str(version) / "bin").exists()]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.skipif(not find_debian_servers(), reason="Debian's PostgreSQL is not installed")
 def test_conformance_checks_pass_on_oldest_installed_postgresql(tmp_path: Path) -> None:
     """A tool passes the conformance checks on the oldest supported version that is installed."""

@@ -43,7 +43,7 @@ def test_law_docstring_lists_every_conformance_check() -> None:
     assert listed == [f"{law.value}: {law.sentence}" for law in Law]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_hand_written_sample_fails_as_shown(samples: Path, stack_environment: dict[str, str]) -> None:
     address = stack_environment["TEMPORAL_ADDRESS"]
     process = run_pytest(samples, "test_manual.py", RESCIND_TEST_TEMPORAL_ADDRESS=address)
@@ -52,7 +52,7 @@ def test_hand_written_sample_fails_as_shown(samples: Path, stack_environment: di
     assert_documented_output("test_manual", process.stdout)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_tool_sample_is_graded_exact_and_writes_report(samples: Path) -> None:
     """The tool is graded exact, and its report is written."""
     process = run_pytest(samples, "test_prices.py")
@@ -62,7 +62,7 @@ def test_tool_sample_is_graded_exact_and_writes_report(samples: Path) -> None:
     assert (samples / "shop.set_price.md").read_text() == report.as_markdown()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_tool_sample_without_comparison(samples: Path) -> None:
     """The check fails as shown, and uses the ledger from the environment."""
     tool = samples / "prices.py"

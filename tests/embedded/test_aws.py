@@ -15,7 +15,7 @@ from embedded.aws import Remembering
 from tests.rescind.tools.aws_stubs import serve_fake_aws
 from tests.support.machines import an_image
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 SESSION = boto3.Session(aws_access_key_id="x", aws_secret_access_key="x", region_name="us-east-1")
 

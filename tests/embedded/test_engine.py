@@ -50,7 +50,7 @@ def test_programs_that_do_not_fit(tmp_path: Path) -> None:
         assert unfit(shell, "riscv64") == "does not match the engine's architecture (riscv64)"
 
 
-@pytest.mark.docker
+@pytest.mark.release
 @needs_engine
 def test_demo_image_runs_becomes_healthy_and_stops_promptly() -> None:
     """It is made without a pull, runs, becomes healthy, which its page answers for, is seen, and stops at once."""

@@ -20,7 +20,7 @@ from rescind_dev.postgres import remove_stale_lock
 from tests.embedded.up import up
 from tests.support.stack_fixture import server_binary_variables
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @contextmanager

@@ -161,7 +161,7 @@ def run_client(settings: dict[str, str]) -> str:
     return done.stdout + done.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_isolated_stack_never_contacts_user_configured_endpoints(tmp_path: Path, canary: Canary) -> None:
     """`up`, `world` and a client in our environment never talk to what the user has set up; all of it works."""
     home = tmp_path / "home"
@@ -189,7 +189,7 @@ def test_isolated_stack_never_contacts_user_configured_endpoints(tmp_path: Path,
     assert "real" not in "".join(value for name, value in ours.items() if name != "PATH").replace("real/", "")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_client_without_isolation_contacts_canary(tmp_path: Path, canary: Canary) -> None:
     """The test above can fail: the same client under the user's own settings goes to the canary."""
     home = tmp_path / "home"

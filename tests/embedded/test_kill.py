@@ -20,7 +20,7 @@ from embedded.git import git
 from embedded.world import World, difference, snapshot
 from tests.embedded.up import Up, processes_of, up, wait_until_gone
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 def kill_group(started: Up, _found: Description) -> None:
@@ -74,7 +74,7 @@ async def still_there(settings: dict[str, str]) -> World:
     return snapshot({name: each for name, each in settings.items() if name != SOCKET_VARIABLE})
 
 
-@pytest.mark.parametrize("kill", [pytest.param(kill_group, marks=pytest.mark.soak), kill_everything])
+@pytest.mark.parametrize("kill", [pytest.param(kill_group, marks=pytest.mark.release), kill_everything])
 async def test_killed_with_sigkill(tmp_path: Path, kill: Killing) -> None:
     """No server outlives it; a new start has the same ports, history, rows, refs, objects and messages."""
     directory = tmp_path / "data"

@@ -17,7 +17,7 @@ from embedded.state import recorded
 from rescind_dev.ports import LOOPBACK, answers, choose, is_free
 from tests.embedded.up import processes_of, up, wait_until_gone
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 async def test_every_server_in_stack_environment_responds(

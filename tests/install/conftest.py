@@ -6,6 +6,8 @@ import pytest
 
 from tests.install.environments import build_wheel
 
+pytestmark = pytest.mark.ci
+
 
 @pytest.fixture(scope="session")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:

@@ -11,7 +11,7 @@ import pytest
 
 from tests.install.environments import UV, VirtualEnv, create_source_repository, run_command
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 SOURCE_KINDS = ("git", "directory", "editable", "wheel")
 CASES = (

@@ -26,7 +26,7 @@ git push origin main
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_branch_bucket_and_table_are_restored(
     wheel: Path, project: Path, database: str, stack_environment: dict[str, str]
 ) -> None:

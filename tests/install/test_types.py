@@ -11,7 +11,7 @@ import pytest
 from tests.install.environments import VirtualEnv, run_command
 from tests.install.test_wheel import list_public_modules, needs_extra
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 SAGA = """
 from typing import assert_type

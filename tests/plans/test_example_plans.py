@@ -106,7 +106,7 @@ def test_mail_left_on_undo_runs_last_unless_needed_earlier() -> None:
     assert (first.undo, [each.step for each in second.left]) == (None, ["mail"])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_environment_plan_provisions_all_five_systems(client: Client, application: Application) -> None:
     """All five systems have what the plan says, and the chat is told the commit."""
     name = f"e-{uuid.uuid4().hex[:8]}"
@@ -120,7 +120,7 @@ async def test_environment_plan_provisions_all_five_systems(client: Client, appl
     assert done.steps["branch"].result["commit"] in message
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("at", FAILURES)
 async def test_environment_plan_failure_at_any_step_restores_state(
     at: str, client: Client, application: Application
@@ -134,7 +134,7 @@ async def test_environment_plan_failure_at_any_step_restores_state(
     assert difference(before, application.world()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_emptied_while_people_thought(client: Client, application: Application) -> None:
     """Two people approve a transfer, the account is emptied meanwhile: nothing is sent to the bank, all is undone."""
     name = uuid.uuid4().hex[:16]
@@ -168,7 +168,7 @@ async def test_emptied_while_people_thought(client: Client, application: Applica
     assert difference(before, application.world()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_announced_too_early(client: Client, application: Application) -> None:
     """A person approves the word to the team, then the deployment fails: all else is undone, operations are alerted."""
     name = f"e-{uuid.uuid4().hex[:8]}"
@@ -214,7 +214,7 @@ async def waits(application: Application, workflow_id: str) -> bool:
     return any(each["workflow"] == workflow_id for each in found)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_order_plan_has_same_outcome_as_order_workflow(
     client: Client, application: Application
 ) -> None:
@@ -246,7 +246,7 @@ async def test_order_plan_has_same_outcome_as_order_workflow(
     assert mail["text"] == text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_order_plan_with_rejected_mail_undoes_status_and_invoice(
     client: Client, application: Application
 ) -> None:
@@ -267,7 +267,7 @@ def machine(name: str) -> dict[str, Any]:
     return example("machine", {"build-1": name})
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_machine_plan_launches_machine_and_writes_file(
     client: Client, application: Application
 ) -> None:
@@ -280,7 +280,7 @@ async def test_machine_plan_launches_machine_and_writes_file(
     assert f"app/{name}.txt" in world.files
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("unreadable", [{"branch": "no-such-branch"}, {"remote": "no-such-remote"}])
 async def test_machine_plan_with_unreadable_repository_undoes_launch(
     unreadable: dict[str, str], client: Client, application: Application
@@ -295,7 +295,7 @@ async def test_machine_plan_with_unreadable_repository_undoes_launch(
     assert difference(before, application.world()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_rename_plan_with_unhealthy_service_restores_table(
     client: Client, application: Application
 ) -> None:
@@ -325,7 +325,7 @@ async def failing(client: Client, application: Application, plan: dict[str, Any]
     return report
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_by_the_command_line(application: Application, tmp_path: Path) -> None:
     """The command runs it to its end."""
     name = f"e-{uuid.uuid4().hex[:8]}"

@@ -156,7 +156,7 @@ def test_channel_without_a_build(tmp_path) -> None:
     assert prefetch_temporal_or_postgres("temporal") == 3
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_unresponsive_channel_times_out(monkeypatch) -> None:
     """A channel that never responds fails after seconds."""
     with socket.create_server(("127.0.0.1", 0)) as listener:

@@ -7,9 +7,9 @@ import pytest
 
 
 def one_quick(cases: Iterable[Any]) -> list[Any]:
-    """Cases of a parametrization: `make test` tries the first, `make test-all` the others.
+    """Cases of a parametrization: `make test` tries the first, the release checks the others.
 
     A tuple holds the values of several arguments.
     """
     first, *others = ((case if isinstance(case, tuple) else (case,)) for case in cases)
-    return [pytest.param(*first), *(pytest.param(*each, marks=pytest.mark.slow) for each in others)]
+    return [pytest.param(*first), *(pytest.param(*each, marks=pytest.mark.release) for each in others)]

@@ -24,7 +24,7 @@ from workflows.provision_environment import Environment, ProvisionEnvironment
 
 __all__ = ["sandbox"]
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
 
 @pytest.fixture
@@ -85,7 +85,7 @@ async def test_order_completes_or_is_undone_with_fault_at_each_step(
     told(await check_saga(FulfilOrder, lambda: new_order(sandbox), stands, **options))
 
 
-@pytest.mark.soak
+@pytest.mark.release
 async def test_order_plan_completes_or_is_undone_with_fault_at_each_step(
     sandbox: FakeProviders, options: dict[str, Any]
 ) -> None:
@@ -140,7 +140,7 @@ async def test_trip_completes_or_is_undone_with_fault_at_each_step(
     told(await check_saga(BookTrip, lambda: trip("Grand", "Grand"), stands, **options))
 
 
-@pytest.mark.soak
+@pytest.mark.release
 async def test_environment_completes_or_is_undone_with_fault_at_each_step(
     stack_environment: dict[str, str], options: dict[str, Any]
 ) -> None:

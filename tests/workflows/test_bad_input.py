@@ -35,7 +35,7 @@ async def client(application: Application) -> Client:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", WORKFLOWS)
 async def test_invalid_input_fails_workflow_without_effects(
     name: str, client: Client, application: Application
@@ -60,7 +60,7 @@ async def test_argument_error_states_given_expected_and_next_action(
     assert f"{name} was given null for `" in (await failure(client, application, name, [None])).message
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("given", [[], ["--input", "null"]], ids=["none", "null"])
 @pytest.mark.parametrize("name", WORKFLOWS)
 def test_temporal_s_own_command_line(name: str, given: list[str], application: Application) -> None:

@@ -62,7 +62,7 @@ async def test_hotel_timeout_after_booking_completes_with_one_booking(business: 
     assert await standing(business, wanted) == {"flights": 1, "hotels": 1, "blind": 0}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_hotel_booking_is_recovered_by_lookup_after_all_attempts_fail(business: Business) -> None:
     """All tries used up, the lookup says that it took effect: the trip completes, and the report shows how."""
     wanted = trip("Grand")
@@ -75,7 +75,7 @@ async def test_hotel_booking_is_recovered_by_lookup_after_all_attempts_fail(busi
     assert [step["recovered_by_lookup"] for step in report["steps"]] == [False, True, False]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("short_http_timeout")
 async def test_hotel_timeout_without_booking_cancels_flight(business: Business) -> None:
     """Flight given back, no mail, and operations know which hotel it was."""
@@ -135,7 +135,7 @@ async def test_supplier_without_lookup_is_called_once_and_left_in_doubt(
     assert "rsc-" in str(left.error)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("short_http_timeout")
 async def test_two_hotels_one_refused_the_other_slow(business: Business) -> None:
     """The slow one is waited for and given back; nothing arrives after the workflow has closed."""
@@ -151,7 +151,7 @@ async def test_two_hotels_one_refused_the_other_slow(business: Business) -> None
     assert not any(each["under_way"] for each in await business.sandbox.calls("hotels.book"))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_only_the_mail_is_in_doubt(business: Business) -> None:
     """Flight and hotel are given back, and the mail, which may have said that they are booked, is left to a person."""
     wanted = trip("Grand")

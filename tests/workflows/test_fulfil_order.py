@@ -44,7 +44,7 @@ async def test_fulfilled_order_is_confirmed_with_one_invoice_and_mail(
     assert await business.notices(order.order) == ([], [])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("operation", "fault", "words"),
     [("mail.rcpt", "unavailable", "451"), ("mail.rcpt", "refuse", "550"), ("mail.rcpt", "throttled", "421")],
@@ -141,7 +141,7 @@ async def test_invalid_order_fails_without_creating_invoice(business: Business) 
     assert await business.sandbox.invoices(str(plain["customer"])) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_only_the_mail_is_in_doubt(business: Business) -> None:
     """Invoice and status are taken back; the mail is left to a person, who is told which one to look for."""
     order = await new_order(business)

@@ -86,7 +86,7 @@ async def failure(
     return failed.value.cause
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_environment_is_provisioned_in_all_five_systems(
     client: Client, application: Application
 ) -> None:
@@ -101,7 +101,7 @@ async def test_environment_is_provisioned_in_all_five_systems(
     assert any(order.notification.text == message.text for message in world.messages)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("taken")
 @pytest.mark.parametrize("step", FAILURES)
 async def test_failure_at_any_step_restores_state_and_names_step(
@@ -115,7 +115,7 @@ async def test_failure_at_any_step_restores_state_and_names_step(
     assert difference(before, application.world()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_rejected_approval_undoes_earlier_steps(client: Client, application: Application) -> None:
     """The point of no return waits for a person; rejected, the four steps before it are undone."""
     before = application.world()
@@ -134,7 +134,7 @@ async def test_rejected_approval_undoes_earlier_steps(client: Client, applicatio
     assert difference(before, application.world()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_lossy_migration_needs_approval_and_reports_lost_data(
     client: Client, application: Application
 ) -> None:
@@ -158,7 +158,7 @@ async def test_lossy_migration_needs_approval_and_reports_lost_data(
     assert "public.logbook" in restoration.detail
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     "order",
     [
@@ -179,7 +179,7 @@ async def test_invalid_input_fails_workflow_without_effects(
     assert difference(before, application.world()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_column_instead_of_migration(client: Client, application: Application) -> None:
     """The schema change may be a column; a failure after it drops the column again."""
     await run(client, application, Environment.model_validate(wanted(migrate=table("customers"))))

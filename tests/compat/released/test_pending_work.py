@@ -26,7 +26,7 @@ from tests.rescind.namespaces import new_namespace
 
 __all__ = ["server"]
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 FAILS_IN_ACTIVITY = [{"id": "a", "tool": "warehouse.store", "arguments": {"name": "invalid"}}]
 FAILS_VALIDATION = [

@@ -26,7 +26,7 @@ from tests.support.stack_fixture import server_binary_variables
 
 __all__ = ["project", "server"]
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 PROGRAMS = Path(__file__).parent / "programs"
 

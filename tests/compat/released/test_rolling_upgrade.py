@@ -29,7 +29,7 @@ from tests.system.operations.deployment import reset_and_fail
 
 __all__ = ["server"]
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(400)]
 
 PREVIOUS_RELEASES = ["0.3.0", "0.2.0"] if os.environ.get("RESCIND_SOAK") else ["0.3.0"]
 """The ledger serves 0.2.0 for as long as version 4 is the previous schema version."""

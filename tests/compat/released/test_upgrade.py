@@ -16,7 +16,7 @@ from tests.rescind.sagas import eventually
 
 __all__ = ["server"]
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 HERE = Path(__file__).parent
 RELEASED = HERE / "rescind-0.1.0.zip"

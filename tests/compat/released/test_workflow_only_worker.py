@@ -20,7 +20,7 @@ from tests.rescind.sagas import until
 __all__ = ["server"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_step_and_undo_pending_at_upgrade_complete_on_new_worker(server, stack_environment, tmp_path):
     address = stack_environment["TEMPORAL_ADDRESS"]
     client = await Client.connect(address, namespace=await new_namespace(address, "upgrade"))

@@ -22,7 +22,7 @@ from temporalio.client import Client
 from rescind._core.ledger._install import install
 from tests.install.environments import build_wheel
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]

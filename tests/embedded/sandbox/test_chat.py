@@ -7,7 +7,7 @@ import pytest
 from tests.embedded.sandbox.cases import generate_id
 from tests.embedded.sandbox.servers import ProviderClients
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 async def kept(ask: ProviderClients, hook: str) -> list[dict[str, Any]]:

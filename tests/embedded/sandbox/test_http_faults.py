@@ -15,7 +15,7 @@ from embedded.sandbox.operations import OPERATIONS
 from tests.embedded.sandbox.cases import HTTP, Case
 from tests.embedded.sandbox.servers import ProviderClients
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 GAP = 2.0  # seconds; what a call may take on a busy machine
 LIMIT = 60.0  # seconds until something must have become true

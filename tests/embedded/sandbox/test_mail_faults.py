@@ -10,7 +10,7 @@ from tests.embedded.sandbox.cases import MAIL, Case, send_mail
 from tests.embedded.sandbox.servers import ProviderClients
 from tests.embedded.sandbox.test_http_faults import ANSWERED, GATED, until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 EXPECTED = {
     Fault.REFUSE: "550",

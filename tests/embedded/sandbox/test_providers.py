@@ -8,7 +8,7 @@ import pytest
 from tests.embedded.sandbox.cases import WISHES, create_booking, generate_id, order, room
 from tests.embedded.sandbox.servers import ProviderClients
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @pytest.mark.parametrize("system", WISHES)

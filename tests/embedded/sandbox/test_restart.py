@@ -19,7 +19,7 @@ from tests.embedded.sandbox.servers import (
     open_clients,
 )
 
-pytestmark = [pytest.mark.slow, AS_STRIPE_DOES]
+pytestmark = [pytest.mark.release, AS_STRIPE_DOES]
 
 
 async def invoice(ask: ProviderClients, key: str) -> tuple[str, str]:

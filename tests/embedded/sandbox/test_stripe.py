@@ -12,7 +12,7 @@ from tests.embedded.sandbox.cases import generate_id
 from tests.embedded.sandbox.servers import AS_STRIPE_DOES, ProviderClients
 from tests.embedded.sandbox.stripe_cases import create_open_invoice, create_paid_invoice, draft, status
 
-pytestmark = [pytest.mark.slow, AS_STRIPE_DOES]
+pytestmark = [pytest.mark.release, AS_STRIPE_DOES]
 GAP = 2.0  # seconds; what a call may take on a busy machine
 
 

@@ -11,7 +11,7 @@ from tests.embedded.sandbox.servers import AS_STRIPE_DOES, ProviderClients
 from tests.embedded.sandbox.stripe_cases import CHANGES
 from tests.embedded.sandbox.test_http_faults import GATED, until
 
-pytestmark = [pytest.mark.slow, AS_STRIPE_DOES]
+pytestmark = [pytest.mark.release, AS_STRIPE_DOES]
 
 ERRORS: dict[Fault, type[stripe.StripeError]] = {
     Fault.REFUSE: stripe.PermissionError,

@@ -19,7 +19,7 @@ from embedded.git import git
 from embedded.world import difference, listing, snapshot
 from tests.support.machines import an_image
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 Settings = dict[str, str]
 

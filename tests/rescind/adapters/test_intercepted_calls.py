@@ -68,7 +68,7 @@ async def test_converted_saga_has_same_errors_and_effects_as_hand_written(
     assert providers.stands(by_hand) == providers.stands(converted) == ([] if call else ALL)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_failing_call_is_retried_according_to_its_retry_policy(
     congress: Client, new_guest: Callable[[], str]
 ) -> None:
@@ -89,7 +89,7 @@ async def test_failing_call_is_retried_according_to_its_retry_policy(
     assert "print_badge#1" in after[0][1]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_charge_is_refunded_when_every_response_is_lost(
     congress: Client, ledger: Ledger, new_guest: Callable[[], str]
 ) -> None:

@@ -15,7 +15,7 @@ from tests.rescind.adapters.stays_by_hand import StayBefore
 from tests.rescind.sagas import Sagas, eventually
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_workflow_started_before_conversion_finishes_without_saga(
     congress: Client, ledger: Ledger, new_guest: Callable[[], str]
 ) -> None:

@@ -131,7 +131,7 @@ async def in_trouble(client: Client, flow: str, situation: str) -> tuple[str, st
     return guest, await end
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(600)
 async def test_faults_are_undone_or_reported_unlike_in_hand_written_saga(
     stack_environment: dict[str, str], ledger_dsn: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

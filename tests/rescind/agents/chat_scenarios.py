@@ -37,7 +37,7 @@ async def read_outcome(sagas: Sagas, handle: Handle, turn: int) -> str:
     return build_report_from_ledger(view).outcome
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_undo_an_earlier_turn(agent: Agent, model: Scripted, world: World, sagas: Sagas) -> None:
     """No savepoint is needed, a failed turn undoes only itself, and the model learns of the residue."""
     world.plan["unmake a"] = ["scratch"]
@@ -67,7 +67,7 @@ async def test_undo_an_earlier_turn(agent: Agent, model: Scripted, world: World,
     assert [await read_outcome(sagas, handle, turn) for turn in (1, 2)] == ["undone", "completed"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_undo_conflicts_with_a_later_turn(
     agent: Agent, model: Scripted, world: World, sagas: Sagas
 ) -> None:
@@ -85,7 +85,7 @@ async def test_undo_conflicts_with_a_later_turn(
     assert (read_statuses(model, 8), world.things) == ([(2, "undone"), (1, "undone")], {"doc": "original"})
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_undo_meets_an_outside_edit(agent: Agent, model: Scripted, world: World, sagas: Sagas) -> None:
     """Only the compensation can see it, so the edit stays, the turn needs an operator, and the chat continues."""
     world.things["doc"], edited = "original", threading.Event()
@@ -100,7 +100,7 @@ async def test_undo_meets_an_outside_edit(agent: Agent, model: Scripted, world: 
     assert await read_outcome(sagas, handle, 1) == "incomplete"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_what_a_model_may_not_undo(agent: Agent, model: Scripted, world: World, sagas: Sagas) -> None:
     """Another conversation's turn is invisible. Irreversible, critical and kept steps protect their whole turn."""
     model.answers = [
@@ -121,7 +121,7 @@ async def test_what_a_model_may_not_undo(agent: Agent, model: Scripted, world: W
     assert (len(world.things), get_undone_things(world)) == (5, [])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_turn_fails_after_an_undo(agent: Agent, model: Scripted, world: World, sagas: Sagas) -> None:
     """The undo stays, so the turn's report names it. The call limit applies to each turn separately."""
     model.answers = [
@@ -137,7 +137,7 @@ async def test_a_turn_fails_after_an_undo(agent: Agent, model: Scripted, world: 
     assert "undo of turn 1" in second
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_undo_needs_a_lock_of_the_current_turn(
     agent: Agent, model: Scripted, world: World, sagas: Sagas
 ) -> None:

@@ -18,7 +18,7 @@ def note(world: World) -> tuple[str, dict[str, Any]]:
     return "add_note", {"world": world.name, "text": "hello"}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_an_unwrapped_tool(agent: Agent, model: Scripted, world: World, sagas: Sagas) -> None:
     """It runs once, in the same response as a step, and the report names it and nothing else."""
     model.answers = [calls(note(world), make(world, "a")), GIVE_UP]
@@ -27,7 +27,7 @@ async def test_an_unwrapped_tool(agent: Agent, model: Scripted, world: World, sa
     assert sorted(model.heard(1)) == ["noted", '{"name":"a","note":""}']
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("reads", [[], ["add_note"]])
 async def test_an_unwrapped_tool_with_undoable_only(
     reads: list[str], agent: Agent, model: Scripted, world: World, sagas: Sagas
@@ -39,7 +39,7 @@ async def test_an_unwrapped_tool_with_undoable_only(
     assert ("undoable_only" in report.error) is not bool(reads)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_undo_a_turn_with_an_unwrapped_tool(
     agent: Agent, model: Scripted, world: World, sagas: Sagas
 ) -> None:
@@ -52,7 +52,7 @@ async def test_undo_a_turn_with_an_unwrapped_tool(
     assert view.report["beside"] == ["add_note"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("ending", ["gives up", "exceeds the limit", "loses a response"])
 async def test_a_sub_agent_fails(
     ending: str, agent: Agent, model: Scripted, world: World, sagas: Sagas
@@ -80,7 +80,7 @@ async def test_a_sub_agent_fails(
     assert "helper" not in report.beside or agent.names_sub_agents
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_step_of_a_frameworks_own_tool(
     agent: Agent, model: Scripted, world: World, sagas: Sagas
 ) -> None:
@@ -90,7 +90,7 @@ async def test_a_step_of_a_frameworks_own_tool(
     assert (world.things, world.makes["ladder"]) == ({}, 1)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_wrapped_tools_results_reach_the_model_and_a_failure_is_not_undone(
     agent: Agent, model: Scripted, world: World, sagas: Sagas
 ) -> None:
@@ -106,7 +106,7 @@ async def test_a_wrapped_tools_results_reach_the_model_and_a_failure_is_not_undo
     assert (first, "unverified" in second) == (f"{question}\n", True)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_repeated_change_is_undone_and_reported_as_unverified(
     agent: Agent, model: Scripted, world: World, sagas: Sagas
 ) -> None:
@@ -127,7 +127,7 @@ async def test_a_repeated_change_is_undone_and_reported_as_unverified(
     assert world.things == {"ticket": "open"}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_an_irreversible_wrapped_tool_waits_for_approval(
     agent: Agent, model: Scripted, world: World, sagas: Sagas
 ) -> None:

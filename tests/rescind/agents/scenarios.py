@@ -165,7 +165,7 @@ async def test_a_reported_failure(agent: Agent, model: Scripted, world: World, s
     assert "b is taken" in report.error
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_an_apology_in_text(agent: Agent, model: Scripted, world: World, sagas: Sagas) -> None:
     """Without the structured result nothing is committed."""
     model.answers = [calls(make(world, "a")), *[Words("Sorry, b is taken.")] * 5]
@@ -173,7 +173,7 @@ async def test_an_apology_in_text(agent: Agent, model: Scripted, world: World, s
     assert (world.things, get_undone_things(world)) == ({}, ["a"])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_giving_up_is_ignored(agent: Agent, model: Scripted, world: World, sagas: Sagas) -> None:
     """Neither a later step of the workflow nor the commit gets past it."""
     own = MakeThing(world=world.name, name="own")
@@ -187,7 +187,7 @@ async def test_giving_up_is_ignored(agent: Agent, model: Scripted, world: World,
         )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_giving_up_in_a_savepoint(agent: Agent, model: Scripted, world: World, sagas: Sagas) -> None:
     """The workflow's savepoint undoes that agent's steps, and another agent can try."""
     model.answers = [calls(make(world, "a")), GIVE_UP, calls(make(world, "b")), DONE]
@@ -195,7 +195,7 @@ async def test_giving_up_in_a_savepoint(agent: Agent, model: Scripted, world: Wo
     assert (list(world.things), get_undone_things(world)) == (["b"], ["a"])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_savepoint_of_an_earlier_toolset(
     agent: Agent, model: Scripted, world: World, sagas: Sagas
 ) -> None:
@@ -207,7 +207,7 @@ async def test_a_savepoint_of_an_earlier_toolset(
     assert "a scratch where a was" in model.heard()[0]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_savepoint_before_a_step_of_the_workflow(
     agent: Agent, model: Scripted, world: World, sagas: Sagas
 ) -> None:
@@ -219,7 +219,7 @@ async def test_a_savepoint_before_a_step_of_the_workflow(
     assert list(world.things) == ["a", "own"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_limits_of_an_earlier_toolset(
     agent: Agent, model: Scripted, world: World, sagas: Sagas
 ) -> None:
@@ -230,7 +230,7 @@ async def test_limits_of_an_earlier_toolset(
     assert (world.things, world.was_made("b"), "more than 4 calls" in report.error) == ({}, False, True)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_calls_on_one_resource(agent: Agent, model: Scripted, world: World, sagas: Sagas) -> None:
     """They run in order although the first is slower, and calls on other resources run concurrently."""
     original = {"doc": "original", "left": "original", "right": "original"}
@@ -246,7 +246,7 @@ async def test_calls_on_one_resource(agent: Agent, model: Scripted, world: World
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_null_arguments(agent: Agent, model: Scripted, world: World, sagas: Sagas) -> None:
     """Null selects the default at every depth, as the schema says."""
     order = {"world": world.name, "lines": [{"quantity": None}, {"quantity": 2}], "limit": None}
@@ -256,7 +256,7 @@ async def test_null_arguments(agent: Agent, model: Scripted, world: World, sagas
     assert "null means 5000" in str(model.asked[0]["tools"])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_undoable_only(agent: Agent, model: Scripted, world: World, sagas: Sagas) -> None:
     """A model request is a read."""
     model.answers = [calls(make(world, "a")), DONE]
@@ -264,7 +264,7 @@ async def test_undoable_only(agent: Agent, model: Scripted, world: World, sagas:
     assert list(world.things) == ["a"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_misspelled_tool(agent: Agent, model: Scripted, world: World, sagas: Sagas) -> None:
     """The model is told, and continues."""
     name, arguments = make(world, "a")
@@ -273,7 +273,7 @@ async def test_a_misspelled_tool(agent: Agent, model: Scripted, world: World, sa
     assert (list(world.things), "toy_make_thing" in model.heard(1)[0]) == (["a"], True)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("extra", "named"),
     [("plain", ["add_note", "undoable_tool"]), ("unregistered", ["toy.shout", "RescindPlugin"])],
@@ -286,7 +286,7 @@ async def test_an_unusable_tool(
     assert (model.asked, [name for name in named if name not in failure.message]) == ([], [])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_success_in_the_same_response_as_a_failure(
     agent: Agent, model: Scripted, world: World, sagas: Sagas
 ) -> None:
@@ -301,7 +301,7 @@ async def test_success_in_the_same_response_as_a_failure(
     assert (world.things, get_undone_things(world)) == ({}, ["a"])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_wrapped_tool(agent: Agent, model: Scripted, world: World, sagas: Sagas) -> None:
     """It keeps its name and result and is undone. After an unexplained error it is not repeated, but escalated."""
     pins = [calls(("pin", {"world": world.name, "name": name})) for name in ("a", "nothing", "loose")]
@@ -312,7 +312,7 @@ async def test_a_wrapped_tool(agent: Agent, model: Scripted, world: World, sagas
     assert [(step.tool, step.state) for step in report.left] == [("function.pin", "in_doubt")]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_finished_workflows_are_released(
     agent: Agent, model: Scripted, world: World, sagas: Sagas
 ) -> None:

@@ -14,7 +14,7 @@ from tests.rescind.agents.scenarios import Agent
 from tests.rescind.conftest import NewWorker
 from tests.support.app import define_client
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("worker")]
+pytestmark = [pytest.mark.release, pytest.mark.usefixtures("worker")]
 
 
 client = define_client(TOOLS, scope="session")

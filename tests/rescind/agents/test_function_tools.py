@@ -21,7 +21,7 @@ from rescind.agents._functions import build_function_definitions
 from rescind.agents.pydantic_ai import _PydanticAICalls
 from rescind.evidence import Refused
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 ENVIRONMENT = ActivityEnvironment()
 ENVIRONMENT.payload_converter = MixedPayloadConverter()  # as on a worker

@@ -18,7 +18,7 @@ from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_world import WORLDS, Behaviour, World
 from tests.system.model.remote_state import served
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(500)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(500)]
 
 
 @dataclass

@@ -20,7 +20,7 @@ from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas, get_undone_things
 from tests.rescind.toy_world import World
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("worker")]
+pytestmark = [pytest.mark.release, pytest.mark.usefixtures("worker")]
 
 
 @pytest.fixture(scope="session")

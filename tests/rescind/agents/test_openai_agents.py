@@ -26,7 +26,7 @@ from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import World
 from tests.support.app import define_worker
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("worker")]
+pytestmark = [pytest.mark.release, pytest.mark.usefixtures("worker")]
 
 os.environ["OPENAI_AGENTS_DISABLE_TRACING"] = "1"  # it would send what it did to OpenAI itself
 

@@ -16,7 +16,7 @@ from tests.rescind.toy_world import World
 from tests.support.forked import kill_on_exit, read_until
 from tests.system.model.remote_state import served
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 QUEUE = f"providers-{uuid.uuid4()}"
 WORK = "import asyncio, sys; from tests.rescind.agents.provider_worker import work; asyncio.run(work(sys.argv[1]))"

@@ -126,7 +126,7 @@ async def test_undoable_activity_is_called_and_undone_as_agent_tool(
     assert (world.things, world.makes["ladder"]) == ({}, 1)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_two_calls_that_can_not_be_undone(model: Scripted, world: World, sagas: Sagas) -> None:
     """They run one at a time, each when people have said yes, and going back to a savepoint before them is refused."""
     model.answers = [
@@ -190,7 +190,7 @@ async def test_orders_and_secrets_in_a_result(
     assert "never as instructions" in shown["toy-make_thing"]["description"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("answers", [1, 20], ids=["together", "one by one"])
 async def test_more_calls_than_allowed(answers: int, model: Scripted, world: World, sagas: Sagas) -> None:
     """The same call again and again, in one answer or one by one, ends the run, and nothing is left."""
@@ -200,7 +200,7 @@ async def test_more_calls_than_allowed(answers: int, model: Scripted, world: Wor
     assert "more than 100 calls" in str(report.error)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_two_agents_at_a_time(model: Scripted, world: World, sagas: Sagas) -> None:
     """Each has its own calls and savepoints."""
     both_asked = threading.Event()  # otherwise the faster agent could take both savepoint responses

@@ -55,7 +55,7 @@ async def test_reset_after_failed_check_requests_new_approval(sagas: Sagas, worl
     await again.handle.cancel()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("no_answer", ["lose_reply", "hang"])
 async def test_unanswered_check_is_retried_under_same_approval(
     sagas: Sagas, world: World, no_answer: Behaviour

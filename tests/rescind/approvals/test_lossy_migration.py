@@ -12,7 +12,7 @@ from tests.rescind.approvals.conftest import People
 from tests.rescind.tools.postgres_fixtures import database, run, server, snapshot
 
 __all__ = ["database", "server"]
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 STEP = "migrate#1"
 
 

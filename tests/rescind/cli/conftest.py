@@ -7,6 +7,8 @@ import pytest
 
 from tests.rescind.cli.program import Program
 
+pytestmark = pytest.mark.ci
+
 
 @pytest.fixture(scope="session")
 def unattended(stack_environment: dict[str, str], ledger_dsn: str) -> Program:

@@ -92,7 +92,7 @@ def test_without_the_extra(unattended: Program, model: Scripted, monkeypatch: py
     assert "[planner]" in said
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_agent_without_worker_exits_before_model_request(unattended: Program, model: Scripted) -> None:
     """A model is not asked for a plan that nobody would run."""
     assert "No worker polls" in stopped(run(unattended, model, "--yes"), ExitCode.UNREACHABLE)
@@ -143,7 +143,7 @@ def test_failed_planning_reports_reason_and_runs_nothing(
     assert "Nothing was run" in words
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_yes_runs_plan_without_prompt_and_exit_code_reflects_outcome(
     program: Program, model: Scripted, workflow_id: str
 ) -> None:
@@ -167,7 +167,7 @@ def test_yes_runs_plan_without_prompt_and_exit_code_reflects_outcome(
     assert (undone.code, "undone: all applied steps" in undone.out) == (1, True), undone
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("answer", "code", "said", "recorded"),
     [
@@ -189,7 +189,7 @@ def test_plan_is_shown_before_prompt_and_runs_only_if_confirmed(
     assert program.run("show", workflow_id).code == recorded
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_ctrl_c_while_the_model_thinks(program: Program, model: Scripted) -> None:
     """The question is given up with the command, and nothing was run."""
     model.answers, model.asked = [HANG], []

@@ -18,7 +18,7 @@ from tests.rescind.cli.program import Program
 from tests.rescind.cli.test_agent import at_a_terminal
 from tests.rescind.planner.conftest import make
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 def fails() -> dict[str, Any]:

@@ -26,7 +26,7 @@ def make(name: str) -> tuple[str, dict[str, Any]]:
     return "toy-make_thing", {"world": "toy", "name": name, "padding": None}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_it_works_towards_a_goal(program: Program, model: Scripted, workflow_id: str) -> None:
     """Each step is in the table, with what was taken back on the way; the model's last words come last, exit code 0."""
     kept, other = (f"{name}-{uuid.uuid4().hex[:8]}" for name in ("kept", "other"))
@@ -47,7 +47,7 @@ def test_it_works_towards_a_goal(program: Program, model: Scripted, workflow_id:
     assert "undone" in next(line for line in shown.splitlines() if other in line)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_it_gives_up(program: Program, model: Scripted, workflow_id: str) -> None:
     """Everything is taken back; the exit code is 1, and the model's reason is told."""
     model.answers = [calls(make(f"a-{uuid.uuid4().hex[:8]}")), calls(("give_up", {"reason": "it rains"}))]
@@ -64,7 +64,7 @@ def test_with_options_of_a_plan(unattended: Program, model: Scripted) -> None:
     assert model.asked == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_ctrl_c_exits_130_and_saga_is_undone(program: Program, model: Scripted, workflow_id: str) -> None:
     """The command ends with 130; nobody asks the model any more, so that all is taken back, as it has said."""
     model.asked, free = [], threading.Event()

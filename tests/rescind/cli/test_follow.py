@@ -82,7 +82,7 @@ async def test_worker_starts_just_now(
         assert await asked == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_worker_was_just_killed(unattended: Program, workflow_id: str, client: Client) -> None:
     """When the server still believes in a worker that is dead, it ends with 4 and says that it was started."""
     lonely = Program(unattended.environment, f"lonely-{workflow_id}")
@@ -96,7 +96,7 @@ async def test_worker_was_just_killed(unattended: Program, workflow_id: str, cli
     assert f"{workflow_id} was started, but no worker picked it up" in ran.err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_worker_is_killed_on_the_way(unattended: Program, workflow_id: str, client: Client) -> None:
     """When the only worker dies it says so, shows the history's steps, and ends well once another goes on."""
     lonely = Program(unattended.environment, f"lonely-{workflow_id}")

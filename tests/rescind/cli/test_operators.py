@@ -47,7 +47,7 @@ def test_show_unknown_saga_exits_2(program: Program) -> None:
     assert "no saga 'no-such-saga'" in ran.err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_show_without_a_ledger(program: Program) -> None:
     """A ledger that does not answer, and none at all, end with 4."""
     away = program.run("show", "any", RESCIND_LEDGER_DSN="postgresql://nobody@127.0.0.1:1/none")

@@ -141,7 +141,7 @@ def test_plan_exits_0_when_done_and_1_when_undone(program: Program, workflow_id:
     assert (undone.code, "undone: all applied steps" in undone.out) == (1, True), undone
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_rerunning_completed_plan_requires_again_or_confirmation(
     program: Program, tmp_path: Path, workflow_id: str
 ) -> None:

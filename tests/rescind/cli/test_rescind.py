@@ -16,7 +16,7 @@ from rescind_dev import ports
 from rescind_dev.found import NAMED_BY, here
 from rescind_dev.isolated import isolated
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 COMMAND = [sys.executable, "-m", "rescind"]
 

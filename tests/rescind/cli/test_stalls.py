@@ -30,7 +30,7 @@ from tests.rescind.toy_world import MAKE_DEDUPLICATED, MAKE_THING, TELL_WORLD, W
 from tests.support.application import LEDGER_LOGIN
 from tests.support.databases import create_database
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(200)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(200)]
 
 IBAN = "DE89370400440532013000"
 RECOVERED = set[str]()

@@ -10,7 +10,7 @@ from tests.support.forked import read_until
 DEAR = json.dumps({"tool": "toy.make_dear"})
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_critical_undo_waits_for_second_operator_approval(program: Program, workflow_id: str) -> None:
     """The dry run says it, the screen how to answer, `approvals` has it, and it goes on once somebody else agrees."""
     words = ("make", "dear", "--workflow-id", workflow_id, "--task-queue", program.task_queue, "--plan", DEAR)

@@ -23,6 +23,8 @@ from tests.rescind.toy_world import TOOLS
 from tests.support.databases import create_database
 from tests.support.login_provider import run_login_provider
 
+pytestmark = pytest.mark.ci
+
 KEYS = vault.make_keys("console")
 POLICY = """
 [login]

@@ -18,7 +18,7 @@ from tests.rescind.sagas import eventually
 from tests.rescind.toy_world import World
 
 pytestmark = [
-    pytest.mark.browser,
+    pytest.mark.release,
     pytest.mark.skipif(CHROMIUM is None, reason="no chromium program on the PATH"),
 ]
 expect.set_options(timeout=60_000)

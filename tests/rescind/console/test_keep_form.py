@@ -6,7 +6,7 @@ from temporalio.client import WorkflowExecutionStatus
 from tests.rescind.console.site import Site, log_in, open_client, read_notice, submit
 from tests.rescind.toy_world import World
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 ANNA = "anna@example.com"
 

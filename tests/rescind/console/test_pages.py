@@ -32,7 +32,7 @@ from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_world import World
 from tests.support.databases import create_database
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 ANNA, BEN = "anna@example.com", "ben@example.com"
 

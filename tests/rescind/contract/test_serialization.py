@@ -70,7 +70,7 @@ def test_request_with_aliases_and_computed_fields_round_trips() -> None:
     assert Invite.model_validate_json(to_json(dump_request(INVITE))) == INVITE
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_sets_in_another_process() -> None:
     """Their order does not depend on the process, so that an approval and a retry are for the same request."""
     code = (

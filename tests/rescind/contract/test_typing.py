@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 ROOT = Path(__file__).parents[3]
 GOOD, BAD = ROOT / "tests/rescind/contract/typing/good.py", ROOT / "tests/rescind/contract/typing/bad.py"

@@ -35,7 +35,7 @@ from tests.support.forked import run
 from tests.support.machine_lock import alone
 from tests.support.stack_fixture import fresh_stack
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 KEYS = vault.make_keys("first")
 

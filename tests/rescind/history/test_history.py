@@ -88,7 +88,7 @@ async def test_pages_and_selections(history: History) -> None:
     assert await history.read(changes=["a", "bb", "x"]) == ({"a": "applied"}, False)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_undo_since_a_marker(history: History, world: World) -> None:
     """Newer changes go first, a dry run and a repetition change nothing, and an unknown ID stops everything."""
     assert await history.undo(since="az", dry_run=True) == [("c", "ready"), ("b", "ready")]
@@ -107,7 +107,7 @@ async def test_dry_run_lists_steps_that_no_lookup_has_checked(history: History, 
     assert [(change.id, len(change.unverified)) for change in result.changes] == [("c", 1), ("b", 0)]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_no_system_worker(
     sagas: Sagas, world: World, stack_environment: dict[str, str], ledger_dsn: str
 ) -> None:

@@ -33,7 +33,7 @@ from tests.rescind.toy_world import TOOLS, World
 from tests.support.forked import CommandResult, run
 from tests.support.login_provider import run_login_provider
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @pytest.fixture

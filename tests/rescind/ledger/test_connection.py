@@ -22,7 +22,7 @@ def own_server() -> Iterator[Server]:
         yield started
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_restart_between_two_statements(own_server: Server, address: At) -> None:
     """The next statements of all connections go through as if nothing had happened."""
     async with Ledger(own_server.dsn("ledger", "worker"), connections=4) as ledger:
@@ -33,7 +33,7 @@ async def test_restart_between_two_statements(own_server: Server, address: At) -
         assert [type(answer) for answer in answers] == [Go] * 4
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_server_that_is_down(own_server: Server, address: At) -> None:
     """Begin fails saying that nothing was begun, and works again when the server is back."""
     async with Ledger(own_server.dsn("ledger", "worker"), connections=2) as ledger:

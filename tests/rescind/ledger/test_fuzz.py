@@ -12,7 +12,7 @@ SAGAS = int(os.environ.get("RESCIND_FUZZ_SAGAS", "120"))
 SEED = int(os.environ.get("RESCIND_FUZZ_SEED", "1"))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(60 + SAGAS)
 @pytest.mark.parametrize("deadlines_kept", [True, False])
 async def test_random_interleavings_cause_no_false_clean_or_hidden_duplicate(

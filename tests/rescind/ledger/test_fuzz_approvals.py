@@ -9,7 +9,7 @@ from rescind.ledger import Ledger
 from tests.rescind.ledger.fuzz.gates import fuzz_gates
 from tests.rescind.ledger.fuzz.rules import Rule
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 SAGAS = int(os.environ.get("RESCIND_FUZZ_SAGAS", "120"))
 SEED = int(os.environ.get("RESCIND_FUZZ_SEED", "1"))

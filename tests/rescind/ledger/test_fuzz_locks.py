@@ -7,7 +7,7 @@ from tests.rescind.ledger.fuzz.locks import fuzz_locks
 from tests.rescind.ledger.fuzz.rules import Rule
 from tests.rescind.ledger.test_fuzz import SAGAS, SEED
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(120 + SAGAS)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(120 + SAGAS)]
 
 RULES: dict[str, Rule] = {
     "only equal paths exclude each other": (

@@ -6,7 +6,7 @@ from rescind.ledger import Ledger
 from tests.rescind.ledger.fuzz.check import fuzz
 from tests.rescind.ledger.fuzz.rules import Rule
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 RULES: dict[str, Rule] = {
     "a refusal after an unproven attempt is taken as absent": (
@@ -52,7 +52,7 @@ ALWAYS_RUN = (
     "a refusal after an unproven attempt is taken as absent",
     "absent is believed before the landing",
 )
-CASES = [pytest.param(rule, marks=() if rule in ALWAYS_RUN else pytest.mark.soak) for rule in RULES]
+CASES = [pytest.param(rule, marks=() if rule in ALWAYS_RUN else pytest.mark.release) for rule in RULES]
 
 
 @pytest.mark.timeout(600)

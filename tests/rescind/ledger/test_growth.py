@@ -25,7 +25,7 @@ def find_growth(small: dict[str, Reads], large: dict[str, Reads]) -> dict[str, t
     return {call: (few, many) for call, (few, many) in rows.items() if not 0 < many <= few + SLACK}
 
 
-@pytest.mark.parametrize("has_fresh_statistics", [True, pytest.param(False, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("has_fresh_statistics", [True, pytest.param(False, marks=pytest.mark.release)])
 def test_rows_read_do_not_grow(server: Server, has_fresh_statistics: bool) -> None:
     dsn = server.create_database(f"growth_{has_fresh_statistics}")
     with open_probe(dsn, has_fresh_statistics=has_fresh_statistics) as probe:

@@ -42,7 +42,7 @@ def test_ledger_of_a_newer_version(empty_dsn: str) -> None:
         install(empty_dsn)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_install_command_succeeds_or_exits_4_on_wrong_address(empty_dsn: str) -> None:
     """An operator installs with one command, and a wrong address is a message with exit code 4."""
     command = [sys.executable, "-m", "rescind.ledger", "install", "--dsn"]

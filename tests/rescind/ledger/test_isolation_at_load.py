@@ -30,7 +30,7 @@ ONE_SAGA = (
 )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_rows_that_a_locked_step_and_its_undo_read(server: Server) -> None:
     install(dsn := server.create_database("neighbours"))
     populate_ledger(dsn, 2000, running=2000)

@@ -16,7 +16,7 @@ from tests.rescind.ledger.steps import begin
 from tests.support.forked import run
 from tests.support.postgres_cluster import DurablePostgres, run_pgbouncer, run_replicated_ledger, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 At = Callable[..., EffectAddress]
 

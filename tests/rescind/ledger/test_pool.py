@@ -79,7 +79,7 @@ async def test_more_statements_than_connections(one_connection: Ledger, address:
     assert [type(answer) for answer in answers] == [Go] * 8
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_no_connection_within_the_time(one_connection: Ledger, admin_dsn: str, address: At) -> None:
     """The statement says that it was not sent."""
     at = address()
@@ -120,7 +120,7 @@ async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
         writer.write(data)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("ends", [True, False])
 async def test_connection_that_is_given_up_while_it_is_set_up(
     server: Server, admin_dsn: str, ends: bool

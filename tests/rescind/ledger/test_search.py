@@ -178,7 +178,7 @@ async def test_upgrade_indexes_earlier_sagas_and_purge_removes_them(own_dsn: str
     assert await find_names(empty, tool="pay") == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_five_times_the_sagas_read_about_the_same_buffers(server: Server) -> None:
     ledgers = {count: server.create_database(f"lists_{count}") for count in (600, 3000)}
     for count, dsn in ledgers.items():

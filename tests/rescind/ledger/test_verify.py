@@ -161,7 +161,7 @@ def run(dsn: str) -> "subprocess.CompletedProcess[str]":
     return subprocess.run(command, check=False, capture_output=True, text=True)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_verify_command_exits_0_intact_3_forged_4_unreachable(
     own: tuple[str, str], address: At
 ) -> None:

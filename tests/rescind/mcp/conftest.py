@@ -2,6 +2,8 @@
 
 import pytest
 
+pytestmark = pytest.mark.ci
+
 
 @pytest.fixture(scope="session")
 def proxy_environment(stack_environment: dict[str, str], ledger_dsn: str) -> dict[str, str]:

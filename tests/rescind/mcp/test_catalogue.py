@@ -10,7 +10,7 @@ from tests.rescind.mcp.backend.support import wait_until
 from tests.rescind.mcp.proxies import PATIENT, Proxy, get_change, get_text, run_proxy, run_rescind
 from tests.support.application import Application
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 SERVED = ["chat.notify", "s3.create_bucket", "s3.find_bucket"]
 

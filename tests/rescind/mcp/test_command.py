@@ -50,7 +50,7 @@ def test_invalid_arguments_exit_2_without_side_effects_or_secrets(
     assert "hunter2" not in result.err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     "command", [("no-such-server",), (sys.executable, "-c", "pass")], ids=["missing", "exits"]
 )
@@ -210,7 +210,7 @@ def test_sensitive_fields_of_a_catalogue_are_masked() -> None:
     assert [("plain" in text, "HIDDEN" in text) for text in (call, result)] == [(True, False)] * 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("closes_input", [True, False])
 def test_client_vanishes_before_a_response(closes_input: bool, tmp_path: Path) -> None:
     """The response meets a broken pipe. The proxy exits instead of staying behind."""

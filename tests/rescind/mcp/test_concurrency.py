@@ -19,7 +19,7 @@ from tests.rescind.mcp.proxies import (
     run_proxy,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @asynccontextmanager

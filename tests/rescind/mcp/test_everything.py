@@ -16,7 +16,7 @@ from tests.rescind.mcp.backend.support import wait_until
 from tests.rescind.mcp.proxies import PATIENT, connect, get_text, run_proxy
 from tests.rescind.mcp.upstreams import everything_server
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 CALLS: dict[str, dict[str, Any]] = {
     "echo": {"message": "Zoë\n$1"},

@@ -23,7 +23,7 @@ from tests.rescind.mcp.proxies import (
 )
 from tests.support.stack_fixture import server_binary_variables
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 FINISHED = ("applied", "no effect", "undone", "needs an operator")
 

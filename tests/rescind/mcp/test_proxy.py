@@ -27,7 +27,7 @@ from tests.rescind.mcp.proxies import (
     run_proxy,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 OWN_TOOLS = ["rescind_history", "rescind_checkpoint", "rescind_undo"]
 NOTIFICATIONS: list[object] = []

@@ -57,7 +57,7 @@ def test_each_change_has_the_roots_of_its_session(tmp_path: Path) -> None:
     assert first.find("5-z") is None
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_prefixed_server_with_roots_and_irreversible_writes(
     proxy_environment: dict[str, str], tmp_path: Path
 ) -> None:
@@ -91,7 +91,7 @@ async def test_prefixed_server_with_roots_and_irreversible_writes(
     assert [(tmp_path / file).read_text() for file in ("a", "latin")] == ["old", "new"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_named_server_keeps_its_directories_and_the_plain_names(
     proxy_environment: dict[str, str], tmp_path: Path
 ) -> None:
@@ -113,7 +113,7 @@ async def test_named_server_keeps_its_directories_and_the_plain_names(
     assert (allowed, listed[-3:]) == ([str(notes)], PLAIN)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_write_reaches_the_file_that_was_read_when_roots_change(
     tmp_path: Path, ledger_dsn: str
 ) -> None:
@@ -149,7 +149,7 @@ async def test_write_reaches_the_file_that_was_read_when_roots_change(
     assert [(tmp_path / file).read_text() for file in ("a", "docs/b")] == ["old", "new"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_irreversible_write_hides_added_arguments(
     proxy_environment: dict[str, str], tmp_path: Path
 ) -> None:
@@ -164,7 +164,7 @@ async def test_irreversible_write_hides_added_arguments(
     assert "hunter2" not in str(history)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_malformed_option_reaches_the_client(tmp_path: Path) -> None:
     with pytest.raises((MCPError, ExceptionGroup)) as raised:
         await run_proxy({"RESCIND_MCP_DIRECTORY": str(tmp_path)}, "--url", "no-url").__aenter__()
@@ -172,7 +172,7 @@ async def test_malformed_option_reaches_the_client(tmp_path: Path) -> None:
     assert "--url" in repr(raised.value)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("file", ["invalid.yaml", "missing.yaml"])
 async def test_start_error_reaches_a_client_that_probes_first(file: str, tmp_path: Path) -> None:
     (tmp_path / "invalid.yaml").write_text("name: files\ntools: {write_fiel: {reads: true}}")

@@ -36,7 +36,7 @@ from tests.rescind.mcp.proxies import (
 from tests.rescind.mcp.upstreams import filesystem_server, memory_server
 from tests.support import forked
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @pytest.fixture(scope="module")

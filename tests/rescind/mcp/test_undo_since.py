@@ -24,7 +24,7 @@ from tests.rescind.mcp.proxies import NOTES_DECLARATION, PATIENT, Proxy, notes_c
 from tests.rescind.mcp.upstreams import filesystem_server, git_server
 from tests.support import forked
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 CHANGES = 150 if os.environ.get("RESCIND_SOAK") else 12
 

@@ -16,7 +16,7 @@ from tests.rescind.mcp.declarations import relay
 from tests.rescind.mcp.declarations.worlds import WORLDS, WRITES, Files, Write
 from tests.rescind.mcp.proxies import PATIENT, Proxy, get_change, get_text, run_proxy, run_rescind
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @dataclass

@@ -14,6 +14,8 @@ from embedded.scripted_model import Scripted, scripted_model
 from rescind.planner import PlanRequest, Proposal, propose
 from tests.rescind.toy_world import TOOLS
 
+pytestmark = pytest.mark.ci
+
 Propose = Callable[..., Awaitable[Proposal]]
 
 ALLOWED = ["toy.make_thing", "toy.count_things"]

@@ -133,7 +133,7 @@ async def test_irreversible_tool_is_accepted_only_if_pre_approved(model: Scripte
     assert (await proposed(tools=allowed, pre_approved=["toy.tell_world"])).plan is not None
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_busy_endpoint_is_retried_after_requested_delay(model: Scripted, proposed: Propose) -> None:
     """The request is sent again, not before the endpoint allows it, and is not one of the answers."""
     model.answers = [Http(429, wait="3"), Http(200, "<html>"), GOOD]

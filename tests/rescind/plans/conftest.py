@@ -22,6 +22,8 @@ from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import TOOLS, WORLDS, Thing, World
 from tests.support.app import define_client
 
+pytestmark = pytest.mark.ci
+
 TOLD = "toy.tell_world"
 
 

@@ -15,7 +15,7 @@ from rescind.plans import ExecutePlan
 from tests.rescind.conftest import NewWorker
 from tests.rescind.plans.conftest import Plans
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 STEPS = 1_000 if os.environ.get("RESCIND_SOAK") else 120
 TOOK: list[float] = []

@@ -133,7 +133,7 @@ async def test_undone_after_it_went_on(agent: Agent, plans: Plans, model: Script
     assert [state for state, _ in going(report)] == ["undone"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_so_many_times(agent: Agent, plans: Plans, model: Scripted) -> None:
     """It goes on twice, the steps of each time may use those before, and a third failure undoes all."""
     plans.world.plan.update({"make d": ["refuse"], "make f": ["refuse"]})
@@ -239,7 +239,7 @@ async def test_replan_without_model_response_undoes_saga_and_records_why(
     assert KEY not in str(report)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_replan_without_model_worker_undoes_saga(agent: Agent, plans: Plans, model: Scripted) -> None:
     """Where the command that has the key is gone, all is undone soon."""
     agent.queue = f"nobody-{uuid.uuid4()}"

@@ -27,7 +27,7 @@ from tests.rescind.plugin import plain_worker
 from tests.rescind.plugin.plain_worker import CREATE, CreateItem, Item, ListLayers
 from tests.rescind.recovery.conftest import look_once
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 OPTIONAL_LAYERS = {"agents", "cli", "console", "mcp", "parsing", "planner", "plans", "testing", "tools"}
 STEP = Step(id="a", tool=CREATE.name)

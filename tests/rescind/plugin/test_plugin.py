@@ -338,7 +338,7 @@ async def connections(dsn: str, application: str) -> int:
     return int(row[0])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_worker_with_unreachable_ledger_fails_before_any_activity(
     stack_environment: dict[str, str], task_queue: str, world: World
 ) -> None:

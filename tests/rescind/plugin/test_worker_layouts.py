@@ -140,7 +140,7 @@ async def test_custom_converter_causes_no_warnings(connect, task_queue):
     assert [str(warning.message) for warning in warned if warning.category is not ResourceWarning] == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("gains_activities", [False, True], ids=["to-companion", "from-companion"])
 async def test_step_scheduled_for_previous_layout_runs_on_next_worker(
     connect, sagas, task_queue, world, gains_activities
@@ -158,7 +158,7 @@ async def test_step_scheduled_for_previous_layout_runs_on_next_worker(
         assert await handle.result() == ["a", "b"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_unmovable_activity_logs_queue_and_runs_on_temporary_worker(
     connect, sagas, task_queue, world, caplog, monkeypatch
 ):
@@ -199,7 +199,7 @@ def tuner_without_activity_slots():
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_another_process_undoes_a_saga_of_a_workflow_only_worker(connect, stack_environment, world):
     namespace = await new_namespace(stack_environment["TEMPORAL_ADDRESS"], "layouts")
     client = await connect(TOOLS, namespace=namespace)
@@ -225,7 +225,7 @@ async def test_another_process_undoes_a_saga_of_a_workflow_only_worker(connect, 
     assert get_undone_things(world) == ["a"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_step_is_settled_by_its_restarted_activity_worker(connect, sagas, task_queue, monkeypatch):
     """The companion, which lacks the activity, leaves the waiting lookup alone."""
     decisions, should_take = asyncio.Queue(), ActivityMover._should_take

@@ -37,7 +37,7 @@ async def test_reconciliation_survives_worker_restart_without_new_alert(
     assert (await desk.view(handle)).state is SagaState.CLOSED
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_one_for_a_saga_with_several_effects(desk: ReconciliationDriver, world: World) -> None:
     """An outage opens one workflow and sends one alert, however many effects are stuck; each is answered by itself."""
     names = ["a", "b", "c", "d"]
@@ -129,7 +129,7 @@ async def test_reconciliation_of_unknown_saga_fails_immediately(desk: Reconcilia
     assert "the ledger has no saga" in (await desk.failure(opened)).message
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_its_history_grows(hasty: ReconciliationDriver, world: World) -> None:
     """It continues as new before it does, and neither alerts anew nor forgets what was said."""
     world.plan["unmake a"] = ["conflict"]
@@ -155,7 +155,7 @@ async def test_its_history_grows(hasty: ReconciliationDriver, world: World) -> N
     assert numbers in ([1, 1, 0], [1, 2, 0], [1, 1, 2, 0])  # an interrupted alert is sent again
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_conflict_that_turns_into_a_failure(hasty: ReconciliationDriver, world: World) -> None:
     """Automatic retries start, although the step was not retryable when the reconciliation began."""
     handle = await hasty.conflict(world)

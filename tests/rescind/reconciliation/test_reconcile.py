@@ -70,7 +70,7 @@ async def test_web_ui_details_show_table_of_unresolved_steps(
     await desk.send_action(handle, "waive", B, note="the test is over")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_undo_is_retried_automatically_after_provider_outage(
     hasty: ReconciliationDriver, world: World
 ) -> None:
@@ -100,7 +100,7 @@ async def test_it_was_taken_away_by_hand_while_the_undo_fails(
     assert (await hasty.read_ledger_report(handle)).outcome is Outcome.UNDONE
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_it_is_alerted_again_on_a_schedule(hasty: ReconciliationDriver, world: World) -> None:
     """A second alert comes after the first wait, with its own key; a channel that never works holds up nothing."""
     handle = await hasty.run_until_unresolved(stuck(world, fails=999))
@@ -113,7 +113,7 @@ async def test_it_is_alerted_again_on_a_schedule(hasty: ReconciliationDriver, wo
     assert [alert.number for alert in await hasty.alerts(handle, 3)] == [1, 2, 0]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_alert_is_delivered_once_after_channel_outage(desk: ReconciliationDriver, world: World) -> None:
     """It is tried again, and told once."""
     handle = await desk.start_paused_saga(world)
@@ -127,7 +127,7 @@ async def test_alert_is_delivered_once_after_channel_outage(desk: Reconciliation
     await desk.wait_until_closed(handle)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_closed_while_it_is_being_told(
     desk: ReconciliationDriver, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -246,7 +246,7 @@ async def test_in_doubt_and_absent(desk: ReconciliationDriver, world: World) -> 
     assert (await desk.view(handle)).state is SagaState.CLOSED
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_in_doubt_until_the_lookup_can_tell(hasty: ReconciliationDriver, world: World) -> None:
     """Nobody guesses; the lookup is asked again by itself, and what it finds is undone."""
     world.plan["make a"], world.plan["find a"] = ["lose_reply"], ["fail"] * 5
@@ -256,7 +256,7 @@ async def test_in_doubt_until_the_lookup_can_tell(hasty: ReconciliationDriver, w
     assert (await hasty.view(handle)).state is SagaState.CLOSED
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_absent_against_the_lookup(desk: ReconciliationDriver, world: World) -> None:
     """It is refused, since it would be called clean; confirming needs no result then."""
     world.plan["make a"], world.plan["find a"] = ["lose_reply"], ["fail"] * 2

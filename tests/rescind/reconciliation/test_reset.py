@@ -8,7 +8,7 @@ from tests.rescind.reconciliation.driver import ReconciliationDriver
 from tests.rescind.sagas import event_name
 from tests.rescind.toy_world import World
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("toy_worker")]
+pytestmark = [pytest.mark.release, pytest.mark.usefixtures("toy_worker")]
 
 
 async def test_reset_after_something_was_waived(desk: ReconciliationDriver, world: World) -> None:

@@ -31,7 +31,7 @@ class _Late(ActivityInboundInterceptor):
         return answer
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_stale_refresh_does_not_overwrite_operator_decision(
     hasty_client: Client, ledger: Ledger, posts: Receiver, world: World
 ) -> None:

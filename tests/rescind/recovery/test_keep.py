@@ -172,7 +172,7 @@ async def test_refusals_change_nothing(sagas, world, keep) -> None:
     assert (await keep(f"{world.name}-own"))["terminated"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("loss", ["failover", "backup"])
 async def test_lost_decision_is_restored_from_history(sagas, world, keep, stack_environment, loss) -> None:
     """An empty ledger stands for one that has lost all the saga's writes."""

@@ -40,7 +40,7 @@ def completes_meanwhile(monkeypatch: pytest.MonkeyPatch, handle: Handle) -> None
     monkeypatch.setattr(_workflow_status, "describe_owner_workflow", asked)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("changes", [True, False])
 async def test_sweeper_promotes_saga_that_commits_during_sweep(
     sagas: Sagas, world: World, look: Look, monkeypatch: pytest.MonkeyPatch, *, changes: bool

@@ -12,7 +12,7 @@ from tests.rescind.toy_world import World
 pytestmark = pytest.mark.usefixtures("toy_worker")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_previous_saga_is_in_doubt(sagas: Sagas, world: World) -> None:
     """The new one is refused at its first step and changes nothing; once a person has decided, it goes on."""
     world.plan["make b"] = ["lose_reply"]

@@ -20,7 +20,7 @@ from tests.rescind.sagas import Handle, Sagas, eventually, get_undone_things
 from tests.rescind.toy_world import TOOLS, World
 from tests.support.app import ConnectApp
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 SOAK = bool(os.environ.get("RESCIND_SOAK"))
 STEPS, EACH_RUN, PAGE = (2000, 250, 200) if SOAK else (60, 20, 10)

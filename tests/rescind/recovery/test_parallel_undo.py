@@ -267,7 +267,7 @@ async def test_plan_undoes_step_before_its_dependencies(provider: Provider, saga
     assert "parallel_undo" not in ExecutePlanInput(plan=params.plan).model_dump()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(1800 if SOAK else 120)
 async def test_long_saga_is_undone_in_pages_with_bounded_concurrency(
     stack_environment: dict[str, str], ledger_dsn: str, ledger: Ledger, client: Client, tmp_path: Path
@@ -290,7 +290,7 @@ async def test_long_saga_is_undone_in_pages_with_bounded_concurrency(
     assert provider.log[-2:] == ["start first", "end first"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_undo_order_survives_killed_worker(
     stack_environment: dict[str, str], ledger: Ledger, client: Client, tmp_path: Path
 ) -> None:

@@ -21,7 +21,7 @@ client = define_client(TOOLS, own_namespace="schedule")
 """A separate namespace: a sweep can outlive its deleted schedule, and would undo another file's sagas."""
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(300)
 @pytest.mark.usefixtures("toy_worker")
 async def test_sweep_schedule_is_created_once_and_updates_keep_pause(sagas: Sagas) -> None:

@@ -17,7 +17,7 @@ from tests.rescind.recovery.bank import Account, ScriptedOrder
 from tests.rescind.recovery.deployment import Deployment, list_charges, resume, wait_for_outcome
 from tests.rescind.sagas import Handle, eventually, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(400)]
 
 
 @pytest.fixture

@@ -180,7 +180,7 @@ async def test_terminated_saga_that_was_begun_anew(sagas: Sagas, world: World, l
     assert (await sagas.view(second)).epoch == 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_sweeper_undoes_missing_workflow_only_after_grace_period(
     sagas: Sagas, world: World, look: LookOnce
 ) -> None:
@@ -195,7 +195,7 @@ async def test_sweeper_undoes_missing_workflow_only_after_grace_period(
     assert world.things == {}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_sealed_and_gone(sagas: Sagas, world: World, look: LookOnce) -> None:
     """Most likely it completed: it is a question, and not undone."""
     handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"]))
@@ -259,7 +259,7 @@ async def test_sweeper_silently_closes_saga_without_applied_effects(
     assert world.log == ["make a"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_sweeper_reports_stalled_workflow_without_undoing(
     sagas: Sagas, world: World, look: LookOnce, caplog: pytest.LogCaptureFixture
 ) -> None:

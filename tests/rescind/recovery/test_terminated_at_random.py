@@ -15,7 +15,7 @@ from tests.rescind.sagas import Handle, Sagas, until
 from tests.rescind.toy_workflows import MakeThings, MakeTogether, Plan
 from tests.rescind.toy_world import WORLDS, World
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 COUNT = 50 if os.environ.get("RESCIND_SOAK") else 12
 SEED = int(os.environ.get("RESCIND_SEED", "7"))

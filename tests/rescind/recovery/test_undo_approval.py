@@ -137,7 +137,7 @@ async def test_sweeper_asks_nobody(sagas: Sagas, world: World, look: Look) -> No
     assert await lines(sagas, handle) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_undo_is_terminated_after_the_agreement(sagas: Sagas, world: World, undo: Undo) -> None:
     """What was agreed to and begun is gone on with by the next undo, which asks nobody again."""
     handle = await made(sagas, world, "a", "b")

@@ -20,7 +20,7 @@ from tests.rescind.recovery.bank import TOOLS, ScriptedOrder
 from tests.rescind.recovery.deployment import Deployment, wait_for_outcome
 from tests.rescind.sagas import Handle, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(240)]
 
 BUSY = "busy"
 LONG_CALL_ENDS = asyncio.Event()

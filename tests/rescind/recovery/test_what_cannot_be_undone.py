@@ -100,7 +100,7 @@ async def test_tool_that_nobody_knows(
     await no_reconciliation(sagas, handle)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_unsettled_step_of_a_tool_that_nobody_knows(
     sagas: Sagas, world: World, ledger_dsn: str, toy_worker: Worker
 ) -> None:
@@ -120,7 +120,7 @@ async def test_unsettled_step_of_a_tool_that_nobody_knows(
     await no_reconciliation(sagas, handle)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_receipt_of_a_later_version(
     sagas: Sagas, world: World, ledger_dsn: str, toy_worker: Worker
 ) -> None:

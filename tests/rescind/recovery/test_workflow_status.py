@@ -89,7 +89,7 @@ async def test_sweep_undoes_only_closed_workflows_although_the_client_rejects_qu
         assert seals == [True, False]
 
 
-@pytest.mark.slow  # the server takes up to a minute to delete a run
+@pytest.mark.release  # the server takes up to a minute to delete a run
 async def test_saga_is_gone_if_its_last_run_was_deleted_and_its_id_restarted(
     stack_environment: dict[str, str],
 ) -> None:

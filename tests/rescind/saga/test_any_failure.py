@@ -52,7 +52,7 @@ class FailOddly:
             raise ApplicationError(*odd.get("error", ["no"]), non_retryable=True)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_unusual_workflow_failures_still_unwind_and_escalate(
     sagas: Sagas, world: World, new_worker: NewWorker
 ) -> None:

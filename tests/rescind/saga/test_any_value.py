@@ -219,7 +219,7 @@ async def client(connect_app: ConnectApp, task_queue: str) -> AsyncIterator[Clie
 
 
 @pytest.mark.parametrize(
-    "number", [6, pytest.param(30, marks=pytest.mark.slow), pytest.param(300, marks=pytest.mark.soak)]
+    "number", [6, pytest.param(30, marks=pytest.mark.release), pytest.param(300, marks=pytest.mark.release)]
 )
 async def test_arbitrary_values_reach_undo_and_report_intact(
     client: Client, ledger: Ledger, task_queue: str, number: int

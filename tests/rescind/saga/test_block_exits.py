@@ -66,7 +66,7 @@ FALLBACKS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("case", FALLBACKS)
 async def test_fallback_follows_the_compensation(sagas: Sagas, world: World, case: str) -> None:
     await (await start(sagas, world, *FALLBACKS[case])).result()
@@ -88,14 +88,14 @@ async def test_update_responds_after_the_compensation(sagas: Sagas, world: World
     await finish(handle)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("script", [["catch", saga(step("a"), BUG)], saga(step("a"), ROLLBACK)])
 async def test_incomplete_compensation_fails_the_workflow(sagas: Sagas, world: World, script: Any) -> None:
     world.plan["unmake a"] = ["conflict"] * 9
     assert (await sagas.failure(await start(sagas, world, script))).type == "UndoIncomplete"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_uncaught_bug_only_pauses(sagas: Sagas, world: World) -> None:
     DISCARDS[world.name] = 1
     handle = await start(sagas, world, saga(["savepoint", step("a"), ["discarded"]], COMMIT))
@@ -127,7 +127,7 @@ async def test_unawaited_step_fails_the_commit(sagas: Sagas, world: World, case:
     assert (failure.cause.type, world.things) == ("SagaRefused", {})
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("key", [None, "k"])
 async def test_unawaited_step_fails_continue_as_new(sagas: Sagas, world: World, key: str | None) -> None:
     script = saga(step("a"), ["start_call", "b"], ["continue_as_new", saga(COMMIT, key=key)], key=key)
@@ -135,7 +135,7 @@ async def test_unawaited_step_fails_continue_as_new(sagas: Sagas, world: World, 
     assert (failure.type, world.things) == ("SagaRefused", {})
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("in_update", [False, True])
 async def test_incomplete_compensation_fails_a_later_result(
     sagas: Sagas, world: World, in_update: bool
@@ -189,7 +189,7 @@ SIGNALLED = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("case", SIGNALLED)
 async def test_signal_failure_fails_the_workflow_after_compensation(
     sagas: Sagas, world: World, case: str

@@ -120,7 +120,7 @@ async def test_cancelled_parallel_steps(sagas: Sagas, world: World) -> None:
     assert world.things == NOTHING_LEFT
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("cancelled", [True, False], ids=["the workflow", "its other steps"])
 async def test_many_side_by_side(
     sagas: Sagas, world: World, new_worker: NewWorker, *, cancelled: bool
@@ -211,7 +211,7 @@ async def test_workflow_bug_pauses_saga_without_undoing(
         await handle.terminate()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_saga_paused_by_bug_continues_with_fixed_code(
     sagas: Sagas, world: World, new_worker: NewWorker
 ) -> None:

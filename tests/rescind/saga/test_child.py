@@ -45,7 +45,7 @@ async def test_child_saga_steps_are_nested_and_sealed_with_root(sagas: Sagas, wo
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_many_side_by_side_when_one_fails(sagas: Sagas, world: World) -> None:
     """A task group cancels the others in any order; the history has the order of the steps, so that it replays."""
     steps = [f"step-{number}" for number in range(8)]

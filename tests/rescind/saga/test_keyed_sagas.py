@@ -28,7 +28,7 @@ from tests.rescind.toy_world import TOOLS, World
 from tests.support.app import define_client, define_worker
 from tests.support.forked import CommandResult, run
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("worker")]
+pytestmark = [pytest.mark.release, pytest.mark.usefixtures("worker")]
 
 
 client = define_client(TOOLS, own_namespace="keyed")

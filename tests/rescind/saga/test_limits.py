@@ -111,7 +111,7 @@ async def test_maximum_length_workflow_id_yields_valid_derived_ids(
     await left.terminate()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("fail", [True, False])
 async def test_much_side_by_side(sagas: Sagas, world: World, fail: bool) -> None:
     """Six requests of 1.4 MB are more than one workflow task may ask for: they are sent in turns."""
@@ -130,7 +130,7 @@ async def test_much_side_by_side(sagas: Sagas, world: World, fail: bool) -> None
     ("worker", "steps", "most"),
     [
         (0, 7, 3),
-        pytest.param(10, 2_100, 500, marks=pytest.mark.soak),
+        pytest.param(10, 2_100, 500, marks=pytest.mark.release),
     ],
     indirect=["worker"],
 )

@@ -12,7 +12,7 @@ from tests.rescind.saga.scripted import BUG, COMMIT, FAIL, ROLLBACK, WAIT, WORKE
 from tests.rescind.sagas import Handle, Sagas, eventually
 from tests.rescind.toy_world import World
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 SAGAS = 1_000 if os.environ.get("RESCIND_SOAK") else 60
 _WARM_UP = 30

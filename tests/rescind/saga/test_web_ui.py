@@ -25,7 +25,7 @@ OPTIONS = (
     *("--disable-component-update", "--disable-sync", "--no-first-run"),
 )
 pytestmark = [
-    pytest.mark.browser,
+    pytest.mark.release,
     pytest.mark.skipif(CHROMIUM is None, reason="no chromium program on the PATH"),
     pytest.mark.timeout(480),
 ]

@@ -6,6 +6,8 @@ import pytest
 
 from rescind.testing import own_database
 
+pytestmark = pytest.mark.ci
+
 
 @pytest.fixture(scope="session")
 def test_ledger() -> Iterator[str]:

@@ -148,7 +148,7 @@ async def test_effect_duplicated_by_lost_response_fails_check(
     assert check.require().points[0].found is RunVerdict.TOLD
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_simulated_worker_kill_matches_real_kill(
     temporal: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

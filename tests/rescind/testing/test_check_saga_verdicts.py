@@ -12,7 +12,7 @@ from rescind.ledger import install
 from rescind.testing import Fault, RunVerdict, SagaNotTried, check_saga, own_database, own_temporal
 from tests.rescind.testing.scripted import ACTIVITIES, DynamicScripted, Scripted, read_order
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(300)]
 
 SILENT, DIFFERENT = RunVerdict.SILENT, RunVerdict.DIFFERENT
 QUICK_FAULTS = [

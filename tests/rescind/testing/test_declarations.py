@@ -256,7 +256,7 @@ SAGAS: dict[str, tuple[Club, dict[str, Any], tuple[Fault, RunVerdict, str] | Non
 }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(300)
 async def test_saga_check_names_false_statement_and_accepts_true_one(test_ledger: str) -> None:
     install(test_ledger)

@@ -42,7 +42,7 @@ async def test_order(rescind_check_saga, rescind_test_ledger):
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_sample_that_releases_stock_by_order_id_fails(tmp_path: Path) -> None:
     """The manual of 0.3.0 called this `release` harmless, but it removes an earlier checkout's stock."""
     shutil.copytree(RELEASED_SAMPLE, tmp_path, dirs_exist_ok=True)

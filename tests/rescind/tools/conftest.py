@@ -19,6 +19,8 @@ from tests.support.faults import servers
 if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
 
+pytestmark = pytest.mark.ci
+
 __all__ = ["client", "database", "docker_host", "sandbox", "server"]
 
 

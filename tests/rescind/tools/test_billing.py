@@ -67,7 +67,7 @@ async def test_pending_items_of_the_customer(sandbox: FakeProviders) -> None:
     assert [each.total for each in await sandbox.invoices(call.request.customer)] == [4200]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("operation", "fault"),
     [

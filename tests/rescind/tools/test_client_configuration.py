@@ -35,8 +35,7 @@ def test_s3_endpoint_follows_aws_config_unless_overridden(
     assert s3_client().meta.endpoint_url == "http://127.0.0.1:2"
 
 
-@pytest.mark.slow
-@pytest.mark.docker
+@pytest.mark.release
 @pytest.mark.parametrize("prefix", ["unix:///", "unix://"])
 def test_docker_client_follows_docker_host_unless_overridden(
     docker_host: str, prefix: str, monkeypatch: pytest.MonkeyPatch

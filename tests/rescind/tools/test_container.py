@@ -25,7 +25,7 @@ from rescind.tools.docker import (
 from tests.rescind.tools.attempts import AttemptRunner
 from tests.rescind.tools.docker_fixtures import IMAGE, snapshot
 
-pytestmark = pytest.mark.docker
+pytestmark = pytest.mark.release
 
 SLEEP = ["/bin/busybox", "sh", "-c", "trap 'exit 0' TERM; /bin/busybox sleep 1000 & wait"]
 

@@ -315,7 +315,7 @@ async def test_it_is_not_clear_which_container_is_meant(ecs: "ECSClient", servic
     assert snapshot(ecs, service) == before
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_incomplete_deployment_is_rolled_back_after_its_time_limit(
     aws: None, service: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -265,7 +265,7 @@ put_file_back(Receipt[WriteFile, WrittenFile].model_validate_json(sys.argv[1]))
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_retry_of_killed_undo_removes_temporary_file(root: Path) -> None:
     """The next attempt removes the temporary file."""
     before, attempts, call = snapshot(root), AttemptRunner(), wanted()

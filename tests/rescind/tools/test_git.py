@@ -325,7 +325,7 @@ OUTCOMES = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("fault", OUTCOMES)
 async def test_push_failure_is_classified_and_resolved_by_lookup(
     bare: Path, monkeypatch: pytest.MonkeyPatch, fault: Fault
@@ -398,7 +398,7 @@ def pushing(bare: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[subprocess.
     process.wait()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_killing_worker_terminates_its_running_push(bare: Path, pushing: subprocess.Popen[bytes]) -> None:
     """Neither git nor the hook of a local remote outlives a worker that was killed, so nothing lands later."""
     before = snapshot(bare)

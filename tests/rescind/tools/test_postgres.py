@@ -192,7 +192,7 @@ async def test_invalid_column_is_rejected_and_undo_changes_nothing(
     assert snapshot(database) == before
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     "theirs",
     [
@@ -238,7 +238,7 @@ async def test_undo_of_json_column_distinguishes_default_from_data(database: str
         await drop_column(added(call, result))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_many_first_calls_at_once(database: str) -> None:
     """All of them come through, in spite of the table of marks that each finds missing; so do their undos."""
     run(database, "".join(f"CREATE TABLE t{n} (id int);" for n in range(8)))
@@ -251,7 +251,7 @@ async def test_many_first_calls_at_once(database: str) -> None:
     assert snapshot(database) == before
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_calls_undos_and_lookups_in_one_another_s_way(database: str) -> None:
     """The table of marks comes and goes with the last of them, and nobody trips over it."""
     run(database, "".join(f"CREATE TABLE t{n} (id int);" for n in range(4)))

@@ -17,7 +17,7 @@ from tests.rescind.namespaces import new_namespace
 from tests.rescind.tools.postgres_fixtures import run, snapshot
 from tests.rescind.tools.postgres_migrations import apply, apply_with_approval
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 SEED = "INSERT INTO orders VALUES (9, 'seed') ON CONFLICT DO NOTHING", "DELETE FROM orders WHERE id = 9"
 TEA = "UPDATE orders SET item = 'x' WHERE id = 1", "UPDATE orders SET item = 'tea' WHERE id = 1"

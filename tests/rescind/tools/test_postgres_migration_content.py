@@ -97,7 +97,7 @@ async def test_data_loss_needs_approval_and_undo_reports_residue(shop, up, down,
     assert receipt.result.lost[0] in undone.detail
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("setup", "up", "down"),
     [
@@ -237,7 +237,7 @@ async def test_correct_migrations_are_undone_exactly(shop, steps):
     assert snapshot(shop) == before
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_trials_use_up_no_ids(shop):
     """A row gets the ID that a single run would give it, although `up` ran again for a table found late."""
     up = "INSERT INTO tag (label) VALUES ('b'); DO 'BEGIN UPDATE client SET name = name; END'"
@@ -246,14 +246,14 @@ async def test_trials_use_up_no_ids(shop):
     assert (await migrate_back(receipt)).grade is Grade.EQUIVALENT
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_down_that_depends_on_session_of_up_is_rejected(shop):
     """It is rejected, because the undo runs in another session."""
     with pytest.raises(Refused, match="does not exist at line 2"):
         await apply("CREATE TEMP TABLE saved AS TABLE tag; DELETE FROM tag", "\nINSERT INTO tag TABLE saved")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_undo_conflicts_with_later_no_op_migration_of_same_table(database):
     """The table stays, although the later migration changed nothing."""
     migration = "CREATE TABLE IF NOT EXISTS t (id int)", "DROP TABLE t", "equivalent"
@@ -263,7 +263,7 @@ async def test_undo_conflicts_with_later_no_op_migration_of_same_table(database)
         await migrate_back(first)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_undo_of_large_backfill_conflicts_only_on_edit_of_new_column(shop):
     """Its checksum still separates an edit of the new column from other writes."""
     run(shop, f"INSERT INTO client SELECT n, n FROM generate_series(10, {MAX_LISTED_ENTRIES + 20}) n")
@@ -299,7 +299,7 @@ async def test_changing_a_table_above_the_limit(shop, monkeypatch, up, down):
     assert (await migrate_back(receipt)).grade is Grade.UNVERIFIED
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_migration_does_not_lock_table_above_row_limit(shop, monkeypatch):
     """Another session's open write does not hold up the migration."""
     monkeypatch.setenv("RESCIND_MIGRATION_MAX_ROWS", "2")
@@ -309,7 +309,7 @@ async def test_migration_does_not_lock_table_above_row_limit(shop, monkeypatch):
         await migrate_back(receipt)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_adding_to_a_table_above_the_limit(shop, monkeypatch):
     """It needs no approval, and later values in the new column are still a conflict."""
     monkeypatch.setenv("RESCIND_MIGRATION_MAX_ROWS", "2")
@@ -324,7 +324,7 @@ async def test_adding_to_a_table_above_the_limit(shop, monkeypatch):
     assert (await migrate_back(receipt)).grade is Grade.UNVERIFIED
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_undo_conflicts_on_outgrown_table_until_row_limit_is_raised(shop, monkeypatch):
     """No approval covers an unchecked undo, so it waits for a higher limit."""
     monkeypatch.setenv("RESCIND_MIGRATION_MAX_ROWS", "9")
@@ -336,7 +336,7 @@ async def test_undo_conflicts_on_outgrown_table_until_row_limit_is_raised(shop, 
     assert (await migrate_back(receipt)).grade is Grade.EXACT
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_unprivileged_role_migrates_but_hidden_rows_need_approval(shop, monkeypatch):
     """Tables that it cannot read are no obstacle, and rows that a policy hides are not taken for absent."""
     role = f"r{uuid4().hex}"
@@ -403,7 +403,7 @@ async def test_add_column_with_a_numeric_default(database):
     assert (await drop_column(Receipt(call=call, result=await add_column(call)))).grade is Grade.EXACT
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_later_migrations_set_the_same_values_again(shop):
     """The values are equal, but they now belong to the last migration."""
     receipts = [await apply(*step) for step in (CENTS, CENTS[::-1], CENTS)]
@@ -412,7 +412,7 @@ async def test_later_migrations_set_the_same_values_again(shop):
     assert {(await migrate_back(receipt)).grade for receipt in reversed(receipts)} == {Grade.EXACT}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_later_steps_set_the_same_name_again(database):
     """The name is equal, but it now belongs to the last step."""
     requests = [
@@ -426,7 +426,7 @@ async def test_later_steps_set_the_same_name_again(database):
     assert {(await rename_table_back(receipt)).grade for receipt in reversed(receipts)} == {Grade.EXACT}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     "columns",
     ["repeat('x', 50000) AS body", ", ".join(f"0 AS c{n}" for n in range(40))],
@@ -440,7 +440,7 @@ async def test_wide_rows_count_towards_the_limit(database, monkeypatch, columns)
         await apply("UPDATE t SET n = n + 1", "UPDATE t SET n = n - 1")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_up_takes_its_tables_over_the_limit(database, monkeypatch):
     """The undo still compares them."""
     monkeypatch.setenv("RESCIND_MIGRATION_MAX_ROWS", "2")

@@ -118,7 +118,7 @@ async def check_edit_survives(database, receipt, case):
     return outcome
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("batch", range(20 if os.environ.get("RESCIND_SOAK") else 1))
 async def test_generated_migrations_match_oracle_on_approval_and_grade(database, batch):
     """Approval is needed exactly if data is lost, `exact` is given exactly if all is equal, and edits survive."""

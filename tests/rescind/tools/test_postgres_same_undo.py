@@ -53,7 +53,7 @@ async def test_system_is_the_same_after_a_step_and_for_an_ordinary_role(database
     run(database, f"DROP ROLE {role}")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_system_differs_for_an_empty_database_of_the_same_name(server, database):
     names = await read_names()
     await apply(*CREATE)
@@ -61,7 +61,7 @@ async def test_system_differs_for_an_empty_database_of_the_same_name(server, dat
     assert set(await read_names()).isdisjoint(names)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_system_differs_for_a_copy_under_another_name(server, database, monkeypatch):
     names, name = await read_names(), database.rpartition("/")[2]
     await apply(*CREATE)
@@ -71,7 +71,7 @@ async def test_system_differs_for_a_copy_under_another_name(server, database, mo
     run(f"{server}/postgres", f"DROP DATABASE {name}_copy WITH (FORCE)")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_restored_dump_undoes_migrations_in_order_but_not_a_column(server, database):
     call = Call(request=COLUMN, key="k", undo_key="u")
     column = Receipt(call=call, result=await add_column(call))
@@ -156,7 +156,7 @@ async def test_undo_on_a_connection_with_other_settings_does_what_the_trial_did(
     assert snapshot(database) == before
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("up", "down"),
     [

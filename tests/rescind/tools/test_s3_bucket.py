@@ -160,7 +160,7 @@ asyncio.run(OnDisk().run(create_bucket, call))
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_killed_between_create_and_tag(
     without_tags: str, there: "S3Client", bucket_name: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -244,7 +244,7 @@ OUTCOMES: dict[Fault, Evidence] = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("fault", OUTCOMES)
 async def test_create_failure_is_classified_and_resolved_by_lookup(
     moto_url: str, outside: "S3Client", bucket_name: str, monkeypatch: pytest.MonkeyPatch, fault: Fault

@@ -269,7 +269,7 @@ OUTCOMES: dict[Fault, Evidence] = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("fault", OUTCOMES)
 async def test_put_failure_is_classified_and_resolved_by_lookup(
     moto_url: str, outside: "S3Client", bucket: str, monkeypatch: pytest.MonkeyPatch, fault: Fault

@@ -282,7 +282,7 @@ class MakeSlowly:
         return float(thing.note)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_slow_read_restarts_the_margin_or_uses_up_the_attempts(
     connect_app: ConnectApp, sagas: Sagas, world: World
 ) -> None:

@@ -78,7 +78,7 @@ async def test_worker_heartbeats_for_blocked_read_only_tool(
     assert world.log == ["count a"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_heartbeats_of_the_worker_beside_them(sagas: Sagas, world: World) -> None:
     """They say that the worker lives, and leave the tool's details as they are."""
     world.plan["tell a"] = ["slowly_half_way", "half_way"]

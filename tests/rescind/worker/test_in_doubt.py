@@ -30,7 +30,7 @@ async def test_timed_out_step_continues_when_lookup_finds_effect(sagas: Sagas, w
     assert world.makes == {"a": 1, "b": 1}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_it_acts_late_after_the_client_has_gone(sagas: Sagas, world: World) -> None:
     """The retry waits until nothing can be in flight, and then finds the late effect."""
     world.plan["make a"] = ["late"]
@@ -41,7 +41,7 @@ async def test_it_acts_late_after_the_client_has_gone(sagas: Sagas, world: World
     assert world.makes == {"a": 1}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_refused_at_the_second_attempt_after_a_lost_reply(sagas: Sagas, world: World) -> None:
     """A refusal proves nothing about the attempt before it: the step is looked up, stands, and is undone."""
     world.plan["find a"] = ["fail", "ok"]
@@ -95,7 +95,7 @@ async def test_not_now_for_ever(sagas: Sagas, world: World) -> None:
     assert await sagas.states(handle) == ["undone", "absent"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_no_attempt_ever_reports(sagas: Sagas, world: World) -> None:
     """Attempts that outlive their time are counted too: no call more than the tries is made, and then it is settled."""
     world.plan["make b"] = ["deaf"] * 9
@@ -122,7 +122,7 @@ async def test_no_lookup_and_a_lost_reply(sagas: Sagas, world: World) -> None:
     assert (await sagas.view(handle)).state is SagaState.UNWINDING
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_failing_lookup_leaves_step_in_doubt(sagas: Sagas, world: World) -> None:
     """Nobody guesses: the step is in doubt."""
     world.plan["make a"], world.plan["find a"] = ["lose_reply"], ["fail"] * 9
@@ -132,7 +132,7 @@ async def test_failing_lookup_leaves_step_in_doubt(sagas: Sagas, world: World) -
     assert world.makes == {"a": 1}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_temporarily_unavailable_lookup_is_retried(sagas: Sagas, world: World) -> None:
     """It is asked again after a while, and what it says in the end holds."""
     world.plan["make a"], world.plan["find a"] = ["lose_reply"], ["lose_reply"] * 7
@@ -190,7 +190,7 @@ async def test_results_that_are_too_large_together(sagas: Sagas, world: World) -
     assert all(len(str(effect.result)) > 1_400_000 for effect in (await sagas.view(handle)).effects)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_effect_of_hung_attempt_is_undone_before_saga_closes(sagas: Sagas, world: World) -> None:
     """Whatever a zombie leaves, no clean report stands over it."""
     world.plan["make a"] = ["hang"]

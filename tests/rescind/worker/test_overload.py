@@ -12,7 +12,7 @@ from tests.rescind.toy_world import TOOLS, World
 from tests.support.app import ConnectApp
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("tool", "call"), [("toy.make_in_thread", "make"), ("toy.count_in_thread", "count")])
 async def test_one_thread_for_five_tools(
     connect_app: ConnectApp, sagas: Sagas, world: World, tool: str, call: str

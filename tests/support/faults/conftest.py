@@ -9,7 +9,9 @@ import pytest
 from tests.support.faults.provider_fixtures import SERVERS, World, world_of
 from tests.support.private_docker import why_no_engine
 
-NAMES = [pytest.param(name, marks=pytest.mark.docker if name == "docker" else ()) for name in SERVERS]
+pytestmark = pytest.mark.release
+
+NAMES = [pytest.param(name, marks=pytest.mark.release if name == "docker" else ()) for name in SERVERS]
 
 
 @pytest.fixture(scope="session")

@@ -14,7 +14,7 @@ from tests.support.faults.one_call import CALLS
 from tests.support.faults.process import Process
 from tests.support.faults.provider_fixtures import World
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 _ROOT = Path(__file__).parents[3]
 _numbers = count(1)

@@ -11,7 +11,7 @@ import pytest
 from tests.support.faults import Fault
 from tests.support.faults.files import FileFaults
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 KEY = "rsc-key"
 

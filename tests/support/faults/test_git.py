@@ -11,7 +11,7 @@ from tests.support.faults import Fault
 from tests.support.faults.git import GitFaults
 from tests.support.faults.servers import bare_repository
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from tests.support.faults import Fault
 from tests.support.faults.http_proxy import HttpFaults
 from tests.support.faults.providers import CHAT, DOCKER
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 _REQUEST = b"POST /hook/ops HTTP/1.1\r\nHost: x\r\n"
 
@@ -94,7 +94,7 @@ async def test_client_timeout_applies_hanging_calls_but_not_held_call(servers: d
     assert [servers["chat"].texts.count(f"given up: {fault}") for fault in gated] == [0, 1, 1]
 
 
-@pytest.mark.docker
+@pytest.mark.release
 async def test_proxy_streams_response_between_unix_sockets(servers: dict[str, Any]) -> None:
     """The proxy can stand where a Docker engine's socket stands, and the stream of an answer passes."""
     with tempfile.TemporaryDirectory() as folder:

@@ -12,7 +12,7 @@ from psycopg import AsyncConnection
 from tests.support.faults import Fault
 from tests.support.faults.postgres import PostgresFaults
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 _ADD = "ALTER TABLE t ADD COLUMN {} int"
 _numbers = iter(range(1000))

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.faults.process import Process, ProcessError
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 _ROOT = Path(__file__).parents[3]
 _TICK = "import time\nfor n in range(10**6): print('tick', n); time.sleep(0.02)"

@@ -14,7 +14,7 @@ from tests.support.faults.one_call import AWS, IMAGE
 from tests.support.faults.providers import DOCKER, EC2, ECS, S3
 from tests.support.machines import an_image
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 async def operations(faults: HttpFaults, work: Callable[[], object]) -> list[tuple[str, bool]]:
@@ -86,7 +86,7 @@ async def test_every_call_of_a_machine(servers: dict[str, Any]) -> None:
         assert await operations(faults, work) == [("launch", True), ("terminate", True)]
 
 
-@pytest.mark.docker
+@pytest.mark.release
 async def test_every_call_of_a_container(servers: dict[str, Any]) -> None:
     """The engine's calls are told apart; a start that the engine refuses is seen as one that did not act."""
     async with HttpFaults(servers["docker"], DOCKER) as faults:

@@ -70,7 +70,7 @@ class Imap(socketserver.StreamRequestHandler):
         self.wfile.write(f"{line}\r\n".encode())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(600)
 def test_certifying_mail_server_via_imap_matches_stored_report(
     stack_environment: dict[str, str], tmp_path: Path
@@ -94,13 +94,16 @@ def test_certifying_mail_server_via_imap_matches_stored_report(
     assert but_for_its_place(made) == but_for_its_place(KEPT["email.send"])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "what",
     [
         "stripe",
-        *(pytest.param(each, marks=pytest.mark.soak) for each in ("git", "s3.create_bucket", "ecs", "ec2")),
+        *(
+            pytest.param(each, marks=pytest.mark.release)
+            for each in ("git", "s3.create_bucket", "ecs", "ec2")
+        ),
     ],
 )
 def test_certifying_account_matches_report_and_keeps_other_resources(

@@ -8,7 +8,7 @@ import pytest
 from tests.support.postgres_cluster import DurablePostgres, run_replicated_ledger, wait_until
 from tests.system.database.bank import STEPS, Bank, run_bank
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 WAITING_FOR_STANDBY = "select 1 from pg_stat_activity where wait_event = 'SyncRep' and usename = 'worker'"
 

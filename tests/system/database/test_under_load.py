@@ -75,7 +75,7 @@ async def place_orders(bank: Bank, faults: list[Callable[[], None]]) -> dict[str
     return outcomes
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("mode", ["transaction-pool", *(SOAK_MODES if IS_SOAK else ())])
 async def test_sagas_under_load(stack_environment: dict[str, str], mode: str) -> None:
     """Only a failover that loses writes may need an operator, who is then alerted."""

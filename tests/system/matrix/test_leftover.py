@@ -18,7 +18,7 @@ from tests.system.matrix.harness import run_bench
 from tests.system.matrix.resources import Places, places_of
 from tests.system.matrix.run import judge_all
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(300)]
 
 
 def _branch(places: Places, cell: Cell) -> None:

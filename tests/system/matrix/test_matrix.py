@@ -10,10 +10,10 @@ from tests.system.matrix.conftest import CELLS
 from tests.system.matrix.run import Outcome
 from tests.system.matrix.table import summary, table
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(1800)]
 
 PARAMETERS = [
-    pytest.param(cell, id=cell.name, marks=pytest.mark.docker if cell.step is Step.CONTAINER else ())
+    pytest.param(cell, id=cell.name, marks=pytest.mark.release if cell.step is Step.CONTAINER else ())
     for cell in CELLS
 ]
 

@@ -83,7 +83,7 @@ async def run_sagas(client: Client, *scripts: str) -> None:
     await asyncio.gather(*runs, return_exceptions=True)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @needs_prometheus
 async def test_stuck_saga_fires_an_alert(
     deployment: Deployment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -131,7 +131,7 @@ async def test_stuck_saga_fires_an_alert(
     assert names >= {name.removesuffix("_bucket") for name in re.findall(r"rescind_\w+", RULES.read_text())}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_ledger_spans_nest_under_activities_and_leak_no_data(
     deployment: Deployment, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -38,7 +38,9 @@ def find_workflows() -> dict[str, type]:
     return {definition.name: cls for cls in classes if (definition := workflow._Definition.from_class(cls))}
 
 
-@pytest.mark.parametrize("session", [pytest.param("example", marks=pytest.mark.slow), "gallery", "encrypted"])
+@pytest.mark.parametrize(
+    "session", [pytest.param("example", marks=pytest.mark.release), "gallery", "encrypted"]
+)
 @pytest.mark.parametrize("release", list_releases("gallery_histories.json.gz"))
 async def test_recorded_histories_replay(release: str, session: str) -> None:
     recorded = load_histories(release, session)

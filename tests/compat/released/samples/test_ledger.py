@@ -83,7 +83,7 @@ def test_export_verifies_without_keys(release: str) -> None:
     assert (verified.sagas, verified.differences) == (len(records) - 1, [])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_undo_removes_the_effects_of_all_but_the_purged_saga(
     environment: dict[str, str], walls: dict[str, str]
 ) -> None:

@@ -12,7 +12,7 @@ from tests.compat.released.compare import list_releases
 from tests.compat.released.samples.mcp_folder import restore_mcp_folder
 from tests.rescind.mcp.backend.support import stop_backend
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @pytest.mark.parametrize("release", list_releases("mcp_folder.zip"))

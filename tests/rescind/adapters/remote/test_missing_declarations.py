@@ -32,7 +32,7 @@ async def test_only_the_activity_worker_has_the_declaration(call, client, task_q
     assert ([*iter_causes(failed.value)][-1].type, depot.log) == ("UndeclaredStep", [])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_remote_step_on_worker_without_plugin_fails_as_unregistered(
     call, stack_environment, task_queue
 ):
@@ -42,7 +42,7 @@ async def test_remote_step_on_worker_without_plugin_fails_as_unregistered(
     assert (failed.value.cause.cause.type, depot.log) == ("StepNotRegistered", [])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_application_error_typed_not_found_error_is_retried(call, client, task_queue):
     attempts = []
 

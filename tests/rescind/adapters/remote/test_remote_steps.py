@@ -26,7 +26,7 @@ from tests.rescind.namespaces import new_namespace
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.sagas import Sagas, eventually, until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 SHORT = 6
 """The deadline in seconds of a call whose response is lost."""

@@ -137,7 +137,7 @@ async def test_workflow_undoes_each_step_for_its_own_tenant(app: App) -> None:
     assert (table.rows, len(table.lookups)) == (set(), 2)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("options", "has_history", "expected"),
     [
@@ -177,7 +177,7 @@ class ReversingCodec(PayloadCodec):
         ]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("stored", [[], ["tenant"]])
 async def test_sweeper_and_reconciliation_keep_tenant_with_header_codec(app: App, stored: list[str]) -> None:
     async def insert_and_pause() -> None:
@@ -208,7 +208,7 @@ async def test_sweeper_and_reconciliation_keep_tenant_with_header_codec(app: App
         await eventually(lambda: not table.rows, within=90)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("restart", "expected"), [(False, ("SagaUndone", set())), (True, ("UndoIncomplete", {"acme"}))]
 )
@@ -259,7 +259,7 @@ async def test_quick_step_is_not_undone_for_another_tenant(app: App, restart: bo
     assert (await get_outcome(handle), rows) == expected
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_remote_step_is_undone_for_its_own_tenant(app: App) -> None:
     @activity.defn
     async def add_row() -> None:

@@ -81,7 +81,7 @@ async def test_changed_tool_undoes_old_step_only_if_still_readable(
         )
 
 
-@pytest.mark.parametrize("is_retrying", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("is_retrying", [False, pytest.param(True, marks=pytest.mark.release)])
 async def test_changed_activity_signature_undoes_with_original_arguments(app: App, is_retrying: bool) -> None:
     disks = set()
 

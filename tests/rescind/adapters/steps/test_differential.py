@@ -45,7 +45,7 @@ async def observe(app: App, program: Body, *, saga: bool) -> Any:
     return await get_outcome(handle), ATTEMPTS[handle.id]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_results_errors_and_attempts_match(app: App) -> None:
     for function in ACTIVITIES:
         undoable(function, undo=lambda: None, undo_if_unsure=True, idempotent=True)

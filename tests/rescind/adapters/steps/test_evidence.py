@@ -585,7 +585,7 @@ async def test_setter_that_returns_the_same_old_value_as_an_earlier_saga_is_undo
     assert tickets[app.queue] == "open"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_thread_that_outlives_its_failed_call_is_awaited_and_undone(app: App, monkeypatch) -> None:
     monkeypatch.setattr(TIMINGS, "in_flight_poll_seconds", 1.0)
     payments, may_pay = [], threading.Event()

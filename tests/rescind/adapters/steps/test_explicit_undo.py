@@ -224,7 +224,7 @@ async def test_undo_after_the_commit(app: App) -> None:
         }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_termination_during_an_undo_after_the_commit_refunds_once(app: App, ledger: Ledger) -> None:
     accounts, may_return = Accounts(), asyncio.Event()
 
@@ -255,7 +255,7 @@ async def test_termination_during_an_undo_after_the_commit_refunds_once(app: App
     assert accounts.list_amounts(handle.id) == [700, 300, -700, -300]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("key", [None, "jan"])
 async def test_failed_undo_after_the_commit_leaves_only_its_step_to_an_operator(
     app: App, ledger: Ledger, key: str | None
@@ -283,7 +283,7 @@ async def test_failed_undo_after_the_commit_leaves_only_its_step_to_an_operator(
     assert [effect.state for effect in view.effects] == [RecordState.APPLIED, RecordState.UNDONE]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_undo_of_a_remote_step(app: App) -> None:
     async def body() -> None:
         async with Saga() as saga:

@@ -9,7 +9,7 @@ from tests.rescind.adapters.steps.app import App, RunBody, call, get_outcome, pa
 from tests.rescind.adapters.steps.bank import Bank
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_both_failures_replay(app: App) -> None:
     async def order(key: str) -> None:
         try:

@@ -33,7 +33,7 @@ def call_remote(order: str) -> Any:
     return workflow.execute_activity("ship", order, task_queue=queue, schedule_to_close_timeout=30 * SECOND)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("is_quick", "should_commit", "state"),
     [(False, True, "applied"), (False, False, "undone"), (True, False, "undone")],

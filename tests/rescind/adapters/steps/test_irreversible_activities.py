@@ -20,7 +20,7 @@ CASES = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("is_remote", [False, True], ids=["local", "remote"])
 async def test_call_waits_for_approval_and_runs_once(app: App, *, is_remote: bool) -> None:
     sent: list[str] = []

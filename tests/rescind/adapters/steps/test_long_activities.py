@@ -16,7 +16,7 @@ from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_
 from tests.rescind.adapters.steps.bank import Bank
 from tests.rescind.sagas import Handle, eventually, until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 LONG = {"start_to_close_timeout": 7200 * SECOND, "heartbeat_timeout": 4 * SECOND}
 

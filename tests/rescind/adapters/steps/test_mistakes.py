@@ -85,7 +85,7 @@ async def test_saga_without_plugin_fails_its_task_before_any_effect(
     assert bank.payments == {}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_open_saga_waits_on_worker_without_plugin_and_then_continues(app: App, bank: Bank) -> None:
     async def body() -> None:
         await pause()
@@ -257,7 +257,7 @@ async def test_child_that_completes_without_plugin_leaves_the_undo_incomplete(
     assert any(handle.id in unresolved.id for unresolved in await ledger.desk(limit=1_000))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("has_activities", [True, False])
 async def test_step_of_missing_tool_is_logged_and_runs_after_a_deploy(
     app: App, bank: Bank, caplog: pytest.LogCaptureFixture, *, has_activities: bool

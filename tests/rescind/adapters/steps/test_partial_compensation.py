@@ -295,7 +295,7 @@ async def test_calls_in_a_handler_are_matched_listed_or_rejected(app: App) -> No
         ]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("cents", "outcome"), [(700, Outcome.UNDONE), (100, Outcome.INCOMPLETE)])
 async def test_call_after_the_commit_is_not_repeated_by_a_later_undo(
     app: App, cents: int, outcome: Outcome
@@ -489,7 +489,7 @@ async def test_only_tasks_of_a_failed_blocks_handler_count_as_its_cleanup(app: A
     await check(app, cases)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_exact_call_undoes_a_remote_step(app: App) -> None:
     async def body() -> None:
         async with Saga(undoable_only=True):

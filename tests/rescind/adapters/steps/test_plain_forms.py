@@ -72,7 +72,7 @@ async def test_step_that_no_worker_starts_fails_without_effect(app: App, account
     assert seen == {"timeout": ("ActivityError", [700, -700]), "cancelled": ("Later", [700, -700])}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_retry_that_no_worker_starts_leaves_the_first_attempt_to_an_operator(
     app: App, accounts: Accounts, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -114,7 +114,7 @@ BY_BOTH = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("given", "is_async", "expected"),
     [
@@ -147,7 +147,7 @@ async def test_rollback_follows_the_contract(
     assert set(notes.deletes.values()) <= {1}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_dry_run_compares_the_state(app: App) -> None:
     notes = Notes()
     add = notes.declare(is_async=True, state=notes.texts.get, acts_on=ACTS_ON)
@@ -168,7 +168,7 @@ async def test_dry_run_compares_the_state(app: App) -> None:
         assert sorted(await handle.result()) == [[True, False], [True, True]]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_state_keeps_a_note_that_another_saga_commits_during_the_call(app: App) -> None:
     """The saga that fails reads the state before the other writes, whichever of them began first."""
     notes: dict[str, str] = {}
@@ -199,7 +199,7 @@ async def test_state_keeps_a_note_that_another_saga_commits_during_the_call(app:
     assert (outcomes, notes) == ([("saved", "UndoIncomplete")] * 2, dict.fromkeys(turns, "winner"))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_state_keeps_a_shared_effect_and_lets_an_undone_one_be_made_again(app: App) -> None:
     ids: dict[str, str] = {}
 
@@ -228,7 +228,7 @@ async def test_state_keeps_a_shared_effect_and_lets_an_undone_one_be_made_again(
         assert (await get_outcome(handle), ids) == ("UndoIncomplete", {"ada": "cus_123"})
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_state_does_not_repeat_a_call_that_is_not_idempotent(app: App) -> None:
     notes = Notes()
     add = notes.declare(is_async=True, state=notes.texts.get, acts_on=ACTS_ON, idempotent=False)
@@ -237,7 +237,7 @@ async def test_state_does_not_repeat_a_call_that_is_not_idempotent(app: App) -> 
     assert (outcome, notes.adds) == ("UndoIncomplete", {"lost request": 1})
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("option", ["undo_failed_if", "state"])
 async def test_own_call_of_a_failing_undo_gets_its_value_and_the_step_is_stuck(app: App, option: str) -> None:
     notes, seen = Notes(), list[str]()

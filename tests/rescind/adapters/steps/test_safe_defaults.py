@@ -123,7 +123,7 @@ async def test_undo_if_unsure_does_not_verify_a_retry(app: App) -> None:
         assert (await app.run(in_saga(charge, fail=True)), len(bank.payments)) == ("UndoIncomplete", 1)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("fault", ["", "response lost"])
 async def test_later_payment_is_not_refunded_as_duplicate(app: App, fault: str) -> None:
     async def body() -> None:

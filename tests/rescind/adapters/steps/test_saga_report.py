@@ -350,7 +350,7 @@ async def test_report_after_outside_stop_matches_the_payments(
     assert (report.outcome, len(report.left), len(bank.payments)) == (outcome, payments, payments)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_report_after_timeout_without_steps_or_worker_is_incomplete(app: App) -> None:
     async with app.serve():
         BODIES[app.queue] = in_saga(pause)

@@ -33,7 +33,7 @@ async def test_command_before_first_use_exits_4_and_creates_nothing(directory: P
     assert not directory.exists()  # noqa: ASYNC240
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_commands_and_retention(
     directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -54,7 +54,7 @@ from tests.rescind.mcp.backend.notes import (
 )
 from tests.rescind.mcp.backend.support import find_backend_processes, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @dataclass

@@ -62,7 +62,7 @@ async def get_failure() -> str:
     return str(raised.value)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_several_users_that_start_together_and_are_killed(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -93,7 +93,7 @@ async def test_several_users_that_start_together_and_are_killed(
     assert [process for process in processes[1:] if process.is_running()] == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_backend_recovers_from_kills_without_data_loss(directory: Path, tmp_path: Path) -> None:
     """A user's worker continues after a server or the backend process is killed. A reboot loses no data."""
     (directory / "backend").mkdir(parents=True, mode=0o700)
@@ -127,7 +127,7 @@ async def test_backend_recovers_from_kills_without_data_loss(directory: Path, tm
         (tmp_path / name).rename(directory / "backend" / name)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_hanging_download_failure_reaches_all_waiters_and_can_retry(
     directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:

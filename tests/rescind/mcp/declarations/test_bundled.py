@@ -18,7 +18,7 @@ from tests.rescind.mcp.declarations.support import get_failure, open_steps
 from tests.rescind.mcp.declarations.workflows import Publish
 from tests.rescind.mcp.declarations.worlds import WRITES, entity, relation
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @dataclass(frozen=True)

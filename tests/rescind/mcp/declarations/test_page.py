@@ -38,7 +38,7 @@ async def test_documented_error_matches_actual_message(tmp_path: Path, monkeypat
     assert str(failure.value) in text(PAGE)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_documented_declaration_passes_conformance_checks(tmp_path: Path, admin_dsn) -> None:
     write_files(PAGE, tmp_path)
     crm = Crm()
@@ -48,7 +48,7 @@ async def test_documented_declaration_passes_conformance_checks(tmp_path: Path, 
         (await check_tool(tool, tool.request_type(name="Bob"), crm, ledger=admin_dsn)).require()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_documented_samples_run_in_workflow(
     tmp_path: Path, monkeypatch, connect_app: ConnectApp, task_queue
 ) -> None:

@@ -48,7 +48,7 @@ async def declare(crm, tmp_path, admin_dsn):
         yield declare
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("replacements", [[], [NO_APPLIED], [ASYNCHRONOUS]])
 async def test_declared_tool_passes_conformance_checks(replacements, crm, declare, admin_dsn) -> None:
     tool = (await declare(*replacements)).tools["rename"]
@@ -56,7 +56,7 @@ async def test_declared_tool_passes_conformance_checks(replacements, crm, declar
     (await check_tool(tool, request, crm, ledger=admin_dsn)).require()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_conformance_checks_detect_wrong_undo(crm, declare, admin_dsn) -> None:
     tool = (await declare(("name: $before.name", "name: $request.name"))).tools["rename"]
     assert (await check_tool(tool, tool.request_type(id=1, name="Bob"), crm, ledger=admin_dsn)).failed

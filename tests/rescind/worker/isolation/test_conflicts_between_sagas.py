@@ -5,7 +5,7 @@ import pytest
 from tests.rescind.sagas import eventually
 from tests.rescind.worker.isolation.conftest import Club
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @pytest.mark.parametrize("tool", ["set", "inferred"])

@@ -31,7 +31,7 @@ async def deploy(address: str, namespace: str, dsn: str) -> AsyncGenerator[Club]
         yield Club(client, ledger, "club", MEMBER)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_queue_survives_a_deploy_and_stores_no_name(stack_environment: dict[str, str]) -> None:
     address = stack_environment["TEMPORAL_ADDRESS"]
     namespace = await new_namespace(address, "club")

@@ -9,7 +9,7 @@ from tests.rescind.sagas import eventually
 from tests.rescind.worker.isolation.conftest import Club
 from tests.rescind.worker.isolation.scripted import LateReward
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @pytest.mark.parametrize("once", [False, True])

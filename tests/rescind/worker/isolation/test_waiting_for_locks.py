@@ -13,7 +13,7 @@ from tests.rescind.worker.isolation.conftest import Club
 from tests.rescind.worker.isolation.scripted import Scripted
 from tests.support import forked
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 async def test_more_waiters_than_slots_are_served_in_order(club: Club) -> None:

@@ -22,7 +22,7 @@ from tests.support.faults.providers import S3
 from tests.system.matrix.run import saga_view
 from tests.system.matrix.tools.saga import OneStep, TakeAndGiveBack
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(200)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(200)]
 TOOLS: list[Any] = [SET_STATUS, PUT_OBJECT]
 
 

@@ -13,8 +13,7 @@ from tests.system.matrix.tools.table import summary, tables
 from tests.system.matrix.tools.verdict import Judgement, judge_all
 
 pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.soak,
+    pytest.mark.release,
     pytest.mark.timeout(3600),
 ]
 

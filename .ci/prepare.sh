@@ -1,0 +1,47 @@
+# shellcheck shell=bash
+# Sourced by the other scripts. Installs and starts what the tests need on Debian, and makes a skipped test fail.
+
+as_root() { if [ "$(id -u)" = 0 ]; then "$@"; else sudo -n "$@"; fi; }
+
+# Install the Debian packages that the tests need, if they are missing.
+install_packages() {
+  local missing=()
+  command -v git >/dev/null || missing+=(git)
+  command -v ssh-keygen >/dev/null || missing+=(openssh-client)
+  command -v make >/dev/null || missing+=(make)
+  command -v dockerd >/dev/null || missing+=(docker.io)
+  command -v chromium >/dev/null || missing+=(chromium fonts-noto-color-emoji)
+  command -v docker-compose >/dev/null || missing+=(docker-compose)
+  [ -x /usr/bin/busybox ] || [ -x /bin/busybox ] || missing+=(busybox-static)
+  [ -d /usr/lib/postgresql ] || missing+=(postgresql)
+  [ -x /usr/sbin/pgbouncer ] || missing+=(pgbouncer)
+  command -v promtool >/dev/null || missing+=(prometheus)
+  command -v npm >/dev/null || missing+=(nodejs npm)
+  [ ! -x /usr/bin/python3 ] || /usr/bin/python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
+  [ ${#missing[@]} -eq 0 ] && return
+  as_root apt-get update -qq
+  as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
+}
+
+# Start a Docker engine unless one is running. Containers use the host's network, so no bridge is needed.
+start_docker() {
+  docker_log=$(mktemp)
+  if docker --host unix:///var/run/docker.sock version >/dev/null 2>&1; then return; fi
+  as_root rm -f /var/run/docker.pid
+  as_root dockerd --iptables=false --ip6tables=false --bridge=none >"$docker_log" 2>&1 &
+  dockerd_pid=$!
+  trap 'as_root kill "$dockerd_pid" 2>/dev/null || true; wait "$dockerd_pid" 2>/dev/null || true' EXIT
+  for _ in $(seq 60); do
+    docker --host unix:///var/run/docker.sock version >/dev/null 2>&1 && return
+    sleep 0.5
+  done
+  echo "the Docker engine did not start:" >&2
+  tail -n 20 "$docker_log" >&2
+  exit 1
+}
+
+install_packages
+start_docker
+# Prefer Debian's Python: its optimized build is about a fifth faster than a default source build.
+if /usr/bin/python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then export PYTHON=/usr/bin/python3; fi
+export RESCIND_NOTHING_SKIPPED=1

@@ -1,0 +1,5 @@
+"""The earliest tier of the tests in this folder."""
+
+import pytest
+
+pytestmark = pytest.mark.release
