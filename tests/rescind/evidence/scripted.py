@@ -13,7 +13,7 @@ LOST = b""
 def serving(*responses):
     """Yield the URL of a server that sends these responses in turn, and refuses connections after the last."""
     listener = socket.create_server(("127.0.0.1", 0))
-    listener.settimeout(20)
+    listener.settimeout(120)
     url, pending = f"http://127.0.0.1:{listener.getsockname()[1]}", list(responses)
 
     def serve():

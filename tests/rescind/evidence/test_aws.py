@@ -1,8 +1,7 @@
 """What boto3's errors prove, each raised by the real client at a real socket."""
 
 import socket
-import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 import boto3
@@ -13,19 +12,23 @@ from botocore.retries.standard import ThrottledRetryableChecker
 
 from rescind.evidence import NOTHING, REFUSED, UNKNOWN, Evidence
 from rescind.evidence.aws import proves
+from tests.rescind.evidence.scripted import LOST, serving
 
 if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
 
 
-def client(url: str) -> "S3Client":
-    return boto3.session.Session().client(
+SESSION = boto3.session.Session()
+
+
+def client(url: str, **timeouts: float) -> "S3Client":
+    return SESSION.client(
         "s3",
         endpoint_url=url,
         region_name="us-east-1",
         aws_access_key_id="x",
         aws_secret_access_key="y",
-        config=Config(retries={"total_max_attempts": 1}, connect_timeout=0.5, read_timeout=0.5, proxies={}),
+        config=Config(retries={"total_max_attempts": 1}, proxies={}, **timeouts),
     )
 
 
@@ -33,47 +36,6 @@ def error_of(act: Callable[[], Any]) -> BaseException:
     with pytest.raises((BotoCoreError, ClientError)) as caught:
         act()
     return caught.value
-
-
-class OneAnswer:
-    """A server that reads a request's head and then sends these bytes, or holds the line when there are none."""
-
-    def __init__(self, answer: bytes | None) -> None:
-        self.listening = socket.create_server(("127.0.0.1", 0))
-        self.url = f"http://127.0.0.1:{self.listening.getsockname()[1]}"
-        self.done = threading.Event()
-        self.answer = answer
-        self.thread = threading.Thread(target=self._serve, daemon=True)
-        self.thread.start()
-
-    def _serve(self) -> None:
-        connection, _ = self.listening.accept()
-        with connection:
-            connection.recv(65536)
-            if self.answer is None:
-                self.done.wait(10)
-            else:
-                connection.sendall(self.answer)
-
-    def stop(self) -> None:
-        """Let the line go and close."""
-        self.done.set()
-        self.thread.join(10)
-        self.listening.close()
-
-
-@pytest.fixture
-def answering() -> Iterator[Callable[[bytes | None], str]]:
-    """Starts a server for one answer and gives its address."""
-    servers: list[OneAnswer] = []
-
-    def start(answer: bytes | None) -> str:
-        servers.append(OneAnswer(answer))
-        return servers[-1].url
-
-    yield start
-    for server in servers:
-        server.stop()
 
 
 def reply(status: int, code: str, headers: str = "") -> bytes:
@@ -103,29 +65,41 @@ ANSWERS: list[tuple[int, str, str, Evidence]] = [
 
 @pytest.mark.parametrize(("status", "code", "headers", "evidence"), ANSWERS)
 def test_error_response_is_classified_by_status_and_code(
-    answering: Callable[[bytes | None], str], status: int, code: str, headers: str, evidence: Evidence
+    status: int, code: str, headers: str, evidence: Evidence
 ) -> None:
     """The status and the code decide; the wait that the server asks for is kept."""
-    url = answering(reply(status, code, headers))
-    assert proves(error_of(lambda: client(url).create_bucket(Bucket="abc"))) == evidence
+    with serving(reply(status, code, headers)) as url:
+        assert proves(error_of(lambda: client(url).create_bucket(Bucket="abc"))) == evidence
 
 
 @pytest.mark.parametrize(
-    "answer", [None, b"", b"garbage\r\n\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n<a"]
+    "answer", [LOST, b"garbage\r\n\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n<a"]
 )
-def test_missing_or_partial_response_is_classified_as_unknown(
-    answering: Callable[[bytes | None], str], answer: bytes | None
+def test_missing_or_partial_response_is_classified_as_unknown(answer: bytes) -> None:
+    """A connection that is cut after the request, and half an answer prove nothing."""
+    with serving(answer) as url:
+        assert proves(error_of(lambda: client(url).get_bucket_tagging(Bucket="abc"))) == UNKNOWN
+
+
+def test_read_timeout_is_classified_as_unknown() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:  # the kernel accepts the connection
+        s3 = client(f"http://127.0.0.1:{silent.getsockname()[1]}", read_timeout=0.2)
+        assert proves(error_of(lambda: s3.get_bucket_tagging(Bucket="abc"))) == UNKNOWN
+
+
+@pytest.mark.parametrize("is_resolved", [True, False])
+def test_failed_connection_is_classified_as_no_effect(
+    is_resolved: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A time-out, a connection that is cut after the request, and half an answer prove nothing."""
-    url = answering(answer)
-    evidence = proves(error_of(lambda: client(url).get_bucket_tagging(Bucket="abc")))
-    assert evidence == UNKNOWN
+    """The connection is refused or the name is unknown, so no request was sent."""
 
+    def fail_to_resolve(*_: object) -> None:
+        raise socket.gaierror(socket.EAI_NONAME, "unknown name")
 
-@pytest.mark.parametrize("url", ["http://127.0.0.1:1", "http://no-such-host.invalid"])
-def test_failed_connection_is_classified_as_no_effect(url: str) -> None:
-    """Refused, or a name that nobody knows: no request was sent."""
-    assert proves(error_of(lambda: client(url).create_bucket(Bucket="abc"))) == NOTHING
+    with serving() as url:
+        if not is_resolved:
+            monkeypatch.setattr(socket, "getaddrinfo", fail_to_resolve)
+        assert proves(error_of(lambda: client(url).create_bucket(Bucket="abc"))) == NOTHING
 
 
 def test_connect_timeout_is_classified_as_no_effect() -> None:
@@ -139,7 +113,10 @@ def test_connect_timeout_is_classified_as_no_effect() -> None:
                 each.setblocking(False)
                 each.connect_ex(full.getsockname())
             url = f"http://127.0.0.1:{full.getsockname()[1]}"
-            assert proves(error_of(lambda: client(url).create_bucket(Bucket="abc"))) == NOTHING
+            assert (
+                proves(error_of(lambda: client(url, connect_timeout=0.2).create_bucket(Bucket="abc")))
+                == NOTHING
+            )
         finally:
             for each in waiting:
                 each.close()
@@ -147,14 +124,15 @@ def test_connect_timeout_is_classified_as_no_effect() -> None:
 
 def test_invalid_parameters_or_no_credentials_classify_as_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """Wrong parameters and missing credentials are refused before anything is sent."""
-    assert proves(error_of(lambda: client("http://127.0.0.1:1").create_bucket(Bucket=""))) == REFUSED
     for name in ("AWS_ACCESS_KEY_ID", "AWS_PROFILE"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", "/nowhere")
     monkeypatch.setenv("AWS_CONFIG_FILE", "/nowhere")
-    nobody = boto3.session.Session().client("s3", endpoint_url="http://127.0.0.1:1", region_name="us-east-1")
-    assert proves(error_of(lambda: nobody.create_bucket(Bucket="abc"))) == REFUSED
+    with serving() as url:
+        assert proves(error_of(lambda: client(url).create_bucket(Bucket=""))) == REFUSED
+        nobody = boto3.session.Session().client("s3", endpoint_url=url, region_name="us-east-1")
+        assert proves(error_of(lambda: nobody.create_bucket(Bucket="abc"))) == REFUSED
 
 
 def test_every_code_of_throttling() -> None:

@@ -72,7 +72,7 @@ class ReserveAndFail:
             raise ApplicationError("a later step failed", non_retryable=True)
 
 
-@pytest.mark.release
+@pytest.mark.ci
 async def test_rejection_after_a_lost_response_is_undone_and_a_plain_one_is_not(connect_app, monkeypatch):
     monkeypatch.setenv("no_proxy", "127.0.0.1")
     rejections = {

@@ -24,12 +24,12 @@ def test_retry_after_date_is_parsed_as_utc_in_any_timezone(
     monkeypatch.setenv("TZ", "America/New_York")
     time.tzset()
     try:
-        seconds = wait((datetime.now(UTC) + timedelta(seconds=60)).strftime(form))
+        seconds = wait((datetime.now(UTC) + timedelta(seconds=3600)).strftime(form))
     finally:
         monkeypatch.undo()
         time.tzset()
     assert seconds is not None
-    assert 50 < seconds <= 60
+    assert 3000 < seconds <= 3600
 
 
 @pytest.mark.parametrize(

@@ -1,13 +1,12 @@
-"""A ledger in a real database, for every test of it."""
+"""One PostgreSQL server and one installed ledger, which the tests share. They need no other service."""
 
+import socket
 from collections.abc import AsyncIterator, Callable, Iterator
 from itertools import count
-from typing import cast
 
 import pytest
 
 from rescind.ledger import EffectAddress, Ledger, install
-from tests.rescind.ledger.fuzz.rules import Rule, ledger_without
 from tests.rescind.ledger.postgres import Server
 
 _numbers = count()
@@ -34,15 +33,6 @@ async def ledger(server: Server, admin_dsn: str) -> AsyncIterator[Ledger]:
 
 
 @pytest.fixture
-async def broken(server: Server, admin_dsn: str, request: pytest.FixtureRequest) -> AsyncIterator[Ledger]:
-    """A ledger without one rule, of those that the module lists as RULES."""
-    assert admin_dsn
-    rules = cast("dict[str, Rule]", request.module.RULES)
-    async with ledger_without(server, rules[request.param]) as ledger:
-        yield ledger
-
-
-@pytest.fixture
 def address() -> Callable[..., EffectAddress]:
     saga = f"namespace/saga-{next(_numbers)}/run"
 
@@ -50,3 +40,11 @@ def address() -> Callable[..., EffectAddress]:
         return EffectAddress(saga, epoch, f"{saga}/{name}", seq or (ord(name[0]),))
 
     return _address
+
+
+@pytest.fixture
+def unreachable_dsn() -> Iterator[str]:
+    """The address of a port that is reserved but refuses connections."""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield f"postgresql://127.0.0.1:{reserved.getsockname()[1]}/x"

@@ -1,5 +1,7 @@
 """Short ways to bring an effect into a state, for the tests of the ledger."""
 
+import asyncio
+
 import psycopg
 from pydantic import JsonValue
 
@@ -7,6 +9,7 @@ from rescind._core.contract._models import Repeat
 from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import Blocked, Busy, EffectAddress, Go, Ledger, Refused, Replay, UndoGo
+from tests.rescind.sagas import eventually
 
 EXACT: JsonValue = {"grade": "exact", "detail": None}
 NOTHING: JsonValue = {"grade": "nothing", "detail": None}
@@ -18,7 +21,7 @@ async def begin(
     repeat: Repeat = Repeat.LOOKED_UP,
     *,
     digest: str = "digest",
-    ttl: float = 30,
+    ttl: float = 600,
 ) -> Go | Replay | Busy | Blocked | Refused:
     """Begin an attempt of a tool that is called test.tool."""
     return await ledger.begin(
@@ -34,7 +37,7 @@ async def begin(
 
 
 async def begin_admitted_attempt(
-    ledger: Ledger, at: EffectAddress, repeat: Repeat = Repeat.LOOKED_UP, *, ttl: float = 30
+    ledger: Ledger, at: EffectAddress, repeat: Repeat = Repeat.LOOKED_UP, *, ttl: float = 600
 ) -> Go:
     """Begin an attempt that is let through."""
     answer = await begin(ledger, at, repeat, ttl=ttl)
@@ -57,7 +60,7 @@ async def applied(ledger: Ledger, at: EffectAddress, *, changed: bool = True) ->
     await ledger.finish(at, attempt, AttemptOutcome.APPLIED, result={"id": 1}, changed=changed)
 
 
-async def undoing(ledger: Ledger, at: EffectAddress, *, ttl: float = 30) -> UndoGo:
+async def undoing(ledger: Ledger, at: EffectAddress, *, ttl: float = 600) -> UndoGo:
     """Begin a try to undo that is let through."""
     answer = await ledger.undo_begin(at, ttl=ttl, whole=True)
     assert isinstance(answer, UndoGo)
@@ -91,3 +94,9 @@ async def state_of(ledger: Ledger, at: EffectAddress) -> tuple[str, str]:
     view = await ledger.show(at.saga)
     assert view is not None
     return next(row.state for row in view.effects if row.key == at.key), view.state
+
+
+async def wait_until_blocked(holder: psycopg.Connection, call: asyncio.Future) -> None:
+    """Wait until a call is blocked by the open transaction of `holder`, or has ended."""
+    blocked = "select from pg_locks where not granted and pg_backend_pid() = any (pg_blocking_pids(pid))"
+    await eventually(lambda: call.done() or holder.execute(blocked).rowcount > 0)

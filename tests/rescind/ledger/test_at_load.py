@@ -8,6 +8,8 @@ from benchmarks.ledger_at_load import populate_ledger
 from rescind.ledger import install
 from tests.rescind.ledger.postgres import Server
 
+pytestmark = pytest.mark.release
+
 SAGAS = 2_000
 
 BEGIN_SQL = (

@@ -9,7 +9,9 @@ import pytest
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Go, Ledger, LedgerUnavailable, install
 from tests.rescind.ledger.postgres import Server
-from tests.rescind.ledger.steps import begin, begin_admitted_attempt
+from tests.rescind.ledger.steps import begin, begin_admitted_attempt, wait_until_blocked
+
+pytestmark = pytest.mark.ci
 
 At = Callable[..., EffectAddress]
 
@@ -22,7 +24,6 @@ def own_server() -> Iterator[Server]:
         yield started
 
 
-@pytest.mark.release
 async def test_restart_between_two_statements(own_server: Server, address: At) -> None:
     """The next statements of all connections go through as if nothing had happened."""
     async with Ledger(own_server.dsn("ledger", "worker"), connections=4) as ledger:
@@ -53,7 +54,7 @@ async def test_connection_that_is_ended_during_a_statement(own_server: Server, a
         with psycopg.connect(own_server.dsn("ledger"), autocommit=False) as blocker:
             blocker.execute("select from rescind.saga where id = %s for update", (at.saga,))
             waiting = asyncio.ensure_future(ledger.finish(at, 1, AttemptOutcome.APPLIED))
-            await asyncio.sleep(0.3)
+            await wait_until_blocked(blocker, waiting)
             with psycopg.connect(own_server.dsn("ledger"), autocommit=True) as killer:
                 killer.execute(
                     "select pg_terminate_backend(pid) from pg_stat_activity"

@@ -1,18 +1,34 @@
-"""The fuzzer finds each rule of the protocol that is taken out; two in `make test-all`, and all in the soak."""
+"""Each fuzzer notices when a rule is taken out of the ledger. `RESCIND_SOAK=1` tries every rule, not only two."""
 
+import os
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+import psycopg
 import pytest
 
+from rescind._core.ledger._install import build_install_sql, load_sql_scripts
 from rescind.ledger import Ledger
-from tests.rescind.ledger.fuzz.check import fuzz
-from tests.rescind.ledger.fuzz.rules import Rule
+from tests.rescind.ledger.fuzz.check import Findings, fuzz
+from tests.rescind.ledger.fuzz.gates import fuzz_gates
+from tests.rescind.ledger.fuzz.locks import fuzz_locks
+from tests.rescind.ledger.postgres import Server
 
-pytestmark = pytest.mark.release
+pytestmark = [pytest.mark.release, pytest.mark.timeout(1200)]
 
-RULES: dict[str, Rule] = {
+Rule = tuple[str, str, str]
+"""A file, the text of a rule in it, and the text that replaces the rule."""
+
+STEP_RULES: dict[str, Rule] = {
     "a refusal after an unproven attempt is taken as absent": (
         "forward.sql",
         "    if become.unproven = '{}' and (",
         "    if final or become.unproven = '{}' and (",
+    ),
+    "absent is believed before the landing": (
+        "settle.sql",
+        "verdict = 'absent' and was.landing > clock_timestamp()",
+        "false",
     ),
     "the lookup is believed while an attempt is in flight": (
         "forward.sql",
@@ -25,11 +41,6 @@ RULES: dict[str, Rule] = {
         "if false then",
     ),
     "a lookup is not asked for": ("forward.sql", "ask := true;", "ask := false;"),
-    "absent is believed before the landing": (
-        "settle.sql",
-        "verdict = 'absent' and was.landing > clock_timestamp()",
-        "false",
-    ),
     "a stray report reopens nothing": (
         "journal.sql",
         "when 'closed' then become.state in ('applied', 'in_doubt')",
@@ -48,22 +59,82 @@ RULES: dict[str, Rule] = {
     "an undo may be followed by a begin": ("forward.sql", "if this.state <> 'open' then", "if false then"),
 }
 
-ALWAYS_RUN = (
-    "a refusal after an unproven attempt is taken as absent",
-    "absent is believed before the landing",
-)
-CASES = [pytest.param(rule, marks=() if rule in ALWAYS_RUN else pytest.mark.release) for rule in RULES]
+LOCK_RULES: dict[str, Rule] = {
+    "only equal paths exclude each other": (
+        "locks.sql",
+        "as wanted, overlapping_locks(wanted) as l",
+        "as wanted join overlapping_locks(wanted) as l on l.path = wanted",
+    ),
+    "locks are released when the unwind begins": ("locks.sql", " or has_active_effects(this)", ""),
+    "later writes are ignored": ("undo.sql", "conflict_saga := other_saga;", "conflict_saga := null;"),
+}
+
+APPROVAL_RULES: dict[str, Rule] = {
+    "an approval is used up": (
+        "approvals.sql",
+        "update gate set state = 'used', run = begun_run where key = effect_key;",
+        "",
+    ),
+    "two people are two": ("approvals.sql", "lower(trim(g ->> 'who')) = lower(trim(who))", "false"),
+    "a rejection stands": (
+        "approvals.sql",
+        "elsif was.state <> 'waiting' then",
+        "elsif was.state not in ('waiting', 'rejected') then",
+    ),
+    "a question is for one request": (
+        "approvals.sql",
+        "was.digest is distinct from begun_digest",
+        "was.key is null",
+    ),
+    "an approval is one run's": (
+        "approvals.sql",
+        "was.state = 'used' and was.run = begun_run",
+        "was.state = 'used'",
+    ),
+    "it takes so many people": ("approvals.sql", "jsonb_array_length(become.given) >= was.people", "true"),
+    "a question is answered in time": (
+        "approvals.sql",
+        "is_overdue(was) or was.state = 'expired' then",
+        "false then",
+    ),
+    "a word is for what was seen": ("approvals.sql", "or was.digest <> seen_digest or", "or"),
+    "a word is on one question": ("approvals.sql", "or word = any (was.past) then", "then"),
+    "an approval lasts for so long": (
+        "approvals.sql",
+        "was.state <> 'granted' or is_overdue(was) then",
+        "was.state <> 'granted' then",
+    ),
+    "people are asked": ("forward.sql", "if approved is null then", "if false then"),
+}
 
 
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("broken", CASES, indirect=True)
-async def test_rule_that_is_taken_out(broken: Ledger) -> None:
-    """Within a few hundred sagas one is reported clean while an effect stands, or happens twice unseen.
+def fuzz_steps(ledger: Ledger, *, seed: int, sagas: int) -> Awaitable[Findings]:
+    return fuzz(ledger, seed=seed, sagas=sagas, deadlines_kept=seed % 2 == 0, stop_at_first=True)
 
-    On a machine that is busy fewer attempts overlap, so that it may take some thousand.
-    """
-    for seed in range(400):
-        findings = await fuzz(broken, seed=seed, sagas=60, deadlines_kept=seed % 2 == 0, stop_at_first=True)
-        if findings.bad:
-            return
+
+CASES = [
+    pytest.param(fuzzer, rule, id=name)
+    for fuzzer, rules in (
+        (fuzz_steps, STEP_RULES),
+        (partial(fuzz_locks, locks=True), LOCK_RULES),
+        (partial(fuzz_gates, stop_at_first=True), APPROVAL_RULES),
+    )
+    for name, rule in [*rules.items()][: None if os.environ.get("RESCIND_SOAK") else 2]
+]
+
+
+@pytest.mark.parametrize(("fuzzer", "rule"), CASES)
+async def test_removed_rule_is_found(
+    server: Server, fuzzer: Callable[..., Awaitable[Findings]], rule: Rule
+) -> None:
+    """It usually takes a few hundred sagas. On a busy machine fewer attempts overlap, so it can take thousands."""
+    (file, old, new), scripts = rule, load_sql_scripts()
+    assert scripts[file].count(old) == 1
+    scripts[file] = scripts[file].replace(old, new)
+    with psycopg.connect(dsn := server.create_database(f"broken_{abs(hash(rule))}")) as connection:
+        connection.execute(build_install_sql(scripts).encode())
+    async with Ledger(dsn, connections=16) as ledger:
+        for seed in range(400):
+            if (await fuzzer(ledger, seed=seed, sagas=60)).bad:
+                return
     pytest.fail("the fuzzer did not find it")

@@ -19,6 +19,7 @@ def empty_dsn(server: Server) -> Iterator[str]:
     server.drop_database("empty")
 
 
+@pytest.mark.ci
 def test_two_start_at_once(empty_dsn: str) -> None:
     """All succeed, and the ledger is there once."""
     with ThreadPoolExecutor(4) as pool:
@@ -42,8 +43,8 @@ def test_ledger_of_a_newer_version(empty_dsn: str) -> None:
         install(empty_dsn)
 
 
-@pytest.mark.release
-def test_install_command_succeeds_or_exits_4_on_wrong_address(empty_dsn: str) -> None:
+@pytest.mark.ci
+def test_install_command_succeeds_or_exits_4_on_wrong_address(empty_dsn: str, unreachable_dsn: str) -> None:
     """An operator installs with one command, and a wrong address is a message with exit code 4."""
     command = [sys.executable, "-m", "rescind.ledger", "install", "--dsn"]
     worker = ["--worker", "orders_worker"]
@@ -52,15 +53,13 @@ def test_install_command_succeeds_or_exits_4_on_wrong_address(empty_dsn: str) ->
         f"The ledger is installed, version {VERSION}.\n"
         "Granted access to orders_worker. If the role is new, set its password with ALTER ROLE.\n"
     )
-    failed = subprocess.run(
-        [*command, "postgresql://127.0.0.1:1/x"], check=False, capture_output=True, text=True
-    )
+    failed = subprocess.run([*command, unreachable_dsn], check=False, capture_output=True, text=True)
     assert failed.returncode == 4
     assert "cannot be reached" in failed.stderr
     assert "Traceback" not in failed.stderr
 
 
-def test_install_on_wrong_address_reports_nothing_changed() -> None:
+def test_install_on_wrong_address_reports_nothing_changed(unreachable_dsn: str) -> None:
     """The error says that nothing was changed."""
     with pytest.raises(LedgerUnavailable, match="Nothing was changed"):
-        install("postgresql://127.0.0.1:1/x")
+        install(unreachable_dsn)

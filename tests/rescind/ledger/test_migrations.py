@@ -22,6 +22,8 @@ from tests.rescind.ledger.schema import describe_schema, list_differences
 from tests.rescind.ledger.steps import applied
 from tests.rescind.sagas import eventually
 
+pytestmark = pytest.mark.ci
+
 DATABASE = "migrated"
 
 DAMAGE = {

@@ -7,10 +7,11 @@ from collections.abc import Callable
 import psycopg
 import pytest
 
+from rescind._core._timings import TIMINGS
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, EffectFenced, Go, Ledger, LedgerUnavailable
 from tests.rescind.ledger.postgres import Server
-from tests.rescind.ledger.steps import begin, begin_admitted_attempt
+from tests.rescind.ledger.steps import begin, begin_admitted_attempt, wait_until_blocked
 
 At = Callable[..., EffectAddress]
 
@@ -22,6 +23,7 @@ def one_connection(server: Server, admin_dsn: str) -> Ledger:
     return Ledger(server.dsn("ledger", "worker"), connections=1)
 
 
+@pytest.mark.ci
 async def test_result_larger_than_the_socket_takes_at_once(one_connection: Ledger, address: At) -> None:
     """It is on record, and comes back whole."""
     at = address()
@@ -61,7 +63,7 @@ async def test_cancelled_statement_completes_and_next_gets_new_connection(
         with psycopg.connect(admin_dsn) as blocker:
             blocker.execute("select from rescind.saga where id = %s for update", (at.saga,))
             waiting = asyncio.ensure_future(ledger.finish(at, 1, AttemptOutcome.APPLIED, result="made"))
-            await asyncio.sleep(0.3)
+            await wait_until_blocked(blocker, waiting)
             waiting.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await waiting
@@ -79,8 +81,9 @@ async def test_more_statements_than_connections(one_connection: Ledger, address:
     assert [type(answer) for answer in answers] == [Go] * 8
 
 
-@pytest.mark.release
-async def test_no_connection_within_the_time(one_connection: Ledger, admin_dsn: str, address: At) -> None:
+async def test_no_connection_within_the_time(
+    one_connection: Ledger, admin_dsn: str, address: At, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The statement says that it was not sent."""
     at = address()
     async with one_connection as ledger:
@@ -88,7 +91,8 @@ async def test_no_connection_within_the_time(one_connection: Ledger, admin_dsn: 
         with psycopg.connect(admin_dsn) as blocker:
             blocker.execute("select from rescind.saga where id = %s for update", (at.saga,))
             waiting = asyncio.ensure_future(ledger.finish(at, 1, AttemptOutcome.APPLIED))
-            await asyncio.sleep(0.1)
+            await wait_until_blocked(blocker, waiting)
+            monkeypatch.setattr(TIMINGS, "ledger_acquire_seconds", 0.1)
             with pytest.raises(LedgerUnavailable, match="not sent") as refused:
                 await begin(ledger, address("b"))
             blocker.rollback()
@@ -120,7 +124,7 @@ async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
         writer.write(data)
 
 
-@pytest.mark.release
+@pytest.mark.ci
 @pytest.mark.parametrize("ends", [True, False])
 async def test_connection_that_is_given_up_while_it_is_set_up(
     server: Server, admin_dsn: str, ends: bool

@@ -1,203 +1,73 @@
-"""Statements on the whole saga: seal, unwind, report, promote, claim, resolve, and what is read."""
+"""Rules that depend on the form of IDs and positions, which the scripts in `rules/` do not vary."""
 
+import re
+import uuid
 from collections.abc import Callable
+from datetime import timedelta
 
 import pytest
 
-from rescind._core.protocol._states import RecordState, SagaState, UndoOutcome
-from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import (
-    Claimed,
     EffectAddress,
-    Extent,
     IllegalTransition,
     Ledger,
+    LedgerBehind,
     OpenTool,
-    Refusal,
-    Refused,
     Sealed,
-    TakenOver,
     seal_digest,
 )
-from tests.rescind.ledger.steps import (
-    EXACT,
-    applied,
-    begin,
-    begin_admitted_attempt,
-    state_of,
-    stuck,
-    undoing,
-    undone,
-)
+from tests.rescind.ledger.contenders import Contender, create_contenders, describe
+from tests.rescind.ledger.steps import applied, begin, begin_admitted_attempt, stuck, undone
+from tests.support.forked import ROOT
 
 At = Callable[..., EffectAddress]
 
 
-async def test_seal_with_exactly_this_runs_effects(ledger: Ledger, address: At) -> None:
-    """It is sealed, and a second seal whose reply was lost is sealed too, also once it is committed."""
-    first, second = address("a"), address("ü")
-    await applied(ledger, first)
-    await applied(ledger, second)
-    digest = seal_digest([second.key, first.key])
-    assert await ledger.seal(first.saga, 0, digest) == Sealed()
-    assert await ledger.seal(first.saga, 0, digest) == Sealed()
-    assert await ledger.promote(first.saga) is SagaState.COMMITTED
-    assert await ledger.seal(first.saga, 0, digest) == Sealed()
+def of(saga: str, name: str = "a") -> EffectAddress:
+    """The address of an effect in a saga of this id."""
+    return EffectAddress(saga, 0, f"{saga}/{name}", (1,))
 
 
-async def test_seal_of_a_run_that_knows_fewer_effects(ledger: Ledger, address: At) -> None:
-    """It is refused, before and after another run has sealed: an effect would be nobody's."""
-    first, second = address("a"), address("b")
-    await applied(ledger, first)
-    await applied(ledger, second)
-    fewer = seal_digest([first.key])
-    assert await ledger.seal(first.saga, 0, fewer) == Refused(Refusal.KEYS_DIFFER, SagaState.OPEN)
-    await ledger.seal(first.saga, 0, seal_digest([first.key, second.key]))
-    assert await ledger.seal(first.saga, 0, fewer) == Refused(Refusal.KEYS_DIFFER, SagaState.SEALED)
-
-
-async def test_seal_with_an_unsettled_effect(ledger: Ledger, address: At) -> None:
-    """It is refused."""
+async def test_key_of_another_saga(ledger: Ledger, address: At) -> None:
+    """A key belongs to one saga for ever; another saga's use of it is an error."""
     at = address()
     await begin_admitted_attempt(ledger, at)
-    assert await ledger.seal(at.saga, 0, seal_digest([])) == Refused(Refusal.UNSETTLED, SagaState.OPEN)
+    with pytest.raises(IllegalTransition, match="belongs to saga"):
+        await begin(ledger, EffectAddress(at.saga + "x", 0, at.key, (1,)))
 
 
-async def test_seal_of_a_saga_that_unwinds(ledger: Ledger, address: At) -> None:
-    """It is refused, so nothing is ever sealed on undone effects."""
-    at = address()
-    await undone(ledger, at)
-    assert await ledger.seal(at.saga, 0, seal_digest([])) == Refused(Refusal.SAGA_NOT_OPEN, SagaState.CLOSED)
-
-
-async def test_unwind_lists_what_stands(ledger: Ledger, address: At) -> None:
-    """It is newest first by nested place, without the no-ops, which are undone already."""
-    low, nested, high, idle = address("a", 1), address("b", 2, 1), address("c", 10), address("d", 11)
-    for at in (low, nested, high):
+async def test_seal_digest_agrees_with_the_ledger_beyond_ascii(ledger: Ledger, address: At) -> None:
+    steps = [address(name) for name in "üaZ"]
+    for at in steps:
         await applied(ledger, at)
-    await applied(ledger, idle, changed=False)
-    standing = await ledger.unwind(low.saga, 0)
-    assert [each.seq for each in standing] == [(10,), (2, 1), (1,)]
-    assert await state_of(ledger, idle) == ("undone", "unwinding")
+    assert await ledger.seal(steps[0].saga, 0, seal_digest(at.key for at in steps)) == Sealed()
 
 
-async def test_unwind_lists_a_page(ledger: Ledger, address: At) -> None:
-    """With a limit it lists the newest only, and the next page once they are undone."""
-    low, middle, high = address("a", 1), address("b", 2), address("c", 3)
-    for at in (low, middle, high):
-        await applied(ledger, at)
-    assert [each.seq for each in await ledger.unwind(low.saga, 0, limit=2)] == [(3,), (2,)]
-    attempt = (await undoing(ledger, high)).attempt
-    await ledger.undo_finish(high, attempt, UndoOutcome.UNDONE, EXACT)
-    assert [each.seq for each in await ledger.unwind(low.saga, 0, limit=2)] == [(2,), (1,)]
+async def test_nested_positions_are_undone_newest_first(ledger: Ledger, address: At) -> None:
+    places, saga = [(10,), (2, 2, 1), (2, 1), (1,)], address().saga
+    for place in reversed(places):
+        await applied(ledger, address(str(place), *place))
+    assert [row.seq for row in await ledger.part(saga, 0, (2,))] == places[1:3]
+    assert [row.seq for row in await ledger.part(saga, 0, (2,), limit=1)] == places[1:2]
+    assert [row.seq for row in await ledger.part(saga, 0, (2,), below=(2, 2, 1))] == places[2:3]
+    assert [row.seq for row in (await ledger.outline(saga, limit=2, below=(10,))).effects] == places[2:0:-1]
+    assert [row.seq for row in await ledger.unwind(saga, 0)] == places
 
 
-async def test_partial_unwind_lists_effects_newest_first_and_stays_open(ledger: Ledger, address: At) -> None:
-    """What stands below one place is listed newest first, its no-ops are undone, and the saga stays open."""
-    outside, first, nested, idle = (
-        address("a", 1),
-        address("b", 2, 1),
-        address("c", 2, 2, 1),
-        address("d", 2, 3),
-    )
-    for at in (outside, first, nested):
-        await applied(ledger, at)
-    await applied(ledger, idle, changed=False)
-    assert [each.seq for each in await ledger.part(first.saga, 0, (2,))] == [(2, 2, 1), (2, 1)]
-    assert await state_of(ledger, idle) == ("undone", "open")
-    assert await state_of(ledger, outside) == ("applied", "open")
+async def test_outline_selects_a_step_with_its_child_saga(ledger: Ledger, address: At) -> None:
+    names = ("child#1", "child#1/a", "child#1-b", "child#12")
+    keys = [address(name).key for name in names]
+    for name in names:
+        await applied(ledger, address(name))
+    for only, expected in (({"under": keys[0]}, keys[:2]), ({"keys": keys[3:]}, keys[3:])):
+        assert [row.key for row in (await ledger.outline(address().saga, **only)).effects] == expected
 
 
-async def test_effects_that_are_missing(ledger: Ledger, address: At) -> None:
-    """Of the keys that it is asked for, the ledger names those of which it has no record."""
-    here, lost = address("a", 1), address("b", 2)
-    await applied(ledger, here)
-    assert await ledger.missing([here.key, lost.key]) == [lost.key]
-    assert await ledger.missing([]) == []
-
-
-async def test_unwind_of_a_sealed_saga(ledger: Ledger, address: At) -> None:
-    """A cancellation that arrives after the seal takes it back."""
-    at = address()
-    await applied(ledger, at)
-    await ledger.seal(at.saga, 0, seal_digest([at.key]))
-    assert len(await ledger.unwind(at.saga, 0)) == 1
-    assert await ledger.promote(at.saga) is SagaState.UNWINDING
-
-
-async def test_unwind_of_a_committed_saga(ledger: Ledger, address: At) -> None:
-    """It is an error, until the saga is claimed."""
-    at = address()
-    await applied(ledger, at)
-    await ledger.seal(at.saga, 0, seal_digest([at.key]))
-    await ledger.promote(at.saga)
-    with pytest.raises(IllegalTransition, match="claimed"):
-        await ledger.unwind(at.saga, 0)
-
-
-async def test_report_of_a_saga_in_which_nothing_stands(ledger: Ledger, address: At) -> None:
-    """It is stored, and the saga is closed."""
-    at = address()
-    await begin_admitted_attempt(ledger, at)
-    await ledger.finish(at, 1, AttemptOutcome.REFUSED)
-    assert await ledger.report(at.saga, 0, {"failed_at": "a"}) is SagaState.CLOSED
-    view = await ledger.show(at.saga)
-    assert view is not None
-    assert view.report == {"failed_at": "a"}
-
-
-async def test_report_of_a_saga_with_a_stuck_effect(ledger: Ledger, address: At) -> None:
-    """The saga is not closed by it."""
-    at = address()
-    await stuck(ledger, at)
-    assert await ledger.report(at.saga, 0, {}) is SagaState.UNWINDING
-
-
-async def test_report_of_a_sealed_saga(ledger: Ledger, address: At) -> None:
-    """The saga stays sealed."""
-    at = address()
-    await applied(ledger, at)
-    await ledger.seal(at.saga, 0, seal_digest([at.key]))
-    assert await ledger.report(at.saga, 0, {}) is SagaState.SEALED
-
-
-async def test_claim_locks_out_previous_owner_except_for_reports(ledger: Ledger, address: At) -> None:
-    """The earlier owner is locked out of every statement but its reports, and hears by whom."""
-    at = address()
-    await applied(ledger, at)
-    assert await ledger.claim(at.saga, 0, "sweeper") == Claimed(1)
-    with pytest.raises(TakenOver) as caught:
-        await begin(ledger, address("b"))
-    assert (caught.value.saga, caught.value.owner, caught.value.epoch) == (at.saga, "sweeper", 1)
-    assert await ledger.claim(at.saga, 0, "sweeper") == Claimed(1)
-    with pytest.raises(TakenOver):
-        await ledger.claim(at.saga, 0, "somebody else")
-    assert (await ledger.finish(at, 1, AttemptOutcome.APPLIED)).state is RecordState.APPLIED
-
-
-async def test_claim_of_a_committed_saga(ledger: Ledger, address: At) -> None:
-    """A sweeper that comes too late takes nothing; the undo command does."""
-    at = address()
-    await applied(ledger, at)
-    await ledger.seal(at.saga, 0, seal_digest([at.key]))
-    await ledger.promote(at.saga)
-    assert await ledger.claim(at.saga, 0, "sweeper") == Refused(Refusal.SAGA_COMMITTED, SagaState.COMMITTED)
-    assert await ledger.claim(at.saga, 0, "undo", Extent.WHOLE) == Claimed(1)
-
-
-async def test_claim_of_a_closed_saga(ledger: Ledger, address: At) -> None:
-    """It is refused."""
-    at = address()
-    await undone(ledger, at)
-    assert await ledger.claim(at.saga, 0, "sweeper") == Refused(Refusal.SAGA_CLOSED, SagaState.CLOSED)
-
-
-async def test_claim_and_promote_of_an_unknown_saga(ledger: Ledger) -> None:
-    """A mistyped name is an error, and leaves no row."""
-    with pytest.raises(IllegalTransition, match="no saga"):
-        await ledger.claim("n/typo/r", 0, "undo")
-    assert await ledger.promote("n/typo/r") is None
-    assert await ledger.show("n/typo/r") is None
+@pytest.mark.parametrize("saga_id", ["order/run~key-{}", "order/{}/run", "order{}/run"])
+async def test_other_keys_and_workflow_ids_are_no_predecessors(ledger: Ledger, saga_id: str) -> None:
+    sagas = create_contenders(ledger, 2, saga_id)
+    for saga in (*sagas, Contender(ledger, f"{sagas[0].id.partition('/')[0]}/order/run")):
+        assert describe(await saga.begin("")) is None
 
 
 async def test_sweep_lists_only_unfinished_sagas_of_own_namespace(ledger: Ledger) -> None:
@@ -219,3 +89,45 @@ async def test_sagas_of_a_workflow_whose_id_begins_many_others(ledger: Ledger) -
         await applied(ledger, EffectAddress(saga, 0, f"{saga}/a", (1,)))
     for found in (await ledger.sagas("ns2/customer/", 1), await ledger.sagas_of("customer", 1)):
         assert [each.id for each in found] == ["ns2/customer/r"]
+
+
+async def test_pages_of_the_sweep(ledger: Ledger) -> None:
+    """Each page goes on after the last one's last saga, and all together have every saga once, and no other."""
+    space = f"ns-{uuid.uuid4()}"
+    names = [f"{space}/w{number}/r" for number in range(5)]
+    for name in names:
+        await applied(ledger, of(name))
+    await stuck(ledger, of(names[3], "b"))
+    await undone(ledger, of(f"{space}/w9/r"))
+    await applied(ledger, of(f"{space}0/w/r"))
+    seen: list[str] = []
+    while page := await ledger.sweep(space, 2, after=seen[-1] if seen else ""):
+        assert len(page) <= 2
+        seen += [each.saga for each in page]
+    assert seen == names
+    fourth = (await ledger.sweep(space, 1, after=names[2]))[0]
+    assert (fourth.standing, fourth.undoable, fourth.needs_person) == (2, 1, 1)
+
+
+async def test_namespace_at_which_no_sweeper_looks(ledger: Ledger) -> None:
+    """It is found by every other one while it has unfinished sagas, and no more once its own sweeper looks."""
+    lonely, hour = f"lonely-{uuid.uuid4()}", timedelta(hours=1)
+    at = of(f"{lonely}/workflow/run")
+    assert lonely not in await ledger.unattended("namespace", hour)
+    await applied(ledger, at)
+    assert lonely in await ledger.unattended("namespace", hour)
+    assert lonely not in await ledger.unattended(lonely, hour)
+    await ledger.compare(lonely, None, is_look=True)
+    assert lonely not in await ledger.unattended("namespace", hour)
+    assert lonely in await ledger.unattended("namespace", timedelta(0))
+
+
+async def test_ledger_that_is_behind_pauses_one_namespace_and_names_the_remedy(
+    ledger: Ledger, address: At
+) -> None:
+    with pytest.raises(LedgerBehind, match="rescind restored") as caught:
+        await ledger.compare("older", 7, is_look=True)
+    (page,) = re.findall(r"docs/\S+\.md", str(caught.value))
+    assert (ROOT / page).is_file()
+    await begin_admitted_attempt(ledger, address())
+    assert await ledger.bring_in_step("older", "anna")

@@ -19,6 +19,8 @@ from rescind_dev.postgres import binaries
 from tests.rescind.ledger.postgres import Server
 from tests.support.forked import run
 
+pytestmark = pytest.mark.release
+
 # The names in `public` are also those of the ledger's tables, views, sequence and functions.
 APPLICATION_SQL = """
 create table saga (id text primary key, title text);

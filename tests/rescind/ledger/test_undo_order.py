@@ -21,7 +21,7 @@ async def begin_step(ledger: Ledger, at: EffectAddress, concurrent: Any, isolati
         repeat=Repeat.NEVER,
         digest=at.key,
         request={},
-        ttl=30,
+        ttl=600,
         owner="run",
         origin={"concurrent_steps": concurrent},
         isolation=isolation,
@@ -61,7 +61,7 @@ async def test_undo_waits_only_for_dependent_steps(
     orders = await ledger.undo_orders([first.key, second.key])
     assert orders[second.key].is_independent_of(earlier, orders[first.key]) is is_independent
     attempt = (await undoing(ledger, second)).attempt
-    admission = await ledger.undo_begin(first, ttl=30, whole=True)
+    admission = await ledger.undo_begin(first, ttl=600, whole=True)
     assert isinstance(admission, UndoGo if is_independent else Blocked)
     if isinstance(admission, Blocked):
         assert admission.reason is BlockReason.DEPENDENT

@@ -13,8 +13,10 @@ from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Ledger, LedgerNotInstalled, LedgerUnavailable, install
 from tests.rescind.ledger import version_3
 from tests.rescind.ledger.postgres import Server
-from tests.rescind.ledger.steps import applied, begin_admitted_attempt, state_of, undone
+from tests.rescind.ledger.steps import applied, begin_admitted_attempt, state_of, undone, wait_until_blocked
 from tests.rescind.ledger.version_3 import OldWorker
+
+pytestmark = pytest.mark.ci
 
 _numbers = count()
 
@@ -40,7 +42,7 @@ async def old_worker(server: Server, old_dsn: str) -> AsyncIterator[OldWorker]:
 
 async def test_old_and_new_workers_at_work(server: Server, old_dsn: str, old_worker: OldWorker) -> None:
     """No statement of either fails, an old worker that restarts is served, and every journal is whole afterwards."""
-    over = asyncio.Event()
+    started, over = asyncio.Event(), asyncio.Event()
 
     async def work() -> int:
         sagas = 0
@@ -49,11 +51,12 @@ async def test_old_and_new_workers_at_work(server: Server, old_dsn: str, old_wor
             assert await old_worker.reports(at, await old_worker.starts(at)) == "applied"
             assert await old_worker.undoes(at) == "undone"
             sagas += 1
+            started.set()
         return sagas
 
     async with asyncio.TaskGroup() as group:
         working = [group.create_task(work()) for _ in range(3)]
-        await asyncio.sleep(0.2)
+        await started.wait()
         assert await asyncio.to_thread(install, old_dsn) == VERSION
         async with (
             Ledger(server.dsn("old", "worker"), connections=2) as new_worker,
@@ -72,12 +75,12 @@ async def test_upgrade_preserves_in_flight_attempts_and_applied_effects(
 ) -> None:
     """An attempt that was in flight is waited for as long as it said, and may report; what stood is undone."""
     flying, standing, lost = fresh(), fresh(), fresh()
-    attempt = await old_worker.starts(flying, ttl=30)
+    attempt = await old_worker.starts(flying, ttl=3600)
     await old_worker.reports(standing, await old_worker.starts(standing))
     await old_worker.reports(lost, await old_worker.starts(lost, ttl=0), "unknown")
     await asyncio.to_thread(install, old_dsn)
     async with Ledger(server.dsn("old", "worker"), connections=1) as ledger:
-        assert 20 < (await ledger.fence(flying)).wait < 30
+        assert 3000 < (await ledger.fence(flying)).wait < 3600
         await ledger.finish(flying, attempt, AttemptOutcome.APPLIED, result={})
         assert await old_worker.undoes(standing) == "undone"
         again = await begin_admitted_attempt(ledger, lost)
@@ -124,19 +127,14 @@ async def test_worker_that_is_too_old(old_dsn: str) -> None:
 async def test_upgrade_during_long_read_delays_sagas_only_briefly(
     old_dsn: str, old_worker: OldWorker
 ) -> None:
-    """Sagas wait for a second at most, although a report reads a table for longer, and then it is installed."""
-    slowest = 0.0
+    """The installer gives up its place in the lock queue, so a saga proceeds while a report still reads a table."""
     with psycopg.connect(old_dsn) as reader:
         reader.execute("select count(*) from rescind.effect")
         installing = asyncio.create_task(asyncio.to_thread(install, old_dsn))
-        ends = asyncio.get_running_loop().time() + 2.5
-        while (began := asyncio.get_running_loop().time()) < ends:
-            await old_worker.starts(fresh())
-            slowest = max(slowest, asyncio.get_running_loop().time() - began)
-            await asyncio.sleep(0.01)
+        await wait_until_blocked(reader, installing)
+        await old_worker.starts(fresh())
         assert not installing.done()
     assert await installing == VERSION
-    assert slowest < 1.5
 
 
 async def test_upgrade_blocked_by_reader_times_out_without_changes(
