@@ -1,21 +1,24 @@
-"""Per-test namespaces, isolated from the workers and sagas of other tests."""
+"""Namespaces and task queues that are isolated from the workers and sagas of other tests."""
 
 import uuid
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
+from typing import Any
 
+import pytest
 from google.protobuf.duration_pb2 import Duration
 from temporalio.api.operatorservice.v1 import ListSearchAttributesRequest
 from temporalio.api.workflowservice.v1 import RegisterNamespaceRequest
 from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
+from temporalio.worker import Worker
 
 from rescind.recovery import SWEEP_ID
 from tests.rescind.sagas import until
 
 
 async def new_namespace(address: str, kind: str) -> str:
-    """Create a namespace and wait the few seconds until all server components know it."""
+    """Create a namespace and wait until all server components know it."""
     name = f"{kind}-{uuid.uuid4()}"
     client = await Client.connect(address, namespace=name)
     request = RegisterNamespaceRequest(
@@ -43,3 +46,13 @@ async def client_with_sweeper(client: Client) -> AsyncGenerator[Client]:
         yield client
     finally:
         await client.get_schedule_handle(SWEEP_ID).delete()
+
+
+def define_task_queue(**options: Any) -> Any:
+    """Return a fixture of a task queue whose worker, with these options, serves all the tests of a module."""
+
+    async def task_queue(client: Client) -> AsyncIterator[str]:
+        async with Worker(client, task_queue=f"module-{uuid.uuid4()}", **options) as worker:
+            yield worker.task_queue
+
+    return pytest.fixture(task_queue, scope="module")

@@ -35,7 +35,7 @@ from tests.support.forked import run
 from tests.support.machine_lock import alone
 from tests.support.stack_fixture import fresh_stack
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 
 KEYS = vault.make_keys("first")
 
@@ -139,7 +139,7 @@ async def test_saga_that_needs_an_approver_and_an_operator(
         for failing in (handle, await start(client, "saga-2", "conflict", "fail")):
             with pytest.raises(WorkflowFailureError):
                 await failing.result()
-        await eventually(lambda: len({alert.saga for alert in site.alerts}) > 1, within=60)
+        await eventually(lambda: len({alert.saga for alert in site.alerts}) > 1)
         shown |= {
             "unresolved": await site.cli("unresolved", codes=(0, 3)),
             "ended": await read_web_ui(client, handle),
@@ -174,6 +174,7 @@ async def test_saga_that_needs_an_approver_and_an_operator(
     await Replayer(workflows=[vault.Deposits], plugins=[plugin]).replay_workflow(history)
 
 
+@pytest.mark.release
 async def test_saga_spans_the_introduction_and_a_rotation_of_keys(site: Site) -> None:
     """A plain approval request is still decided, and the completed saga is undone with two approvers."""
     async with site.run_worker(keys="") as client:
@@ -199,6 +200,7 @@ async def test_saga_spans_the_introduction_and_a_rotation_of_keys(site: Site) ->
     assert not any(b"PLANTED-why" in dump for dump in site.dump_databases())
 
 
+@pytest.mark.release
 async def test_activity_worker_without_the_key(site: Site) -> None:
     """Steps that allow a single attempt wait for a worker that has the key."""
 
@@ -214,6 +216,7 @@ async def test_activity_worker_without_the_key(site: Site) -> None:
             assert [await handle.result() for handle in handles] == ["PLANTED-workflow"] * 2
 
 
+@pytest.mark.release
 def test_example_application_encrypts_requests_with_only_rescind_keys(tmp_path: Path) -> None:
     """`RESCIND_KEYS` is all that worker.py and starter.py need, also on the local servers."""
     with ExitStack() as cleanup:
@@ -230,6 +233,7 @@ def test_example_application_encrypts_requests_with_only_rescind_keys(tmp_path: 
             assert connection.execute(query).fetchall() == [(True,)]
 
 
+@pytest.mark.release
 async def test_model_prompts_omit_sensitive_values(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """An agent's tool output and a replan's prompt have the results and errors, without the sensitive values."""
     steps = [

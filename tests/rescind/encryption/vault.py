@@ -97,7 +97,6 @@ DEPOSIT = Tool(
     is_reversible=True,
     retries=Retries(tries=1),
     risk=Risk.CRITICAL,
-    timeout=timedelta(seconds=2),
 )
 
 
@@ -145,7 +144,7 @@ class Deposits:
         async with Saga() as saga:
             for mode in modes:
                 if mode == "card":
-                    timeout = timedelta(seconds=10)
+                    timeout = timedelta(minutes=1)
                     await workflow.execute_activity(
                         hold_card, args=[Card(CARD), CVV], start_to_close_timeout=timeout
                     )

@@ -1,14 +1,12 @@
 """Sagas of separate workflows form one history if their IDs share a prefix."""
 
 import uuid
-from collections.abc import AsyncIterator
 
 import pytest
 from temporalio import workflow
-from temporalio.client import Client
 from temporalio.worker import Worker
 
-from rescind import RescindPlugin, Saga
+from rescind import Saga
 from rescind.history import (
     HistoryQuery,
     UndoChangesInput,
@@ -16,10 +14,10 @@ from rescind.history import (
     fetch_changes,
     undo_changes,
 )
-from tests.rescind.conftest import NewWorker
-from tests.rescind.namespaces import new_namespace
+from tests.rescind.namespaces import define_task_queue
 from tests.rescind.sagas import Sagas, get_undone_things
 from tests.rescind.toy_world import World
+from tests.support.app import ConnectApp, define_client
 
 with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy
@@ -72,12 +70,17 @@ class History:
         return [(change.id, change.status) for change in result.changes]
 
 
+pytestmark = pytest.mark.ci
+
+client = define_client(toy.TOOLS, own_namespace="history")
+task_queue = define_task_queue(workflows=[MakeOne, UndoSome])
+
+
 @pytest.fixture
-async def history(new_worker: NewWorker, sagas: Sagas, world: World) -> AsyncIterator[History]:
-    async with new_worker(workflows=[MakeOne, UndoSome], max_cached_workflows=10):
-        filled = History(sagas)
-        await filled.fill(world)
-        yield filled
+async def history(sagas: Sagas, world: World) -> History:
+    filled = History(sagas)
+    await filled.fill(world)
+    return filled
 
 
 async def test_pages_and_selections(history: History) -> None:
@@ -88,7 +91,6 @@ async def test_pages_and_selections(history: History) -> None:
     assert await history.read(changes=["a", "bb", "x"]) == ({"a": "applied"}, False)
 
 
-@pytest.mark.release
 async def test_undo_since_a_marker(history: History, world: World) -> None:
     """Newer changes go first, a dry run and a repetition change nothing, and an unknown ID stops everything."""
     assert await history.undo(since="az", dry_run=True) == [("c", "ready"), ("b", "ready")]
@@ -107,16 +109,9 @@ async def test_dry_run_lists_steps_that_no_lookup_has_checked(history: History, 
     assert [(change.id, len(change.unverified)) for change in result.changes] == [("c", 1), ("b", 0)]
 
 
-@pytest.mark.release
-async def test_no_system_worker(
-    sagas: Sagas, world: World, stack_environment: dict[str, str], ledger_dsn: str
-) -> None:
+async def test_no_system_worker(sagas: Sagas, world: World, connect_app: ConnectApp) -> None:
     """The undo is rejected instead of waiting for one."""
-    address = stack_environment["TEMPORAL_ADDRESS"]
-    plugin = RescindPlugin(toy.TOOLS, ledger=ledger_dsn, operations=False)
-    sagas.client = await Client.connect(
-        address, namespace=await new_namespace(address, "alone"), plugins=[plugin]
-    )
+    sagas.client = await connect_app(toy.TOOLS, own_namespace="alone", operations=False)
     async with Worker(sagas.client, task_queue=sagas.task_queue, workflows=[MakeOne, UndoSome]):
         history = History(sagas)
         await history.fill(world)

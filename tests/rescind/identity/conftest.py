@@ -17,13 +17,15 @@ from temporalio.worker import Worker
 
 from rescind import RescindPlugin
 from rescind.identity import Proof, Statement, sign_statement
-from rescind.ledger import Ledger, install
+from rescind.ledger import Ledger
 from tests.rescind.identity.workflows import RunScript, UndoChanges
 from tests.rescind.namespaces import new_namespace
+from tests.rescind.recovery.staged import install_ledger, shared_stage, stage
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import TOOLS
-from tests.support.databases import create_database
 from tests.support.login_provider import run_login_provider
+
+__all__ = ["shared_stage", "stage"]
 
 ENCRYPTION_KEYS = " ".join(
     f"{name}:{base64.b64encode(os.urandom(32)).decode()}" for name in ("new", "digest")
@@ -89,29 +91,36 @@ class People:
 
 
 @pytest.fixture(scope="package")
-def people(tmp_path_factory: pytest.TempPathFactory) -> Iterator[People]:
+def ssh_keys(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A folder with each person's key."""
     folder = tmp_path_factory.mktemp("keys")
     for name, kind in KEY_TYPES.items():
         bits = ["-b", "2048"] if kind == "rsa" else []
         subprocess.run(["ssh-keygen", "-q", "-t", kind, *bits, "-N", "", "-f", folder / name], check=True)
+    return folder
+
+
+@pytest.fixture(scope="package")
+def people(ssh_keys: Path) -> Iterator[People]:
     with run_login_provider() as issuer:
-        yield People(folder, issuer)
+        yield People(ssh_keys, issuer)
+
+
+def write_policy(folder: Path, ssh_keys: Path, issuer: str) -> Path:
+    keys = {name: (ssh_keys / f"{name}.pub").read_text().strip() for name in KEY_TYPES}
+    (path := folder / "operators.toml").write_text(POLICY.format(issuer=issuer, **keys))
+    return path
 
 
 @pytest.fixture(scope="package")
 def policy_file(people: People) -> Path:
-    keys = {name: (people.keys / f"{name}.pub").read_text().strip() for name in KEY_TYPES}
-    path = people.keys / "operators.toml"
-    path.write_text(POLICY.format(issuer=people.issuer, **keys))
-    return path
+    return write_policy(people.keys, people.keys, people.issuer)
 
 
 @pytest.fixture(scope="module")
 def ledger_dsn(stack_environment: dict[str, str]) -> str:
     """A separate ledger, because the commands of other tests could not read its encrypted approval requests."""
-    admin_dsn, dsn = create_database(stack_environment)
-    install(admin_dsn, workers=["rescind_ledger_worker"])
-    return dsn
+    return install_ledger(stack_environment)[1]
 
 
 @pytest.fixture(scope="module")
@@ -127,6 +136,6 @@ async def sagas(
     )
     async with (
         Ledger(ledger_dsn, connections=2, keys=ENCRYPTION_KEYS) as ledger,
-        Worker(client, task_queue=queue, workflows=[RunScript, UndoChanges], max_cached_workflows=0),
+        Worker(client, task_queue=queue, workflows=[RunScript, UndoChanges]),
     ):
         yield Sagas(client, ledger, queue)

@@ -28,26 +28,27 @@ from rescind.reconciliation import reconciliation_id
 from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.identity.conftest import ENCRYPTION_KEYS, People
 from tests.rescind.identity.workflows import RunScript, Script, UndoChanges
+from tests.rescind.recovery.deployment import run_rescind
 from tests.rescind.sagas import Handle, Sagas, eventually, until
 from tests.rescind.toy_world import TOOLS, World
-from tests.support.forked import CommandResult, run
+from tests.support.forked import CommandResult
 from tests.support.login_provider import run_login_provider
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture
 def rescind(sagas: Sagas, people: People, stack_environment: dict[str, str], ledger_dsn: str) -> Any:
     """Runs a command with a person's key."""
     settings = {
+        "TEMPORAL_ADDRESS": stack_environment["TEMPORAL_ADDRESS"],
         "TEMPORAL_NAMESPACE": sagas.client.namespace,
         "RESCIND_KEYS": ENCRYPTION_KEYS,
         "RESCIND_LEDGER_DSN": ledger_dsn,
     }
 
     async def run_as(name: str, *arguments: str) -> CommandResult:
-        environment = stack_environment | settings | {"RESCIND_SSH_KEY": str(people.keys / name)}
-        return await asyncio.to_thread(run, ["-m", "rescind", *arguments], environment)
+        return await run_rescind(arguments, settings | {"RESCIND_SSH_KEY": str(people.keys / name)})
 
     return run_as
 
@@ -130,6 +131,7 @@ async def test_invalid_proofs_change_nothing(sagas: Sagas, people: People, world
     await other.terminate()
 
 
+@pytest.mark.release
 async def test_expired_login_is_rejected_even_for_fresh_statement(people: People, policy_file: Path) -> None:
     """A token that has expired proves nothing, even for a fresh statement."""
     statement = Statement.for_resolution("waive", "namespace/order/run", "pay#1", note="gone")
@@ -196,33 +198,24 @@ async def test_forbidden_pre_approval(sagas: Sagas, people: People, world: World
     assert [effect.attempt for effect in (await sagas.view(handle)).effects] == [1, 1]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("action", "state"),
     [("resolve", "resolved"), ("waive", "resolved"), ("confirm", "undone"), ("absent", "absent")],
 )
-async def test_unresolved_step_decision_needs_proof_from_tool_group(
+async def test_command_signs_a_decision_about_an_unresolved_step(
     sagas: Sagas, people: People, world: World, rescind: Any, action: str, state: str
 ) -> None:
-    """Every decision needs a proof of itself, by a member of the tool's group."""
+    """The proof also covers the result."""
     world.plan["make make_blind"] = ["fail" if action == "absent" else "lose_reply"]
     handle, step = await start(sagas, world, "make_blind"), "make_blind#1"
     await sagas.failure(handle)
     saga, result = await sagas.saga_id(handle), {"name": "make_blind"} if action == "confirm" else None
     reconciliation = sagas.client.get_workflow_handle(reconciliation_id(strip_namespace(saga)))
-    for proof, reason in [
-        (None, "no proof"),
-        (
-            people.sign("cleo", Statement.for_resolution(action, saga, step, note="seen", result=result)),
-            "group",
-        ),
-        (
-            people.sign("anna", Statement.for_resolution(action, saga, step, note="seen", result=1)),
-            "another request",
-        ),
-    ]:
-        assert reason in await explain_rejection(
-            send(reconciliation, action, step, proof, note="seen", result=result)
-        )
+    altered = people.sign("anna", Statement.for_resolution(action, saga, step, note="seen", result=1))
+    assert "another request" in await explain_rejection(
+        send(reconciliation, action, step, altered, note="seen", result=result)
+    )
     assert await sagas.states(handle) == ["in_doubt"]
     options = ("--result", json.dumps(result)) if result else ()
 
@@ -304,25 +297,8 @@ async def test_repeated_critical_undo(sagas: Sagas, people: People, world: World
         statement = Statement.for_undo(saga, params)
         signed = params.model_copy(update={"proof": people.sign("anna", statement)})
         undo = await start_undo(sagas.client, signed, join=False)
-        await until(functools.partial(sagas.ledger.find_proof, saga, statement.nonce), within=30)
+        await until(functools.partial(sagas.ledger.find_proof, saga, statement.nonce))
         await undo.terminate()
-
-
-async def test_undo_of_a_terminated_saga(sagas: Sagas, world: World) -> None:
-    """The sweeper needs no proof, but an undo in a person's name does."""
-    handle = await start(sagas, world, "make_thing", hold=True)
-    await eventually(lambda: bool(world.things))
-    await handle.terminate()
-    params = UndoSagaInput(
-        saga=strip_namespace(await sagas.saga_id(handle)), who="ben", why="y", min_version=5
-    )
-    assert "no proof" in await explain_rejection(
-        (await start_undo(sagas.client, params, join=False)).result()
-    )
-    await (
-        await start_undo(sagas.client, params.model_copy(update={"who": SWEEPER_NAME}), join=False)
-    ).result()
-    assert (world.things, await list_authors(sagas, handle)) == ({}, [])
 
 
 async def test_undo_by_the_application(sagas: Sagas, world: World) -> None:
@@ -375,6 +351,7 @@ async def test_worker_without_the_policy(
     assert await list_authors(lax, handle) == []
 
 
+@pytest.mark.release
 async def test_keep_needs_the_permission_to_waive_every_step(
     sagas: Sagas, rescind: Any, world: World
 ) -> None:

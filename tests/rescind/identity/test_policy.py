@@ -120,6 +120,7 @@ def test_policy_from_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyP
     policy.require_permission(policy.find_operator("zoë"), ["any.tool"])
 
 
+@pytest.mark.ci
 def test_tool_without_a_rule(people: People) -> None:
     """Permission is needed for every tool, and no operator has it for a tool that no rule matches."""
     policy, anna = make_policy(people), Operator("anna@example.com", frozenset({"finance"}))
@@ -131,6 +132,7 @@ def test_tool_without_a_rule(people: People) -> None:
             policy.require_permission(anna, tools)
 
 
+@pytest.mark.ci
 def test_worker_without_ssh_keygen(policy_file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It fails on start-up rather than at the first decision."""
     monkeypatch.setenv("PATH", "")
@@ -138,6 +140,7 @@ def test_worker_without_ssh_keygen(policy_file: Path, monkeypatch: pytest.Monkey
         ProofVerifier(OperatorPolicy.load(policy_file))
 
 
+@pytest.mark.ci
 def test_signature_for_git(people: People, policy_file: Path) -> None:
     """A listed key's signature of the same text for another purpose is no proof."""
     command = ["ssh-keygen", "-Y", "sign", "-n", "git", "-f", people.keys / "anna"]
@@ -148,6 +151,7 @@ def test_signature_for_git(people: People, policy_file: Path) -> None:
         )
 
 
+@pytest.mark.ci
 def test_signing_without_setting_uses_default_ssh_key(
     people: People, policy_file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -163,6 +167,7 @@ def test_signing_without_setting_uses_default_ssh_key(
     )
 
 
+@pytest.mark.ci
 async def test_login_verifier_rejects_invalid_tokens(people: People) -> None:
     """A token must be signed, current, for this client and nonce, and name a verified, listed address."""
     verifier, nonce = LoginVerifier(make_policy(people)), STATEMENT.nonce
@@ -186,6 +191,7 @@ async def test_login_verifier_rejects_invalid_tokens(people: People) -> None:
             await verifier.verify(invalid, nonce=nonce)
 
 
+@pytest.mark.ci
 async def test_groups_from_the_provider(people: People) -> None:
     """They count only if the policy names the claim, and admit only members of a rule's group."""
     member = (await people.log_in("dora", STATEMENT, roles=["finance"])).signature
@@ -197,6 +203,7 @@ async def test_groups_from_the_provider(people: People) -> None:
             await rejecting.verify(token, nonce=None)
 
 
+@pytest.mark.ci
 async def test_provider_without_a_configuration(people: People) -> None:
     """The login is rejected rather than left waiting."""
     verifier = LoginVerifier(make_policy(people, issuer=f"{people.issuer}/missing"))

@@ -4,49 +4,37 @@ from dataclasses import dataclass
 from typing import Any
 
 import pytest
-from temporalio.client import WorkflowExecutionStatus, WorkflowUpdateFailedError
+from temporalio.client import WorkflowUpdateFailedError
 
 from rescind import SagaReport
 from rescind._core.contract._errors import get_cause_message
 from rescind._core.ledger._report import build_report_from_ledger
 from rescind._core.reconciliation._payloads import ReconciliationStatus
 from rescind.reconciliation import Alert, Answer, Reconciled, reconciliation_id
-from tests.rescind.reconciliation.receiver import Receiver
+from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.sagas import Handle, Sagas, eventually
 from tests.rescind.toy_workflows import MakeThings, Plan
-from tests.rescind.toy_world import World
+from tests.rescind.toy_world import Behaviour, World
+
+A, B = "make_thing#1", "make_thing#2"
 
 
 @dataclass
 class ReconciliationDriver(Sagas):
     """What a test needs to bring sagas before people."""
 
-    posts: Receiver
+    pager: Pager
 
-    async def run_until_unresolved(self, plan: Plan) -> Handle:
-        """Run a saga that fails and leaves something behind."""
-        handle = await self.start(MakeThings.run, plan)
+    async def run_until_unresolved(self, plan: Plan, **options: Any) -> Handle:
+        """Run a saga whose undo is incomplete."""
+        handle = await self.start(MakeThings.run, plan, **options)
         assert (await self.failure(handle)).type == "UndoIncomplete"
         return handle
 
-    async def start_paused_saga(self, world: World) -> Handle:
-        """Start a saga that waits, with two things made."""
-        plan = Plan(world=world.name, things=["a", "b"], wait=2, fail=True)
-        handle = await self.start(MakeThings.run, plan)
-        await eventually(lambda: len(world.things) == 2)
-        return handle
-
-    async def let_fail(self, handle: Handle) -> Handle:
-        """Let it fail, and leave something behind."""
-        await handle.signal(MakeThings.go)
-        assert (await self.failure(handle)).type == "UndoIncomplete"
-        return handle
-
-    async def conflict(self, world: World) -> Handle:
-        """Run a saga whose second thing is somebody else's when it is undone."""
-        handle = await self.start_paused_saga(world)
-        world.things["b"] = "somebody else"
-        return await self.let_fail(handle)
+    async def leave_unresolved(self, world: World, **undos: list[Behaviour]) -> Handle:
+        """Make the things `a` and `b` and fail. The arguments script their compensations."""
+        world.plan |= {f"unmake {name}": behaviours for name, behaviours in undos.items()}
+        return await self.run_until_unresolved(Plan(world=world.name, things=["a", "b"], fail=True))
 
     def saga(self, handle: Handle) -> str:
         """Workflow id and first run id."""
@@ -78,10 +66,6 @@ class ReconciliationDriver(Sagas):
         reconciled: Reconciled = await self.reconciliation(handle).result()
         return reconciled
 
-    async def status_of_reconciliation(self, handle: Handle) -> WorkflowExecutionStatus | None:
-        """Whether it is open."""
-        return (await self.reconciliation(handle).describe()).status
-
     async def list_unresolved_steps(self, handle: Handle) -> list[str]:
         """The steps that are open."""
         case = await self.reconciliation(handle).query("rescind_open", result_type=ReconciliationStatus)
@@ -93,8 +77,12 @@ class ReconciliationDriver(Sagas):
 
     async def alerts(self, handle: Handle, number: int) -> list[Alert]:
         """Wait for so many alerts."""
-        await eventually(lambda: len(self.posts.of(self.saga(handle))) >= number, within=90)
-        return self.posts.of(self.saga(handle))
+
+        def select() -> list[Alert]:
+            return [alert for alert in self.pager.alerts if alert.saga == self.saga(handle)]
+
+        await eventually(lambda: len(select()) >= number)
+        return select()
 
     async def journal(self, handle: Handle, event: str) -> list[dict[str, Any]]:
         """The bodies of the journal's lines about one event."""

@@ -10,6 +10,8 @@ from temporalio.client import Client
 from rescind.reconciliation import SearchAttributesMissing, ensure_search_attributes
 from tests.rescind.namespaces import new_namespace
 
+pytestmark = pytest.mark.ci
+
 
 async def fresh_namespace(address: str) -> Client:
     """A client of a namespace that was made just now."""

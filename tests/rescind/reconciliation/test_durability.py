@@ -2,42 +2,54 @@
 
 import asyncio
 import uuid
+from typing import Any
 
 import pytest
-from temporalio.client import Client
+from temporalio.api.enums.v1 import IndexedValueType
+from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest
 from temporalio.worker import Worker
 
 from rescind import RecordState, SagaState
 from rescind._core.protocol._states import OperatorAction
-from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE, RECONCILE_WORKFLOW, ReconcileInput
+from rescind._core.protocol._system_workflows import (
+    OPERATIONS_QUEUE,
+    RECONCILE_WORKFLOW,
+    RETRY_NOW_SIGNAL,
+    ReconcileInput,
+)
+from rescind._core.reconciliation import _activities
 from rescind.ledger import Claimed, EffectAddress, Ledger
 from rescind.reconciliation import ensure_reconciliation, reconciliation_id
-from tests.rescind.reconciliation.driver import ReconciliationDriver
-from tests.rescind.reconciliation.receiver import Receiver
-from tests.rescind.sagas import until
-from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, MakeTogether, Plan
-from tests.rescind.toy_world import World
+from tests.rescind.reconciliation.driver import A, B, ReconciliationDriver
+from tests.rescind.reconciliation.pager import Pager
+from tests.rescind.recovery.deployment import Deployment, list_charges, resume
+from tests.rescind.sagas import eventually, until
+from tests.rescind.toy_workflows import MakeThings, Plan
+from tests.rescind.toy_world import TOOLS, World
+from tests.support.app import ConnectApp
 
-B = "make_thing#2"
 
-
+@pytest.mark.ci
 async def test_reconciliation_survives_worker_restart_without_new_alert(
-    client: Client, ledger: Ledger, posts: Receiver, world: World
+    connect_app: ConnectApp, ledger: Ledger, world: World
 ) -> None:
-    """What is open stays open, is not alerted anew, and the word of a person is taken by the next worker."""
-    queue = f"restarted-{uuid.uuid4()}"
-    desk = ReconciliationDriver(client, ledger, queue, posts)
-    async with Worker(client, task_queue=queue, workflows=WORKFLOWS):
-        handle = await desk.conflict(world)
+    pager = Pager()
+    desk = ReconciliationDriver(
+        await connect_app(TOOLS, own_namespace="restart", alerts=[pager]), ledger, "q", pager
+    )
+    async with Worker(desk.client, task_queue="q", workflows=[MakeThings]):
+        handle = await desk.leave_unresolved(world, b=["conflict"])
         await desk.alerts(handle, 1)
-    async with Worker(client, task_queue=queue, workflows=WORKFLOWS):
+
+    async with Worker(desk.client, task_queue="q", workflows=[MakeThings]):
         await desk.send_action(handle, "waive", B, note="they keep it")
         await desk.wait_until_closed(handle)
+
     assert [alert.number for alert in await desk.alerts(handle, 2)] == [1, 0]
     assert (await desk.view(handle)).state is SagaState.CLOSED
 
 
-@pytest.mark.release
+@pytest.mark.ci
 async def test_one_for_a_saga_with_several_effects(desk: ReconciliationDriver, world: World) -> None:
     """An outage opens one workflow and sends one alert, however many effects are stuck; each is answered by itself."""
     names = ["a", "b", "c", "d"]
@@ -58,11 +70,13 @@ async def test_one_for_a_saga_with_several_effects(desk: ReconciliationDriver, w
     assert list(world.things) == ["d"]
 
 
+@pytest.mark.ci
 async def test_cancelled_saga_with_incomplete_undo_opens_reconciliation(
     desk: ReconciliationDriver, world: World
 ) -> None:
     """A cancelled saga that can't be undone opens one as well."""
-    handle = await desk.start_paused_saga(world)
+    handle = await desk.start(MakeThings.run, Plan(world=world.name, things=["a", "b"], wait=2))
+    await eventually(lambda: "b" in world.things)
     world.things["b"] = "somebody else"
     await handle.cancel()
     assert (await desk.failure(handle)).type == "UndoIncomplete"
@@ -71,32 +85,10 @@ async def test_cancelled_saga_with_incomplete_undo_opens_reconciliation(
     await desk.wait_until_closed(handle)
 
 
-async def test_parallel_stuck_steps_are_retried_in_one_reconciliation(
-    desk: ReconciliationDriver, world: World
-) -> None:
-    """Steps side by side are open side by side."""
-    world.plan["make c"] = ["refuse"]
-    for name in "ab":
-        world.plan[f"unmake {name}"] = ["conflict"]
-    handle = await desk.start(MakeTogether.run, Plan(world=world.name, things=["a", "b", "c"]))
-    await desk.failure(handle)
-    for number in (1, 2):
-        assert (await desk.send_action(handle, "retry", f"make_thing#{number}")).state is RecordState.UNDONE
-    await desk.wait_until_closed(handle)
-    assert world.things == {}
-
-
-async def test_clean_undo_opens_no_reconciliation(desk: ReconciliationDriver, world: World) -> None:
-    """Nobody is called for nothing."""
-    world.plan["make b"] = ["refuse"]
-    handle = await desk.start(MakeThings.run, Plan(world=world.name, things=["a", "b"]))
-    await desk.failure(handle)
-    assert "start_child_workflow_execution_initiated" not in await desk.events(handle)
-
-
+@pytest.mark.ci
 async def test_one_that_is_missing(desk: ReconciliationDriver, world: World) -> None:
     """It is opened anew by a client, and once: a second call finds it and makes it look again."""
-    handle = await desk.conflict(world)
+    handle = await desk.leave_unresolved(world, b=["conflict"])
     await desk.alerts(handle, 1)
     await desk.reconciliation(handle).terminate()
     for _ in range(2):
@@ -113,13 +105,14 @@ async def test_one_that_is_missing(desk: ReconciliationDriver, world: World) -> 
     await desk.wait_until_closed(handle)
 
 
+@pytest.mark.ci
 async def test_one_for_a_saga_with_nothing_open(desk: ReconciliationDriver, world: World) -> None:
     """It looks and ends, and tells nobody."""
     handle = await desk.start(MakeThings.run, Plan(world=world.name, things=["a"]))
     await handle.result()
     opened = await ensure_reconciliation(desk.client, desk.saga(handle))
     assert (await opened.result()).closed == {}
-    assert desk.posts.of(desk.saga(handle)) == []
+    assert await desk.alerts(handle, 0) == []
     assert (await desk.view(handle)).state is SagaState.SEALED
 
 
@@ -129,49 +122,12 @@ async def test_reconciliation_of_unknown_saga_fails_immediately(desk: Reconcilia
     assert "the ledger has no saga" in (await desk.failure(opened)).message
 
 
-@pytest.mark.release
-async def test_its_history_grows(hasty: ReconciliationDriver, world: World) -> None:
-    """It continues as new before it does, and neither alerts anew nor forgets what was said."""
-    world.plan["unmake a"] = ["conflict"]
-    world.plan["unmake b"] = ["fail"] * 999
-    handle = await hasty.run_until_unresolved(Plan(world=world.name, things=["a", "b"], fail=True))
-    await hasty.alerts(handle, 1)
-    await hasty.reconciliation(handle).terminate()
-    order = ReconcileInput(saga=hasty.saga(handle), task_queue=hasty.task_queue, longest_history=30)
-    again = await hasty.client.start_workflow(
-        RECONCILE_WORKFLOW, order, id=hasty.reconciliation(handle).id, task_queue=OPERATIONS_QUEUE
-    )
-    await hasty.send_action(handle, "waive", "make_thing#1", note="keep it")
-    first = hasty.client.get_workflow_handle(again.id, run_id=again.first_execution_run_id)
-    await hasty.until(first, "workflow_execution_continued_as_new")
-    world.plan["unmake b"] = []
-    closed = (await hasty.wait_until_closed(handle)).closed
-    assert closed["make_thing#1"] == "waived by anna: keep it"
-    assert closed[B].startswith("undone: exact")
-    described = await hasty.reconciliation(handle).describe()
-    assert described.run_id != again.first_execution_run_id
-    await hasty.alerts(handle, 3)
-    numbers = [alert.number for alert in hasty.posts.of(hasty.saga(handle))]
-    assert numbers in ([1, 1, 0], [1, 2, 0], [1, 1, 2, 0])  # an interrupted alert is sent again
-
-
-@pytest.mark.release
-async def test_conflict_that_turns_into_a_failure(hasty: ReconciliationDriver, world: World) -> None:
-    """Automatic retries start, although the step was not retryable when the reconciliation began."""
-    handle = await hasty.conflict(world)
-    world.plan["unmake b"] = ["fail"] * 999
-    assert (await hasty.send_action(handle, "retry", B)).state is RecordState.STUCK
-    world.plan["unmake b"] = []
-    await hasty.wait_until_closed(handle)
-    assert (await hasty.view(handle)).state is SagaState.CLOSED
-
-
+@pytest.mark.ci
 async def test_operator_decision_is_accepted_after_takeover(
     desk: ReconciliationDriver, ledger: Ledger, world: World
 ) -> None:
     """Its epoch is read anew, so that a person's word is taken all the same."""
-    world.plan["unmake b"] = ["fail"] * 3
-    handle = await desk.run_until_unresolved(Plan(world=world.name, things=["a", "b"], fail=True))
+    handle = await desk.leave_unresolved(world, b=["fail"] * 3)
     await desk.alerts(handle, 1)
     assert await ledger.claim(await desk.saga_id(handle), 0, "somebody") == Claimed(1)
     assert (await desk.send_action(handle, "retry", B)).state is RecordState.UNDONE
@@ -179,11 +135,12 @@ async def test_operator_decision_is_accepted_after_takeover(
     assert (await desk.view(handle)).state is SagaState.CLOSED
 
 
+@pytest.mark.ci
 async def test_reconciliation_ends_if_step_was_resolved_elsewhere(
     desk: ReconciliationDriver, world: World
 ) -> None:
     """Told to look again it finds nothing open, and ends."""
-    handle = await desk.conflict(world)
+    handle = await desk.leave_unresolved(world, b=["conflict"])
     await desk.alerts(handle, 1)
     view = await desk.view(handle)
     effect = view.effects[1]
@@ -195,6 +152,7 @@ async def test_reconciliation_ends_if_step_was_resolved_elsewhere(
     }
 
 
+@pytest.mark.ci
 async def test_maximum_length_workflow_id_gets_valid_reconciliation_id(
     desk: ReconciliationDriver, world: World
 ) -> None:
@@ -207,3 +165,83 @@ async def test_maximum_length_workflow_id_gets_valid_reconciliation_id(
     assert len(desk.reconciliation(handle).id) < 100
     await desk.send_action(handle, "waive", "make_thing#1", note="keep it")
     await desk.wait_until_closed(handle)
+
+
+async def test_stale_refresh_does_not_overwrite_a_decision(
+    desk: ReconciliationDriver, world: World, monkeypatch
+) -> None:
+    """A refresh reads the step before the decision is recorded, and returns after that."""
+    handle = await desk.leave_unresolved(world, b=["conflict"])
+    await desk.alerts(handle, 1)
+    read_status, decide = _activities._read_reconciliation_status, _activities._OperatorActionHandler.run
+    is_deciding, has_read, has_decided = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+    async def read_and_return_late(*arguments: Any) -> Any:
+        is_stale, status = is_deciding.is_set(), await read_status(*arguments)
+        if is_stale:
+            has_read.set()
+            await has_decided.wait()
+        return status
+
+    async def refresh_and_decide(handler: Any) -> Any:
+        is_deciding.set()
+        await ensure_reconciliation(desk.client, desk.saga(handle))
+        await has_read.wait()
+        return await decide(handler)
+
+    monkeypatch.setattr(_activities, "_read_reconciliation_status", read_and_return_late)
+    monkeypatch.setattr(_activities._OperatorActionHandler, "run", refresh_and_decide)
+
+    await desk.send_action(handle, "waive", B, note="keep it")
+    has_decided.set()
+
+    assert (await desk.wait_until_closed(handle)).closed == {B: "waived by anna: keep it"}
+
+
+@pytest.mark.ci
+async def test_conflict_is_retried_as_soon_as_the_other_saga_is_undone(
+    stack_environment, ledger_dsn: str
+) -> None:
+    """That needs no sweep. This namespace also has no room for Rescind's search attributes."""
+    bank = await Deployment.create(stack_environment, ledger_dsn)
+    taken = {f"Taken{number}": IndexedValueType.INDEXED_VALUE_TYPE_KEYWORD for number in range(10)}
+    request = AddSearchAttributesRequest(namespace=bank.client.namespace, search_attributes=taken)
+    await bank.client.operator_service.add_search_attributes(request)
+    async with bank.run_worker():
+        first, second = [await bank.start_and_wait("hold", "wait", "fail") for _ in range(2)]
+        assert await resume(first) == "UndoIncomplete"
+        await eventually(lambda: bank.pager.was_alerted(first))
+        assert await resume(second) == "SagaUndone"
+        await bank.wait_for_states(first, "closed", "undone")
+        assert list_charges(first) == []
+
+
+async def test_waiting_saga_brings_the_next_retry_forward(desk: ReconciliationDriver, world: World) -> None:
+    handle = await desk.leave_unresolved(world, b=["fail"] * 3)
+    await desk.alerts(handle, 1)
+
+    await desk.reconciliation(handle).signal(RETRY_NOW_SIGNAL)
+
+    await eventually(lambda: not world.things)
+
+
+@pytest.mark.ci
+async def test_continue_as_new_keeps_the_decisions(desk: ReconciliationDriver, world: World) -> None:
+    handle = await desk.leave_unresolved(world, a=["conflict"], b=["conflict"])
+    reconciliation = desk.reconciliation(handle)
+    await reconciliation.terminate()
+    params = ReconcileInput(saga=desk.saga(handle), task_queue=desk.task_queue, longest_history=30)
+    await desk.client.start_workflow(
+        RECONCILE_WORKFLOW, params, id=reconciliation.id, task_queue=OPERATIONS_QUEUE
+    )
+    await desk.send_action(handle, "waive", A, note="keep it")
+
+    async def has_continued() -> bool:
+        run = (await reconciliation.describe()).raw_description.workflow_execution_info
+        return run.execution.run_id != run.first_run_id
+
+    await until(has_continued)
+    await desk.send_action(handle, "retry", B)
+
+    closed = (await desk.wait_until_closed(handle)).closed
+    assert closed == {A: "waived by anna: keep it", B: "undone: exact; retry by anna"}

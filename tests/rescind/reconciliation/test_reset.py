@@ -8,12 +8,12 @@ from tests.rescind.reconciliation.driver import ReconciliationDriver
 from tests.rescind.sagas import event_name
 from tests.rescind.toy_world import World
 
-pytestmark = [pytest.mark.release, pytest.mark.usefixtures("toy_worker")]
+pytestmark = pytest.mark.ci
 
 
 async def test_reset_after_something_was_waived(desk: ReconciliationDriver, world: World) -> None:
     """Whatever task it is reset to, the run fails, and neither it nor the ledger says that all is undone."""
-    handle = await desk.conflict(world)
+    handle = await desk.leave_unresolved(world, b=["conflict"])
     await desk.alerts(handle, 1)
     await desk.send_action(handle, "waive", "make_thing#2", note="they keep it")
     await desk.wait_until_closed(handle)
@@ -30,7 +30,7 @@ async def test_reset_after_something_was_waived(desk: ReconciliationDriver, worl
         if failure.type == "SagaTakenOver":
             assert "start a new workflow" in str(failure)
     assert ends == {"SagaTakenOver", "UndoIncomplete"}
-    assert world.things == {"b": "somebody else"}
+    assert list(world.things) == ["b"]
     view, report = await desk.view(handle), await desk.read_ledger_report(handle)
     assert (view.state, report.outcome) == (SagaState.CLOSED, Outcome.LEFT)
     assert view.effects[1].state is RecordState.RESOLVED

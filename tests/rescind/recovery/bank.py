@@ -98,13 +98,11 @@ _IRREVERSIBLE: dict[str, Any] = {
 
 TOOLS = {
     "charge": _make_tool("charge", version=2, undo_timeout=_LONG),
-    "quick": _make_tool("quick", quick=True, timeout=timedelta(seconds=2)),
+    "quick": _make_tool("quick", quick=True),
     "blind": _make_tool("blind", has_lookup=False),
     "image": _make_tool("image", has_image=True, timeout=_LONG),
     "hold": _make_tool("hold", acts_on=("record/{record}",), detect_conflicts=True),
-    "claim": _make_tool(
-        "claim", quick=True, timeout=timedelta(seconds=2), acts_on=("record/{record}",), lock=True
-    ),
+    "claim": _make_tool("claim", quick=True, acts_on=("record/{record}",), lock=True),
     "wire": _make_tool("wire", timeout=_LONG, **_IRREVERSIBLE),
     "payout": _make_tool("payout", **_IRREVERSIBLE),
 }

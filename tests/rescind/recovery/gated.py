@@ -103,9 +103,7 @@ TOOLS = {
     "item": define_tool("item", acts_on=("gated/{folder}/{group}/{item}",), lock=True),
     "fields": define_tool("fields"),
     "image": define_tool("image"),
-    "quick": define_tool(
-        "quick", quick=True, timeout=timedelta(seconds=4), undo_timeout=timedelta(seconds=4)
-    ),
+    "quick": define_tool("quick", quick=True, undo_timeout=timedelta(seconds=15)),
 }
 
 

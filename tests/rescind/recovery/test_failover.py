@@ -13,7 +13,7 @@ from tests.rescind.recovery.deployment import Deployment, list_charges, resume, 
 from tests.rescind.sagas import Handle, eventually, until
 from tests.support.postgres_cluster import run_replicated_ledger
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.ci, pytest.mark.timeout(400)]
 
 
 async def _wait_for_retry(order: Handle) -> None:
@@ -30,6 +30,7 @@ async def _verify_journal(dsn: str) -> None:
         assert (await ledger.verify()).differences == []
 
 
+@pytest.mark.release
 async def test_lost_writes_are_restored_from_history(stack_environment: dict[str, str]) -> None:
     """The worker is replaced too, so only Temporal knows what happened."""
     with run_replicated_ledger() as pair:
@@ -77,7 +78,7 @@ async def test_lost_writes_are_restored_from_history(stack_environment: dict[str
             await asking.execute_update("approve", {"step": "payout#1", "who": "anna"})
             assert await wait_for_outcome(asking) == "completed"
             assert (await resume(imaged), list_charges(imaged)) == ("UndoIncomplete", ["us"])
-            await eventually(lambda: bank.pager.was_alerted(imaged), within=60)
+            await eventually(lambda: bank.pager.was_alerted(imaged))
         authors = "select body ->> 'who' from rescind.journal where event = 'repair' and body ? 'identity'"
         assert ("anna",) in pair.standby.sql(authors)
         await _verify_journal(pair.dsn)
@@ -105,7 +106,7 @@ async def test_locks_order_and_approvers_are_restored(stack_environment: dict[st
         await _verify_journal(pair.dsn)
 
 
-@pytest.mark.parametrize("synchronous", [False, True])
+@pytest.mark.parametrize("synchronous", [False, pytest.param(True, marks=pytest.mark.release)])
 async def test_no_saga_of_a_surviving_worker_fails(
     stack_environment: dict[str, str], synchronous: bool
 ) -> None:
@@ -119,7 +120,7 @@ async def test_no_saga_of_a_surviving_worker_fails(
             quick = await bank.start_and_wait("quick", "wait", "fail")
             wire = await bank.start("wire", account=Account(reply=reply))
             imaged = await bank.start("image", "fail", account=Account(reply=reply))
-            await eventually(lambda: bool(list_charges(wire) and list_charges(imaged)), within=60)
+            await eventually(lambda: bool(list_charges(wire) and list_charges(imaged)))
             await asyncio.to_thread(pair.primary.kill)
             reply.set()
             await waiting.signal(ScriptedOrder.go)
@@ -132,6 +133,7 @@ async def test_no_saga_of_a_surviving_worker_fails(
         await _verify_journal(pair.dsn)
 
 
+@pytest.mark.release
 async def test_call_whose_record_was_lost_in_failover_is_not_repeated(
     stack_environment: dict[str, str],
 ) -> None:
@@ -144,7 +146,7 @@ async def test_call_whose_record_was_lost_in_failover_is_not_repeated(
             found, blind = [
                 await bank.start(tool, account=Account(reply=reply)) for tool in ("charge", "blind")
             ]
-            await eventually(lambda: bool(list_charges(found) and list_charges(blind)), within=60)
+            await eventually(lambda: bool(list_charges(found) and list_charges(blind)))
             await asyncio.to_thread(pair.primary.kill)
             reply.set()
         await asyncio.to_thread(pair.standby.sql, "select pg_promote()")
@@ -152,9 +154,10 @@ async def test_call_whose_record_was_lost_in_failover_is_not_repeated(
             assert (await wait_for_outcome(found), ACCOUNTS[found.id].calls) == ("completed", 1)
             assert (await wait_for_outcome(blind), ACCOUNTS[blind.id].calls) == ("UndoIncomplete", 1)
             await bank.wait_for_states(blind, "unwinding", "in_doubt")
-            await eventually(lambda: bank.pager.was_alerted(blind), within=60)
+            await eventually(lambda: bank.pager.was_alerted(blind))
 
 
+@pytest.mark.release
 async def test_undetected_data_loss_is_reported_and_repaired_on_request(
     stack_environment: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -176,9 +179,9 @@ async def test_undetected_data_loss_is_reported_and_repaired_on_request(
             await eventually(
                 lambda: bank.pager.was_alerted(early) and bank.pager.was_alerted(completed), within=60
             )
-            assert (await bank.run_command("restored", "--force", RESCIND_KEYS="")).returncode == 2
+            assert (await bank.run_command("restored", "--force", RESCIND_KEYS="")).code == 2
             repaired = await bank.run_command("restored", "--force")
-            assert repaired.returncode == 0, repaired.stderr
+            assert repaired.code == 0, repaired.err
             assert (await resume(late), list_charges(late)) == ("SagaUndone", [])
             await bank.sweep()
             await bank.wait_for_states(completed, "committed", "applied")

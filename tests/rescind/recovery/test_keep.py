@@ -1,30 +1,24 @@
 """`rescind keep` stops a running saga, and no recovery path undoes its effects."""
 
-import asyncio
 import json
-import threading
-from datetime import UTC, datetime, timedelta
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
 from temporalio import workflow
 from temporalio.client import WorkflowExecutionStatus
-from typer.testing import CliRunner
+from temporalio.exceptions import ApplicationError
 
 from rescind import Outcome, Saga, get_saga_report
 from rescind._core.ledger._report import build_report_from_ledger
-from rescind._core.recovery._history_scan import HistoryScan
-from rescind._core.recovery._keep import KEEP_EFFECTS_ACTIVITY
-from rescind._core.recovery._ledger_rebuild import LedgerRebuilder, reconcile_restored_ledger
-from rescind.cli import ExitCode, Stopped, create_operator_app
-from rescind.ledger import Ledger, LedgerBehind, install
+from rescind._core.protocol._payloads import SagaRef
+from rescind._core.recovery._keep import _TERMINATE_ACTIVITY, KEEP_EFFECTS_ACTIVITY, KeepSagaInput
+from rescind.cli import ExitCode
 from tests.rescind import toy_world as toy
-from tests.rescind.console.site import connect_to
+from tests.rescind.namespaces import define_task_queue
+from tests.rescind.recovery.deployment import Deployment
+from tests.rescind.recovery.staged import Stage, StagedSaga
 from tests.rescind.sagas import Handle, Sagas, eventually, get_undone_things, until
-from tests.support.app import define_client, define_worker
-from tests.support.databases import create_database
-
-client = define_client(toy.TOOLS, own_namespace="keep")
 
 
 @workflow.defn(sandboxed=False)
@@ -39,39 +33,29 @@ class Hold:
             return toy.MakeThing(world=world, name=name)
 
         locks = [f"{world}/{case}"] if case in ("plain", "flying") else []
-        async with Saga(key="k" if case == "keyed" else None, locks=locks) as saga:
-            if case != "empty":
-                await saga.step(toy.MAKE_THING, thing(case))
+        async with Saga(locks=locks) as saga:
+            await saga.step(toy.MAKE_THING, thing(case))
             match case:
-                case "approval" | "empty":
+                case "approval":
                     await saga.step(toy.TELL_WORLD, thing("news"))
                 case "flying":
                     await saga.step(toy.MAKE_IN_THREAD, thing("late"))
                 case "root":
                     await saga.child(Hold.run, [world, "part"])
-                case "parent":
-                    await workflow.execute_child_workflow(Hold.run, [world, "own"], id=f"{world}-own")
-                case "unwinding":
-                    await saga.step(toy.MAKE_THING, thing("refused"))
-            await workflow.wait_condition(lambda: case == "sealed")
-            await saga.commit()
-        await workflow.wait_condition(lambda: False)
+            await workflow.wait_condition(lambda: False)
 
 
-worker = define_worker(autouse=True, workflows=[Hold], max_cached_workflows=50)
+task_queue = define_task_queue(workflows=[Hold])
 
 
 @pytest.fixture
 def keep(sagas: Sagas, ledger_dsn: str) -> Any:
-    """Runs the command, and returns its JSON or the `Stopped` that ended it."""
-    app = create_operator_app(
-        connect=connect_to(sagas.client), ledger=lambda: ledger_dsn, command="r", help=""
-    )
+    """Runs the command, and returns its JSON or, if it fails, its result."""
+    deployment = Deployment(sagas.client.service_client.config.target_host, sagas.client, ledger_dsn)
 
     async def run(name: str, note: str = "the customer keeps it") -> Any:
-        words = ["keep", name, "--who", "anna", "--note", note, "--json"]
-        result = await asyncio.to_thread(CliRunner().invoke, app, words)
-        return result.exception or json.loads(result.stdout)
+        result = await deployment.run_command("keep", name, "--who", "anna", "--note", note, "--json")
+        return json.loads(result.out) if result.out else result
 
     return run
 
@@ -80,17 +64,15 @@ async def start(sagas: Sagas, world: toy.World, case: str, **options: Any) -> Ha
     return await sagas.start(Hold.run, [world.name, case], **options)
 
 
-async def wait_for_states(sagas: Sagas, handle: Handle, *states: str, saga_state: str = "open") -> None:
+async def wait_for_states(sagas: Sagas, handle: Handle, *states: str) -> None:
     async def has_states() -> bool:
         view = await sagas.ledger.show(await sagas.saga_id(handle))
-        return view is not None and (view.state, *(row.state for row in view.effects)) == (
-            saga_state,
-            *states,
-        )
+        return view is not None and (view.state, *(row.state for row in view.effects)) == ("open", *states)
 
     await until(has_states)
 
 
+@pytest.mark.ci
 async def test_kept_effects_outlast_the_sweeper_an_undo_and_a_restart(sagas, world, keep, look, undo) -> None:
     plain, approval, root = [await start(sagas, world, case) for case in ("plain", "approval", "root")]
     await wait_for_states(sagas, plain, "applied")
@@ -119,11 +101,9 @@ async def test_kept_effects_outlast_the_sweeper_an_undo_and_a_restart(sagas, wor
     assert not get_undone_things(world)
 
 
-async def test_step_in_flight_keeps_the_lock_and_reports_late(sagas, world, keep, look, monkeypatch) -> None:
-    gate, make = threading.Event(), world.make
-    monkeypatch.setattr(
-        world, "make", lambda name, key: (name != "late" or gate.wait(20)) and make(name, key)
-    )
+@pytest.mark.ci
+async def test_step_in_flight_keeps_the_lock_and_reports_late(sagas, world, keep, look) -> None:
+    world.plan["make late"] = ["held"]
     handle = await start(sagas, world, "flying")
     await eventually(lambda: "make late" in world.log)
     kept = await keep(handle.id)
@@ -131,7 +111,7 @@ async def test_step_in_flight_keeps_the_lock_and_reports_late(sagas, world, keep
     assert [lock.state for lock in await sagas.ledger.locks(namespace_id, f"{world.name}/flying")] == [
         "draining"
     ]
-    gate.set()
+    world.release("make late")
 
     async def has_result() -> bool:
         return (await sagas.view(handle)).effects[1].result is not None
@@ -145,60 +125,75 @@ async def test_step_in_flight_keeps_the_lock_and_reports_late(sagas, world, keep
     assert set(world.things) == {"flying", "late"}
 
 
+@pytest.mark.ci
 async def test_repeat_completes_a_decision_that_was_only_recorded(sagas, world, keep) -> None:
     handle = await start(sagas, world, "plain")
     await wait_for_states(sagas, handle, "applied")
+    assert (await keep(handle.id, note=" ")).code == (await keep("nobody")).code == ExitCode.BAD_INPUT
     await sagas.ledger.keep(await sagas.saga_id(handle), who="ben", note="first")
     kept = await keep(handle.id)
     assert (kept["already_kept"], kept["terminated"]) == (True, True)
     assert kept["steps"][0]["detail"].endswith("ben: first")
 
 
-async def test_refusals_change_nothing(sagas, world, keep) -> None:
-    world.plan |= {"make refused": ["refuse"], "unmake unwinding": ["refuse"]}
-    cases = ("keyed", "sealed", "empty", "parent", "unwinding")
-    handles = {case: await start(sagas, world, case) for case in cases}
-    await wait_for_states(sagas, handles["sealed"], "applied", saga_state="sealed")
-    await wait_for_states(sagas, handles["empty"])
-    await wait_for_states(sagas, handles["unwinding"], "stuck", "absent", saga_state="unwinding")
-    await eventually(lambda: {"keyed", "own"} <= world.things.keys())
-    refusals = [await keep(handle.id) for handle in handles.values()]
-    refusals += [await keep("nobody"), await keep(f"{world.name}-own", note=" ")]
-    assert [(type(error), error.code) for error in refusals] == [(Stopped, ExitCode.BAD_INPUT)] * 7
-    assert len(set(map(str, refusals))) == 7
-    for case in cases[:-1]:
-        assert await sagas.status(handles[case]) is WorkflowExecutionStatus.RUNNING
-    assert await sagas.states(handles["parent"]) == ["applied"]
-    assert (await keep(f"{world.name}-own"))["terminated"]
+def build_input(saga: StagedSaga) -> KeepSagaInput:
+    return KeepSagaInput(saga=saga.name, who="anna", note="ours")
 
 
-@pytest.mark.release
-@pytest.mark.parametrize("loss", ["failover", "backup"])
-async def test_lost_decision_is_restored_from_history(sagas, world, keep, stack_environment, loss) -> None:
-    """An empty ledger stands for one that has lost all the saga's writes."""
-    handle, since = await start(sagas, world, "plain"), datetime.now(UTC) - timedelta(seconds=5)
-    await wait_for_states(sagas, handle, "applied")
-    await sagas.until(handle, "activity_task_completed")
-    await keep(handle.id)
-    saga = await sagas.saga_id(handle)
-    namespace_id = saga.partition("/")[0]
+@pytest.mark.parametrize(
+    ("steps", "state", "key"),
+    [
+        ("applied", "open", "k"),
+        ("absent", "open", ""),
+        *(("applied", state, "") for state in ("sealed", "committed", "unwinding")),
+    ],
+)
+async def test_only_an_open_saga_with_effects_and_without_a_key_is_kept(
+    stage: Stage, steps, state, key
+) -> None:
+    saga = await stage.add(steps, state, "gone", key=key)
 
-    async def is_listed() -> bool:
-        found = await HistoryScan(sagas.client, since).run()
-        return any(item.name == KEEP_EFFECTS_ACTIVITY.name and saga.endswith(item.saga) for item in found)
+    assert (await stage.get_rejection(KEEP_EFFECTS_ACTIVITY, build_input(saga))).startswith("NotTaken")
+    assert await stage.read(saga) == f"{state} 0: {steps}"
 
-    await until(is_listed)
-    admin_dsn, dsn = create_database(stack_environment)
-    install(admin_dsn, workers=["rescind_ledger_worker"])
-    async with Ledger(dsn, connections=1) as ledger:
-        if loss == "failover":
-            await ledger.force_repair(namespace_id, timedelta(minutes=1), "anna")
-            await LedgerRebuilder(ledger, namespace_id).apply(await HistoryScan(sagas.client, since).run())
-        else:
-            with pytest.raises(LedgerBehind):
-                await ledger.compare(namespace_id, 5, is_look=False)
-            await reconcile_restored_ledger(sagas.client, ledger, namespace_id)
-        view = await ledger.show(saga)
-        assert (view.state, [effect.state for effect in view.effects]) == ("closed", ["resolved"])
-        assert view.effects[0].restoration["detail"].startswith("left in place by anna")
-        assert not (await ledger.verify(saga)).differences
+
+@pytest.mark.parametrize(
+    ("owner", "state", "is_at_risk"),
+    [
+        ("running", "open", True),
+        ("running", "sealed", True),
+        ("running", "committed", False),
+        ("waiting parent", "open", True),
+        ("waiting abandoning parent", "open", False),
+    ],
+)
+async def test_saga_is_not_kept_if_its_termination_would_undo_another(
+    stage: Stage, owner, state, is_at_risk
+) -> None:
+    """The other saga has a key, or belongs to a child workflow."""
+    saga = await stage.add(owner=owner)
+    name = f"{saga.name}~k"
+    for child in (await saga.handle.describe()).raw_description.pending_children:
+        name = f"{child.workflow_id}/{child.run_id}"
+    other = StagedSaga(name, stage.runtime.ledger_saga_id(name), saga.handle)
+    await stage.add_step(other, other.at(1))
+    if state != "open":
+        await stage.seal(other)
+    if state == "committed":
+        await stage.ledger.promote(other.id)
+
+    with pytest.raises(ApplicationError, match="would also end") if is_at_risk else nullcontext():
+        await stage.call(KEEP_EFFECTS_ACTIVITY, build_input(saga))
+
+    assert await stage.read(saga) == ("open 0: applied" if is_at_risk else "closed 1: resolved")
+
+
+async def test_termination_follows_continue_as_new_and_spares_a_restart(stage: Stage) -> None:
+    saga = await stage.add(owner="continued", name="order")
+    params = SagaRef(saga=saga.name, epoch=0)
+
+    assert await stage.call(_TERMINATE_ACTIVITY, params)
+    restarted = await stage.add(owner="running", name="order")
+
+    assert not await stage.call(_TERMINATE_ACTIVITY, params)
+    assert (await restarted.handle.describe()).status is WorkflowExecutionStatus.RUNNING

@@ -9,10 +9,9 @@ from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
 
-pytestmark = pytest.mark.usefixtures("toy_worker")
+pytestmark = pytest.mark.ci
 
 
-@pytest.mark.release
 async def test_previous_saga_is_in_doubt(sagas: Sagas, world: World) -> None:
     """The new one is refused at its first step and changes nothing; once a person has decided, it goes on."""
     world.plan["make b"] = ["lose_reply"]
@@ -34,6 +33,3 @@ async def test_previous_saga_is_in_doubt(sagas: Sagas, world: World) -> None:
     await sagas.ledger.resolve(at, OperatorAction.DONE, who="anna", note="taken away by hand")
     after = await sagas.start(MakeThings.run, Plan(world=world.name, things=["x", "y"]), id=doubtful.id)
     assert await after.result() == ["x", "y"]
-    await sagas.client.get_workflow_handle(
-        f"rescind-reconcile/{doubtful.id}/{doubtful.first_execution_run_id}"
-    ).terminate()

@@ -20,7 +20,7 @@ from tests.rescind.sagas import Handle, Sagas, eventually, get_undone_things
 from tests.rescind.toy_world import TOOLS, World
 from tests.support.app import ConnectApp
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 
 SOAK = bool(os.environ.get("RESCIND_SOAK"))
 STEPS, EACH_RUN, PAGE = (2000, 250, 200) if SOAK else (60, 20, 10)
@@ -34,18 +34,10 @@ def page() -> int:
 
 
 @pytest.fixture
-def cached() -> int:
-    """The size of the workflow cache. Without one, every step replays all earlier ones."""
-    return 100 if SOAK else 0
-
-
-@pytest.fixture
-async def paging(
-    connect_app: ConnectApp, ledger: Ledger, task_queue: str, page: int, cached: int
-) -> AsyncIterator[Sagas]:
+async def paging(connect_app: ConnectApp, ledger: Ledger, task_queue: str, page: int) -> AsyncIterator[Sagas]:
     """Sagas of a worker that undoes small pages."""
-    client = await connect_app(TOOLS, undo_page=page)
-    async with Worker(client, task_queue=task_queue, workflows=WORKFLOWS, max_cached_workflows=cached):
+    client = await connect_app(TOOLS, own_namespace="long", undo_page=page)
+    async with Worker(client, task_queue=task_queue, workflows=WORKFLOWS, max_cached_workflows=100):
         yield Sagas(client, ledger, task_queue)
 
 
@@ -73,6 +65,7 @@ def undo_of(handle: Handle) -> str:
     return undo_id(f"{handle.id}/{handle.first_execution_run_id}")
 
 
+@pytest.mark.release
 @pytest.mark.timeout(7200 if SOAK else 240)
 @pytest.mark.parametrize("page", [PAGE])
 async def test_long_saga_failure_undoes_all_steps_over_several_runs(
@@ -80,7 +73,7 @@ async def test_long_saga_failure_undoes_all_steps_over_several_runs(
 ) -> None:
     """All are undone last first over several runs with short histories, and the worker's memory stays flat.
 
-    Sixty steps, or two thousand in the soak; the report has thirty of them and counts.
+    Sixty steps, or two thousand with RESCIND_SOAK=1; the report has thirty of them and counts.
     """
     world.plan[f"make t{STEPS}"] = ["refuse"]
     handle = await paging.start(MakeInStages.run, stages(world, steps=STEPS, each_run=EACH_RUN))
@@ -115,18 +108,19 @@ async def sizes_meanwhile(world: World) -> list[int]:
     return sizes
 
 
+@pytest.mark.release
 async def test_cancelled_long_saga_is_undone_in_reverse_order(paging: Sagas, world: World) -> None:
     """Everything is undone by the other workflow, and the saga's own is CANCELED."""
     handle = await paging.start(MakeInStages.run, stages(world, steps=25, each_run=25, wait=True))
-    await eventually(lambda: "t25" in world.things, within=60)
+    await eventually(lambda: "t25" in world.things)
     await handle.cancel()
     await paging.cancelled(handle)
     assert world.things == {}
     assert get_undone_things(world) == [f"t{number}" for number in range(25, 0, -1)]
 
 
+@pytest.mark.release
 @pytest.mark.timeout(1800)  # only a hang takes this long
-@pytest.mark.parametrize("cached", [100])
 async def test_conflict_in_paged_undo_is_reported_and_rest_is_undone(
     paging: Sagas, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -156,25 +150,27 @@ async def test_conflict_in_paged_undo_is_reported_and_rest_is_undone(
 
 async def test_terminated_undo_workflow_resumes_without_repeating_undos(paging: Sagas, world: World) -> None:
     """It is started again, and goes on where it was: nothing is undone twice."""
-    world.plan["unmake t20"] = ["slow"]
+    world.plan["unmake t20"] = ["held"]
     handle = await paging.start(MakeInStages.run, stages(world, steps=25, each_run=25))
-    await eventually(lambda: "unmake t20" in world.log, within=60)
+    await eventually(lambda: "unmake t20" in world.log)
     await paging.client.get_workflow_handle(undo_of(handle)).terminate()
+    world.release("unmake t20")
     assert (await paging.failure(handle)).type == "SagaUndone"
     assert world.things == {}
     assert get_undone_things(world) == [f"t{number}" for number in range(25, 0, -1)]
 
 
+@pytest.mark.release
 async def test_both_are_terminated_and_the_saga_is_reset(
     paging: Sagas, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Temporal does not tell the reset run that the other workflow has closed; it finds out, and has it go on."""
-    monkeypatch.setattr(TIMINGS, "initial_child_poll_interval", timedelta(seconds=1))
     monkeypatch.setattr(TIMINGS, "child_close_grace", timedelta(seconds=1))
-    world.plan["unmake t20"] = ["slow"]
+    world.plan["unmake t20"] = ["held"]
     handle = await paging.start(MakeInStages.run, stages(world, steps=25, each_run=25))
-    await eventually(lambda: "unmake t20" in world.log, within=60)
+    await eventually(lambda: "unmake t20" in world.log)
     await handle.terminate()
+    world.release("unmake t20")
     again = await paging.reset_to_last(handle)
     assert (await paging.failure(again)).type == "SagaUndone"
     assert world.things == {}

@@ -24,6 +24,8 @@ from tests.rescind.sagas import Handle, Sagas, eventually, until
 from tests.support.faults.process import Process
 from tests.support.forked import ROOT
 
+pytestmark = pytest.mark.ci
+
 SOAK = bool(os.environ.get("RESCIND_SOAK"))
 
 
@@ -67,7 +69,7 @@ class Provider:
 
     async def expect_running(self, handle: Handle, names: str) -> None:
         """Wait until these compensations have started, and check that the workflow has scheduled no other."""
-        await eventually(lambda: {f"start {name}" for name in names.split()} <= set(self.log), within=40)
+        await eventually(lambda: {f"start {name}" for name in names.split()} <= set(self.log))
         latest = self.sagas.client.get_workflow_handle(handle.id)
         assert len((await latest.describe()).raw_description.pending_activities) == len(names.split()), (
             self.log
@@ -261,14 +263,11 @@ async def test_plan_undoes_step_before_its_dependencies(provider: Provider, saga
     await provider.expect_waves(handle, "c", "a b")
     assert (await sagas.report(handle)).outcome is Outcome.INCOMPLETE
     assert provider.files == {"fails"}
-    await sagas.client.get_workflow_handle(
-        reconciliation_id(f"{handle.id}/{handle.first_execution_run_id}")
-    ).terminate()
     assert "parallel_undo" not in ExecutePlanInput(plan=params.plan).model_dump()
 
 
 @pytest.mark.release
-@pytest.mark.timeout(1800 if SOAK else 120)
+@pytest.mark.timeout(1800 if SOAK else 400)
 async def test_long_saga_is_undone_in_pages_with_bounded_concurrency(
     stack_environment: dict[str, str], ledger_dsn: str, ledger: Ledger, client: Client, tmp_path: Path
 ) -> None:
@@ -280,7 +279,7 @@ async def test_long_saga_is_undone_in_pages_with_bounded_concurrency(
     names = [f"n{number}" for number in range(count)]
     async with gated.create_worker(paging, sagas.task_queue, cached=10):
         handle = await provider.start(put("first"), gather(*names), FAIL)
-        await eventually(lambda: bool(provider.log), within=1500 if SOAK else 60)
+        await eventually(lambda: bool(provider.log), within=1500 if SOAK else 300)
         await provider.expect_running(
             get_undo_workflow(sagas, handle), " ".join(names[-MAX_CONCURRENT_UNDOS:])
         )

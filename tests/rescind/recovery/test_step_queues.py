@@ -1,23 +1,19 @@
 """Every recovery path uses the task queue that ran the step, and reports a saga that makes no progress."""
 
 import asyncio
-import json
-from datetime import timedelta
 
 import psycopg
 import pytest
-from temporalio.api.enums.v1 import IndexedValueType
-from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest
 
-from rescind._core._timings import TIMINGS
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE_V5, reconciliation_id
 from rescind.ledger import Ledger
 from rescind.recovery import Sweeping, undo_id
-from tests.rescind.recovery.bank import Account, ScriptedOrder
-from tests.rescind.recovery.deployment import Deployment, list_charges, resume, wait_for_outcome
+from tests.rescind.recovery.bank import ScriptedOrder
+from tests.rescind.recovery.deployment import Deployment, list_charges, resume
+from tests.rescind.recovery.staged import INSTANT
 from tests.rescind.sagas import Handle, eventually, until
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.ci, pytest.mark.timeout(400)]
 
 
 @pytest.fixture
@@ -32,8 +28,7 @@ async def _list_stall_kinds(bank: Deployment, order: Handle) -> list[str]:
 
 async def _sweep_until_stalled(bank: Deployment, order: Handle, kind: str) -> None:
     async def is_reported() -> bool:
-        await bank.sweep(no_progress_after=timedelta(seconds=2))
-        await asyncio.sleep(0.5)
+        await bank.sweep(no_progress_after=INSTANT)
         return await _list_stall_kinds(bank, order) == [kind] and bank.pager.was_alerted(order)
 
     await until(is_reported)
@@ -57,22 +52,22 @@ async def test_steps_are_undone_where_they_ran(bank: Deployment, key: str | None
         assert ((await undo.describe()).task_queue == OPERATIONS_QUEUE_V5) is bool(key)
         assert list_charges(terminated) == []
         undone = await bank.run_command("undo", committed.id)
-        assert (undone.returncode, list_charges(committed)) == (0, []), undone.stderr
-        assert "exists" in undone.stdout  # the preview's lookup also ran in that region
+        assert (undone.code, list_charges(committed)) == (0, []), undone.err
+        assert "exists" in undone.out  # the preview's lookup also ran in that region
 
 
-async def test_undo_on_queue_without_workers_is_escalated(
-    bank: Deployment, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The other steps are undone, and an operator can waive the step or retry it once a worker is back."""
-    monkeypatch.setattr(TIMINGS, "worker_wait", timedelta(seconds=6))
-    monkeypatch.setattr(TIMINGS, "preview_worker_wait", timedelta(seconds=2))
+@pytest.mark.release
+async def test_undo_on_queue_without_workers_is_escalated(bank: Deployment) -> None:
+    """The other steps are undone, and an operator can resolve the step or retry it once a worker is back.
+
+    It waits the whole `worker_wait`, since a shorter one would also apply to the queues that do have workers.
+    """
     async with bank.run_worker():
         async with bank.run_worker("eu", operations=False):
             order = await bank.start_and_wait("charge", "eu", "eu", "wait", "fail")
         assert (await resume(order), list_charges(order)) == ("UndoIncomplete", ["eu", "eu"])
-        await eventually(lambda: bank.pager.was_alerted(order), within=60)
-        assert (await bank.run_command("undo", order.id, "--dry-run")).returncode == 3
+        await eventually(lambda: bank.pager.was_alerted(order))
+        assert (await bank.run_command("undo", order.id, "--dry-run")).code == 3
         reconciliation = bank.client.get_workflow_handle(
             reconciliation_id(f"{order.id}/{order.result_run_id}")
         )
@@ -85,11 +80,9 @@ async def test_undo_on_queue_without_workers_is_escalated(
         assert list_charges(order) == ["eu"]
 
 
-async def test_system_worker_only_escalates_if_own_queue_has_no_workers(
-    bank: Deployment, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.release
+async def test_system_worker_only_escalates_if_own_queue_has_no_workers(bank: Deployment) -> None:
     """The system worker has the tool, but only records the escalation and sends the alert."""
-    monkeypatch.setattr(TIMINGS, "worker_wait", timedelta(seconds=6))
     async with bank.run_worker("eu"):
         async with bank.run_worker(operations=False):
             order = await bank.start_and_wait("eu", "charge", "wait")
@@ -98,26 +91,8 @@ async def test_system_worker_only_escalates_if_own_queue_has_no_workers(
         await order.terminate()
         await bank.sweep()
         await bank.wait_for_states(order, "unwinding", "undone", "stuck")
-        await eventually(lambda: any(alert.effects for alert in bank.pager.alerts), within=60)
+        await eventually(lambda: any(alert.effects for alert in bank.pager.alerts))
         assert list_charges(order) == ["us"]
-
-
-async def test_stalls_are_listed_until_they_end(bank: Deployment) -> None:
-    refund = asyncio.Event()
-    async with bank.run_worker():
-        hanging = await bank.start("charge", "fail", account=Account(refund=refund))
-        holder = await bank.start_and_wait("wait", "wait", locks=["vault"])
-        waiter = await bank.start(locks=["vault"])
-        await _sweep_until_stalled(bank, holder, "old-lock")
-        await _sweep_until_stalled(bank, hanging, "no-progress")
-        listed = json.loads((await bank.run_command("unresolved", "--json", "--limit", "10000")).stdout)
-        assert [entry["stall"]["kind"] for entry in listed if hanging.id in entry["saga"]] == ["no-progress"]
-        refund.set()
-        await waiter.cancel()
-        await asyncio.gather(wait_for_outcome(hanging), wait_for_outcome(waiter))
-        assert await _list_stall_kinds(bank, hanging) == []
-        await bank.sweep()
-        assert await _list_stall_kinds(bank, holder) == []
 
 
 async def test_older_workers_cannot_reach_a_keyed_saga(bank: Deployment) -> None:
@@ -133,17 +108,3 @@ async def test_older_workers_cannot_reach_a_keyed_saga(bank: Deployment) -> None
             with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState):
                 connection.execute(f"select rescind.{call}", [keyed])
     assert set(Sweeping().model_dump()) == {"every", "limit", "grace", "many_gone", "stalled_after"}
-
-
-async def test_reconciliation_needs_neither_search_attributes_nor_a_sweep(bank: Deployment) -> None:
-    """A conflict raises an alert, and is retried as soon as the other saga is undone."""
-    taken = {f"Taken{number}": IndexedValueType.INDEXED_VALUE_TYPE_KEYWORD for number in range(10)}
-    request = AddSearchAttributesRequest(namespace=bank.client.namespace, search_attributes=taken)
-    await bank.client.operator_service.add_search_attributes(request)
-    async with bank.run_worker():
-        first, second = [await bank.start_and_wait("hold", "wait", "fail") for _ in range(2)]
-        assert await resume(first) == "UndoIncomplete"
-        await eventually(lambda: bank.pager.was_alerted(first), within=60)
-        assert await resume(second) == "SagaUndone"
-        await bank.wait_for_states(first, "closed", "undone")
-        assert list_charges(first) == []

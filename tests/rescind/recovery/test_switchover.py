@@ -89,8 +89,7 @@ class Switchover:
 async def switchover(
     stack_environment: dict[str, str], ledger_dsn: str, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[Switchover]:
-    for name in ("failover_report_seconds", "failover_paused_poll_seconds"):
-        monkeypatch.setattr(TIMINGS, name, 0.05)
+    monkeypatch.setattr(TIMINGS, "failover_report_seconds", 0)  # the tests wait for visibility themselves
     bank = await Deployment.create(stack_environment, ledger_dsn)
     service, namespace = bank.client.workflow_service, await fetch_namespace_id(bank.client)
     read = service.get_workflow_execution_history
@@ -140,6 +139,7 @@ async def test_repair_skips_a_task_queue_only_if_the_records_are_complete(switch
         assert await switchover.repair() == {"own", "new"}
 
 
+@pytest.mark.ci
 async def test_repair_reads_everything_if_only_temporal_has_seen_an_earlier_release(
     switchover: Switchover,
 ) -> None:
@@ -180,6 +180,7 @@ async def test_scan_keeps_its_progress_for_the_same_pause_only(switchover: Switc
     assert await switchover.repair() == {*names}
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("evidence", ["sweep", "worker"])
 async def test_lossless_declaration_is_refused_after_a_loss(switchover: Switchover, evidence: str) -> None:
     ledger, namespace = switchover.ledger, switchover.namespace
@@ -192,7 +193,7 @@ async def test_lossless_declaration_is_refused_after_a_loss(switchover: Switchov
 
     refused = await switchover.bank.run_command("restored", "--lossless")
 
-    assert (refused.returncode, await switchover.is_paused()) == (2, True)
+    assert (refused.code, await switchover.is_paused()) == (2, True)
     await switchover.repair()
     switchover.promote()
     assert (
@@ -201,6 +202,7 @@ async def test_lossless_declaration_is_refused_after_a_loss(switchover: Switchov
     )
 
 
+@pytest.mark.ci
 async def test_lossless_declaration_resumes_sagas_and_is_recorded(switchover: Switchover) -> None:
     bank, who = switchover.bank, f"anna-{uuid.uuid4()}"
     async with bank.run_worker():
@@ -209,7 +211,7 @@ async def test_lossless_declaration_resumes_sagas_and_is_recorded(switchover: Sw
 
         declared = await bank.run_command("restored", "--lossless", "--who", who, "--json")
 
-        assert (declared.returncode, json.loads(declared.stdout)["changed"]) == (0, True)
+        assert (declared.code, json.loads(declared.out)["changed"]) == (0, True)
         assert await resume(order) == "completed"
     timeline = (await switchover.ledger.watch_timeline(switchover.namespace)).timeline
     assert not await switchover.ledger.finish_repair(switchover.namespace, timeline, "busy")
@@ -248,6 +250,7 @@ async def test_sweep_count_includes_an_interrupted_sweep(switchover: Switchover)
         await until(is_counted)
 
 
+@pytest.mark.ci
 async def test_lossless_declaration_stops_a_running_scan(switchover: Switchover) -> None:
     ledger, namespace, count = switchover.ledger, switchover.namespace, 80
     await switchover.start_idle_workflows(**{f"idle-{number}": "us" for number in range(count)})
@@ -265,6 +268,7 @@ async def test_lossless_declaration_stops_a_running_scan(switchover: Switchover)
     assert len(await repair) < count
 
 
+@pytest.mark.ci
 async def test_lossless_declaration_after_the_scan_stops_the_replay(
     switchover: Switchover, monkeypatch: pytest.MonkeyPatch
 ) -> None:

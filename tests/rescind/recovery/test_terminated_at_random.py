@@ -10,12 +10,15 @@ from temporalio.client import WorkflowExecutionStatus
 from temporalio.service import RPCError
 
 from rescind import SagaState
+from tests.rescind.namespaces import define_task_queue
 from tests.rescind.recovery.conftest import Look
 from tests.rescind.sagas import Handle, Sagas, until
 from tests.rescind.toy_workflows import MakeThings, MakeTogether, Plan
 from tests.rescind.toy_world import WORLDS, World
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
+
+task_queue = define_task_queue(workflows=[MakeThings, MakeTogether])
 
 COUNT = 50 if os.environ.get("RESCIND_SOAK") else 12
 SEED = int(os.environ.get("RESCIND_SEED", "7"))
@@ -24,26 +27,29 @@ THINGS = ["a", "b", "c", "d"]
 
 
 async def terminated(sagas: Sagas, number: int, dice: random.Random) -> tuple[Handle, World]:
-    """Start a saga, and terminate it at a random one of its calls, a little later, or after its end."""
+    """Start a saga, and terminate it at a random one of its calls, or after its end."""
     world = WORLDS[f"random-{sagas.task_queue}-{number}"]
     world.name = f"random-{sagas.task_queue}-{number}"
     for thing in THINGS:
-        world.plan[f"make {thing}"] = dice.choice([[], ["lose_reply"], ["not_now"], ["slow"]])
+        world.plan[f"make {thing}"] = dice.choice([[], ["lose_reply"], ["not_now"], ["held"]])
     if dice.random() < 0.3:
         world.plan["make c"] = ["refuse"]
     workflow = dice.choice([MakeThings.run, MakeTogether.run])
     handle = await sagas.start(workflow, Plan(world=world.name, things=THINGS))
-    calls, pause = dice.randrange(8), dice.random() / 2
+    calls = dice.randrange(8)
 
     async def reached() -> bool:
-        return len(world.log) >= calls or await sagas.status(handle) is not WorkflowExecutionStatus.RUNNING
+        if len(world.log) >= calls:
+            return True
+        world.release(*world.log)
+        return await sagas.status(handle) is not WorkflowExecutionStatus.RUNNING
 
     await until(reached)
-    await asyncio.sleep(pause)
     try:
         await handle.terminate()
     except RPCError:
         assert await sagas.status(handle) is not WorkflowExecutionStatus.RUNNING  # it was faster
+    world.release(*(f"make {thing}" for thing in THINGS))
     return handle, world
 
 
@@ -58,7 +64,6 @@ async def settled(sagas: Sagas, handle: Handle, look: Look) -> SagaState | None:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.usefixtures("toy_worker")
 async def test_terminated_at_random_points(sagas: Sagas, look: Look) -> None:
     """The world is as before each of them, or as after it where Temporal says COMPLETED; nothing happened twice."""
     dice, ends = random.Random(SEED), Counter[str]()

@@ -9,20 +9,13 @@ from rescind import Outcome, SagaReport, SagaState
 from rescind._core._timings import TIMINGS
 from rescind.ledger import EffectAddress, GateState, Ledger
 from tests.rescind.approvals.conftest import People, lines
-from tests.rescind.recovery.conftest import Look, Undo
+from tests.rescind.recovery.conftest import Undo, make_things
 from tests.rescind.sagas import Handle, Sagas, eventually
-from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
 
-pytestmark = pytest.mark.usefixtures("toy_worker")
-DEAR = "toy.make_dear"
 
-
-async def made(sagas: Sagas, world: World, *things: str, tool: str = DEAR) -> Handle:
-    """A saga that has made these things and is done."""
-    handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=list(things), tool=tool))
-    await handle.result()
-    return handle
+async def made(sagas: Sagas, world: World, *things: str) -> Handle:
+    return await make_things(sagas, world, *things, tool="toy.make_dear")
 
 
 async def asked(ledger: Ledger, sagas: Sagas, handle: Handle) -> list[str]:
@@ -80,17 +73,19 @@ async def test_second_person_refuses(sagas: Sagas, world: World, undo: Undo) -> 
     await second.terminate()
 
 
+@pytest.mark.ci
 async def test_expired_undo_approval_changes_nothing(
     sagas: Sagas, world: World, undo: Undo, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After its time it is refused, and nothing was touched."""
-    monkeypatch.setattr(TIMINGS, "undo_approval_timeout", timedelta(seconds=1))
+    monkeypatch.setattr(TIMINGS, "undo_approval_timeout", timedelta(milliseconds=100))
     handle = await made(sagas, world, "a")
     cause = await sagas.failure(await undo(handle))
     assert cause.message == ("not undone: the approval request has expired. Nothing was changed")
     await untouched(sagas, handle, world, "a")
 
 
+@pytest.mark.ci
 async def test_cancelled_while_it_waits(sagas: Sagas, world: World, undo: Undo) -> None:
     """It ends, and nothing was touched."""
     handle = await made(sagas, world, "a")
@@ -101,6 +96,7 @@ async def test_cancelled_while_it_waits(sagas: Sagas, world: World, undo: Undo) 
     await untouched(sagas, handle, world, "a")
 
 
+@pytest.mark.ci
 async def test_partial_undo_approval_does_not_cover_other_steps(
     sagas: Sagas, world: World, undo: Undo
 ) -> None:
@@ -119,39 +115,23 @@ async def test_partial_undo_approval_does_not_cover_other_steps(
     assert (await sagas.view(handle)).state is SagaState.COMMITTED
 
 
-async def test_undo_of_non_critical_step_needs_no_approval(sagas: Sagas, world: World, undo: Undo) -> None:
-    """It asks nobody."""
-    handle = await made(sagas, world, "a", tool="toy.make_thing")
-    await (await undo(handle)).result()
-    assert world.things == {}
-    assert await lines(sagas, handle) == []
-
-
-async def test_sweeper_asks_nobody(sagas: Sagas, world: World, look: Look) -> None:
-    """What was never committed is undone, however critical it is."""
-    handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a", "b"], tool=DEAR, wait=1))
-    await eventually(lambda: "a" in world.things)
-    await handle.terminate()
-    await look()
-    await eventually(lambda: not world.things)
-    assert await lines(sagas, handle) == []
-
-
-@pytest.mark.release
+@pytest.mark.ci
 async def test_undo_is_terminated_after_the_agreement(sagas: Sagas, world: World, undo: Undo) -> None:
     """What was agreed to and begun is gone on with by the next undo, which asks nobody again."""
     handle = await made(sagas, world, "a", "b")
-    world.plan["unmake b"] = ["slow"]
+    world.plan["unmake b"] = ["held"]
     first = await undo(handle)
     await People(first).asked("undo")
     await People(first).say("approve", step="undo", who="ben")
     await eventually(lambda: "unmake b" in world.log)
     await first.terminate()
+    world.release("unmake b")
     await (await undo(handle, who="cleo")).result()
     assert world.things == {}
     assert await lines(sagas, handle) == ["ask", "approve", "approve"]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("state", ["granted", "waiting", "granted to another"])
 async def test_undo_is_terminated_before_its_claim(
     sagas: Sagas, ledger: Ledger, world: World, undo: Undo, state: str

@@ -32,12 +32,14 @@ from rescind._core.ledger._search import SagaFilter, SagaSearch
 from rescind._core.recovery._history_scan import HistoryScan
 from rescind._core.recovery._ledger_rebuild import LedgerRebuilder
 from rescind.evidence import Refused
-from rescind.ledger import Ledger, install
+from rescind.ledger import Ledger
 from rescind.reconciliation import reconciliation_id
 from tests.rescind.encryption.vault import make_keys
+from tests.rescind.namespaces import define_task_queue
+from tests.rescind.recovery.staged import install_ledger
 from tests.rescind.sagas import Handle, Sagas, eventually, until
-from tests.support.app import define_worker
-from tests.support.databases import create_database
+
+pytestmark = pytest.mark.ci
 
 KEYS = make_keys("reasons")
 SEEN: defaultdict[str, list[UndoReason]] = defaultdict(list)
@@ -168,9 +170,7 @@ class TakeSeats:
 @pytest.fixture(scope="module")
 def own_dsn(stack_environment: dict[str, str]) -> str:
     """A separate ledger, because other tests could not read its encrypted rows."""
-    admin_dsn, dsn = create_database(stack_environment)
-    install(admin_dsn, workers=["rescind_ledger_worker"], readers=["rescind_ledger_worker"])
-    return dsn
+    return install_ledger(stack_environment)[1]
 
 
 @pytest.fixture(scope="module")
@@ -184,11 +184,8 @@ async def ledger(own_dsn: str):
         yield opened
 
 
-worker = define_worker(
-    autouse=True,
-    workflows=[TakeSeats],
-    activities=[print_ticket, drop_ticket, print_pass, drop_pass],
-    max_cached_workflows=50,
+task_queue = define_task_queue(
+    workflows=[TakeSeats], activities=[print_ticket, drop_ticket, print_pass, drop_pass]
 )
 
 
@@ -274,8 +271,7 @@ async def test_repair_restores_the_reasons_of_steps_and_the_labels(sagas: Sagas,
     """An empty ledger stands for one that has lost all the saga's writes."""
     since = datetime.now(UTC)
     saga = await sagas.saga_id(await finish(sagas, "lost savepoint"))
-    namespace_id, (admin_dsn, dsn) = saga.partition("/")[0], create_database(stack_environment)
-    await asyncio.to_thread(install, admin_dsn, workers=["rescind_ledger_worker"])
+    namespace_id, (admin_dsn, dsn) = saga.partition("/")[0], install_ledger(stack_environment)
     async with Ledger(dsn, connections=1, keys=KEYS) as ledger:
         await ledger.force_repair(namespace_id, timedelta(minutes=1), "anna")
 

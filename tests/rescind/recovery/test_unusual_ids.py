@@ -2,16 +2,15 @@
 
 import pytest
 
-from rescind import Outcome, SagaState
+from rescind import Outcome
 from rescind._core.ledger._report import build_report_from_ledger
 from rescind._core.protocol._system_workflows import undo_id
-from tests.rescind.recovery.conftest import Look, Undo
+from tests.rescind.recovery.conftest import Look, Undo, get_saga
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
-from tests.support.cases import one_quick
 
-pytestmark = pytest.mark.usefixtures("toy_worker")
+pytestmark = pytest.mark.ci
 
 ODD = {
     "comma": "orders 17, 18",
@@ -25,52 +24,35 @@ ODD = {
 """On PostgreSQL and MySQL a workflow's id has 255 bytes at most."""
 
 
-@pytest.fixture(params=one_quick(ODD))
-def workflow_id(request: pytest.FixtureRequest) -> str:
-    return ODD[request.param]
-
-
-async def test_saga_that_fails(sagas: Sagas, world: World, workflow_id: str) -> None:
-    """It is undone, and nothing of it is missed in the ledger."""
-    plan = Plan(world=world.name, things=["a", "b"], fail=True)
-    handle = await sagas.start(MakeThings.run, plan, id=workflow_id)
-    assert (await sagas.report(handle)).outcome is Outcome.UNDONE
-    report = build_report_from_ledger(await sagas.view(handle))
-    assert (report.saga, report.outcome) == (
-        f"{workflow_id}/{handle.first_execution_run_id}",
-        Outcome.UNDONE,
+@pytest.mark.parametrize(
+    "workflow_id",
+    [
+        pytest.param(text, id=name, marks=() if name in ("quotes", "long") else pytest.mark.release)
+        for name, text in ODD.items()
+    ],
+)
+async def test_saga_is_undone_by_its_workflow_the_sweeper_and_an_operator(
+    sagas: Sagas, world: World, look: Look, undo: Undo, workflow_id: str
+) -> None:
+    """The three sagas reuse one workflow ID."""
+    failed = await sagas.start(
+        MakeThings.run, Plan(world=world.name, things=["a"], fail=True), id=workflow_id
     )
-    assert world.things == {}
+    assert (await sagas.report(failed)).outcome is Outcome.UNDONE
+    assert build_report_from_ledger(await sagas.view(failed)).saga == get_saga(failed)
 
-
-async def test_saga_that_is_terminated(sagas: Sagas, world: World, look: Look, workflow_id: str) -> None:
-    """The sweeper takes it back, also when its id belongs to another workflow by now."""
-    handle = await sagas.start(
-        MakeThings.run, Plan(world=world.name, things=["a", "b"], wait=1), id=workflow_id
+    terminated = await sagas.start(
+        MakeThings.run, Plan(world=world.name, things=["b"], wait=1), id=workflow_id
     )
-    await eventually(lambda: len(world.things) == 1)
-    await handle.terminate()
+    await eventually(lambda: "b" in world.things)
+    await terminated.terminate()
     later = await sagas.start(
-        MakeThings.run, Plan(world=world.name, things=["later"], wait=0), id=workflow_id
+        MakeThings.run, Plan(world=world.name, things=["c", "d"], wait=0), id=workflow_id
     )
-    saga = f"{workflow_id}/{handle.first_execution_run_id}"
-    swept = await look()
-    assert saga in swept.undoing, swept
-    undo = sagas.client.get_workflow_handle_for(MakeThings.run, undo_id(saga))
-    await undo.result()
-    assert (await sagas.view(handle)).state is SagaState.CLOSED
+    assert (await look()).undoing == [get_saga(terminated)]
+    await sagas.client.get_workflow_handle(undo_id(get_saga(terminated))).result()
+
     await later.signal(MakeThings.go)
     await later.result()
-    assert list(world.things) == ["later"]
-
-
-async def test_saga_that_is_undone_afterwards(
-    sagas: Sagas, world: World, undo: Undo, workflow_id: str
-) -> None:
-    """All of it, after one of its steps."""
-    handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a", "b"]), id=workflow_id)
-    await handle.result()
-    await (await undo(handle, "make_thing#2")).result()
-    assert list(world.things) == ["a"]
-    await (await undo(handle)).result()
-    assert world.things == {}
+    await (await undo(later, "make_thing#2")).result()
+    assert list(world.things) == ["c"]

@@ -306,7 +306,7 @@ async def test_pinned_steps_are_undone_by_their_version_until_it_has_no_workers(
                 assert (await wait_for_outcome(order) == "completed") is (end == "ok")
             await shop.sweep()
             undone = await shop.run_command("undo", committed.id)
-            assert undone.returncode == 0, undone.stdout + undone.stderr
+            assert undone.code == 0, undone.out + undone.err
             await eventually(lambda: shop.pager.was_alerted(stuck), within=90)
             reconciliation = shop.client.get_workflow_handle(
                 reconciliation_id(f"{stuck.id}/{stuck.result_run_id}")
@@ -333,9 +333,9 @@ async def test_pinned_steps_are_undone_by_their_version_until_it_has_no_workers(
                 TIMINGS, "max_worker_poll_interval", timedelta()
             )  # or its last polls would count
             undone = await shop.run_command("undo", late.id)
-            assert undone.returncode == 0, undone.stdout + undone.stderr
+            assert undone.code == 0, undone.out + undone.err
             assert _list_builds(late, "recall") == ["v2", "v2"]
-            for text in (*await _read_details(shop, late), undone.stdout):
+            for text in (*await _read_details(shop, late), undone.out):
                 assert all(version in str(text) for version in ("shop.v1", "shop.v2"))
 
 
@@ -406,10 +406,10 @@ async def test_undo_waiting_for_a_stopped_current_version_moves_to_the_steps_own
             assert _list_builds(order, "void") == ["v1"]
 
 
-@pytest.mark.release
+@pytest.mark.ci
 @pytest.mark.timeout(400)
 @pytest.mark.usefixtures("expired")
-@pytest.mark.parametrize("may_describe", [True, False])
+@pytest.mark.parametrize("may_describe", [True, pytest.param(False, marks=pytest.mark.release)])
 async def test_pinned_parent_sends_an_upgraded_childs_step_to_the_newer_version(
     stack_environment: dict[str, str], ledger_dsn: str, monkeypatch: pytest.MonkeyPatch, *, may_describe: bool
 ) -> None:

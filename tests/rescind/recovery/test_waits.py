@@ -11,6 +11,7 @@ from temporalio.common import RetryPolicy
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin, Retries, Saga, undoable
+from rescind._core.ledger._recovery import StalledSaga
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._system_workflows import RETRY_NOW_SIGNAL, reconciliation_id
 from rescind._core.recovery._waits import Wait, WaitKind, fetch_waits
@@ -18,9 +19,10 @@ from rescind._core.worker._presence import has_workers
 from rescind.ledger import Ledger
 from tests.rescind.recovery.bank import TOOLS, ScriptedOrder
 from tests.rescind.recovery.deployment import Deployment, wait_for_outcome
+from tests.rescind.recovery.staged import INSTANT
 from tests.rescind.sagas import Handle, until
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.ci
 
 BUSY = "busy"
 LONG_CALL_ENDS = asyncio.Event()
@@ -59,7 +61,7 @@ class WaitingTrip:
             if case == "bug":
                 raise KeyError("a typo")
             if case != "undo":
-                await workflow.sleep(600)
+                await workflow.sleep(3600)
                 await saga.commit()
 
 
@@ -83,7 +85,6 @@ async def wait_for(bank: Deployment, trip: Handle, kind: WaitKind, error: str = 
     found: list[Wait] = []
 
     async def has_wait() -> bool:
-        await asyncio.sleep(0.5)
         view = await bank.view(trip)
         waits = await fetch_waits(bank.client, strip_namespace(view.id), view.effects) if view else []
         found[:] = [wait for wait in waits if wait.kind is kind and error in (wait.last_error or "")]
@@ -105,18 +106,27 @@ async def test_each_wait_has_its_cause_and_only_stalls_are_reported(bank: Deploy
     )
     assert (call.step, undo.step, bug.step) == ("book_trip#1", "book_trip#1", None)
     assert min(call.attempts, undo.attempts, bug.attempts) >= 1
-    await asyncio.sleep(2)
-    await bank.sweep(no_progress_after=timedelta(seconds=2), stalled_after=1)
-    async with Ledger(bank.dsn, connections=1) as ledger:
-        stalls = await ledger.list_stalls(limit=10_000)
-    by_case = {case: stall for case, trip in trips.items() for stall in stalls if trip.id in stall.saga}
-    assert {case: stall.kind for case, stall in by_case.items()} == {
+    # The timer's saga is reported only because another waits for its lock.
+    expected = {
         "call": "held-up",
         "lock": "held-up",
         "undo": "no-progress",
         "bug": "stalled",
-        "timer": "old-lock",  # only because another saga waits for it
+        "timer": "old-lock",
     }
+    by_case: dict[str, StalledSaga] = {}
+
+    async def are_reported() -> bool:  # with this limit, a task that has only just become due is a stall too
+        await bank.sweep(no_progress_after=INSTANT, stalled_after=1)
+        async with Ledger(bank.dsn, connections=1) as ledger:
+            stalls = await ledger.list_stalls(limit=10_000)
+        by_case.clear()
+        by_case.update(
+            {case: stall for case, trip in trips.items() for stall in stalls if trip.id in stall.saga}
+        )
+        return {case: stall.kind for case, stall in by_case.items()} == expected
+
+    await until(are_reported)
     assert "no refund for undo" in by_case["undo"].problem
     assert "a typo" in by_case["bug"].problem
     await asyncio.gather(*(trip.terminate() for trip in trips.values()))

@@ -1,7 +1,6 @@
 """A namespace and a ledger of a test's own."""
 
 import asyncio
-import os
 import uuid
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
@@ -16,7 +15,7 @@ from temporalio.worker import Worker
 
 from rescind import RescindPlugin
 from tests.rescind.encryption import vault
-from tests.support.forked import run
+from tests.rescind.recovery.deployment import run_rescind
 
 QUEUE = "vault"
 
@@ -46,7 +45,7 @@ class Deployment:
             yield client
 
     async def cli(self, *arguments: str, code: int = 0) -> str:
-        result = await asyncio.to_thread(run, ["-m", "rescind", *arguments], os.environ | self.environment)
+        result = await run_rescind(arguments, self.environment)
         assert result.code == code, result
         return result.err if code else result.out
 

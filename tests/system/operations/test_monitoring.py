@@ -31,6 +31,8 @@ from tests.rescind.encryption import vault
 from tests.rescind.sagas import until
 from tests.system.operations.deployment import QUEUE, Deployment
 
+pytestmark = pytest.mark.ci
+
 RULES = ROOT / "deploy/prometheus/rules.yml"
 PAGE = text("docs/monitoring.md")
 
@@ -131,7 +133,6 @@ async def test_stuck_saga_fires_an_alert(
     assert names >= {name.removesuffix("_bucket") for name in re.findall(r"rescind_\w+", RULES.read_text())}
 
 
-@pytest.mark.release
 async def test_ledger_spans_nest_under_activities_and_leak_no_data(
     deployment: Deployment, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -23,7 +23,7 @@ from tests.rescind.sagas import until
 from tests.support.forked import run
 from tests.system.operations.deployment import QUEUE, Deployment, reset_and_fail
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 
 
 @workflow.defn(sandboxed=False)
@@ -124,6 +124,7 @@ async def test_documented_archive_function_runs(deployment: Deployment, tmp_path
     assert await sample["archive"](deployment.environment["RESCIND_LEDGER_ADMIN_DSN"], tmp_path / "file") == 0
 
 
+@pytest.mark.release
 def test_retention_benchmark_runs_and_prints_results() -> None:
     result = run(["-m", "benchmarks.retention", "250"], os.environ)
     assert (result.code, result.out.count("| 250 |")) == (0, 3), result

@@ -1,0 +1,184 @@
+"""A ledger is rebuilt from Temporal's histories. An empty ledger stands for one that has lost every write."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import psycopg
+import pytest
+
+from rescind._core._timings import TIMINGS
+from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
+from rescind._core.recovery._failover import repair_ledger
+from rescind._core.recovery._history_scan import HistoryScan
+from rescind._core.recovery._keep import KeepSagaInput, KeepSagaWorkflow
+from rescind._core.recovery._ledger_rebuild import reconcile_restored_ledger
+from rescind._core.worker._workflow_status import list_runs
+from rescind.cli._connection import fetch_namespace_id
+from rescind.ledger import Ledger, LedgerBehind
+from rescind.recovery import UndoSagaInput, start_undo
+from tests.rescind.recovery.bank import Account
+from tests.rescind.recovery.conftest import get_saga
+from tests.rescind.recovery.deployment import Deployment, list_charges, resume, wait_for_outcome
+from tests.rescind.recovery.staged import install_ledger
+from tests.rescind.sagas import Handle, eventually, until
+
+Orders = dict[str, Handle]
+
+
+@pytest.fixture(autouse=True)
+def no_other_workers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A repair need not wait for their reports, and the tests wait for visibility themselves."""
+    monkeypatch.setattr(TIMINGS, "failover_report_seconds", 0)
+
+
+async def wait_until_listed(bank: Deployment, workflow_ids: set[str]) -> None:
+    async def are_listed() -> bool:
+        return workflow_ids <= {run.execution.workflow_id async for run in list_runs(bank.client, "")}
+
+    await until(are_listed)
+
+
+@pytest.fixture(scope="module")
+async def bank(stack_environment: dict[str, str], ledger_dsn: str) -> Deployment:
+    return await Deployment.create(stack_environment, ledger_dsn)
+
+
+@pytest.fixture(scope="module")
+async def orders(bank: Deployment) -> AsyncIterator[Orders]:
+    """One saga for each kind of write that a repair restores."""
+
+    async def undo(name: str, **fields: Any) -> Handle:
+        params = UndoSagaInput(
+            saga=get_saga(orders[name]), who="anna", why="returned", committed=True, **fields
+        )
+        await wait_for_outcome(undoing := await start_undo(bank.client, params, join=False))
+        return undoing
+
+    reply = asyncio.Event()
+    async with bank.run_worker(), Ledger(bank.dsn, connections=1) as ledger:
+        orders = {
+            "sealed": await bank.start("charge"),
+            "failed": await bank.start("charge", "fail"),
+            "waived": await bank.start("wire"),
+            "partial": await bank.start("charge", "charge"),
+            "approved": await bank.start("payout"),
+            "asking": await bank.start("payout"),
+            "flying": await bank.start("wire", account=Account(reply=reply)),
+            "open": await bank.start_and_wait("charge", "wait", locks=["vault"]),
+            "keyed": await bank.start_and_wait("charge", key="k"),
+            "kept": await bank.start_and_wait("charge", "wait"),
+            "conflict": await bank.start_and_wait("hold", "wait", "fail"),
+            "overwriting": await bank.start("hold"),
+        }
+        namespace_id = await fetch_namespace_id(bank.client)
+        for name in ("approved", "asking"):
+            await until(lambda name=name: ledger.gates(f"{namespace_id}/{orders[name].id}"))
+        await orders["approved"].execute_update("approve", {"step": "payout#1", "who": "ben"})
+        for name in ("sealed", "failed", "waived", "partial", "approved", "overwriting"):
+            await wait_for_outcome(orders[name])
+        await resume(orders["conflict"])
+        decision = KeepSagaInput(saga=get_saga(orders["kept"]), who="anna", note="ours")
+        await bank.client.execute_workflow(
+            KeepSagaWorkflow.run, decision, id="keep", task_queue=OPERATIONS_QUEUE
+        )
+        undos = [await undo("waived", let_stand=("wire#1",)), await undo("partial", steps=("charge#2",))]
+        await eventually(lambda: bool(list_charges(orders["flying"])))
+        await wait_until_listed(bank, {"keep", *(handle.id for handle in (*orders.values(), *undos))})
+        yield orders
+        reply.set()
+
+
+async def summarize(dsn: str, orders: Orders) -> dict[str, Any]:
+    """Return what recovery relies on in each saga's records."""
+    summary: dict[str, Any] = {}
+    async with Ledger(dsn, connections=1) as ledger:
+        for name, order in orders.items():
+            [saga] = await ledger.sagas_of(order.id) or [None]
+            view = saga and await ledger.show(saga.id)
+            summary[name] = view and {
+                "saga": (view.state, view.epoch, view.part),
+                "steps": [
+                    (row.key, row.seq, row.state, row.request, row.result, row.changed)
+                    for row in view.effects
+                ],
+                "unproven": [bool(row.unproven) for row in view.effects],
+                "grades": [row.restoration and row.restoration["grade"] for row in view.effects],
+                "locks": [lock.state for lock in await ledger.locks() if lock.saga == view.id],
+                "requests": [gate.digest for gate in await ledger.gates(view.id)],
+                "approvers": [line.body["who"] for line in view.journal if line.event == "approve"],
+            }
+            assert not view or not (await ledger.verify(view.id)).differences
+    return summary
+
+
+async def test_repair_restores_what_the_original_ledger_has(
+    bank, orders, stack_environment, monkeypatch
+) -> None:
+    """A second repair finds nothing missing."""
+    monkeypatch.setattr(TIMINGS, "tool_settings_seconds", 0)
+    dsn, namespace_id = install_ledger(stack_environment)[1], await fetch_namespace_id(bank.client)
+    original = await summarize(bank.dsn, orders)
+
+    async with Ledger(dsn, connections=1) as ledger:
+        for is_first in (True, False):
+            restored = await repair_ledger(
+                bank.client, ledger, namespace_id, "anna", forced=timedelta(hours=1)
+            )
+
+            assert await summarize(dsn, orders) == original
+            assert (get_saga(orders["open"]) in restored) is is_first
+            assert not (await ledger.watch_timeline(namespace_id)).is_paused
+
+        assert (await ledger.look_again([f"{namespace_id}/{get_saga(orders['flying'])}"]))[0].in_flight > 0
+
+
+async def test_scan_returns_only_the_steps_that_were_active_since_the_last_surviving_write(
+    bank, orders
+) -> None:
+    found = await HistoryScan(bank.client, datetime.now(UTC)).run()
+
+    assert {activity.saga for activity in found if activity.role} == {get_saga(orders["flying"])}
+
+
+async def test_restored_backup_keeps_commits_and_doubts_the_steps_of_other_sagas(
+    bank, orders, stack_environment
+) -> None:
+    dsn, namespace_id = install_ledger(stack_environment)[1], await fetch_namespace_id(bank.client)
+    async with Ledger(dsn, connections=1) as ledger:
+        with pytest.raises(LedgerBehind):
+            await ledger.compare(namespace_id, 5, is_look=False)
+
+        marked = await reconcile_restored_ledger(bank.client, ledger, namespace_id)
+
+    doubted = {"open": "charge#1", "flying": "wire#1", "conflict": "hold#1"}
+    assert marked == {f"{get_saga(orders[name])}/{step}": "in_doubt" for name, step in doubted.items()}
+    ended = {name: orders[name] for name in ("sealed", "keyed", "kept", "waived", "partial")}
+    assert await summarize(dsn, ended) == await summarize(bank.dsn, ended)
+    assert (await summarize(dsn, {"open": orders["open"]}))["open"]["locks"] == ["held"]
+
+
+async def test_worker_repairs_the_ledger_after_a_failover_and_recovers_its_sagas(
+    stack_environment, ledger_dsn
+) -> None:
+    """A changed timeline stands in for the promotion of a standby, which test_failover.py performs."""
+    bank = await Deployment.create(stack_environment, ledger_dsn)
+    async with bank.run_worker():
+        failing, terminated = [await bank.start_and_wait("charge", "wait", "fail") for _ in range(2)]
+        await terminated.terminate()
+    await wait_until_listed(bank, {failing.id, terminated.id})
+    admin_dsn, dsn = install_ledger(stack_environment)
+    async with Ledger(dsn, connections=1) as ledger:
+        await ledger.watch_timeline(await fetch_namespace_id(bank.client), "worker")
+    with psycopg.connect(admin_dsn) as connection:
+        connection.execute(
+            "update rescind.watermark set timeline = 'old', complete_at = now() - interval '1h'"
+        )
+
+    async with (standby := replace(bank, dsn=dsn)).run_worker():
+        await standby.wait_for_states(terminated, "closed", "undone")
+        assert await resume(failing) == "SagaUndone"
+
+    assert list_charges(failing) == list_charges(terminated) == []
