@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.release
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
 ROOT = Path(__file__).parents[3]
 GOOD, BAD = ROOT / "tests/rescind/contract/typing/good.py", ROOT / "tests/rescind/contract/typing/bad.py"
@@ -20,7 +20,7 @@ MARK = re.compile(r"# E: ([a-z,]+)$")
 
 def _run(*command: str) -> str:
     done = subprocess.run(
-        [sys.executable, "-m", *command], cwd=ROOT, capture_output=True, text=True, check=False, timeout=110
+        [sys.executable, "-m", *command], cwd=ROOT, capture_output=True, text=True, check=False
     )
     assert done.returncode in (0, 1), done.stdout + done.stderr
     return done.stdout

@@ -12,6 +12,7 @@ A script is a sequence of calls, separated by semicolons, in a namespace of its 
 - `(this | that)` repeats the script for each alternative.
 """
 
+import hashlib
 import inspect
 import json
 import re
@@ -69,6 +70,7 @@ DEFAULTS = {
     "cancel_out": {"restoration": Restoration.exact()},
     "record_overlapping_call": {"compensation": "refund", "repeated": Restoration.unverified("twice")},
     "record_stall": {"kind": "kind", "problem": "problem", "action": "action"},
+    "browse_saga": {"limit": 9},
     "force_repair": {"since": timedelta()},
 }
 """The arguments that scripts may omit, by method. Those under `*` apply wherever they are required."""
@@ -191,7 +193,8 @@ class Script:
         values = (
             {name: context[name] for name in required if name in context} | DEFAULTS.get(method, {}) | options
         )
-        values |= {name: self.namespace for name in ("prefix", "namespace_id") if name in parameters}
+        scope = {"prefix": f"{self.namespace}/", "namespace_id": self.namespace}
+        values |= {name: value for name, value in scope.items() if name in parameters}
         values |= zip([name for name in parameters if name not in (*values, "self")], args, strict=False)
         for name, value in values.items():
             if isinstance(kind := getattr(parameters.get(name), "annotation", None), EnumType):
@@ -290,6 +293,25 @@ class Script:
         at = self._get_address()
         await self.ledger._call_function(bytes, "withdraw_attempt", at.saga, at.key, at.call_id)
 
+    async def fail_over(self) -> None:
+        """Make the recorded timeline differ from the server's, as after the promotion of a standby."""
+        await self._call("watch_timeline", "worker")
+        self.connection.execute(
+            "update watermark set timeline = 'earlier' where namespace = %s", [self.namespace]
+        )
+
+    async def declare_lossless(self) -> str | None:
+        """Call the SQL function directly, because the method first waits for the workers' reports."""
+        timeline = (await self._call("watch_timeline")).timeline
+        return await self.ledger._call_for_value(
+            str | None, "declare_lossless", self.namespace, timeline, "anna"
+        )
+
+    async def record_conflict(self, other: str) -> str | None:
+        """Record that the compensation found the call of the `other` saga's step in its way."""
+        key = f"{self._get_id(other).partition('/')[2]}/{self.step}"
+        return await self._call("record_conflict", hashlib.sha256(key.encode()).hexdigest()[:32])
+
     async def resume(self) -> bool:
         """Finish the repair of the current timeline."""
         return await self._call("finish_repair", (await self._call("watch_timeline")).timeline)
@@ -304,6 +326,16 @@ class Script:
         """Restore an attempt from the memory of its worker."""
         step = RestoredStep(tool="tool", origin={}, attempt=attempt, in_flight=HOUR)
         return await self.ledger.restore_attempt(self._get_address(), step, before)
+
+    async def complete_effect(self) -> None:
+        """Add the settings of a tool whose provider may act two hours late."""
+        (effect,) = await self._call("list_incomplete", "queue", ["tool"])
+        settings = {"version": 3, "repeat": "looked_up", "late": 2 * HOUR, "origin": {}}
+        await self.ledger.complete_effect(effect, settings)
+
+    async def restore_locks(self, on: str) -> None:
+        """Restore the lock and the resource of a `write`."""
+        await self._call("restore_locks", StepIsolation((on,), lock=True, detects_conflicts=True))
 
     async def report_attempt(self, number: int) -> None:
         """Report that a worker knows what became of an activity attempt."""

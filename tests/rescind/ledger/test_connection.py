@@ -3,13 +3,11 @@
 import asyncio
 from collections.abc import Callable, Iterator
 
-import psycopg
 import pytest
 
-from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Go, Ledger, LedgerUnavailable, install
 from tests.rescind.ledger.postgres import Server
-from tests.rescind.ledger.steps import begin, begin_admitted_attempt, wait_until_blocked
+from tests.rescind.ledger.steps import begin, begin_admitted_attempt
 
 pytestmark = pytest.mark.ci
 
@@ -34,7 +32,6 @@ async def test_restart_between_two_statements(own_server: Server, address: At) -
         assert [type(answer) for answer in answers] == [Go] * 4
 
 
-@pytest.mark.release
 async def test_server_that_is_down(own_server: Server, address: At) -> None:
     """Begin fails saying that nothing was begun, and works again when the server is back."""
     async with Ledger(own_server.dsn("ledger", "worker"), connections=2) as ledger:
@@ -44,23 +41,3 @@ async def test_server_that_is_down(own_server: Server, address: At) -> None:
             await begin(ledger, address("b"))
         await asyncio.to_thread(own_server.start)
         assert isinstance(await begin(ledger, address("b")), Go)
-
-
-async def test_connection_that_is_ended_during_a_statement(own_server: Server, address: At) -> None:
-    """A statement that the server ended before it was done is sent again, and runs once."""
-    at = address()
-    async with Ledger(own_server.dsn("ledger", "worker"), connections=2) as ledger:
-        await begin_admitted_attempt(ledger, at)
-        with psycopg.connect(own_server.dsn("ledger"), autocommit=False) as blocker:
-            blocker.execute("select from rescind.saga where id = %s for update", (at.saga,))
-            waiting = asyncio.ensure_future(ledger.finish(at, 1, AttemptOutcome.APPLIED))
-            await wait_until_blocked(blocker, waiting)
-            with psycopg.connect(own_server.dsn("ledger"), autocommit=True) as killer:
-                killer.execute(
-                    "select pg_terminate_backend(pid) from pg_stat_activity"
-                    " where usename = 'worker' and wait_event_type = 'Lock'"
-                )
-        assert (await waiting).state == "applied"
-        view = await ledger.show(at.saga)
-        assert view is not None
-        assert [line.event for line in view.journal] == ["begin", "finish"]

@@ -8,7 +8,7 @@ import psycopg
 import pytest
 
 from rescind._core.ledger._routes import WorkerRoute
-from rescind._core.protocol._operator_input import Identity, IdentityMethod
+from rescind._core.protocol._operator_input import AcceptedProof, Identity, IdentityMethod
 from rescind._core.protocol._states import OperatorAction
 from rescind.ledger import EffectAddress, GateState, Go, Ledger, LookupFinding, Refusal, UndoGo
 from tests.rescind.ledger.steps import applied, begin, stuck
@@ -39,6 +39,14 @@ async def test_decision_is_graded_by_the_lookup_and_journaled(
     assert view.effects[0].restoration == {"grade": grade, "detail": detail}
     entry = view.journal[-1].body
     assert (entry["who"], entry.get("seen", {}).get("words")) == ("anna", seen and seen.words)
+
+
+async def test_proof_is_used_by_the_decision_that_carried_it(ledger: Ledger, address: At) -> None:
+    await stuck(ledger, at := address())
+    proof = AcceptedProof(id="used", use="resolve", statement="statement", signature="signature")
+    anna = Identity(name="anna", method=IdentityMethod.SSH, proof=proof)
+    await ledger.resolve(at, OperatorAction.WAIVE, who=anna)
+    assert [await ledger.find_proof(at.saga, name) for name in ("used", "unused")] == [anna, None]
 
 
 async def test_race_with_a_step_and_a_rollback_has_one_winner(ledger: Ledger) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from rescind._core._timings import TIMINGS
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import EffectAddress, EffectFenced, Go, Ledger, LedgerUnavailable
+from rescind.ledger import EffectAddress, EffectFenced, Go, Ledger, LedgerError, LedgerUnavailable
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import begin, begin_admitted_attempt, wait_until_blocked
 
@@ -72,6 +72,55 @@ async def test_cancelled_statement_completes_and_next_gets_new_connection(
     assert again.state == "applied"
     assert view is not None
     assert [line.event for line in view.journal] == ["begin", "finish"]
+
+
+async def test_statement_whose_connection_is_ended_is_resent_and_runs_once(
+    one_connection: Ledger, admin_dsn: str, address: At
+) -> None:
+    at = address()
+    async with one_connection as ledger:
+        await begin_admitted_attempt(ledger, at)
+        with psycopg.connect(admin_dsn) as blocker:
+            blocker.execute("select from rescind.saga where id = %s for update", (at.saga,))
+            await wait_until_blocked(blocker, waiting := asyncio.ensure_future(begin(ledger, address("b"))))
+            blocker.execute(
+                "select pg_terminate_backend(pid, 60000) from pg_locks"
+                " where not granted and pg_backend_pid() = any (pg_blocking_pids(pid))"
+            )
+        assert (await waiting).attempt == 1
+
+
+@pytest.mark.parametrize(
+    ("sqlstate", "ran", "sent"),
+    [
+        *((code, False, 1) for code in ("40001", "40P01", "55P03", "57014")),
+        *((code, False, 2) for code in ("57P01", "57P03", "57P05", "25006")),
+        *((code, None, 1) for code in ("08006", "40003", "53100", "57P02", "58030", "XX000")),
+        ("22012", "rejected", 1),
+    ],
+)
+async def test_error_says_whether_the_statement_ran_and_only_a_certain_no_is_resent(
+    admin_dsn: str, sqlstate: str, ran: object, sent: int
+) -> None:
+    """A sequence counts the executions, because it is not rolled back."""
+    with psycopg.connect(admin_dsn, autocommit=True) as connection:
+        connection.execute(f"create sequence sent_{sqlstate}".encode())
+        async with Ledger(admin_dsn, connections=1) as ledger:
+            with pytest.raises(LedgerError) as caught:
+                await ledger._execute_with_retry(
+                    f"do $$ begin perform nextval('sent_{sqlstate}'); raise using errcode = '{sqlstate}'; end $$"
+                )
+        [(count,)] = connection.execute(f"select last_value from sent_{sqlstate}".encode())
+    assert (getattr(caught.value, "ran", "rejected"), count) == (ran, sent)
+
+
+@pytest.mark.parametrize(
+    ("default", "used"), [("off", "on"), ("local", "on"), ("remote_apply", "remote_apply")]
+)
+def test_call_commits_durably_whatever_the_default(admin_dsn: str, default: str, used: str) -> None:
+    with psycopg.connect(admin_dsn, options=f"-c synchronous_commit={default}") as connection:
+        connection.execute("select rescind.prepare_call()")
+        assert connection.execute("show synchronous_commit").fetchone() == (used,)
 
 
 async def test_more_statements_than_connections(one_connection: Ledger, address: At) -> None:

@@ -114,7 +114,7 @@ async def test_namespace_at_which_no_sweeper_looks(ledger: Ledger) -> None:
     lonely, hour = f"lonely-{uuid.uuid4()}", timedelta(hours=1)
     at = of(f"{lonely}/workflow/run")
     assert lonely not in await ledger.unattended("namespace", hour)
-    await applied(ledger, at)
+    await stuck(ledger, at)
     assert lonely in await ledger.unattended("namespace", hour)
     assert lonely not in await ledger.unattended(lonely, hour)
     await ledger.compare(lonely, None, is_look=True)

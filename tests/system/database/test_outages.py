@@ -8,7 +8,7 @@ import pytest
 from tests.support.postgres_cluster import DurablePostgres, run_replicated_ledger, wait_until
 from tests.system.database.bank import STEPS, Bank, run_bank
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 
 WAITING_FOR_STANDBY = "select 1 from pg_stat_activity where wait_event = 'SyncRep' and usename = 'worker'"
 
@@ -36,6 +36,7 @@ async def wait_for_retry(bank: Bank, order: str) -> None:
             await asyncio.sleep(0.2)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("point", ["before-image", "charged", "refunded"])
 async def test_outage_outlasts_the_attempt(bank: Bank, server: DurablePostgres, point: str) -> None:
     """The worker records the attempt's outcome when the database is back."""
@@ -70,6 +71,7 @@ async def test_crash_between_the_commit_of_an_attempt_and_its_response(
     assert server.sql("select 1 from rescind.effect where key like 'unacknowledged/%' and unmade > 0")
 
 
+@pytest.mark.release
 async def test_synchronous_failover_fails_no_healthy_saga(stack_environment: dict[str, str]) -> None:
     """One saga is recording a result and another its first attempt. Neither write reaches the standby."""
     with run_replicated_ledger(synchronous=True) as pair:
