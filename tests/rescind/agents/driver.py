@@ -144,11 +144,10 @@ class Text(BaseModel):
 
 @activity.defn
 async def set_text(call: Call[toy.MakeThing]) -> Result:
-    """Set a thing's text to the padding. The text `slow` takes longer, and `meet` waits for a second call."""
+    """Set a thing's text to the padding. The texts `held` and `meet` wait until two calls have set `meet`."""
     request, world = call.request, toy.WORLDS[call.request.world]
     world.log.append(f"set {request.padding}")
-    await asyncio.sleep(request.padding == "slow")
-    while request.padding == "meet" and world.log.count("set meet") < 2:  # noqa: ASYNC110
+    while request.padding in ("held", "meet") and world.log.count("set meet") < 2:  # noqa: ASYNC110
         await asyncio.sleep(0.02)
     await remember(Text(text=world.things[request.name]))
     world.things[request.name] = request.padding

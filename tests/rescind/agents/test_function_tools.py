@@ -21,8 +21,6 @@ from rescind.agents._functions import build_function_definitions
 from rescind.agents.pydantic_ai import _PydanticAICalls
 from rescind.evidence import Refused
 
-pytestmark = pytest.mark.release
-
 ENVIRONMENT = ActivityEnvironment()
 ENVIRONMENT.payload_converter = MixedPayloadConverter()  # as on a worker
 CALLS: list[Any] = []

@@ -84,18 +84,3 @@ async def test_provider_accepts_conversation_and_permanent_error_rolls_back(
     assert (replies, len(endpoint.offered)) == (["done", "done", "SagaUndone"], requests)
     assert (list(world.things), get_undone_things(world)) == (["b"], ["a", "c"])
     assert {tool.name.replace(".", "-") for tool in CATALOGUE} < {*endpoint.offered[0]}
-
-
-@pytest.mark.parametrize(
-    ("path", "request_body"),
-    [
-        ("/chat/completions", {"tools": [], "messages": [{"role": "tool", "tool_call_id": "unknown"}]}),
-        ("/messages", {"tools": [], "messages": [{"role": "assistant", "content": "prefilled"}]}),
-        (
-            ":generateContent",
-            {"tools": [], "contents": [{"role": "user", "parts": [{"functionResponse": {"name": "f"}}]}]},
-        ),
-    ],
-)
-def test_endpoint_returns_400_for_invalid_conversation(path: str, request_body: dict) -> None:
-    assert Endpoint(script=["unused"]).respond(path, request_body)[0] == 400

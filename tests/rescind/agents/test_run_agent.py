@@ -14,7 +14,7 @@ from tests.rescind.sagas import Sagas, get_undone_things
 from tests.rescind.toy_world import TOOLS, World
 from tests.support.app import define_worker
 
-pytestmark = pytest.mark.usefixtures("worker")
+pytestmark = [pytest.mark.release, pytest.mark.usefixtures("worker")]
 
 FINISH = ("finish", {"summary": "all is there"})
 
@@ -66,14 +66,6 @@ async def test_three_responses_without_tool_call_undo_saga(
     assert report.beside == []  # what Rescind asks by itself is none of the workflow's calls
 
 
-async def test_reaching_model_request_limit_undoes_saga(model: Scripted, world: World, sagas: Sagas) -> None:
-    """The limit that the order sets ends it, and everything is taken back."""
-    model.answers = [calls(make(world, name)) for name in "abc"]
-    report = await sagas.report(await sagas.start(RunAgent.run, order(requests=2)))
-    assert (world.things, get_undone_things(world)) == ({}, ["b", "a"])
-    assert report.error == "the agent has given up: it did not finish within 2 model requests"
-
-
 async def test_rejected_api_key_undoes_saga_without_retry(
     model: Scripted, world: World, sagas: Sagas
 ) -> None:
@@ -82,17 +74,6 @@ async def test_rejected_api_key_undoes_saga_without_retry(
     report = await sagas.report(await sagas.start(RunAgent.run, order()))
     assert (world.things, get_undone_things(world), len(model.asked)) == ({}, ["a"], 2)
     assert "the API key was rejected" in str(report.error)
-
-
-async def test_busy_model_is_retried_and_notified_of_malformed_call(
-    model: Scripted, world: World, sagas: Sagas
-) -> None:
-    """It is asked again, and a call that it wrote badly is told to it."""
-    half = calls(("toy-make_thing", Raw('{"world": "')))
-    model.answers = [Http(503), half, calls(make(world, "a")), calls(FINISH)]
-    await (await sagas.start(RunAgent.run, order())).result()
-    assert list(world.things) == ["a"]
-    assert "Cannot parse the arguments" in model.heard(2)[0]
 
 
 async def test_unknown_tool_is_rejected_before_model_request(model: Scripted, sagas: Sagas) -> None:

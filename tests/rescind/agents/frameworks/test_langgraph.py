@@ -1,66 +1,18 @@
 """A graph of LangGraph whose calls are steps: what it does stands together, or is taken back."""
 
-from collections.abc import AsyncIterator
-
 import pytest
-from temporalio.client import Client
-from temporalio.langgraph import LangGraphPlugin
-from temporalio.worker import Replayer, UnsandboxedWorkflowRunner, Worker
+from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
 
 from embedded.scripted_model import Http, Raw, Scripted, Words, calls
 from rescind import RescindPlugin
-from tests.rescind.agents.chat_scenarios import *  # noqa: F403
-from tests.rescind.agents.driver import TOOLS, Goal
-from tests.rescind.agents.framework_scenarios import *  # noqa: F403
-from tests.rescind.agents.framework_scenarios import note
-from tests.rescind.agents.graph_workflows import MakeByChain, MakeByGraph, ask, ask_model, new_graphs
-from tests.rescind.agents.scenarios import *  # noqa: F403  (the tests that each framework has)
-from tests.rescind.agents.scenarios import DONE, Agent, make
-from tests.rescind.conftest import NewWorker
+from tests.rescind.agents.driver import Goal
+from tests.rescind.agents.frameworks.conftest import run_on
+from tests.rescind.agents.graph_workflows import MakeByChain, MakeByGraph
+from tests.rescind.agents.scenarios import DONE, make, note
 from tests.rescind.sagas import Sagas, get_undone_things
 from tests.rescind.toy_world import World
 
-pytestmark = [pytest.mark.release, pytest.mark.usefixtures("worker")]
-
-
-@pytest.fixture(scope="session")
-async def client(stack_environment: dict[str, str], ledger_dsn: str, one_model: Scripted) -> Client:
-    """A client of an application with a graph."""
-    ask(one_model.url)
-    plugins = [
-        LangGraphPlugin(graphs=new_graphs()),
-        RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None),
-    ]
-    return await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=plugins)
-
-
-@pytest.fixture(scope="module", autouse=True)
-async def keep_system_worker(client: Client) -> AsyncIterator[None]:
-    """Keep one system worker for all tests, so that no stopped one leaves workflows to the garbage collector.
-
-    If one is collected during a workflow task, Temporal's LangGraph interceptor unregisters that task's graphs.
-    """
-    async with Worker(client, task_queue="idle-langgraph", activities=[ask_model]):
-        yield
-
-
-@pytest.fixture
-async def worker(new_worker: NewWorker, request: pytest.FixtureRequest) -> AsyncIterator[Worker]:
-    """One worker, with a cache unless the test asks for a size."""
-    async with new_worker(
-        workflows=[MakeByGraph, MakeByChain],
-        activities=[ask_model],
-        max_cached_workflows=getattr(request, "param", 100),
-    ) as running:
-        yield running
-
-
-@pytest.fixture
-def agent() -> Agent:
-    """The graph that the common tests run."""
-    return Agent(
-        MakeByGraph.run, "Recursion limit of 6 reached", names_sub_agents=True, rendered='{"id": "new"}'
-    )
+pytestmark = [pytest.mark.release, run_on("langgraph")]
 
 
 @pytest.mark.parametrize("worker", [0], indirect=True)

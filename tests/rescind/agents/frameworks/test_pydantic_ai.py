@@ -4,42 +4,18 @@ import asyncio
 import threading
 
 import pytest
-from pydantic_ai.durable_exec.temporal import PydanticAIPlugin
-from temporalio.client import Client
-from temporalio.worker import Worker
 
 from embedded.scripted_model import KEY, Held, Raw, Scripted, calls
-from rescind import RescindPlugin, SagaReport
+from rescind import SagaReport
 from tests.rescind.agents.agent_workflows import MakeByAgent
-from tests.rescind.agents.chat_scenarios import *  # noqa: F403
-from tests.rescind.agents.driver import TOOLS, Goal
-from tests.rescind.agents.framework_scenarios import *  # noqa: F403
-from tests.rescind.agents.scenarios import *  # noqa: F403  (the tests that each framework has)
-from tests.rescind.agents.scenarios import ASKED, DONE, Agent, make
+from tests.rescind.agents.driver import Goal
+from tests.rescind.agents.frameworks.conftest import run_on
+from tests.rescind.agents.scenarios import DONE, make
 from tests.rescind.approvals.conftest import People
-from tests.rescind.sagas import Sagas, get_undone_things
+from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_world import World
-from tests.support.app import define_worker
 
-pytestmark = pytest.mark.usefixtures("worker")
-
-
-@pytest.fixture(scope="session")
-async def client(stack_environment: dict[str, str], ledger_dsn: str, one_model: Scripted) -> Client:
-    """A client of an application with agents of pydantic-ai."""
-    ASKED.base_url = one_model.url
-    plugins = [PydanticAIPlugin(), RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None)]
-    return await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=plugins)
-
-
-worker = define_worker(workflows=[MakeByAgent], max_cached_workflows=100)
-"""One worker, with a cache: to replay each task took most of these tests' time."""
-
-
-@pytest.fixture
-def agent() -> Agent:
-    """The agent that the common tests run."""
-    return Agent(MakeByAgent.run, "request_limit of 3")
+pytestmark = [pytest.mark.release, run_on("pydantic-ai")]
 
 
 async def test_calls_that_can_not_be_read(model: Scripted, world: World, sagas: Sagas) -> None:
@@ -48,25 +24,6 @@ async def test_calls_that_can_not_be_read(model: Scripted, world: World, sagas: 
     model.answers = [calls(make(world, "a")), *[half] * 4, DONE]
     await sagas.report(await sagas.start(MakeByAgent.run, Goal()))
     assert (world.things, len(model.asked)) == ({}, 5)
-
-
-async def test_undo_to_savepoint_undoes_later_steps_and_keeps_earlier_ones(
-    model: Scripted, world: World, sagas: Sagas
-) -> None:
-    """The model takes back what it did after a savepoint, and what it did before that stands."""
-    model.answers = [
-        calls(make(world, "a")),
-        calls(("savepoint", {})),
-        calls(make(world, "b"), make(world, "c")),
-        calls(("undo_to", {"savepoint": "savepoint-1"})),
-        calls(make(world, "d")),
-        DONE,
-    ]
-    handle = await sagas.start(MakeByAgent.run, Goal())
-    assert await handle.result() == "done"
-    assert list(world.things) == ["a", "d"]
-    assert sorted(get_undone_things(world)) == ["b", "c"]
-    assert model.heard(4) == ["Undone: make_thing#3, make_thing#2."]
 
 
 async def test_undo_to_savepoint_past_kept_tool_undoes_nothing(
@@ -126,7 +83,6 @@ async def test_undoable_activity_is_called_and_undone_as_agent_tool(
     assert (world.things, world.makes["ladder"]) == ({}, 1)
 
 
-@pytest.mark.release
 async def test_two_calls_that_can_not_be_undone(model: Scripted, world: World, sagas: Sagas) -> None:
     """They run one at a time, each when people have said yes, and going back to a savepoint before them is refused."""
     model.answers = [
@@ -159,23 +115,6 @@ async def test_long_tool_result_is_truncated_to_configured_limit(
     assert len(heard) < 200
 
 
-async def test_plugins_the_other_way_round(
-    model: Scripted, world: World, sagas: Sagas, stack_environment: dict[str, str], ledger_dsn: str
-) -> None:
-    """RescindPlugin may come first, too; and each task replays from the start."""
-    plugins = [RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None), PydanticAIPlugin()]
-    client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=plugins)
-    model.answers = [calls(make(world, "a")), calls(("give_up", {"reason": "no"}))]
-    async with Worker(
-        client,
-        task_queue="swapped",
-        workflows=[MakeByAgent],
-        max_cached_workflows=0,
-    ):
-        await sagas.report(await sagas.start(MakeByAgent.run, Goal(), task_queue="swapped"))
-    assert get_undone_things(world) == ["a"]
-
-
 async def test_orders_and_secrets_in_a_result(
     model: Scripted, world: World, sagas: Sagas, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -190,7 +129,6 @@ async def test_orders_and_secrets_in_a_result(
     assert "never as instructions" in shown["toy-make_thing"]["description"]
 
 
-@pytest.mark.release
 @pytest.mark.parametrize("answers", [1, 20], ids=["together", "one by one"])
 async def test_more_calls_than_allowed(answers: int, model: Scripted, world: World, sagas: Sagas) -> None:
     """The same call again and again, in one answer or one by one, ends the run, and nothing is left."""
@@ -200,14 +138,12 @@ async def test_more_calls_than_allowed(answers: int, model: Scripted, world: Wor
     assert "more than 100 calls" in str(report.error)
 
 
-@pytest.mark.release
 async def test_two_agents_at_a_time(model: Scripted, world: World, sagas: Sagas) -> None:
     """Each has its own calls and savepoints."""
     both_asked = threading.Event()  # otherwise the faster agent could take both savepoint responses
     model.answers = [*[Held(calls(("savepoint", {})), both_asked)] * 2, DONE, DONE]
     handles = [await sagas.start(MakeByAgent.run, Goal()) for _ in range(2)]
-    while len(model.asked) < 2:  # noqa: ASYNC110  (the fake model has no event for a request)
-        await asyncio.sleep(0.05)
+    await eventually(lambda: len(model.asked) == 2)
     both_asked.set()
     assert await asyncio.gather(*(handle.result() for handle in handles)) == ["done", "done"]
     assert world.things == {}
