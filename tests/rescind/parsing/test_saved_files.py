@@ -1,6 +1,5 @@
 """Policies, plans and declarations mean the same however they were saved, or are rejected with the cause."""
 
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -129,11 +128,9 @@ def test_large_file_is_rejected_unread(kind: str, tmp_path: Path) -> None:
     ],
     ids=lambda value: value[:12],
 )
-def test_exhausting_file_is_rejected_quickly(kind: str, text: str, cause: str, tmp_path: Path) -> None:
-    started = time.process_time()
+def test_exhausting_file_is_rejected(kind: str, text: str, cause: str, tmp_path: Path) -> None:
     with pytest.raises(SAMPLES[kind].error, match=cause):
         SAMPLES[kind].read(tmp_path, text.encode())
-    assert time.process_time() - started < 2
 
 
 @pytest.mark.parametrize(

@@ -1,24 +1,15 @@
-"""A scripted model, and the toy world's tools."""
+"""A scripted model."""
 
 from __future__ import annotations
 
-import uuid
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from temporalio.client import Client
-from temporalio.contrib.pydantic import pydantic_data_converter
 
 from embedded.scripted_model import Scripted, scripted_model
-from rescind.planner import PlanRequest, Proposal, propose
-from tests.rescind.toy_world import TOOLS
 
-pytestmark = pytest.mark.ci
-
-Propose = Callable[..., Awaitable[Proposal]]
-
-ALLOWED = ["toy.make_thing", "toy.count_things"]
+pytestmark = pytest.mark.release
 
 
 @pytest.fixture(scope="session")
@@ -35,25 +26,6 @@ def model(one_model: Scripted, monkeypatch: pytest.MonkeyPatch) -> Scripted:
     for name, value in one_model.environment().items():
         monkeypatch.setenv(name, value)
     return one_model
-
-
-@pytest.fixture(scope="session")
-async def client(stack_environment: dict[str, str]) -> Client:
-    """A client as a command line has it: without the plugin."""
-    address = stack_environment["TEMPORAL_ADDRESS"]
-    return await Client.connect(address, data_converter=pydantic_data_converter)
-
-
-@pytest.fixture
-def proposed(client: Client) -> Propose:
-    """Asks for a plan by the real workflow on the real server."""
-
-    async def ask(goal: str = "make a and b", catalogue: Any = TOOLS, **more: Any) -> Proposal:
-        more = {"tools": ALLOWED, **more}
-        asked = PlanRequest(goal=goal, model="openai-chat:scripted", **more)
-        return await propose(client, asked, catalogue, workflow_id=f"proposal-{uuid.uuid4()}")
-
-    return ask
 
 
 def make(name: str, *needs: str, tool: str = "toy.make_thing") -> dict[str, Any]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from typing import Annotated, Any
 
@@ -16,9 +16,10 @@ from temporalio.worker import Worker
 from rescind import Call, Request, SagaReport, Tool
 from rescind.evidence import Refused
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan, PlanDone
+from rescind.saga import QUERY
 from tests.rescind.conftest import NewWorker
 from tests.rescind.plans.sample_tools import TOOLS as YARD
-from tests.rescind.sagas import Sagas
+from tests.rescind.sagas import Handle, Sagas, eventually, until
 from tests.rescind.toy_world import TOOLS, WORLDS, Thing, World
 from tests.support.app import define_client
 
@@ -90,6 +91,23 @@ class Plans:
     async def report(self, *steps: dict[str, Any], **more: Any) -> SagaReport:
         """Run a plan that fails, and answer with its report."""
         return await self.sagas.report(await self.start(*steps, **more))
+
+    async def query(self, handle: Handle) -> SagaReport:
+        """Return the report of a running plan."""
+        return SagaReport.model_validate(await handle.query(QUERY))
+
+    async def fail_beside_held_step(self, start: Callable[..., Awaitable[Handle]]) -> Handle:
+        """Start a plan whose step `bad` fails while `held`, which `after` needs, is running. Then release `held`."""
+        self.world.plan.update({"make held": ["held"], "make bad": ["refuse"]})
+        handle = await start(self.make("held"), self.make("bad"), self.make("after", "held"))
+        await eventually(lambda: {"make held", "make bad"} <= set(self.world.log))
+
+        async def has_failed() -> bool:
+            return any(each.state == "absent" for each in (await self.query(handle)).steps)
+
+        await until(has_failed)
+        self.world.release("make held")
+        return handle
 
 
 @pytest.fixture

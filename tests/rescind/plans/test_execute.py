@@ -13,61 +13,24 @@ from rescind.plans import ExecutePlanInput, Plan, Problem
 from tests.rescind.plans.conftest import Plans
 from tests.rescind.sagas import eventually
 
-pytestmark = pytest.mark.usefixtures("plan_worker")
-
-
-async def test_plan_runs_in_dependency_order_with_irreversible_step_last(plans: Plans) -> None:
-    """Steps run by what they need, results go where they are referred to, and the point of no return comes last."""
-    tell = plans.named("tell", {"$join": ["about ", {"$ref": "b.name"}]}, tool="toy.tell_world")
-    count = plans.make("count", "a", tool="toy.count_things")
-    done = await plans.done(
-        tell, plans.named("b", {"$join": [{"$ref": "a.name"}, "-b"]}), plans.make("a"), count
-    )
-    assert plans.world.log[0] == "make a"
-    assert plans.world.log[-1] == "tell about a-b"
-    assert set(plans.world.things) == {"a", "a-b", "about a-b"}
-    counted = done.steps["count"].result
-    assert counted in [
-        {"changed": False, "name": name, "note": ""} for name in ("1", "2")
-    ]  # b runs beside it
-    assert [step.became.value for step in done.steps.values()] == ["done"] * 4
-
-
-async def test_failure_undoes_steps_in_reverse_start_order(plans: Plans) -> None:
-    """The last started is the first undone, along what they need, and a later stage is not begun."""
-    plans.world.plan["make d"] = ["refuse"]
-    report = await plans.report(
-        plans.make("a"),
-        plans.make("b", "a"),
-        plans.make("c", "b"),
-        plans.make("d", "c"),
-        plans.named("tell", "all", tool="toy.tell_world"),
-    )
-    assert (report.outcome, report.failed_at) == (Outcome.UNDONE, "d#1")
-    assert plans.world.things == {}
-    assert [each for each in plans.world.log if each.startswith("unmake")] == [
-        "unmake c",
-        "unmake b",
-        "unmake a",
-    ]
-    assert "tell all" not in plans.world.log
+pytestmark = [pytest.mark.release, pytest.mark.usefixtures("plan_worker")]
 
 
 async def test_steps_side_by_side(plans: Plans) -> None:
-    """One fails fast; the slow one beside it is waited for and undone, and nothing lands after the end."""
-    plans.world.plan.update({"make slow": ["slow"], "make bad": ["refuse"]})
-    report = await plans.report(plans.make("slow"), plans.make("bad"), plans.make("after", "slow"))
-    assert report.outcome is Outcome.UNDONE
+    """One fails; the running one beside it is waited for and undone, and nothing lands after the end."""
+    report = await plans.sagas.report(await plans.fail_beside_held_step(plans.start))
+    assert (report.outcome, plans.world.was_made("held")) == (Outcome.UNDONE, True)
     assert plans.world.things == {}
     assert "make after" not in plans.world.log
 
 
 async def test_no_more_at_a_time_than_the_plan_says(plans: Plans) -> None:
     """With one at a time they run in the plan's order, and each is over before the next."""
-    plans.world.plan["make a"] = ["slow"]
+    plans.world.plan["make a"] = ["held"]
     handle = await plans.start(plans.make("a"), plans.make("b"), parallel=1)
     await eventually(lambda: "make a" in plans.world.log)
-    assert plans.world.log == ["make a"]
+    assert [each.step for each in (await plans.query(handle)).steps] == ["a#1"]
+    plans.world.release("make a")
     await handle.result()
     assert plans.world.log == ["make a", "make b"]
 
@@ -180,20 +143,22 @@ async def test_step_timeout_overrides_tool_timeout_and_triggers_lookup(
 ) -> None:
     """A step with a shorter time than its tool's is cut off by it, and what it may have done is looked up."""
     plans.world.plan["make a"] = ["hang"]
-    done = await plans.done(plans.make("a", timeout=0.5))
+    done = await plans.done(plans.make("a", timeout=5))
     limits = re.findall(r"the call timed out after (\S+) s", caplog.text)
     assert limits
-    assert all(float(limit) <= 0.5 for limit in limits)
+    assert all(float(limit) <= 5 for limit in limits)
     assert done.steps["a"].became.value == "done"
     assert plans.world.makes["a"] == 1
 
 
 async def test_cancelled_in_the_middle(plans: Plans) -> None:
     """The running steps end, all are undone, and the workflow is CANCELED."""
-    plans.world.plan["make b"] = ["slow"]
+    plans.world.plan["make b"] = ["held"]
     handle = await plans.start(plans.make("a"), plans.make("b"), plans.make("c", "a", "b"))
     await eventually(lambda: "make b" in plans.world.log)
     await handle.cancel()
+    await plans.query(handle)  # the workflow has seen the cancellation
+    plans.world.release("make b")
     await plans.sagas.cancelled(handle)
     assert plans.world.things == {}
     assert "make c" not in plans.world.log

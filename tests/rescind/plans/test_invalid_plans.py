@@ -156,6 +156,7 @@ def test_nonsense_is_refused_and_breaks_nothing(plain: Any) -> None:
 
 
 @pytest.mark.usefixtures("plan_worker")
+@pytest.mark.release
 async def test_damaged_plans_that_reach_a_worker(plans: Plans) -> None:
     """Started past every client's check, each of them fails at once, and no tool was called; the sound one was.
 

@@ -1,9 +1,7 @@
-"""A long plan's workflow tasks stay short: Temporal gives up a worker that thinks for two seconds."""
+"""A long plan's workflow tasks stay short: Temporal fails a task that runs for two seconds."""
 
-from __future__ import annotations
-
+import cProfile
 import os
-import time
 
 import pytest
 from temporalio.bridge.proto.workflow_activation import WorkflowActivation
@@ -18,34 +16,38 @@ from tests.rescind.plans.conftest import Plans
 pytestmark = pytest.mark.release
 
 STEPS = 1_000 if os.environ.get("RESCIND_SOAK") else 120
-TOOK: list[float] = []
-"""Seconds of this process's time for each activation."""
+MAX_CALLS = 3_000_000
+"""The function calls that take about one second."""
+
+CALLS: list[int] = []
+"""The number of function calls in each activation."""
 
 
-class TimedRunner(SandboxedWorkflowRunner):
-    """Temporal's sandbox with a clock."""
+class CountingRunner(SandboxedWorkflowRunner):
+    """Temporal's sandbox with a profiler."""
 
     def create_instance(self, det: WorkflowInstanceDetails) -> WorkflowInstance:
         """See base class."""
         instance = super().create_instance(det)
-        think = instance.activate
+        activate = instance.activate
 
-        def timed(act: WorkflowActivation) -> WorkflowActivationCompletion:
-            began = time.thread_time()
-            try:
-                return think(act)
-            finally:
-                TOOK.append(time.thread_time() - began)
+        def count(act: WorkflowActivation) -> WorkflowActivationCompletion:
+            with cProfile.Profile() as profile:
+                completion = activate(act)
+            CALLS.append(sum(entry.callcount for entry in profile.getstats()))
+            return completion
 
-        setattr(instance, "activate", timed)  # noqa: B010  (the sandbox has no hook for it)
+        setattr(instance, "activate", count)  # noqa: B010  (the sandbox has no hook for it)
         return instance
 
 
-async def test_long_plan_activations_take_under_one_second(plans: Plans, new_worker: NewWorker) -> None:
-    """With as many steps at a time as a plan may ask for, the longest takes less than a second."""
-    TOOK.clear()
+async def test_long_plan_activations_do_bounded_work(plans: Plans, new_worker: NewWorker) -> None:
+    """The plan runs as many steps at a time as it may. Debug mode lifts Temporal's limit for the profiler."""
+    CALLS.clear()
     steps = [plans.make(f"s{n}", *([f"s{n - 100}"] if n >= 100 else [])) for n in range(STEPS)]
-    async with new_worker(workflows=[ExecutePlan], workflow_runner=TimedRunner(), max_cached_workflows=10):
+    async with new_worker(
+        workflows=[ExecutePlan], workflow_runner=CountingRunner(), max_cached_workflows=10, debug_mode=True
+    ):
         done = await plans.done(*steps, parallel=100)
     assert len(done.steps) == STEPS
-    assert max(TOOK) < 1, sorted(TOOK)[-5:]
+    assert max(CALLS) < MAX_CALLS, sorted(CALLS)[-5:]

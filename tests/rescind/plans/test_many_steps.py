@@ -1,9 +1,8 @@
-"""A plan of a thousand steps is checked in less than a second, and previewed with linear work."""
+"""The work to check and preview a plan grows in proportion to its steps."""
 
 from __future__ import annotations
 
 import cProfile
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -12,7 +11,6 @@ import pytest
 from rescind.plans import check, preview
 from rescind.plans._plan import MAX_STEPS
 from tests.rescind.plans.sample_tools import TOOLS, step
-from tests.support.cases import one_quick
 
 
 def side_by_side(count: int) -> list[dict[str, Any]]:
@@ -60,30 +58,33 @@ def irrevocable(count: int) -> list[dict[str, Any]]:
     return [step(f"s{number}", "radio.say") for number in range(count)]
 
 
-@pytest.mark.parametrize("shape", one_quick([side_by_side, in_a_row, in_layers, all_wrong, irrevocable]))
-def test_thousand_step_plan_validates_in_under_one_second(
-    shape: Callable[[int], list[dict[str, Any]]],
-) -> None:
-    """The best of three takes under a second of this process's time, whatever the steps look like."""
-    plan: dict[str, Any] = {"steps": shape(MAX_STEPS), "points_of_no_return": MAX_STEPS}
-    small: dict[str, Any] = {"steps": shape(2)}
-    check(small, TOOLS)  # the schemas are made once for each tool
-    took: list[float] = []
-    for _ in range(3):
-        began = time.process_time()
-        check(plan, TOOLS, pre_approved=[])
-        took.append(time.process_time() - began)
-    assert min(took) < 1, took
+def count_calls(work: Callable[[], object]) -> int:
+    """Return how many function calls the work makes."""
+    with cProfile.Profile() as profile:
+        work()
+    return sum(entry.callcount for entry in profile.getstats())
+
+
+@pytest.mark.parametrize("shape", [side_by_side, in_a_row, in_layers, all_wrong, irrevocable])
+@pytest.mark.release
+def test_validation_work_is_linear(shape: Callable[[int], list[dict[str, Any]]]) -> None:
+    """The longest plan needs about twice the function calls of one with half as many steps."""
+
+    def count(steps: int) -> int:
+        plan = {"steps": shape(steps), "points_of_no_return": MAX_STEPS}
+        return count_calls(lambda: check(plan, TOOLS, pre_approved=[]))
+
+    count(2)  # the schemas are built once for each tool
+    assert count(MAX_STEPS) < 2.3 * count(MAX_STEPS // 2)
 
 
 @pytest.mark.parametrize("shape", [side_by_side, in_a_row])
 def test_preview_work_is_linear(shape: Callable[[int], list[dict[str, Any]]]) -> None:
     """Twice the steps need about twice the function calls."""
 
-    def count_calls(steps: int) -> int:
+    def count(steps: int) -> int:
         checked = check({"steps": shape(steps)}, TOOLS)
-        with cProfile.Profile() as profile:
-            assert len(preview(checked, TOOLS)) == steps
-        return sum(entry.callcount for entry in profile.getstats())
+        assert checked.problems == []
+        return count_calls(lambda: preview(checked, TOOLS))
 
-    assert count_calls(200) < 2.3 * count_calls(100)
+    assert count(200) < 2.3 * count(100)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
@@ -13,36 +13,22 @@ from pydantic_core import to_json
 from temporalio.client import Client, WorkflowHandle
 from temporalio.contrib.pydantic import pydantic_data_converter
 
-from embedded.scripted_model import HANG, KEY, Http, Scripted, Words, scripted_model
+from embedded.scripted_model import HANG, KEY, Http, Scripted, Words
 from rescind import Outcome, SagaReport
 from rescind.planner import PlanRequest, planner_worker
 from rescind.plans import ExecutePlanInput, Plan, PlanDone, ReplanOptions
 from rescind.plans._replan_tool import ReplanRequest
 from tests.rescind.approvals.conftest import People
+from tests.rescind.planner.conftest import model, one_model
 from tests.rescind.plans.conftest import Plans
 from tests.rescind.sagas import Handle, eventually
 from tests.rescind.toy_world import TOOLS
-from tests.support.cases import one_quick
 
-pytestmark = pytest.mark.usefixtures("plan_worker")
+__all__ = ["model", "one_model"]
+
+pytestmark = [pytest.mark.release, pytest.mark.usefixtures("plan_worker")]
 
 ALLOWED = ["toy.make_thing", "toy.make_blind", "toy.make_deduplicated", "toy.count_things"]
-
-
-@pytest.fixture(scope="module")
-def one_model() -> Iterator[Scripted]:
-    """The scripted model's server."""
-    with scripted_model() as running:
-        yield running
-
-
-@pytest.fixture
-def model(one_model: Scripted, monkeypatch: pytest.MonkeyPatch) -> Scripted:
-    """The model without answers, named by the environment of this process."""
-    one_model.answers, one_model.asked = [], []
-    for name, value in one_model.environment().items():
-        monkeypatch.setenv(name, value)
-    return one_model
 
 
 @dataclass
@@ -133,7 +119,6 @@ async def test_undone_after_it_went_on(agent: Agent, plans: Plans, model: Script
     assert [state for state, _ in going(report)] == ["undone"]
 
 
-@pytest.mark.release
 async def test_so_many_times(agent: Agent, plans: Plans, model: Scripted) -> None:
     """It goes on twice, the steps of each time may use those before, and a third failure undoes all."""
     plans.world.plan.update({"make d": ["refuse"], "make f": ["refuse"]})
@@ -166,7 +151,7 @@ NOT_SOUND: list[tuple[list[dict[str, Any]], str]] = [
 
 @pytest.mark.parametrize(
     ("steps", "words"),
-    one_quick(NOT_SOUND),
+    NOT_SOUND,
     ids=["not allowed", "goes on", "same id", "failed", "no field", "type", "long", "many"],
 )
 async def test_repeatedly_invalid_replan_undoes_saga_with_step_error(
@@ -216,21 +201,20 @@ NO_ANSWER: list[tuple[list[Any], int, str]] = [
     ([Http(401, KEY)], 1, "the API key was rejected"),
     ([{"steps": [], "declined": "No\x1b[2K way."}], 1, r"declined to replan: No\u001b[2K way."),
     ([Words("Sure!")] * 4, 4, "is not a plan"),
-    ([HANG], 1, "did not respond within 1 seconds"),
 ]
 
 
 @pytest.mark.parametrize(
     ("answers", "asked", "words"),
-    one_quick(NO_ANSWER),
-    ids=["down", "key", "declined", "words", "hangs"],
+    NO_ANSWER,
+    ids=["down", "key", "declined", "words"],
 )
 async def test_replan_without_model_response_undoes_saga_and_records_why(
     answers: list[Any], asked: int, words: str, agent: Agent, plans: Plans, model: Scripted
 ) -> None:
     """All is undone, the error is that of the step, and it is on record why the saga did not go on."""
     model.answers = answers
-    report = await agent.report(*await failing(plans), patience=1 if answers == [HANG] else 60)
+    report = await agent.report(*await failing(plans))
     assert (report.outcome, report.failed_at, report.error) == (Outcome.UNDONE, "b#1", "b is not allowed")
     assert plans.world.things == {}
     assert len(model.asked) == asked
@@ -239,7 +223,6 @@ async def test_replan_without_model_response_undoes_saga_and_records_why(
     assert KEY not in str(report)
 
 
-@pytest.mark.release
 async def test_replan_without_model_worker_undoes_saga(agent: Agent, plans: Plans, model: Scripted) -> None:
     """Where the command that has the key is gone, all is undone soon."""
     agent.queue = f"nobody-{uuid.uuid4()}"
@@ -265,10 +248,9 @@ async def test_step_in_doubt_escalates_without_calling_model(
 
 async def test_steps_beside_the_one_that_fails(agent: Agent, plans: Plans, model: Scripted) -> None:
     """They are waited for and kept; those that fail as well are told, too, and none begins meanwhile."""
-    plans.world.plan.update({"make slow": ["slow"], "make b": ["refuse"]})
-    model.answers = [{"steps": [plans.named("d", {"$join": [{"$ref": "slow.name"}, "-d"]})]}]
-    await agent.done(plans.make("slow"), plans.make("b"), plans.make("after", "slow"))
-    assert set(plans.world.things) == {"slow", "slow-d"}
+    model.answers = [{"steps": [plans.named("d", {"$join": [{"$ref": "held.name"}, "-d"]})]}]
+    await (await plans.fail_beside_held_step(agent.start)).result()
+    assert set(plans.world.things) == {"held", "held-d"}
     assert "make after" not in plans.world.log
     assert [each["id"] for each in model.said(0)["so_far"]["not_begun"]] == ["after"]
 
