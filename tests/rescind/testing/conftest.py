@@ -1,4 +1,4 @@
-"""One ledger for all checks of this folder."""
+"""The servers for the checks of this folder."""
 
 from collections.abc import Iterator
 
@@ -14,3 +14,8 @@ def test_ledger() -> Iterator[str]:
     """A database of this session's own."""
     with own_database() as dsn:
         yield dsn
+
+
+@pytest.fixture
+def temporal(stack_environment: dict[str, str]) -> str:
+    return stack_environment["TEMPORAL_ADDRESS"]

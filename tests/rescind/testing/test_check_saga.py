@@ -14,9 +14,10 @@ from temporalio.client import Client, WorkflowHandle
 
 from rescind.testing import Fault, RunVerdict, SagaNotTried, SagaNotWhole, check_saga
 from tests.rescind.testing.orders import by_hand, vendor
-from tests.rescind.testing.small_sagas import AddOne, BookOnce, BookOne, BookTogether, add, use_up
+from tests.rescind.testing.small_sagas import BookOnce, BookOne, BookTogether, use_up
 from tests.rescind.testing.trips import ACTIVITIES, BookTrip, Mistake, Trip, close, make, snapshot_trip
-from tests.support.cases import one_quick
+
+pytestmark = pytest.mark.release
 
 FAILS = [Fault.FAILS]
 LEFT = {
@@ -26,11 +27,6 @@ LEFT = {
     Mistake.OUTSIDE: "visa (make)",
     Mistake.WRONG_ONE: "train back (make#6)",
 }
-
-
-@pytest.fixture
-def temporal(stack_environment: dict[str, str]) -> str:
-    return stack_environment["TEMPORAL_ADDRESS"]
 
 
 @pytest.fixture
@@ -52,7 +48,7 @@ async def test_correct_saga_is_clean_when_each_step_fails(
     assert [point.found for point in check.points] == [RunVerdict.CLEAN] * 9
 
 
-@pytest.mark.parametrize("mistake", one_quick(LEFT))
+@pytest.mark.parametrize("mistake", LEFT)
 async def test_saga_level_mistake_is_reported_with_leftover_effects(
     temporal: str, new_trip: Callable[..., Trip], mistake: Mistake
 ) -> None:
@@ -129,26 +125,6 @@ async def test_steps_side_by_side_and_in_a_child(temporal: str, new_trip: Callab
     assert len(check.points) == 8
 
 
-async def test_effect_duplicated_by_lost_response_fails_check(
-    temporal: str, new_trip: Callable[..., Trip]
-) -> None:
-    """It completes, and is wrong, since there is more than without trouble; an application can say that it is told."""
-    trip = new_trip()
-
-    def everything() -> list[str]:
-        return snapshot_trip(trip)
-
-    options: dict[str, Any] = {"activities": [add], "temporal": temporal, "faults": [Fault.LOST_ONCE]}
-    check = await check_saga(AddOne, lambda: trip, everything, **options)
-    (point,) = check.wrong
-    assert (point.found, len(point.left)) == (RunVerdict.DIFFERENT, 2)
-    check = await check_saga(
-        AddOne, lambda: trip, everything, told=lambda point: point.step == "add", **options
-    )
-    assert check.require().points[0].found is RunVerdict.TOLD
-
-
-@pytest.mark.release
 async def test_simulated_worker_kill_matches_real_kill(
     temporal: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

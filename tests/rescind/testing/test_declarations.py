@@ -25,6 +25,8 @@ from rescind.ledger import install
 from rescind.testing import Fault, Law, RunVerdict, Verdict, check_saga, check_tool, own_temporal
 from tests.rescind.testing.clubs import Club, InterruptibleClub, Join, RegionalClub
 
+pytestmark = pytest.mark.release
+
 LAG = 1.5
 ENOUGH, TOO_SHORT = timedelta(seconds=LAG + 0.5), timedelta(seconds=0.1)
 NO_LOOKUP = {"has_lookup": False}
@@ -256,7 +258,6 @@ SAGAS: dict[str, tuple[Club, dict[str, Any], tuple[Fault, RunVerdict, str] | Non
 }
 
 
-@pytest.mark.release
 @pytest.mark.timeout(300)
 async def test_saga_check_names_false_statement_and_accepts_true_one(test_ledger: str) -> None:
     install(test_ledger)

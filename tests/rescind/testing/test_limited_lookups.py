@@ -64,6 +64,7 @@ ABSENCE_ONLY = change_tool(lookup=rule_out_note, absence_only_lookup=True)
         (change_tool(lookup=rule_out_note), "", Law.FOUND),
     ],
 )
+@pytest.mark.release
 async def test_only_declared_limits_pass(tool, lie, failed, tmp_path: Path, test_ledger: str) -> None:
     report = await check_tool(
         tool, PutNote(folder=str(tmp_path), lie=lie), Notes(tmp_path), ledger=test_ledger

@@ -108,6 +108,7 @@ class CreateUser:
             await workflow.execute_activity(otherwise, user, start_to_close_timeout=timeout)
 
 
+@pytest.mark.release
 async def test_repeated_input_may_renew_or_update_but_not_remove() -> None:
     async def check(otherwise: str, address: str) -> Any:
         report = await check_saga(

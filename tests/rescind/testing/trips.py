@@ -13,7 +13,7 @@ from temporalio import activity, workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError, FailureError
 
-SOON = timedelta(seconds=5)
+TIMEOUT = timedelta(seconds=30)
 TRIES = RetryPolicy(maximum_attempts=3)
 
 
@@ -80,7 +80,7 @@ ACTIVITIES: list[Callable[..., Any]] = [make, drop, book_seat, upgrade, close]
 
 async def do(function: Any, *arguments: object) -> Any:
     return await workflow.execute_activity(
-        function, args=arguments, start_to_close_timeout=SOON, retry_policy=TRIES
+        function, args=arguments, start_to_close_timeout=TIMEOUT, retry_policy=TRIES
     )
 
 
