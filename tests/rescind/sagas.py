@@ -111,11 +111,12 @@ class Sagas:
         )
         return self.client.get_workflow_handle(handle.id, run_id=run.run_id)
 
-    async def until(self, handle: Handle, name: str) -> None:
-        """Wait until a workflow has an event of this type."""
+    async def until(self, handle: Handle, name: str, count: int = 1) -> None:
+        """Wait until a workflow has `count` events of this type, or has closed."""
         async with asyncio.timeout(60):
             async for event in handle.fetch_history_events(wait_new_event=True):
-                if event_name(event) == name:
+                count -= event_name(event) == name
+                if not count:
                     return
 
     async def events(self, handle: Handle) -> list[str]:
@@ -146,3 +147,8 @@ async def until(answer: Callable[[], Awaitable[bool]], *, within: float = 60) ->
     async with asyncio.timeout(within):
         while not await answer():  # noqa: ASYNC110  (the answer is on a server, not in this loop)
             await asyncio.sleep(0.1)
+
+
+async def until_called(world: World, *calls: str) -> None:
+    """Wait until the provider has received these calls, such as `make a`."""
+    await eventually(lambda: set(calls) <= set(world.log))

@@ -3,11 +3,14 @@
 import ast
 import re
 
+import pytest
+
 from tests.rescind.test_imports import sources
 
 LOG_METHOD = re.compile(r"log|(workflow|activity)\.logger\.\w+")
 
 
+@pytest.mark.ci
 def test_messages_for_temporal_loggers_are_already_formatted() -> None:
     calls = {
         f"{path}:{node.lineno}": len(node.args) - name.endswith(".log")

@@ -12,6 +12,8 @@ from rescind import RescindPlugin
 from rescind._temporal_compat import UnsupportedSdkError
 from tests.rescind.test_imports import sources
 
+pytestmark = pytest.mark.ci
+
 INSTANCE = "temporalio.worker._workflow_instance._WorkflowInstanceImpl"
 PRIVATE_API = re.compile(r"__temporal_|temporalio[\w.]*\._[a-zA-Z]|from temporalio\S* import .*\b_[a-zA-Z]")
 

@@ -120,19 +120,6 @@ class MakeTogether:
         return [thing.name for thing in made]
 
 
-@workflow.defn
-class TwoSagas:
-    """Opens a second saga, which is rejected."""
-
-    @workflow.run
-    async def run(self, plan: Plan) -> None:
-        async with Saga() as saga:
-            await saga.step(toy.MAKE_THING, toy.MakeThing(world=plan.world, name="first"))
-            await saga.commit()
-        async with Saga() as saga:
-            await saga.commit()
-
-
 BROKEN = {"broken": False}
 """Set by a test: the workflow's code has a bug."""
 
@@ -153,30 +140,4 @@ class MakeWithBug:
             await saga.commit()
 
 
-@workflow.defn
-class ReadOnly:
-    """Runs a read-only step, which is not recorded."""
-
-    @workflow.run
-    async def run(self, plan: Plan) -> str:
-        async with Saga() as saga:
-            count = await saga.step(toy.COUNT_THINGS, toy.MakeThing(world=plan.world, name="all"))
-            await workflow.sleep(timedelta(milliseconds=1))
-            await saga.commit()
-        return count.name
-
-
-@workflow.defn
-class ContinuesAsNew:
-    """Opens a saga after continue-as-new."""
-
-    @workflow.run
-    async def run(self, plan: Plan) -> None:
-        if not workflow.info().continued_run_id:
-            workflow.continue_as_new(plan)
-        async with Saga() as saga:
-            await saga.step(toy.MAKE_THING, toy.MakeThing(world=plan.world, name="a"))
-            await saga.commit()
-
-
-WORKFLOWS = [ContinuesAsNew, MakeThings, MakeTogether, TwoSagas, MakeWithBug, ReadOnly]
+WORKFLOWS = [MakeThings, MakeTogether, MakeWithBug]

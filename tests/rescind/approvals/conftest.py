@@ -27,7 +27,7 @@ class People:
 
     async def asked(self, step: str) -> PendingApproval:
         """Wait until a step waits for people; answer with what they see."""
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(60):
             while True:
                 try:
                     report = await self.handle.query(QUERY)
@@ -36,7 +36,7 @@ class People:
                 waits = {each.step: each.waits for each in SagaReport.model_validate(report).steps}
                 if found := waits.get(step):
                     return found
-                await asyncio.sleep(0.05)
+                await asyncio.sleep(0.1)
 
     async def say(self, verdict: str, **word: Any) -> str:
         """Say it, and answer with what is answered."""

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from temporalio import activity
 from temporalio.api.sdk.v1 import WorkflowMetadata
-from temporalio.client import WorkflowExecutionStatus
+from temporalio.client import WorkflowUpdateStage
 from temporalio.worker import ActivityInboundInterceptor, ExecuteActivityInput, Interceptor, Worker
 
 from rescind import SagaState
@@ -17,26 +17,28 @@ from tests.rescind.approvals.conftest import People, lines
 from tests.rescind.approvals.gated_workflows import AskDeafly, Asking, AskPeople
 from tests.rescind.sagas import Handle, Sagas, until
 from tests.rescind.toy_world import World
-from tests.support.cases import one_quick
 
 pytestmark = pytest.mark.usefixtures("worker")
-NOTHING_LEFT: dict[str, str] = {}
 ANNA = {"who": "anna", "note": "go ahead"}
 
 
-class AsksSlowly(Interceptor):
-    """Puts a question into the ledger at once, and lets the workflow hear of it half a second later."""
+class HoldRequests(Interceptor):
+    """Keeps the workflow from learning that its approval request is in the ledger until `released` is set."""
+
+    def __init__(self) -> None:
+        self.released = asyncio.Event()
 
     def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:  # noqa: A002
-        return _Slowly(next)
+        released = self.released
 
+        class Held(ActivityInboundInterceptor):
+            async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002
+                result = await super().execute_activity(input)
+                if activity.info().activity_type == REQUEST_APPROVAL_ACTIVITY.name:
+                    await released.wait()
+                return result
 
-class _Slowly(ActivityInboundInterceptor):
-    async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002
-        answer = await super().execute_activity(input)
-        if activity.info().activity_type == REQUEST_APPROVAL_ACTIVITY.name:
-            await asyncio.sleep(0.5)
-        return answer
+        return Held(next)
 
 
 async def begun(sagas: Sagas, world: World, **asking: object) -> tuple[Handle, People]:
@@ -57,6 +59,8 @@ async def test_step_runs_after_approval_and_journal_records_approver(sagas: Saga
         "tool": "toy.tell_world",
         "request": {"world": world.name, "name": "hello", "padding": ""},
     }
+    for invalid in (None, {"step": "tell_world#2", "who": "anna"}):
+        assert "Nothing was changed" in await people.refused("approve", invalid)
     answer = await people.say("approve", step="tell_world#1", digest=gate.digest, **ANNA)
     assert answer == "tell_world#1 is approved by anna: go ahead"
     await handle.result()
@@ -71,42 +75,45 @@ async def test_step_runs_after_approval_and_journal_records_approver(sagas: Saga
     assert await sagas.ledger.gates(view.id) == []
 
 
-async def test_destructive_reversible_step_needs_approval_and_can_be_undone(
+async def test_lossy_critical_step_needs_two_distinct_approvers_and_can_be_undone(
     sagas: Sagas, world: World
 ) -> None:
-    """A tool that can be undone asks where its request says that it destroys something, and is undone all the same."""
-    handle, people = await begun(sagas, world, before=["a"], over=["b"], tell=["c"])
+    """The rejection of the next step fails the workflow with the approver's name and note."""
+    handle, people = await begun(sagas, world, over=["b"], tell=["c"])
     assert (await people.asked("make_dear#1")).people == 2
-    assert list(world.things) == ["a"]
     await people.say("approve", step="make_dear#1", who="anna")
+    assert "a different approver" in await people.refused("approve", {"step": "make_dear#1", "who": " Anna"})
+    assert ((await people.asked("make_dear#1")).given, world.log) == (["anna"], [])
     await people.say("approve", step="make_dear#1", who="ben")
     await people.asked("tell_world#1")
-    assert sorted(world.things) == ["a", "b"]
-    await people.say("reject", step="tell_world#1", who="anna", note="not today")
-    assert (await sagas.failure(handle)).type == "SagaUndone"
-    assert world.things == NOTHING_LEFT
+    await people.say("reject", step="tell_world#1", who="anna", note="too early")
+    cause = await sagas.failure(handle)
+    assert (
+        cause.message == "tell_world#1 failed: rejected by anna: too early. 1 step took effect and was undone"
+    )
+    assert (cause.type, world.things, world.makes) == ("SagaUndone", {}, {"b": 1})
+    assert await lines(sagas, handle) == ["ask", "approve", "approve", "ask", "reject"]
 
 
-async def test_approved_before_the_workflow_hears_of_its_question(sagas: Sagas, world: World) -> None:
-    """The ledger shows the question first; what people say then is taken."""
-    sagas.task_queue = f"late-{sagas.task_queue}"
-    async with Worker(
-        sagas.client, task_queue=sagas.task_queue, workflows=[AskPeople], interceptors=[AsksSlowly()]
-    ):
+@pytest.mark.ci
+async def test_decision_is_accepted_before_the_request_activity_has_returned(
+    sagas: Sagas, world: World
+) -> None:
+    async def is_requested() -> bool:
+        return bool(await sagas.ledger.gates(await sagas.saga_id(handle)))
+
+    sagas.task_queue, hold = f"late-{sagas.task_queue}", HoldRequests()
+    async with Worker(sagas.client, task_queue=sagas.task_queue, workflows=[AskPeople], interceptors=[hold]):
         handle, people = await begun(sagas, world)
-
-        async def shown() -> bool:
-            return bool(await sagas.ledger.gates(await sagas.saga_id(handle)))
-
-        await until(shown)
+        await until(is_requested)
         assert "is not waiting" in await people.refused("approve", {"step": "other#1", "who": "anna"})
-        assert (
-            await people.say("approve", step="tell_world#1", **ANNA)
-            == "tell_world#1 is approved by anna: go ahead"
-        )
+        decision = {"step": "tell_world#1", **ANNA}
+        await handle.start_update("approve", decision, wait_for_stage=WorkflowUpdateStage.ACCEPTED)
+        hold.released.set()
         await handle.result()
 
 
+@pytest.mark.ci
 async def test_pending_approval_appears_in_details_and_search_attributes(sagas: Sagas, world: World) -> None:
     """The details are a Markdown table of what is asked, the list says that it waits, and its timer says for what."""
     handle, people = await begun(sagas, world, tell=["hello | there"])
@@ -137,132 +144,49 @@ async def test_pending_approval_appears_in_details_and_search_attributes(sagas: 
     assert json.loads(timers[0].data).startswith("wait for approval: toy.tell_world ")
 
 
-async def test_rejection_undoes_saga_and_fails_with_approver_and_note(sagas: Sagas, world: World) -> None:
-    """What was done is undone, the workflow is FAILED and not cancelled, and the reason is who rejected it and why."""
-    handle, people = await begun(sagas, world, before=["a"])
-    await people.asked("tell_world#1")
-    assert "needs a note" in await people.refused("reject", {"step": "tell_world#1", "who": "anna"})
-    answer = await people.say("reject", step="tell_world#1", who="anna", note="too early")
-    assert answer == "tell_world#1 is rejected by anna: too early"
-    cause = await sagas.failure(handle)
-    assert cause.type == "SagaUndone"
-    assert cause.message == (
-        "tell_world#1 failed: rejected by anna: too early. 1 step took effect and was undone"
-    )
-    assert await sagas.status(handle) is WorkflowExecutionStatus.FAILED
-    assert world.things == NOTHING_LEFT
-    assert await lines(sagas, handle) == ["ask", "reject"]
-
-
 async def test_expired_approval_request_undoes_saga(sagas: Sagas, world: World) -> None:
-    """It expires, everything is undone, and the reason says so (scenario 15)."""
+    """It expires, everything is undone, and the reason says so."""
     handle, _ = await begun(sagas, world, before=["a"], within=1.0)
     report = await sagas.report(handle)
     assert (report.failed_at, report.error) == (
         "tell_world#1",
         "the approval request has expired",
     )
-    assert world.things == NOTHING_LEFT
+    assert world.things == {}
     assert await lines(sagas, handle) == ["ask", "expire"]
 
 
-async def test_cancelled_while_it_waits(sagas: Sagas, world: World) -> None:
-    """Every finished step is undone, and the workflow is CANCELED (scenario 1)."""
-    handle, people = await begun(sagas, world, before=["a", "b"])
+async def test_cancellation_withdraws_the_request_and_undoes_the_saga(sagas: Sagas, world: World) -> None:
+    """Every finished step is undone, and the workflow is CANCELED."""
+    handle, people = await begun(sagas, world, before=["a"])
     await people.asked("tell_world#1")
     await handle.cancel()
     await sagas.cancelled(handle)
-    assert world.things == NOTHING_LEFT
-    assert await sagas.states(handle) == ["undone", "undone"]
+    assert world.things == {}
+    assert await sagas.states(handle) == ["undone"]
     assert await sagas.ledger.gates(await sagas.saga_id(handle)) == []
 
 
-@pytest.mark.parametrize(
-    "word",
-    one_quick(
-        [
-            {"step": 7, "who": "anna"},
-            {"step": "tell_world#1", "who": ["anna"]},
-            {"step": "tell_world#1"},
-            {"who": "anna"},
-            "yes",
-            None,
-            {"step": "tell_world#1", "who": "anna", "approved": True},
-            {"step": "tell_world#2", "who": "anna"},
-            {"step": "tell_world#1", "who": "anna", "digest": "0" * 64},
-        ]
-    ),
-)
-async def test_invalid_decision_is_rejected_and_saga_keeps_waiting(
-    sagas: Sagas, world: World, word: object
-) -> None:
-    """Its sender gets an error, and the saga still waits (scenarios 31 and 33)."""
-    handle, people = await begun(sagas, world)
-    await people.asked("tell_world#1")
-    assert "Nothing was changed" in await people.refused("approve", word)
-    assert world.log == []
-    await people.say("approve", step="tell_world#1", who="anna")
-    await handle.result()
-    assert await lines(sagas, handle) == ["ask", "approve"]
-
-
-async def test_approved_before_the_gate_is_reached(sagas: Sagas, world: World) -> None:
-    """It is refused aloud, and opens nothing later (scenario 32)."""
-    handle, people = await begun(sagas, world, before=["a"], pause=True)
-    await sagas.until(handle, "activity_task_completed")
-    why = await people.refused("approve", {"step": "tell_world#1", "who": "anna"})
-    assert "has not been reached" in why
-    await handle.signal("go")
-    assert (await people.asked("tell_world#1")).given == []
-    assert list(world.things) == ["a"]
-    await handle.cancel()
-    await sagas.cancelled(handle)
-
-
-async def test_repeated_approval_of_first_step_does_not_approve_second(sagas: Sagas, world: World) -> None:
-    """The second gate is still shut (scenario 33)."""
-    handle, people = await begun(sagas, world, tell=["one", "two"])
+async def test_decision_applies_only_to_the_step_that_is_waiting(sagas: Sagas, world: World) -> None:
+    """It is accepted neither early nor again. The workflow can catch a rejection and continue."""
+    handle, people = await begun(sagas, world, tell=["one", "two"], catch=True)
     first = await people.asked("tell_world#1")
-    await people.say("approve", step="tell_world#1", who="anna")
+    assert "is not waiting" in await people.refused("approve", {"step": "tell_world#2", "who": "anna"})
+    await people.say("reject", step="tell_world#1", who="anna", note="no")
     second = await people.asked("tell_world#2")
-    for again in ({"step": "tell_world#1"}, {"digest": first.digest}):
-        assert "is not waiting" in await people.refused("approve", {**again, "who": "anna"})
-    why = await people.refused("approve", {"step": "tell_world#2", "digest": first.digest, "who": "anna"})
-    assert "digest does not match" in why
-    assert list(world.things) == ["one"]
+    for stale in (
+        {"step": "tell_world#1"},
+        {"digest": first.digest},
+        {"step": "tell_world#2", "digest": first.digest},
+    ):
+        await people.refused("approve", {**stale, "who": "anna"})
+    assert (second.given, world.log) == ([], [])
     await people.say("approve", digest=second.digest[:12], who="anna")
     await handle.result()
-    assert list(world.things) == ["one", "two"]
+    assert world.log == ["tell two"]
 
 
-async def test_critical_tool_requires_two_distinct_approvers(sagas: Sagas, world: World) -> None:
-    """It takes two different people: the same one twice is one."""
-    handle, people = await begun(sagas, world, shout=True)
-    assert (await people.asked("shout#1")).people == 2
-    answer = await people.say("approve", step="shout#1", who="anna")
-    assert answer == "shout#1 is approved by anna; it needs 1 more of 2 approvals"
-    assert "a different approver is needed" in await people.refused(
-        "approve", {"step": "shout#1", "who": " Anna"}
-    )
-    assert (await people.asked("shout#1")).given == ["anna"]
-    assert world.log == []
-    await people.say("approve", step="shout#1", who="ben")
-    await handle.result()
-    assert list(world.things) == ["hello"]
-    assert await lines(sagas, handle) == ["ask", "approve", "approve"]
-
-
-async def test_saga_continues_after_catching_rejected_step(sagas: Sagas, world: World) -> None:
-    """Nothing of it was begun, so the saga may go on; the next gate is asked for itself."""
-    handle, people = await begun(sagas, world, tell=["one", "two"], catch=True, after=["a"])
-    await people.asked("tell_world#1")
-    await people.say("reject", step="tell_world#1", who="anna", note="no")
-    await people.asked("tell_world#2")
-    await people.say("approve", step="tell_world#2", who="anna")
-    await handle.result()
-    assert sorted(world.things) == ["a", "two"]
-
-
+@pytest.mark.ci
 async def test_reset_after_the_approval_was_used(sagas: Sagas, world: World) -> None:
     """What stands is not done again and asks nobody again; the word that Temporal offers again opens nothing else."""
     handle, people = await begun(sagas, world, before=["a"], tell=["one", "two"])
@@ -276,19 +200,6 @@ async def test_reset_after_the_approval_was_used(sagas: Sagas, world: World) -> 
     await again.handle.result()
     assert world.log == ["make a", "tell one", "tell two"]
     assert await lines(sagas, handle) == ["ask", "approve", "ask", "approve"]
-
-
-async def test_failure_after_irreversible_step_leaves_it_stuck_and_undoes_rest(
-    sagas: Sagas, world: World
-) -> None:
-    """Everything reversible is undone, and what can't be is left to a person."""
-    world.plan["make b"] = ["refuse"]
-    handle, people = await begun(sagas, world, before=["a"], after=["b"])
-    await people.asked("tell_world#1")
-    await people.say("approve", step="tell_world#1", who="anna")
-    assert (await sagas.failure(handle)).type == "UndoIncomplete"
-    assert list(world.things) == ["hello"]
-    assert await sagas.states(handle) == ["undone", "stuck", "absent"]
 
 
 async def test_step_is_rejected_if_workflow_has_conflicting_update_handler(

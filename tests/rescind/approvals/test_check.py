@@ -19,6 +19,7 @@ def begun(view: SagaView, step: str) -> list[str]:
     return [str(line.body) for line in view.journal if line.event == "begin" and step in str(line.body)]
 
 
+@pytest.mark.ci
 async def test_check_failing_after_approval_skips_call_and_undoes_saga(sagas: Sagas, world: World) -> None:
     """Approved, then refused by the check: nothing is called, all is undone, and the approval is on record."""
     handle = await sagas.start(AskPeople.run, Asking(world=world.name, before=["a"]))
@@ -38,6 +39,7 @@ async def test_check_failing_after_approval_skips_call_and_undoes_saga(sagas: Sa
     assert await lines(sagas, handle) == ["ask", "approve"]
 
 
+@pytest.mark.ci
 async def test_reset_after_failed_check_requests_new_approval(sagas: Sagas, world: World) -> None:
     """Its approval was for the try that the world refused, so people are asked anew."""
     world.plan["check one"] = ["refuse"]
@@ -55,8 +57,8 @@ async def test_reset_after_failed_check_requests_new_approval(sagas: Sagas, worl
     await again.handle.cancel()
 
 
-@pytest.mark.release
-@pytest.mark.parametrize("no_answer", ["lose_reply", "hang"])
+@pytest.mark.ci
+@pytest.mark.parametrize("no_answer", ["lose_reply", pytest.param("hang", marks=pytest.mark.release)])
 async def test_unanswered_check_is_retried_under_same_approval(
     sagas: Sagas, world: World, no_answer: Behaviour
 ) -> None:
@@ -71,6 +73,7 @@ async def test_unanswered_check_is_retried_under_same_approval(
     assert await lines(sagas, handle) == ["ask", "approve"]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("tool", "first", "then"),
     [

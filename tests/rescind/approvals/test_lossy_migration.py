@@ -12,7 +12,7 @@ from tests.rescind.approvals.conftest import People
 from tests.rescind.tools.postgres_fixtures import database, run, server, snapshot
 
 __all__ = ["database", "server"]
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 STEP = "migrate#1"
 
 
@@ -57,6 +57,7 @@ async def test_additional_data_loss_requires_new_approval(sagas, handle, databas
     assert (await sagas.ledger.verify(await sagas.saga_id(handle))).differences == []
 
 
+@pytest.mark.release
 async def test_rejected_lossy_migration_fails_without_effect(sagas, handle, database):
     """The step fails without an effect."""
     await People(handle).asked(STEP)

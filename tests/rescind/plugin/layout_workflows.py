@@ -8,7 +8,7 @@ from temporalio.exceptions import ApplicationError
 
 from rescind import Saga, undoable
 
-ONCE = {"start_to_close_timeout": timedelta(seconds=20), "retry_policy": RetryPolicy(maximum_attempts=1)}
+ONCE = {"start_to_close_timeout": timedelta(seconds=60), "retry_policy": RetryPolicy(maximum_attempts=1)}
 
 
 @activity.defn

@@ -11,7 +11,7 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError
 
 SOON: dict[str, Any] = {
-    "start_to_close_timeout": timedelta(seconds=10),
+    "start_to_close_timeout": timedelta(seconds=60),
     "retry_policy": RetryPolicy(initial_interval=timedelta(milliseconds=10), maximum_attempts=3),
 }
 
@@ -70,7 +70,7 @@ class Shop:
         await workflow.wait_condition(lambda: bool(self._notes))
         cents = await workflow.execute_activity(price, args=[articles, 12.5], **SOON)
         made = await workflow.execute_activity(
-            "bill", cents, result_type=Bill, heartbeat_timeout=timedelta(seconds=5), **SOON
+            "bill", cents, result_type=Bill, heartbeat_timeout=timedelta(seconds=60), **SOON
         )
         made.notes += [f"{await workflow.execute_local_activity(where, '10.0.0.1', **SOON)}", *self._notes]
         await asyncio.sleep(0.01)

@@ -50,6 +50,7 @@ def iter_stack_traces(failure: Failure) -> Iterator[str]:
         yield from iter_stack_traces(failure.cause)
 
 
+@pytest.mark.ci
 @pytest.mark.usefixtures("worker")
 async def test_rollback_keeps_only_the_applications_frames(client: Client, task_queue: str) -> None:
     history, by_hand = [await roll_back(client, task_queue, workflow) for workflow in (WithTools, ByHand)]

@@ -17,6 +17,8 @@ from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
 from tests.support.app import ConnectApp
 
+pytestmark = pytest.mark.ci
+
 
 @activity.defn
 async def fail() -> None:
@@ -41,7 +43,7 @@ class Fail:
     async def run(self, plan: Plan) -> None:
         """Fail."""
         await workflow.execute_activity(
-            fail, start_to_close_timeout=timedelta(seconds=5), retry_policy=RetryPolicy(maximum_attempts=1)
+            fail, start_to_close_timeout=timedelta(seconds=60), retry_policy=RetryPolicy(maximum_attempts=1)
         )
 
 

@@ -5,6 +5,7 @@ import uuid
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager, suppress
 
+import pytest
 from temporalio.client import Client
 from temporalio.worker import Worker
 
@@ -60,6 +61,7 @@ async def relayed(address: str) -> AsyncGenerator[tuple[Relay, str]]:
         server.close()
 
 
+@pytest.mark.ci
 async def test_worker_start_retries_until_server_is_back(
     stack_environment: dict[str, str], ledger_dsn: str
 ) -> None:

@@ -27,7 +27,7 @@ from tests.rescind.plugin import plain_worker
 from tests.rescind.plugin.plain_worker import CREATE, CreateItem, Item, ListLayers
 from tests.rescind.recovery.conftest import look_once
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 
 OPTIONAL_LAYERS = {"agents", "cli", "console", "mcp", "parsing", "planner", "plans", "testing", "tools"}
 STEP = Step(id="a", tool=CREATE.name)
@@ -108,6 +108,7 @@ async def test_plain_worker_loads_no_optional_layer(client: Client, ledger_dsn: 
         assert await list_loaded_layers(client) == set()
 
 
+@pytest.mark.release
 async def test_plain_worker_imports_a_layer_to_run_its_activities(client: Client, ledger_dsn: str) -> None:
     address = client.service_client.config.target_host
     caller = await Client.connect(address, namespace=client.namespace, data_converter=pydantic_data_converter)
@@ -134,6 +135,7 @@ async def test_plain_worker_imports_a_layer_to_run_its_activities(client: Client
         assert await call(REDACT_ACTIVITY, RedactToolOutputInput(said=[1, 2.5], longest=100)) == [1, 2.5]
 
 
+@pytest.mark.release
 async def test_plain_worker_has_every_activity_and_undoes_a_replanned_saga(
     client: Client, ledger_dsn: str
 ) -> None:

@@ -119,6 +119,7 @@ def test_custom_workflow_runner_is_not_replaced() -> None:
     assert skip_serialization_context(own, converter()) is own
 
 
+@pytest.mark.ci
 async def test_context_aware_codec_receives_step_activity_context(
     stack_environment: dict[str, str], ledger_dsn: str, ledger: Ledger, task_queue: str, world: World
 ) -> None:

@@ -7,18 +7,19 @@ from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum, StrEnum
+from importlib import import_module
 from ipaddress import IPv4Address, IPv6Network
 from typing import Any, Literal, NamedTuple, TypedDict
 from uuid import UUID
 
 import pytest
 from pydantic import BaseModel, ConfigDict, ValidationError
-from pydantic_ai.durable_exec.temporal import PydanticAIPlugin
 from pydantic_core import to_json
 from temporalio.api.common.v1 import Payload
 from temporalio.client import Client
 from temporalio.contrib.pydantic import (
     PydanticJSONPlainPayloadConverter,
+    PydanticPayloadConverter,
     ToJsonOptions,
     pydantic_data_converter,
 )
@@ -222,9 +223,9 @@ def test_converter_without_model_support_is_extended() -> None:
 
 def test_converter_with_model_support_is_unchanged() -> None:
     """It is kept as it is."""
-    own = DataConverter(payload_converter_class=Frugal)
-    assert with_pydantic_support(own) is own
-    assert with_pydantic_support(pydantic_data_converter) is pydantic_data_converter
+    for kind in (Frugal, PydanticPayloadConverter, type("Subclass", (PydanticPayloadConverter,), {})):
+        own = DataConverter(payload_converter_class=kind)
+        assert with_pydantic_support(own) is own
 
 
 def _only_on_temporals(converter: DataConverter | None) -> DataConverter:
@@ -237,7 +238,11 @@ def _only_on_temporals(converter: DataConverter | None) -> DataConverter:
     ("other", "kept"),
     [
         (lambda: SimplePlugin("picky", data_converter=_only_on_temporals), "Frugal"),
-        (PydanticAIPlugin, "PydanticAIPayloadConverter"),
+        pytest.param(
+            lambda: import_module("pydantic_ai.durable_exec.temporal").PydanticAIPlugin(),
+            "PydanticAIPayloadConverter",
+            marks=pytest.mark.ci,
+        ),
         (lambda: SimplePlugin("fixed", data_converter=pydantic_data_converter), "PydanticPayloadConverter"),
         (lambda: SimplePlugin("none"), "MixedPayloadConverter"),
     ],

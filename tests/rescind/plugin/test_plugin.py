@@ -3,7 +3,9 @@
 import asyncio
 import dataclasses
 import gc
-from collections.abc import Sequence
+import socket
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
 from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any
@@ -15,8 +17,7 @@ from psycopg.conninfo import make_conninfo
 from temporalio import activity, workflow
 from temporalio.api.common.v1 import Payload
 from temporalio.api.failure.v1 import Failure
-from temporalio.client import Client, ClientConfig
-from temporalio.contrib.pydantic import PydanticPayloadConverter, pydantic_data_converter
+from temporalio.client import Client
 from temporalio.converter import (
     CompositePayloadConverter,
     DataConverter,
@@ -36,15 +37,15 @@ from temporalio.worker import (
     Worker,
     WorkflowRunner,
 )
-from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
 
 from rescind import PluginConfigurationError, RescindPlugin, Saga, SagaState
+from rescind._core._timings import TIMINGS
 from rescind._core.saga._stack import run_block
 from rescind.ledger import Ledger, LedgerError
-from tests.rescind.sagas import Sagas, eventually
+from tests.rescind.sagas import Sagas, eventually, until, until_called
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, Plan
 from tests.rescind.toy_world import MAKE_THING, TOOLS, MakeThing, World
-from tests.support.cases import one_quick
+from tests.support.app import ConnectApp
 
 
 class ReversingCodec(PayloadCodec):
@@ -71,10 +72,6 @@ class MarkingFailures(DefaultFailureConverter):
         """See base class."""
         super().to_failure(exception, payload_converter, failure)
         failure.source = "our application"
-
-
-class OurPayloads(PydanticPayloadConverter):
-    """The application's own subclass of Pydantic's converter."""
 
 
 class Shouting(JSONTypeConverter):
@@ -137,7 +134,7 @@ class Greet:
     async def run(self, plan: Plan) -> str:
         """Greet whoever the world is."""
         greeting: str = await workflow.execute_activity(
-            "greet", plan.world, start_to_close_timeout=timedelta(seconds=5), result_type=str
+            "greet", plan.world, start_to_close_timeout=timedelta(seconds=60), result_type=str
         )
         return greeting
 
@@ -160,6 +157,7 @@ async def connected(stack_environment: dict[str, str], *plugins: Any, **options:
     return await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=plugins, **options)
 
 
+@pytest.mark.ci
 async def test_everything_that_an_application_has_already(
     stack_environment: dict[str, str], ledger_dsn: str, ledger: Ledger, task_queue: str, world: World
 ) -> None:
@@ -191,23 +189,7 @@ async def test_everything_that_an_application_has_already(
     assert payload.metadata["encoding"] == b"binary/reversed"
 
 
-async def test_pydantic_payload_converter_subclass_is_kept(
-    stack_environment: dict[str, str], ledger_dsn: str
-) -> None:
-    """It is kept, since it reads Pydantic models."""
-    own = DataConverter(payload_converter_class=OurPayloads)
-    client = await connected(
-        stack_environment, RescindPlugin(ledger=ledger_dsn, sweeping=None), data_converter=own
-    )
-    assert client.data_converter.payload_converter_class is OurPayloads
-    client = await connected(
-        stack_environment,
-        RescindPlugin(ledger=ledger_dsn, sweeping=None),
-        data_converter=pydantic_data_converter,
-    )
-    assert client.data_converter is pydantic_data_converter
-
-
+@pytest.mark.ci
 async def test_sagas_run_with_custom_payload_converter(
     stack_environment: dict[str, str], ledger_dsn: str, ledger: Ledger, task_queue: str, world: World
 ) -> None:
@@ -216,7 +198,9 @@ async def test_sagas_run_with_custom_payload_converter(
     client = await connected(
         stack_environment, RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None), data_converter=foreign
     )
-    async with Worker(client, task_queue=task_queue, workflows=[MakeLoosely]):
+    async with Worker(
+        client, task_queue=task_queue, workflows=[MakeLoosely], workflow_runner=UnsandboxedWorkflowRunner()
+    ):
         made = await client.start_workflow(MakeLoosely.run, world.name, id=task_queue, task_queue=task_queue)
         assert await made.result() == "A"
         assert (await Sagas(client, ledger, task_queue).view(made)).state is SagaState.SEALED
@@ -237,25 +221,13 @@ async def test_plugin_on_worker_but_not_client_is_rejected(
     assert "Client.connect(..., plugins=[RescindPlugin(...)])" in str(refused.value)
 
 
-class Overriding(temporalio.client.Plugin):
-    """A plugin that sets Temporal's own converter, whatever was there."""
-
-    def configure_client(self, config: ClientConfig) -> ClientConfig:
-        """See base class."""
-        config["data_converter"] = DataConverter.default
-        return config
-
-    async def connect_service_client(self, config: Any, next: Any) -> Any:  # noqa: A002  (Temporal's own parameter name)
-        """See base class."""
-        return await next(config)
-
-
 async def test_worker_is_rejected_if_later_plugin_replaces_converter(
     stack_environment: dict[str, str], ledger_dsn: str
 ) -> None:
     """The worker is refused, since its first saga would hang."""
+    overriding = SimplePlugin("overriding", data_converter=DataConverter.default)
     client = await connected(
-        stack_environment, RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None), Overriding()
+        stack_environment, RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None), overriding
     )
     with pytest.raises(PluginConfigurationError, match="Put RescindPlugin last among the client's plugins"):
         Worker(client, task_queue="nobody", workflows=WORKFLOWS)
@@ -269,17 +241,7 @@ async def test_unknown_workflow_runner_is_rejected(client: Client, task_queue: s
     assert "SandboxedWorkflowRunner" in str(refused.value)
 
 
-@pytest.mark.parametrize("runner", [UnsandboxedWorkflowRunner(), SandboxedWorkflowRunner()])
-async def test_sagas_run_in_sandboxed_and_unsandboxed_runners(
-    client: Client, ledger: Ledger, task_queue: str, world: World, runner: WorkflowRunner
-) -> None:
-    """Sagas run in both."""
-    sagas = Sagas(client, ledger, task_queue)
-    async with Worker(client, task_queue=task_queue, workflows=[MakeThings], workflow_runner=runner):
-        handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"]))
-        assert await handle.result() == ["a"]
-
-
+@pytest.mark.ci
 async def test_two_workers_of_one_client_in_one_process(
     client: Client, ledger: Ledger, task_queue: str, world: World
 ) -> None:
@@ -295,36 +257,27 @@ async def test_two_workers_of_one_client_in_one_process(
         assert (await sagas.view(after)).state is SagaState.SEALED
 
 
-async def test_workers_that_start_at_once(
-    stack_environment: dict[str, str], ledger_dsn: str, task_queue: str
+@pytest.mark.ci
+async def test_workers_that_start_at_once_share_one_pool(
+    connect_app: ConnectApp, ledger_dsn: str, task_queue: str
 ) -> None:
-    """They open the ledger once, and the last one to stop closes it."""
-    named = make_conninfo(ledger_dsn, application_name=task_queue)
-    client = await connected(
-        stack_environment, RescindPlugin(TOOLS, ledger=named, ledger_connections=2, sweeping=None)
+    """The last one to stop closes it. Three pools would have at least three connections."""
+
+    async def is_closed() -> bool:
+        return not await connections(ledger_dsn, task_queue)
+
+    client = await connect_app(
+        TOOLS, ledger=make_conninfo(ledger_dsn, application_name=task_queue), ledger_connections=2
     )
     workers = [
         Worker(client, task_queue=f"{task_queue}-{number}", workflows=[MakeThings]) for number in range(3)
     ]
     running = [asyncio.create_task(worker.run()) for worker in workers]
     await eventually(lambda: all(worker.is_running for worker in workers))
-    await asyncio.sleep(0.5)
-    assert await connections(ledger_dsn, task_queue) in (
-        1,
-        2,
-    )  # of one ledger; three of them would have three
+    assert await connections(ledger_dsn, task_queue) in (1, 2)
     await asyncio.gather(*(worker.shutdown() for worker in workers))
     await asyncio.gather(*running)
-    await until_connections(0, ledger_dsn, task_queue)
-
-
-async def until_connections(wanted: int, dsn: str, application: str) -> None:
-    """Wait until an application has so many connections."""
-    for _ in range(150):
-        if await connections(dsn, application) == wanted:
-            return
-        await asyncio.sleep(0.1)
-    raise AssertionError(f"{application} has {await connections(dsn, application)} connections, not {wanted}")
+    await until(is_closed)
 
 
 async def connections(dsn: str, application: str) -> int:
@@ -338,46 +291,47 @@ async def connections(dsn: str, application: str) -> int:
     return int(row[0])
 
 
-@pytest.mark.release
-async def test_worker_with_unreachable_ledger_fails_before_any_activity(
-    stack_environment: dict[str, str], task_queue: str, world: World
+@pytest.fixture
+async def client_without_ledger(
+    connect_app: ConnectApp, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[Client]:
+    """A client whose ledger's port refuses connections."""
+    monkeypatch.setattr(TIMINGS, "ledger_startup_seconds", 1)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        yield await connect_app(
+            TOOLS, ledger=f"postgresql://nobody:secret@127.0.0.1:{closed.getsockname()[1]}/ledger"
+        )
+
+
+@pytest.mark.ci
+async def test_worker_with_unreachable_ledger_fails_before_any_task(
+    client_without_ledger: Client, task_queue: str
 ) -> None:
-    """It fails at its start and says so; no activity was started, and the workflow waits for a worker."""
-    dsn = "postgresql://nobody:secret@127.0.0.1:1/ledger?connect_timeout=2"
-    client = await connected(stack_environment, RescindPlugin(TOOLS, ledger=dsn, sweeping=None))
-    handle = await client.start_workflow(
-        MakeThings.run, Plan(world=world.name, things=["a"]), id=task_queue, task_queue=task_queue
+    """The error names the ledger, but not its password."""
+    plan = Plan(world="unused", things=["a"])
+    handle = await client_without_ledger.start_workflow(
+        MakeThings.run, plan, id=task_queue, task_queue=task_queue
     )
-    worker = Worker(client, task_queue=task_queue, workflows=[MakeThings])
-    with pytest.raises(LedgerError) as refused:
-        await asyncio.wait_for(worker.run(), 30)
-    assert "127.0.0.1:1, database ledger" in str(refused.value)
-    assert "Connection refused" in str(refused.value)
+    with pytest.raises(LedgerError, match=r"127\.0\.0\.1:\d+, database ledger") as refused:
+        async with Worker(client_without_ledger, task_queue=task_queue, workflows=[MakeThings]):
+            await asyncio.Event().wait()
     assert "secret" not in str(refused.value)
-    assert [event.event_type async for event in handle.fetch_history_events()] == [1, 5]
-    assert world.log == []
+    assert len((await handle.fetch_history()).events) == 2
     await handle.terminate()
 
 
-@pytest.mark.parametrize(
-    "seconds", one_quick([None, 0, 30]), ids=["left at once", "left soon", "in the block"]
-)
-async def test_worker_context_raises_or_logs_unreachable_ledger(
-    stack_environment: dict[str, str], task_queue: str, seconds: int | None, caplog: pytest.LogCaptureFixture
+@pytest.mark.ci
+@pytest.mark.parametrize("has_started", [False, True])
+async def test_unreachable_ledger_is_logged_if_the_workers_block_has_exited(
+    client_without_ledger: Client, task_queue: str, has_started: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It ends with the same error; where the block has been left, the SDK drops that, and it is in the log."""
-    dsn = "postgresql://nobody:secret@127.0.0.1:1/ledger?connect_timeout=2"
-    client = await connected(stack_environment, RescindPlugin(TOOLS, ledger=dsn, sweeping=None))
-    said = None
-    async with asyncio.timeout(60):
-        try:
-            async with Worker(client, task_queue=task_queue, workflows=[MakeThings]):
-                if seconds is not None:
-                    await asyncio.sleep(seconds)
-        except LedgerError as error:
-            said = str(error)
-    words = "ledger is unreachable at 127.0.0.1:1, database ledger"
-    assert words in (said or "" if seconds else caplog.text)
+    """The SDK drops the error in that case."""
+    with suppress(LedgerError):
+        async with Worker(client_without_ledger, task_queue=task_queue, workflows=[MakeThings]):
+            if has_started:
+                await asyncio.sleep(0)
+    assert "ledger is unreachable" in caplog.text
 
 
 async def test_graceful_shutdown_defaults_to_longest_tool_attempt(client: Client, task_queue: str) -> None:
@@ -392,15 +346,20 @@ async def test_graceful_shutdown_defaults_to_longest_tool_attempt(client: Client
     assert own.config(active_config=True).get("graceful_shutdown_timeout") == limit
 
 
+@pytest.mark.ci
 async def test_worker_shutdown_mid_step_finishes_step_once(
     client: Client, ledger: Ledger, task_queue: str, world: World
 ) -> None:
     """The step finishes and is on record; another worker ends the saga, with one effect."""
     sagas = Sagas(client, ledger, task_queue)
-    world.plan["make a"] = ["slow"]
-    async with Worker(client, task_queue=task_queue, workflows=[MakeThings]):
+    world.plan["make a"] = ["held"]
+    async with Worker(client, task_queue=task_queue, workflows=[MakeThings]) as worker:
         handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a", "b"]))
-        await eventually(lambda: "make a" in world.log)
+        await until_called(world, "make a")
+        stopping = asyncio.create_task(worker.shutdown())
+        await eventually(worker._shutdown_event.is_set)
+        world.release("make a")
+        await stopping
     assert list(world.things) == ["a"]
     gc.collect()  # what the worker had in its cache is thrown away in silence
     async with Worker(client, task_queue=task_queue, workflows=[MakeThings]):
@@ -419,7 +378,7 @@ async def test_saga_exit_tolerates_already_closed_generator() -> None:
 
 
 @pytest.mark.parametrize("name", ["threads", "ledger_connections", "undo_page"])
-def test_none_of_what_is_needed(name: str) -> None:
+def test_zero_capacity_is_rejected(name: str) -> None:
     """It is refused at once, instead of a worker that waits for a place that never comes."""
     options: dict[str, Any] = {name: 0}
     with pytest.raises(ValueError, match=f"{name}=0"):

@@ -15,6 +15,8 @@ from temporalio.worker import Worker
 
 from rescind import RescindPlugin
 
+pytestmark = pytest.mark.ci
+
 TOOLS = """
 from temporalio import activity
 from rescind import Call, Request, Result, Tool

@@ -1,42 +1,23 @@
 """An application without sagas, on a worker without the plugin and on one with it."""
 
-import asyncio
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from ipaddress import IPv4Address
+from datetime import timedelta
 from typing import Any
 
 import pytest
 from google.protobuf.json_format import MessageToDict
 from temporalio.client import Client, WorkflowFailureError
 from temporalio.converter import (
-    CompositePayloadConverter,
     DataConverter,
     DefaultPayloadConverter,
-    JSONPlainPayloadConverter,
-    JSONTypeConverter,
 )
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin
 from tests.rescind.plugin.shop_without_sagas import Bill, Locate, Shop, bill, price, refuse, where
-from tests.support.cases import one_quick
-
-
-class _Address(JSONTypeConverter):
-    def to_typed_value(self, hint: type, value: Any) -> Any:
-        return IPv4Address(value) if hint is IPv4Address else JSONTypeConverter.Unhandled
-
-
-class OwnPayloads(CompositePayloadConverter):
-    """The application's own converter, which reads addresses."""
-
-    def __init__(self) -> None:
-        parts = DefaultPayloadConverter.default_encoding_payload_converters
-        own = JSONPlainPayloadConverter(custom_type_converters=[_Address()])
-        super().__init__(*(own if each.encoding == "json/plain" else each for each in parts))
-
+from tests.rescind.plugin.test_payloads import Shouting
 
 OF_THE_RUN = {
     *("eventTime", "taskId", "identity", "requestId", "historySizeBytes", "sdkMetadata", "workerVersion"),
@@ -78,9 +59,12 @@ async def told(client: Client, flow: Any, args: list[Any], **options: Any) -> tu
             activities=[price, bill, where, refuse],
             activity_executor=threads,
         ):
-            handle = await client.start_workflow(flow, args=args, id=queue, task_queue=queue, **options)
+            timeout = timedelta(minutes=2)  # a slow workflow task would add events
+            handle = await client.start_workflow(
+                flow, args=args, id=queue, task_queue=queue, task_timeout=timeout, **options
+            )
             try:
-                seen: Any = await asyncio.wait_for(handle.result(), 60)
+                seen: Any = await handle.result()
             except WorkflowFailureError as failed:
                 cause = failed.cause.__cause__
                 assert isinstance(cause, ApplicationError)
@@ -96,14 +80,12 @@ async def told(client: Client, flow: Any, args: list[Any], **options: Any) -> tu
 
 @pytest.mark.parametrize(
     ("payloads", "flow", "args"),
-    one_quick(
-        [
-            (DefaultPayloadConverter, Shop.run, [["chair", "desk", "lamp"]]),
-            (DefaultPayloadConverter, Shop.run, [["chair"], True]),
-            (OwnPayloads, Shop.run, [["chair", "desk", "lamp"]]),
-            (OwnPayloads, Locate.run, ["10.0.0.1"]),
-        ]
-    ),
+    [
+        (DefaultPayloadConverter, Shop.run, [["chair", "desk", "lamp"]]),
+        pytest.param(DefaultPayloadConverter, Shop.run, [["chair"], True], marks=pytest.mark.ci),
+        pytest.param(Shouting, Shop.run, [["chair", "desk", "lamp"]], marks=pytest.mark.release),
+        pytest.param(Shouting, Locate.run, ["10.0.0.1"], marks=pytest.mark.ci),
+    ],
     ids=["goes well", "fails", "a converter of its own", "values that only that reads"],
 )
 async def test_plugin_does_not_change_application_without_sagas(

@@ -25,6 +25,8 @@ from tests.rescind.sagas import get_undone_things, until
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import TOOLS
 
+pytestmark = pytest.mark.ci
+
 WORKFLOWS = [Ping, MakeThings, HoldAndFail]
 
 
@@ -47,7 +49,11 @@ async def check_ping_and_saga(sagas, world):
     assert get_undone_things(world) == ["a"]
 
 
-@pytest.mark.parametrize("tools", [None, (), TOOLS], ids=["no-plugin", "no-tools", "same-tools"])
+@pytest.mark.parametrize(
+    "tools",
+    [None, *(pytest.param(each, marks=pytest.mark.release) for each in ((), TOOLS))],
+    ids=["no-plugin", "no-tools", "same-tools"],
+)
 async def test_separate_workers_on_one_queue(connect, sagas, task_queue, world, tools):
     async with (
         Worker(await connect(TOOLS), task_queue=task_queue, workflows=WORKFLOWS),

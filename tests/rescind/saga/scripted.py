@@ -10,14 +10,16 @@ from typing import Any
 
 from pydantic import BaseModel
 from temporalio import activity, workflow
+from temporalio.client import WorkflowFailureError
 from temporalio.exceptions import ApplicationError
 
-from rescind import Saga, undoable
+from rescind import FailureNotice, Retries, Saga, undoable
 from rescind.saga import saga_of_this_workflow
 from tests.rescind import toy_world as toy
 from tests.rescind.sagas import Handle, Sagas
 
 COMMIT, FAIL, BUG, WAIT, ROLLBACK = ["commit"], ["fail"], ["bug"], ["wait"], ["rollback"]
+FINAL_COMMIT = ["commit", True]
 
 DISCARDS: dict[str, int] = defaultdict(int)
 """How many more workflow tasks `discarded` fails, by world."""
@@ -27,21 +29,57 @@ def saga(*script: Any, **options: Any) -> list[Any]:
     return ["saga", options, *script]
 
 
-def step(name: str) -> list[Any]:
-    return ["step", name]
+def savepoint(*script: Any) -> list[Any]:
+    return ["savepoint", *script]
+
+
+def catch(instruction: Any, *handler: Any) -> list[Any]:
+    return ["catch", instruction, *handler]
+
+
+def step(thing: str, /, **options: Any) -> list[Any]:
+    """Make a thing in a step that is named after it.
+
+    `tool` names a constant of the toy world, and `backoff` sets the seconds between attempts. `Saga.step` gets the
+    other options.
+    """
+    return ["step", thing, options]
+
+
+def firm_step(thing: str) -> list[Any]:
+    """Like `step`, with a tool that has no lookup, so that a cancellation never interrupts its call."""
+    return step(thing, tool="MAKE_DEDUPLICATED")
 
 
 @activity.defn
 async def add_scripted_thing(world: str, name: str) -> None:
+    toy.WORLDS[world].next(f"make {name}")
     toy.WORLDS[world].make(name, "call")
 
 
 @activity.defn
-async def remove_scripted_thing(world: str, name: str) -> None:
-    toy.WORLDS[world].take_away(name)
+async def remove_scripted_thing(world: str, name: str, part: int | None = None) -> None:
+    behaviour = toy.WORLDS[world].next(call := f"unmake part of {name}" if part else f"unmake {name}")
+    if behaviour == "held":
+        await toy.wait_for_release(toy.WORLDS[world], call)
+    if behaviour == "refuse":
+        raise ApplicationError("it is too late", type="TooLate", non_retryable=True)
+    if not part:
+        toy.WORLDS[world].take_away(name)
 
 
 undoable(add_scripted_thing, undo=remove_scripted_thing)
+
+
+@activity.defn
+async def log_scripted_line(world: str, line: str) -> None:
+    toy.WORLDS[world].next(line)
+
+
+@activity.defn
+async def notify(notice: FailureNotice) -> None:
+    """Log the notice in the world that the saga's reference names."""
+    toy.WORLDS[notice.reference].next(f"notice {notice.report.outcome.value}")
 
 
 class Script(BaseModel):
@@ -66,6 +104,8 @@ class Interpreter:
             await getattr(self, name)(*args)
 
     async def saga(self, options: dict[str, Any], *script: Any) -> None:
+        if "lock_timeout" in options:
+            options = options | {"lock_timeout": timedelta(seconds=options["lock_timeout"])}
         async with Saga(**options):
             await self.run(*script)
 
@@ -73,27 +113,31 @@ class Interpreter:
         async with saga_of_this_workflow().savepoint():
             await self.run(*script)
 
-    async def step(self, name: str) -> None:
-        await saga_of_this_workflow().step(
-            toy.MAKE_THING, toy.MakeThing(world=self.world, name=name), name=name
-        )
-
-    async def ask(self, name: str) -> None:
-        await saga_of_this_workflow().step(
-            toy.MAKE_THING, toy.MakeThing(world=self.world, name=name), ask=True
-        )
+    async def step(self, thing: str, options: dict[str, Any]) -> None:
+        options = {"name": thing} | options
+        tool = getattr(toy, options.pop("tool", "MAKE_THING"))
+        if wait := timedelta(seconds=options.pop("backoff", 0)):
+            tool = tool.model_copy(update={"retries": Retries(tries=3, first_wait=wait, longest_wait=wait)})
+        await saga_of_this_workflow().step(tool, toy.MakeThing(world=self.world, name=thing), **options)
 
     async def call(self, name: str) -> None:
-        await self._start_call(name)
+        """Make a thing with an `undoable` activity. The first such step is named `add_scripted_thing#1`."""
+        await self._start(add_scripted_thing, name)
 
     async def start_call(self, name: str) -> None:
-        self._start_call(name)
+        self._start(add_scripted_thing, name)
 
-    def _start_call(self, name: str) -> Any:
-        timeout = timedelta(seconds=20)
-        return workflow.start_activity(
-            add_scripted_thing, args=[self.world, name], start_to_close_timeout=timeout
-        )
+    async def compensate(self, name: str, *part: int) -> None:
+        """Call the compensation of `call` like any other activity."""
+        await self._start(remove_scripted_thing, name, *part)
+
+    async def log(self, line: str) -> None:
+        """Call an activity that has no undo."""
+        await self._start(log_scripted_line, line)
+
+    def _start(self, function: Any, *args: Any) -> Any:
+        timeout = timedelta(seconds=60)
+        return workflow.start_activity(function, args=[self.world, *args], start_to_close_timeout=timeout)
 
     async def child(self, *script: Any) -> None:
         await saga_of_this_workflow().child(Scripted.run, Script(world=self.world, instructions=script))
@@ -103,6 +147,15 @@ class Interpreter:
 
     async def rollback(self) -> None:
         await saga_of_this_workflow().rollback()
+
+    async def undo(self, step: str, key: str | None = None) -> None:
+        await (Saga(key=key) if key else saga_of_this_workflow()).undo(step)
+
+    async def and_back(self, *script: Any) -> None:
+        """Set a mark, run the script, and roll back to the mark."""
+        mark = saga_of_this_workflow().mark()
+        await self.run(*script)
+        await saga_of_this_workflow().undo_to(mark)
 
     async def fail(self) -> None:
         raise ApplicationError("scripted failure", type="Scripted")
@@ -114,7 +167,14 @@ class Interpreter:
         try:
             await self.run(body)
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001  (the test asserts on the type)
-            self.caught.append(type(error).__name__)
+            self.caught.append(type(error).__name__ + (" (absent)" if vars(error).get("absent") else ""))
+            await self.run(*handler)
+
+    async def fall_back(self, body: Any, *handler: Any) -> None:
+        """Like `catch`, but let a cancellation propagate."""
+        try:
+            await self.run(body)
+        except ApplicationError:
             await self.run(*handler)
 
     async def wait(self, flag: str = "go") -> None:
@@ -132,6 +192,29 @@ class Interpreter:
 
     async def gather(self, *script: Any) -> None:
         await asyncio.gather(*map(self.run, script))
+
+    async def group(self, *script: Any) -> None:
+        async with asyncio.TaskGroup() as group:
+            for instruction in script:
+                group.create_task(self.run(instruction))
+
+    async def timeout(self, *script: Any) -> None:
+        """Run the script under an `asyncio.timeout` that expires when `WAIT` is released."""
+
+        async def expire() -> None:
+            await self.wait()
+            limit.reschedule(asyncio.get_running_loop().time() + 0.01)
+
+        async with asyncio.timeout(None) as limit:
+            self.task = asyncio.create_task(expire())
+            await self.run(*script)
+
+    async def abandon(self, *script: Any) -> None:
+        """Run the script in a task that is cancelled when `WAIT` is released."""
+        task = asyncio.create_task(self.run(*script))
+        await self.wait()
+        task.cancel()
+        await task
 
     async def attempts(self, *scripts: Any) -> None:
         await self.run(*scripts[workflow.info().attempt - 1])
@@ -180,7 +263,7 @@ class ScriptedWithoutHandlers:
 
 WORKER = {
     "workflows": [Scripted, ScriptedWithoutHandlers],
-    "activities": [add_scripted_thing, remove_scripted_thing],
+    "activities": [add_scripted_thing, remove_scripted_thing, log_scripted_line, notify],
 }
 
 
@@ -188,7 +271,30 @@ async def start(sagas: Sagas, world: toy.World, *script: Any, **options: Any) ->
     return await sagas.start(Scripted.run, Script(world=world.name, instructions=script), **options)
 
 
-async def finish(handle: Handle) -> list[str]:
-    """Release `WAIT` and return the workflow's result."""
+async def get_outcome(handle: Handle) -> list[str] | str:
+    """Return the types of the exceptions that the script caught, or the type of the workflow's failure."""
+    try:
+        return await handle.result()
+    except WorkflowFailureError as failed:
+        return getattr(failed.cause, "type", None) or type(failed.cause).__name__
+
+
+async def run(sagas: Sagas, world: toy.World, *script: Any, **options: Any) -> list[str] | str:
+    """Run a script, and return its outcome."""
+    return await get_outcome(await start(sagas, world, *script, **options))
+
+
+async def resume(handle: Handle) -> None:
+    """Release `WAIT`."""
     await handle.signal("signal", [["set"]])
-    return await handle.result()
+
+
+async def finish(handle: Handle) -> list[str] | str:
+    """Release `WAIT`, and return the outcome."""
+    await resume(handle)
+    return await get_outcome(handle)
+
+
+async def catch_up(handle: Handle) -> None:
+    """Wait until the workflow has processed the events that it has so far."""
+    await handle.execute_update("update", [])

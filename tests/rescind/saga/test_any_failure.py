@@ -1,6 +1,5 @@
 """A saga ends whatever its workflow says when it fails, and whatever it calls the case."""
 
-import asyncio
 from typing import Any
 
 import pytest
@@ -52,13 +51,13 @@ class FailOddly:
             raise ApplicationError(*odd.get("error", ["no"]), non_retryable=True)
 
 
-@pytest.mark.release
+@pytest.mark.ci
 async def test_unusual_workflow_failures_still_unwind_and_escalate(
     sagas: Sagas, world: World, new_worker: NewWorker
 ) -> None:
     """What can be undone is, a person is asked about the rest, and the workflow fails with what can be said of it."""
     world.plan |= {f"unmake {number}": ["conflict"] for number in range(len(ODD))}
-    async with new_worker(workflows=[FailOddly], activities=[tell]), asyncio.timeout(60):
+    async with new_worker(workflows=[FailOddly], activities=[tell]):
         handles = [
             await sagas.start(
                 FailOddly.run, Plan(world=world.name, things=[str(number), f"{number}b"], details=how)

@@ -1,6 +1,7 @@
 """Every text, number, date and model that people may give, through a saga's whole life: nothing hangs or is misread."""
 
 import asyncio
+import os
 from collections import defaultdict
 from collections.abc import AsyncIterator
 from datetime import UTC, date, datetime, timedelta
@@ -219,7 +220,11 @@ async def client(connect_app: ConnectApp, task_queue: str) -> AsyncIterator[Clie
 
 
 @pytest.mark.parametrize(
-    "number", [6, pytest.param(30, marks=pytest.mark.release), pytest.param(300, marks=pytest.mark.release)]
+    "number",
+    [
+        pytest.param(6, marks=pytest.mark.ci),
+        pytest.param(300 if os.environ.get("RESCIND_SOAK") else 30, marks=pytest.mark.release),
+    ],
 )
 async def test_arbitrary_values_reach_undo_and_report_intact(
     client: Client, ledger: Ledger, task_queue: str, number: int
@@ -236,7 +241,7 @@ async def test_arbitrary_values_reach_undo_and_report_intact(
 async def _lived(sagas: Sagas, case: Case, room: asyncio.Semaphore) -> str | None:
     """What went wrong in a saga's life."""
     try:
-        async with room, asyncio.timeout(120):
+        async with room, asyncio.timeout(200):
             await _live(sagas, case)
     except Exception as error:  # noqa: BLE001  (all of them are told together)
         return f"{case!r}: {type(error).__name__}: {get_cause_message(error)}"

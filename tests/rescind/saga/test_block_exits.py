@@ -9,28 +9,35 @@ from temporalio import workflow
 from temporalio.client import WorkflowFailureError, WorkflowUpdateFailedError
 from temporalio.worker import Worker
 
+from tests.rescind.namespaces import define_task_queue
 from tests.rescind.saga.scripted import (
     BUG,
     COMMIT,
-    DISCARDS,
     FAIL,
+    FINAL_COMMIT,
     ROLLBACK,
     WAIT,
     WORKER,
     Script,
+    catch,
+    catch_up,
     finish,
+    get_outcome,
+    resume,
+    run,
     saga,
     start,
     step,
 )
-from tests.rescind.sagas import Sagas, eventually, until
-from tests.rescind.toy_world import TOOLS, World
-from tests.support.app import define_client, define_worker
+from tests.rescind.sagas import Sagas, eventually, until, until_called
+from tests.rescind.toy_world import World
 
-client = define_client(TOOLS, own_namespace="exits")
+task_queue = define_task_queue(**WORKER, max_cached_workflows=0)
 
 
-worker = define_worker(**WORKER, autouse=True)
+def list_cases(cases: dict[str, Any], *fast: str) -> list[Any]:
+    """Return the names of the cases as parameters. Those that are not listed as fast run in CI."""
+    return [pytest.param(name, marks=() if name in fast else pytest.mark.ci) for name in cases]
 
 
 CAUGHT = {
@@ -41,7 +48,7 @@ CAUGHT = {
 }
 
 
-@pytest.mark.parametrize("case", CAUGHT)
+@pytest.mark.parametrize("case", list_cases(CAUGHT))
 async def test_caught_exception_is_compensated_while_the_workflow_waits(
     sagas: Sagas, world: World, case: str
 ) -> None:
@@ -66,19 +73,26 @@ FALLBACKS = {
 }
 
 
-@pytest.mark.release
-@pytest.mark.parametrize("case", FALLBACKS)
+@pytest.mark.parametrize("case", list_cases(FALLBACKS, "savepoint", "keyed saga", "next run"))
 async def test_fallback_follows_the_compensation(sagas: Sagas, world: World, case: str) -> None:
     await (await start(sagas, world, *FALLBACKS[case])).result()
     assert world.log == ["make a", "unmake a", "make b"]
 
 
-@pytest.mark.parametrize("script", [["catch", saga(step("a"), BUG)], saga(step("a"), ROLLBACK)])
-async def test_workflow_completes_after_the_compensation(sagas: Sagas, world: World, script: Any) -> None:
+@pytest.mark.parametrize(
+    "script", [catch(saga(step("a"), BUG)), saga(step("a"), ROLLBACK)], ids=["bug", "rollback"]
+)
+@pytest.mark.parametrize("undo", [pytest.param("ok", marks=pytest.mark.ci), "conflict"])
+async def test_workflow_completes_only_after_a_clean_compensation(
+    sagas: Sagas, world: World, script: Any, undo: Any
+) -> None:
+    world.plan["unmake a"] = [undo]
     handle = await start(sagas, world, script)
-    await handle.result()
-    assert (world.things, (await sagas.view(handle)).state) == ({}, "closed")
-    assert (await handle.query("rescind_report"))["outcome"] == "undone"
+    is_failed, outcome = (
+        await get_outcome(handle) == "UndoIncomplete",
+        (await sagas.view(handle)).report["outcome"],
+    )
+    assert (is_failed, outcome) == ((False, "undone") if undo == "ok" else (True, "incomplete"))
 
 
 async def test_update_responds_after_the_compensation(sagas: Sagas, world: World) -> None:
@@ -88,26 +102,10 @@ async def test_update_responds_after_the_compensation(sagas: Sagas, world: World
     await finish(handle)
 
 
-@pytest.mark.release
-@pytest.mark.parametrize("script", [["catch", saga(step("a"), BUG)], saga(step("a"), ROLLBACK)])
-async def test_incomplete_compensation_fails_the_workflow(sagas: Sagas, world: World, script: Any) -> None:
-    world.plan["unmake a"] = ["conflict"] * 9
-    assert (await sagas.failure(await start(sagas, world, script))).type == "UndoIncomplete"
-
-
-@pytest.mark.release
-async def test_uncaught_bug_only_pauses(sagas: Sagas, world: World) -> None:
-    DISCARDS[world.name] = 1
-    handle = await start(sagas, world, saga(["savepoint", step("a"), ["discarded"]], COMMIT))
-    await handle.result()
-    assert "workflow_task_failed" in await sagas.events(handle)
-    assert world.log == ["make a"]
-    assert (await handle.query("rescind_report"))["outcome"] == "completed"
-
-
 async def test_caught_cancellation_rolls_the_savepoint_back(sagas: Sagas, world: World) -> None:
     handle = await start(sagas, world, saga(["catch", ["savepoint", step("a"), WAIT]], WAIT, ROLLBACK))
     await sagas.until(handle, "activity_task_completed")
+    await catch_up(handle)
     await handle.cancel()
     await eventually(lambda: "unmake a" in world.log)
     assert await finish(handle) == ["CancelledError"]
@@ -121,84 +119,75 @@ UNAWAITED = {
 }
 
 
-@pytest.mark.parametrize("case", UNAWAITED)
+@pytest.mark.parametrize("case", list_cases(UNAWAITED, "activity handle"))
 async def test_unawaited_step_fails_the_commit(sagas: Sagas, world: World, case: str) -> None:
     failure = await sagas.failure(await start(sagas, world, saga(step("a"), *UNAWAITED[case])))
     assert (failure.cause.type, world.things) == ("SagaRefused", {})
 
 
-@pytest.mark.release
-@pytest.mark.parametrize("key", [None, "k"])
+@pytest.mark.parametrize("key", [None, pytest.param("k", marks=pytest.mark.ci)])
 async def test_unawaited_step_fails_continue_as_new(sagas: Sagas, world: World, key: str | None) -> None:
     script = saga(step("a"), ["start_call", "b"], ["continue_as_new", saga(COMMIT, key=key)], key=key)
-    failure = await sagas.failure(await start(sagas, world, script))
-    assert (failure.type, world.things) == ("SagaRefused", {})
+    assert (await run(sagas, world, script), world.things) == ("SagaRefused", {})
 
 
-@pytest.mark.release
+@pytest.mark.ci
 @pytest.mark.parametrize("in_update", [False, True])
 async def test_incomplete_compensation_fails_a_later_result(
     sagas: Sagas, world: World, in_update: bool
 ) -> None:
     async def has_ended() -> bool:
-        return "unmake a" in world.log and ((await handle.query("rescind_report"))["outcome"] == "incomplete")
+        return "unmake a" in world.log and (await handle.query("rescind_report"))["outcome"] == "incomplete"
 
     world.plan["unmake a"] = ["conflict"] * 9
     script = [["catch", saga(step("a"), BUG)], WAIT]
     handle = await start(sagas, world, *([["wait", "never"]] if in_update else script))
     result = asyncio.ensure_future(handle.execute_update("update", script) if in_update else handle.result())
     await until(has_ended)
-    await handle.signal("signal", [["set"]])
+    await resume(handle)
     with pytest.raises((WorkflowFailureError, WorkflowUpdateFailedError)) as failed:
         await result
     assert failed.value.cause.type == "UndoIncomplete"
 
 
-async def test_report_is_not_completed_if_the_sweeper_will_undo(sagas: Sagas, world: World) -> None:
-    handle = await start(sagas, world, saga(step("a"), COMMIT), FAIL)
-    await sagas.failure(handle)
+async def test_commit_that_is_not_final_allows_no_second_saga(sagas: Sagas, world: World) -> None:
+    """The workflow fails, so the report must not say that the saga has completed: the sweeper will undo it."""
+    handle = await start(sagas, world, saga(step("a"), COMMIT), saga(step("b"), FINAL_COMMIT))
+    assert (await get_outcome(handle), world.log) == ("SagaRefused", ["make a"])
     report = await handle.query("rescind_report")
-    assert (report["outcome"], bool(report["error"])) == ("running", True)
-
-
-async def test_second_saga_is_rejected_during_the_once_check(sagas: Sagas, world: World) -> None:
-    both = [["catch", saga(step(name), COMMIT, once=True)] for name in "ab"]
-    handle = await start(sagas, world, ["gather", *both])
-    assert (await handle.result(), world.log) == (["SagaRefused"], ["make a"])
-
-
-async def test_task_that_outlives_an_undone_block_runs_no_step(sagas: Sagas, world: World) -> None:
-    late = ["spawn", WAIT, ["catch", ["call", "late"]], ["set", "done"]]
-    handle = await start(sagas, world, saga(late, ROLLBACK), ["set"], ["wait", "done"])
-    assert (await handle.result(), world.things) == (["SagaRefused"], {})
+    assert (report["outcome"], bool(report["error"]), (await sagas.view(handle)).state) == (
+        "running",
+        True,
+        "sealed",
+    )
 
 
 async def test_rollback_rejects_steps_and_the_commit(sagas: Sagas, world: World) -> None:
-    handle = await start(
-        sagas, world, saga(COMMIT, ROLLBACK, ["catch", step("a")], ["catch", COMMIT], ROLLBACK)
-    )
-    assert (await handle.result(), world.log) == (["SagaRefused"] * 2, [])
+    """It overrides an earlier commit, and also applies to a task that outlives the block."""
+    late = ["spawn", WAIT, catch(["call", "late"]), ["set", "done"]]
+    block = saga(late, step("a"), COMMIT, ROLLBACK, catch(step("b")), catch(COMMIT), ROLLBACK)
+    assert await run(sagas, world, block, ["set"], ["wait", "done"]) == ["SagaRefused"] * 3
+    assert world.log == ["make a", "unmake a"]
 
 
 SIGNALLED = {
     "open": [saga(step("a"), WAIT, COMMIT)],
     "caught by the run method": [["catch", saga(step("a"), WAIT, COMMIT)]],
     "keyed": [["gather", saga(step("a"), WAIT, key="a"), saga(step("b"), WAIT, key="b")]],
-    "sealed": [saga(step("a"), COMMIT), WAIT],
+    "sealed": [saga(step("a"), COMMIT), ["log", "sealed"], WAIT],
     "inherited": [saga(step("a"), ["continue_as_new", WAIT])],
 }
 
 
-@pytest.mark.release
-@pytest.mark.parametrize("case", SIGNALLED)
+@pytest.mark.parametrize("case", list_cases(SIGNALLED, "open", "sealed"))
 async def test_signal_failure_fails_the_workflow_after_compensation(
     sagas: Sagas, world: World, case: str
 ) -> None:
     handle = await start(sagas, world, *SIGNALLED[case])
-    await eventually(lambda: "a" in world.things)
-    first_run = sagas.client.get_workflow_handle(handle.id, run_id=handle.first_execution_run_id)
-    if event := {"sealed": "marker_recorded", "inherited": "workflow_execution_continued_as_new"}.get(case):
-        await sagas.until(first_run, event)
+    await until_called(world, "sealed" if case == "sealed" else "make a")
+    if case == "inherited":
+        first_run = sagas.client.get_workflow_handle(handle.id, run_id=handle.first_execution_run_id)
+        await sagas.until(first_run, "workflow_execution_continued_as_new")
     await handle.signal("signal", [FAIL])
     failure = await sagas.failure(handle)
     assert ((failure.cause or failure).type, world.things) == ("Scripted", {})
@@ -213,6 +202,7 @@ class AcceptsNull:
         return script is None
 
 
+@pytest.mark.ci
 async def test_input_of_a_workflow_without_a_saga_is_not_validated(sagas: Sagas) -> None:
     queue = f"{sagas.task_queue}-plain"
     async with Worker(sagas.client, task_queue=queue, workflows=[AcceptsNull]):

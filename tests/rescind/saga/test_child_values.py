@@ -11,10 +11,11 @@ from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import Plan
 from tests.rescind.toy_world import World
-from tests.support.cases import one_quick
 
 with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy
+
+pytestmark = pytest.mark.ci
 
 HALF, NAN = "caf\ud83d", float("nan")
 
@@ -68,9 +69,9 @@ class AskOddly:
 @pytest.mark.parametrize(
     ("answers", "what", "words"),
     [
-        *one_quick((False, what, f"the input {words}") for what, words in FORMLESS.items()),
+        *((False, what, f"the input {words}") for what, words in FORMLESS.items()),
         (False, "an id", "its workflow ID contains a lone surrogate"),
-        *one_quick((True, what, f"the workflow's result {words}") for what, words in FORMLESS.items()),
+        *((True, what, f"the workflow's result {words}") for what, words in FORMLESS.items()),
     ],
 )
 async def test_unserializable_child_input_or_result_undoes_saga(

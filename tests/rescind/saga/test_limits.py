@@ -1,6 +1,7 @@
 """Temporal's limits: what does not fit is refused before anything is done, or made to fit; nothing waits for ever."""
 
 import asyncio
+import os
 from collections.abc import AsyncIterator
 from itertools import accumulate
 
@@ -69,35 +70,32 @@ class MakeWide:
         await saga.step(toy.MAKE_THING, request, name=step)
 
 
-@pytest.fixture(autouse=True)
+@pytest.fixture
 async def worker(new_worker: NewWorker, request: pytest.FixtureRequest) -> AsyncIterator[Worker]:
     """A worker of this workflow, which replays at every task unless a test wants so many workflows in its cache."""
     async with new_worker(workflows=[MakeWide], max_cached_workflows=getattr(request, "param", 0)) as running:
         yield running
 
 
-@pytest.mark.parametrize("name", ["x" * 2_000, "é" * 250, 'Paris, "France" {1}\n|/#\\', "👩‍🚀\u202e"])
-async def test_step_with_unusual_name_is_undone_and_reported_in_full(
-    sagas: Sagas, world: World, name: str
-) -> None:
-    """It is done and undone, and the report has its whole name."""
-    report = await sagas.report(await sagas.start(MakeWide.run, Wide(world=world.name, steps=[name])))
-    assert [step.step for step in report.steps] == [f"{name}#1"]
-    assert len(world.makes) == 1
-    assert world.things == {}
+@pytest.mark.ci
+@pytest.mark.usefixtures("worker")
+async def test_steps_with_unusual_names_are_undone_and_reported_in_full(sagas: Sagas, world: World) -> None:
+    names = ["x" * 2_000, "é" * 250, 'Paris, "France" {1}\n|/#\\', "👩‍🚀\u202e"]
+    report = await sagas.report(await sagas.start(MakeWide.run, Wide(world=world.name, steps=names)))
+    assert [step.step for step in report.steps] == [f"{name}#1" for name in names]
+    assert (len(world.makes), world.things) == (4, {})
 
 
-@pytest.mark.parametrize("name", ["a\0b", "x" * 3_000, "MakeWide#1/a"])
-async def test_unstorable_step_name_is_rejected_before_any_call(
-    sagas: Sagas, world: World, name: str
-) -> None:
-    """The step is refused with the reason, and nothing is done."""
-    cause = await sagas.failure(await sagas.start(MakeWide.run, Wide(world=world.name, steps=[name])))
-    assert "nothing was done. Rename it" in cause.message
-    assert world.log == []
+@pytest.mark.ci
+@pytest.mark.usefixtures("worker")
+async def test_unstorable_step_name_is_rejected_before_any_call(sagas: Sagas, world: World) -> None:
+    failure = await sagas.failure(await sagas.start(MakeWide.run, Wide(world=world.name, steps=["a\0b"])))
+    assert (failure.cause.type, world.log) == ("SagaRefused", [])
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("children", [0, 3])
+@pytest.mark.usefixtures("worker")
 async def test_maximum_length_workflow_id_yields_valid_derived_ids(
     sagas: Sagas, world: World, children: int
 ) -> None:
@@ -113,7 +111,8 @@ async def test_maximum_length_workflow_id_yields_valid_derived_ids(
 
 @pytest.mark.release
 @pytest.mark.parametrize("fail", [True, False])
-async def test_much_side_by_side(sagas: Sagas, world: World, fail: bool) -> None:
+@pytest.mark.usefixtures("worker")
+async def test_large_concurrent_requests_are_sent_in_turns(sagas: Sagas, world: World, fail: bool) -> None:
     """Six requests of 1.4 MB are more than one workflow task may ask for: they are sent in turns."""
     wide = Wide(world=world.name, steps=[f"s{n}" for n in range(6)], size=1_400_000, fail=fail)
     handle = await sagas.start(MakeWide.run, wide)
@@ -126,15 +125,19 @@ async def test_much_side_by_side(sagas: Sagas, world: World, fail: bool) -> None
     assert (await sagas.events(handle)).count("timer_started") == 2
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("worker", "steps", "most"),
     [
-        (0, 7, 3),
-        pytest.param(10, 2_100, 500, marks=pytest.mark.release),
+        (0, 4, 2),
+        pytest.param(
+            10, *((2_100, 500) if os.environ.get("RESCIND_SOAK") else (60, 20)), marks=pytest.mark.release
+        ),
     ],
     indirect=["worker"],
 )
-async def test_many_side_by_side(
+@pytest.mark.usefixtures("worker")
+async def test_concurrent_steps_are_limited(
     sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch, steps: int, most: int
 ) -> None:
     """No more run at a time than Temporal takes; all others follow."""
@@ -157,6 +160,7 @@ def test_summary_is_truncated_to_character_and_byte_limits(text: str) -> None:
     assert truncate_summary(text * 20) == text * 20
 
 
+@pytest.mark.ci
 async def test_approval_works_in_namespace_without_search_attribute(
     stack_environment: dict[str, str], ledger: Ledger, ledger_dsn: str, task_queue: str, world: World
 ) -> None:

@@ -9,7 +9,7 @@ from tests.rescind.sagas import Handle, Sagas, until
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
 
-pytestmark = pytest.mark.usefixtures("toy_worker")
+pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("toy_worker")]
 
 
 async def details(handle: Handle) -> list[str]:
@@ -24,7 +24,7 @@ async def applied(handle: Handle) -> bool:
 
 
 @pytest.mark.parametrize("own", [[], ["Things for **Anna**", ""]])
-async def test_details_are_of_now(sagas: Sagas, world: World, own: list[str]) -> None:
+async def test_details_show_the_current_steps(sagas: Sagas, world: World, own: list[str]) -> None:
     """They are a table of the steps as they stand, below what the workflow says of itself."""
     plan = Plan(world=world.name, things=["a", "b"], wait=1, details="\n".join(own[:1]))
     handle = await sagas.start(MakeThings.run, plan)

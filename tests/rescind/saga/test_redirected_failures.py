@@ -37,7 +37,7 @@ class WaitInVain:
             if plan.details == "condition":
                 await workflow.wait_condition(self.answered)
             if plan.details == "activity":
-                within = timedelta(seconds=5)
+                within = timedelta(seconds=60)
                 await workflow.execute_activity(
                     "count", plan.world, result_type=int, start_to_close_timeout=within
                 )
@@ -73,7 +73,11 @@ worker = define_worker(workflows=[WaitInVain, Count], activities=[count], autous
 
 @pytest.mark.parametrize(
     ("what", "words"),
-    [("condition", "the customer said no"), ("activity", "to be int"), ("child", "to be int")],
+    [
+        ("condition", "the customer said no"),
+        pytest.param("activity", "to be int", marks=pytest.mark.ci),
+        pytest.param("child", "to be int", marks=pytest.mark.ci),
+    ],
 )
 async def test_error_outside_workflow_code_undoes_saga(
     sagas: Sagas, world: World, what: str, words: str

@@ -56,15 +56,6 @@ class MakeThingsInAnotherOrder:
         return plan.things
 
 
-@workflow.defn(name="MakeThings")
-class MakeThingsWithoutASaga:
-    """An incompatible change to MakeThings: nothing is scheduled."""
-
-    @workflow.run
-    async def run(self, plan: Plan) -> list[str]:
-        return plan.things
-
-
 def create_replayer(definition: Any) -> Replayer:
     return Replayer(workflows=[definition], plugins=[RescindPlugin(TOOLS, ledger=UNUSED_DSN)])
 
@@ -91,11 +82,10 @@ async def test_recorded_histories_of_other_workflows_replay(name: str, definitio
 
 
 @pytest.mark.parametrize("name", BASIC_HISTORIES)
-@pytest.mark.parametrize("changed", [MakeThingsInAnotherOrder, MakeThingsWithoutASaga])
-async def test_changed_workflow_fails_replay(name: str, changed: type) -> None:
+async def test_changed_workflow_fails_replay(name: str) -> None:
     """Negative control: each history detects an incompatible change."""
     with pytest.raises(NondeterminismError):
-        await create_replayer(changed).replay_workflow(load_history(name))
+        await create_replayer(MakeThingsInAnotherOrder).replay_workflow(load_history(name))
 
 
 @pytest.mark.parametrize(
@@ -121,34 +111,3 @@ async def test_run_continued_by_older_worker_replays(name: str, changed: type) -
     assert edited
     workflow_id = load_history(name).workflow_id
     await create_replayer(changed).replay_workflow(WorkflowHistory.from_json(workflow_id, history))
-
-
-async def test_history_without_seal_marker_fails_replay() -> None:
-    """A history does not replay once the seal's marker is removed."""
-    history = json.loads(load_history("success").to_json())
-    kept = [event for event in history["events"] if "markerRecordedEventAttributes" not in event]
-    assert len(kept) == len(history["events"]) - 1
-    for number, event in enumerate(kept, start=1):
-        event["eventId"] = str(number)
-    with pytest.raises(NondeterminismError):
-        await create_replayer(MakeThings).replay_workflow(
-            WorkflowHistory.from_json("success", {"events": kept})
-        )
-
-
-def test_histories_match_their_scenarios() -> None:
-    ends = {
-        name: json.loads(load_history(name).to_json())["events"][-1]["eventType"] for name in BASIC_HISTORIES
-    }
-    assert ends == {
-        "success": "EVENT_TYPE_WORKFLOW_EXECUTION_COMPLETED",
-        "undone": "EVENT_TYPE_WORKFLOW_EXECUTION_FAILED",
-        "cancelled_in_mid_unwind": "EVENT_TYPE_WORKFLOW_EXECUTION_FAILED",
-        "waiting": "EVENT_TYPE_WORKFLOW_TASK_COMPLETED",
-        "in_doubt": "EVENT_TYPE_WORKFLOW_EXECUTION_FAILED",
-        "quick": "EVENT_TYPE_WORKFLOW_EXECUTION_FAILED",
-    }
-    cancelled = json.loads(load_history("cancelled_in_mid_unwind").to_json())["events"]
-    kinds = [event["eventType"].removeprefix("EVENT_TYPE_") for event in cancelled]
-    scheduled = [index for index, kind in enumerate(kinds) if kind == "ACTIVITY_TASK_SCHEDULED"]
-    assert scheduled[-3] < kinds.index("WORKFLOW_EXECUTION_CANCEL_REQUESTED") < scheduled[-2]

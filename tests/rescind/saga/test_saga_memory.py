@@ -12,8 +12,6 @@ from tests.rescind.saga.scripted import BUG, COMMIT, FAIL, ROLLBACK, WAIT, WORKE
 from tests.rescind.sagas import Handle, Sagas, eventually
 from tests.rescind.toy_world import World
 
-pytestmark = pytest.mark.release
-
 SAGAS = 1_000 if os.environ.get("RESCIND_SOAK") else 60
 _WARM_UP = 30
 """More than the number of reports that a run keeps."""
@@ -30,6 +28,7 @@ def count_rescind_objects() -> int:
     return sum(str(module).startswith(("rescind._core.saga", "rescind._core.protocol")) for module in modules)
 
 
+@pytest.mark.release
 async def test_memory_is_flat_in_an_entity_workflow(
     sagas: Sagas, world: World, new_worker: NewWorker
 ) -> None:
@@ -48,6 +47,7 @@ async def test_memory_is_flat_in_an_entity_workflow(
     assert len(world.things) == SAGAS * 8 // 10
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("ending", [COMMIT, FAIL])
 async def test_no_saga_outlives_its_workflow(
     sagas: Sagas, world: World, new_worker: NewWorker, ending: Any

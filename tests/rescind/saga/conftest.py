@@ -1,0 +1,47 @@
+"""Runs the engine's rules inside a real workflow, for tests that need its context but no activity."""
+
+import inspect
+import uuid
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any
+
+import pytest
+from temporalio import workflow
+from temporalio.client import Client
+from temporalio.worker import Worker
+
+InWorkflow = Callable[..., Awaitable[Any]]
+
+_FUNCTIONS: dict[str, Callable[[], Any]] = {}
+_RESULTS: dict[str, Any] = {}
+
+
+@workflow.defn(sandboxed=False)
+class CallFunction:
+    """Calls the function that is registered under its workflow ID."""
+
+    @workflow.run
+    async def run(self) -> None:
+        name = workflow.info().workflow_id
+        try:
+            result = _FUNCTIONS[name]()
+            _RESULTS[name] = (await result if inspect.isawaitable(result) else result), None
+        except (Exception, pytest.fail.Exception) as error:  # noqa: BLE001  (raised in the test)
+            _RESULTS[name] = None, error
+
+
+@pytest.fixture(scope="module")
+async def in_workflow(stack_environment: dict[str, str]) -> AsyncIterator[InWorkflow]:
+    """Calls a function in a new workflow without the plugin, and returns or raises what it does."""
+    client, queue = await Client.connect(stack_environment["TEMPORAL_ADDRESS"]), f"rules-{uuid.uuid4()}"
+
+    async def call(function: Callable[[], Any], **options: Any) -> Any:
+        _FUNCTIONS[name := str(uuid.uuid4())] = function
+        await client.execute_workflow(CallFunction.run, id=name, task_queue=queue, **options)
+        result, error = _RESULTS.pop(name)
+        if error:
+            raise error
+        return result
+
+    async with Worker(client, task_queue=queue, workflows=[CallFunction]):
+        yield call
