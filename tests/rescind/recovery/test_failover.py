@@ -84,6 +84,7 @@ async def test_lost_writes_are_restored_from_history(stack_environment: dict[str
         await _verify_journal(pair.dsn)
 
 
+@pytest.mark.release
 async def test_locks_order_and_approvers_are_restored(stack_environment: dict[str, str]) -> None:
     """No worker remembers the quick steps, whose requests are not in the history."""
     with run_replicated_ledger() as pair:

@@ -20,7 +20,7 @@ from tests.rescind.sagas import Handle, Sagas, eventually, get_undone_things
 from tests.rescind.toy_world import TOOLS, World
 from tests.support.app import ConnectApp
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.release
 
 SOAK = bool(os.environ.get("RESCIND_SOAK"))
 STEPS, EACH_RUN, PAGE = (2000, 250, 200) if SOAK else (60, 20, 10)
@@ -65,7 +65,6 @@ def undo_of(handle: Handle) -> str:
     return undo_id(f"{handle.id}/{handle.first_execution_run_id}")
 
 
-@pytest.mark.release
 @pytest.mark.timeout(7200 if SOAK else 240)
 @pytest.mark.parametrize("page", [PAGE])
 async def test_long_saga_failure_undoes_all_steps_over_several_runs(
@@ -108,7 +107,6 @@ async def sizes_meanwhile(world: World) -> list[int]:
     return sizes
 
 
-@pytest.mark.release
 async def test_cancelled_long_saga_is_undone_in_reverse_order(paging: Sagas, world: World) -> None:
     """Everything is undone by the other workflow, and the saga's own is CANCELED."""
     handle = await paging.start(MakeInStages.run, stages(world, steps=25, each_run=25, wait=True))
@@ -119,7 +117,6 @@ async def test_cancelled_long_saga_is_undone_in_reverse_order(paging: Sagas, wor
     assert get_undone_things(world) == [f"t{number}" for number in range(25, 0, -1)]
 
 
-@pytest.mark.release
 @pytest.mark.timeout(1800)  # only a hang takes this long
 async def test_conflict_in_paged_undo_is_reported_and_rest_is_undone(
     paging: Sagas, world: World, monkeypatch: pytest.MonkeyPatch
@@ -160,7 +157,6 @@ async def test_terminated_undo_workflow_resumes_without_repeating_undos(paging: 
     assert get_undone_things(world) == [f"t{number}" for number in range(25, 0, -1)]
 
 
-@pytest.mark.release
 async def test_both_are_terminated_and_the_saga_is_reset(
     paging: Sagas, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -133,6 +133,7 @@ async def test_stuck_saga_fires_an_alert(
     assert names >= {name.removesuffix("_bucket") for name in re.findall(r"rescind_\w+", RULES.read_text())}
 
 
+@pytest.mark.release
 async def test_ledger_spans_nest_under_activities_and_leak_no_data(
     deployment: Deployment, monkeypatch: pytest.MonkeyPatch
 ) -> None:
