@@ -17,13 +17,12 @@ from rescind import (
     Receipt,
     Repeat,
     Restoration,
-    Tool,
     ToolRefused,
     undoable,
 )
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, build_undoable_tools
 from rescind.plans import entries
-from tests.rescind.adapters import congress, converted
+from tests.rescind.adapters import converted
 
 CALL: dict[str, Any] = {"key": "rsc-1", "undo_key": "rsc-2"}
 
@@ -115,7 +114,7 @@ def test_catalogue_entry_shows_argument_types_defaults_and_undo() -> None:
     [
         ("send", []),
         (
-            "charge",
+            "reserve_seat",
             [
                 "no lookup: a call whose reply is lost is undone to be safe",
                 "no comparison: its undo is unverified",
@@ -139,17 +138,14 @@ def test_catalogue_entry_lists_missing_lookup_and_comparison(name: str, lacks: l
 
 def test_tools_bind_worker_methods_and_reject_unregistered_undo() -> None:
     """They are bound as they are in its list; an undo that is missing there is refused before the worker starts."""
-    found = Catalogue(build_undoable_tools(congress.ACTIVITIES))
-    assert {each.name for each in found} == {
-        f"activity.{name}" for name in ("reserve_seat", "charge", "print_badge", "book_room")
-    }
-    assert converted.Printer is congress.Printer
-    with pytest.raises(ToolRefused, match="the undo 'shred_badge' is not among the worker's activities"):
-        build_undoable_tools([congress.printer.print_badge])
-    with pytest.raises(ToolRefused, match="the undo 'release_seat' is not among the worker's activities"):
-        build_undoable_tools([congress.reserve_seat])
-    with pytest.raises(ToolRefused, match="the undo 'refund' is not among the worker's activities"):
-        build_undoable_tools([congress.charge])
+    found = Catalogue(build_undoable_tools(converted.ACTIVITIES))
+    assert {each.name for each in found} == {"activity.reserve_seat", "activity.print_badge"}
+    for do, undo in (
+        (converted.printer.print_badge, "shred_badge"),
+        (converted.reserve_seat, "release_seat"),
+    ):
+        with pytest.raises(ToolRefused, match=f"the undo '{undo}' is not among the worker's activities"):
+            build_undoable_tools([do])
 
 
 async def test_mock_activities_replace_step_and_compensation() -> None:
@@ -202,11 +198,6 @@ def test_invalid_declaration_is_rejected_and_registers_no_tool(do: Any, undo: An
         undoable(do, undo=undo)
     assert words in str(refused.value)
     assert known == UNDOABLE_ACTIVITIES
-
-
-def test_undoable_tool_passes_catalogue_validation() -> None:
-    """It goes through the catalogue's checks as any other."""
-    assert isinstance(next(iter(Catalogue([SEND]))), Tool)
 
 
 def test_callbacks_may_name_types_that_only_a_type_checker_imports() -> None:

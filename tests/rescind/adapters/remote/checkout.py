@@ -89,6 +89,6 @@ class CallByName:
     async def run(self, queue: str) -> None:
         async with Saga() as saga:
             await workflow.execute_activity(
-                "hold_crate", "a", task_queue=queue, start_to_close_timeout=timedelta(seconds=20)
+                "hold_crate", "a", task_queue=queue, start_to_close_timeout=timedelta(seconds=60)
             )
             await saga.commit()

@@ -23,6 +23,7 @@ def call(sagas, task_queue):
     return call
 
 
+@pytest.mark.ci
 async def test_only_the_activity_worker_has_the_declaration(call, client, task_queue, monkeypatch):
     depot = Depot()
     remote = Worker(client, task_queue=f"{task_queue}-depot", activities=depot.activities)

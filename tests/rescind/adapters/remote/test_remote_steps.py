@@ -1,11 +1,8 @@
 """A step that another service runs is compensated on every recovery path."""
 
-import asyncio
 import base64
 import dataclasses
 import os
-import subprocess
-import sys
 from contextlib import AsyncExitStack
 
 import pytest
@@ -17,18 +14,22 @@ from temporalio.worker import Replayer, Worker
 from rescind import RescindPlugin
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.ledger._turnstile import Turnstile
+from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE, reconciliation_id
+from rescind._core.recovery._preview_workflow import PREVIEW_UNDO_WORKFLOW, PreviewUndoInput
 from rescind.evidence._exception_utils import iter_causes
-from rescind.recovery import Sweeping
+from rescind.recovery import Sweeping, UndoSagaInput, start_undo
 from tests.rescind.adapters.remote.checkout import VARIANTS, Checkout, Order
 from tests.rescind.adapters.remote.payments import ACTIVITIES, PayLater, Payment, PaymentsHandler
 from tests.rescind.adapters.remote.typescript_worker import run_typescript_worker
+from tests.rescind.approvals.conftest import People
+from tests.rescind.ledger.steps import advance_in_flight_deadline
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.sagas import Sagas, eventually, until
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 
-SHORT = 6
+DEADLINE = 20
 """The deadline in seconds of a call whose response is lost."""
 
 
@@ -65,7 +66,7 @@ def typescript(stack_environment, client):
         yield
 
 
-@pytest.fixture(params=["typescript", "nexus.pay"])
+@pytest.fixture(params=[pytest.param("typescript", marks=pytest.mark.release), "nexus.pay"])
 def via(request, client):
     if request.param == "typescript":
         request.getfixturevalue("typescript")
@@ -75,7 +76,7 @@ def via(request, client):
 class Shop(Sagas):
     """Starts checkouts and reads the payments service's files."""
 
-    folder = environment = None
+    folder = admin_dsn = None
 
     async def order(self, via, fault="", **options):
         return await self.start(Checkout.run, Order(Payment(str(self.folder), fault), via, **options))
@@ -94,26 +95,25 @@ class Shop(Sagas):
 
         await until(has_state, within=90)
 
-    async def cli(self, *args):
-        process = await asyncio.create_subprocess_exec(
-            sys.executable,
-            "-m",
-            "rescind",
-            *args,
-            env=self.environment,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-        )
-        output = (await process.communicate())[0].decode()
-        assert process.returncode == 0, output
+    async def wait_for_undo(self, handle):
+        """Wait until the step is undone, and move each in-flight deadline of its call into the past."""
+
+        async def is_undone():
+            (effect,) = (await self.view(handle)).effects
+            if effect.state not in seen:
+                seen.add(effect.state)
+                advance_in_flight_deadline(self.admin_dsn, effect, 3600)
+            return effect.state == "undone"
+
+        seen = {"undoing"}
+        await until(is_undone, within=150)
 
 
 @pytest.fixture
 def shop(client, ledger, tmp_path, stack_environment):
     shop = Shop(client, ledger, "shop")
     shop.folder = tmp_path
-    shop.environment = {**os.environ, **stack_environment, "TEMPORAL_NAMESPACE": client.namespace}
+    shop.admin_dsn = stack_environment["RESCIND_LEDGER_ADMIN_DSN"]
     (tmp_path / "log").touch()
     return shop
 
@@ -124,21 +124,24 @@ async def get_failure_types(handle):
     return [getattr(cause, "type", type(cause)) for cause in iter_causes(failed.value.cause)]
 
 
-@pytest.mark.parametrize("fault", ["", "lose"], ids=["response", "lost-response"])
+@pytest.mark.parametrize(
+    "fault", ["", pytest.param("lose", marks=pytest.mark.release)], ids=["response", "lost-response"]
+)
 async def test_later_failure_refunds_payment_once(shop, via, fault):
-    handle = await shop.order(via, fault, seconds=SHORT if fault else 60)
+    handle = await shop.order(via, fault, seconds=DEADLINE if fault else 60)
     failure = await shop.failure(handle)
     assert (failure.type, failure.message) == ("OutOfStock", "receipt")
     assert (shop.payments, shop.count("repay"), await shop.states(handle)) == ([], 1, ["undone"])
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("fault", ["", "lose"], ids=["after-the-call", "during-the-call"])
 async def test_sweeper_refunds_payment_after_termination(shop, via, fault):
-    handle = await shop.order(via, fault, then="wait", seconds=SHORT if fault else 60)
+    handle = await shop.order(via, fault, then="wait")
     await (eventually(lambda: shop.payments, within=60) if fault else shop.wait_for_state(handle, "applied"))
     await handle.terminate()
     await look_once(shop.client, handle.id, Sweeping())
-    await shop.wait_for_state(handle, "undone")
+    await shop.wait_for_undo(handle)
     assert (shop.payments, shop.count("repay")) == ([], 1)
 
 
@@ -178,6 +181,7 @@ async def test_effect_of_earlier_call_is_not_undone(shop):
     assert shop.payments == ["order-17"]
 
 
+@pytest.mark.release
 async def test_repeatedly_deferred_step_does_not_repeat_baseline_lookup(shop, monkeypatch):
     async def is_turned_away_again():
         return any(each.attempt > 2 for each in (await handle.describe()).raw_description.pending_activities)
@@ -194,6 +198,7 @@ async def test_repeatedly_deferred_step_does_not_repeat_baseline_lookup(shop, mo
     assert await handle.result() == "receipt"
 
 
+@pytest.mark.release
 async def test_asynchronous_completion_in_a_keyed_saga(shop):
     handle = await shop.order("python", "defer", key="order-17")
     await eventually(lambda: shop.payments, within=60)
@@ -204,30 +209,40 @@ async def test_asynchronous_completion_in_a_keyed_saga(shop):
     assert not shop.payments
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("via", ["python", "nexus.pay_later"])
 async def test_cancellation_during_call_undoes_payment(shop, via):
-    handle = await shop.order(via, "defer", then="wait", seconds=SHORT + 4)
+    handle = await shop.order(via, "defer", then="wait")
     await eventually(lambda: shop.payments, within=60)
     await handle.cancel()
+    await shop.wait_for_undo(handle)
     await get_failure_types(handle)
     assert (shop.payments, await shop.states(handle)) == ([], ["undone"])
 
 
+@pytest.mark.release
 async def test_undo_after_completion_and_its_dry_run(shop):
     handle = await shop.order("nexus.pay_later", then="commit")
     assert await handle.result() == "receipt"
-    await shop.cli("undo", handle.id, "--dry-run")
+    saga = {"saga": f"{handle.id}/{handle.first_execution_run_id}", "task_queue": "shop"}
+    await (
+        await shop.start(PREVIEW_UNDO_WORKFLOW, PreviewUndoInput(**saga), task_queue=OPERATIONS_QUEUE)
+    ).result()
     assert (len(shop.payments), shop.count("find")) == (1, 1)
-    await shop.cli("undo", handle.id, "--yes")
+    await (
+        await start_undo(shop.client, UndoSagaInput(who="ada", why="test", committed=True, **saga))
+    ).result()
     assert not shop.payments
 
 
+@pytest.mark.release
 async def test_operator_retry_completes_failed_compensation(shop):
     (shop.folder / "frozen").touch()
     handle = await shop.order("python")
     assert (await shop.failure(handle)).type == "UndoIncomplete"
     (shop.folder / "frozen").unlink()
-    await shop.cli("retry", handle.id, "pay#1")
+    reconciliation = shop.client.get_workflow_handle(reconciliation_id(f"{handle.id}/{handle.result_run_id}"))
+    await reconciliation.execute_update("retry", {"step": "pay#1", "who": "ada"})
     await shop.wait_for_state(handle, "undone")
     assert not shop.payments
 
@@ -239,6 +254,7 @@ async def wait_for_activity(handle, suffix):
     pytest.fail(f"no activity ID ends with {suffix}")
 
 
+@pytest.mark.release
 async def test_locked_step_waits_for_lock_holder(shop):
     holder = await shop.order("locked", then="wait")
     await shop.wait_for_state(holder, "applied")
@@ -249,11 +265,12 @@ async def test_locked_step_waits_for_lock_holder(shop):
     assert (shop.folder / "log").read_text().split() == ["pay", "find", "repay", "find", "pay"]
 
 
+@pytest.mark.release
 async def test_remote_step_runs_only_after_approval(shop):
     handle = await shop.order("approved", then="commit")
-    await shop.until(handle, "timer_started")
+    await (people := People(handle)).asked("pay#1")
     assert not shop.payments
-    await shop.cli("approve", handle.id)
+    await people.say("approve", step="pay#1", who="anna", note="checked")
     assert await handle.result() == "receipt"
 
 
@@ -272,6 +289,7 @@ async def test_call_without_deadline_is_rejected(shop):
     assert shop.count("pay") == 0
 
 
+@pytest.mark.release
 async def test_undeclared_nexus_call_is_rejected_or_reported(shop):
     assert "SagaRefused" in await get_failure_types(await shop.order("nexus.find"))
     assert shop.count("find") == 0
@@ -279,6 +297,7 @@ async def test_undeclared_nexus_call_is_rejected_or_reported(shop):
     assert list(report.beside) == [f"{shop.client.namespace}/Payments/find"]
 
 
+@pytest.mark.release
 async def test_adding_a_declaration_keeps_replay_working(shop, monkeypatch):
     with monkeypatch.context() as earlier_release:
         declared = REMOTE_DECLARATIONS["remote.pay"]
@@ -293,6 +312,7 @@ async def test_adding_a_declaration_keeps_replay_working(shop, monkeypatch):
     )
 
 
+@pytest.mark.release
 async def test_encryption_with_a_shared_codec(shop, stack_environment, ledger_dsn):
     address = stack_environment["TEMPORAL_ADDRESS"]
     namespace = await new_namespace(address, "remote")

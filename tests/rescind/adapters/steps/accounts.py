@@ -8,8 +8,8 @@ from typing import Any
 from temporalio import activity, workflow
 from temporalio.exceptions import ApplicationError
 
-from rescind import Saga, idempotency_key, undoable
-from tests.rescind.adapters.steps.app import BODIES, App, Body, RunBody, call, get_outcome, in_saga
+from rescind import Saga, idempotency_key, undoable, undoable_remote
+from tests.rescind.adapters.steps.app import BODIES, SECOND, App, Body, RunBody, call, get_outcome, in_saga
 
 FROZEN = 13
 """An amount whose refund is rejected."""
@@ -25,6 +25,11 @@ class Accounts:
 
     def declare(self, **options: Any) -> None:
         undoable(Accounts.charge, undo=Accounts.refund, idempotent=True, rejected=["Declined"], **options)
+
+    def declare_remote(self, **options: Any) -> None:
+        undoable_remote(
+            "charge", undo="refund", parameters=["account", "cents"], **{"idempotent": False} | options
+        )
 
     @activity.defn
     async def charge(self, account: str, cents: int) -> str:
@@ -60,6 +65,10 @@ def get_account() -> str:
 
 def charge(cents: int, **options: Any) -> Any:
     return call("charge", get_account(), cents, **options)
+
+
+def charge_remotely(cents: int) -> Any:
+    return charge(cents, schedule_to_close_timeout=60 * SECOND)
 
 
 def refund(*args: Any) -> Any:

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from datetime import timedelta
 from typing import Any
 
-from temporalio import workflow
+from temporalio import exceptions, workflow
 from temporalio.client import Client, WorkflowFailureError
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError
@@ -20,6 +20,15 @@ from tests.rescind.sagas import Handle
 Body = Callable[[], Awaitable[Any]]
 BODIES: dict[str, Body] = {}
 SECOND = timedelta(seconds=1)
+_ERROR_FIELDS = (
+    "type",
+    "activity_type",
+    "retry_state",
+    "non_retryable",
+    "details",
+    "category",
+    "last_heartbeat_details",
+)
 
 
 @workflow.defn
@@ -45,6 +54,14 @@ async def pause() -> None:
     instance = workflow.instance()
     instance.is_paused = True
     await workflow.wait_condition(lambda: instance.is_resumed)
+
+
+def then_pause(body: Body) -> Body:
+    async def run() -> None:
+        await body()
+        await pause()
+
+    return run
 
 
 def retries(attempts: int, **options: Any) -> RetryPolicy:
@@ -74,6 +91,17 @@ async def get_outcome(handle: Handle) -> Any:
         return await handle.result()
     except WorkflowFailureError as error:
         return getattr(error.cause, "type", None) or type(error.cause).__name__
+
+
+def describe_error(error: BaseException | None) -> list[Any]:
+    """Return what a caller can read from an error and its causes."""
+    if error is None:
+        return []
+    fields = {name: getattr(error, name) for name in _ERROR_FIELDS if hasattr(error, name)}
+    if isinstance(error, exceptions.TimeoutError):  # its cause is the failure of the previous attempt
+        return [repr(fields)]
+    message = error.message if isinstance(error, ApplicationError) else ""
+    return [f"{type(error).__name__} {message} {fields}", *describe_error(error.__cause__)]
 
 
 class App:
@@ -118,6 +146,12 @@ class App:
     async def start(self, body: Body) -> Handle:
         BODIES[name := str(uuid.uuid4())] = body
         return await self.client.start_workflow(RunBody.run, id=name, task_queue=self.queue)
+
+    async def start_paused(self, body: Body) -> Handle:
+        """Start a workflow, and wait until it has called `pause`."""
+        handle = await self.start(body)
+        await handle.execute_update(RunBody.wait_until_paused)
+        return handle
 
     async def run(self, body: Body) -> Any:
         return await get_outcome(await self.start(body))

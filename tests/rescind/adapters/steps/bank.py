@@ -7,6 +7,7 @@ from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
 from rescind import idempotency_key, undoable
+from tests.rescind.adapters.steps.app import call
 
 
 class Bank:
@@ -46,3 +47,7 @@ class Bank:
 
     async def find_latest(self, _customer: str) -> str | None:
         return next(reversed(self.payments), None)
+
+
+def charge(**options: Any) -> Any:
+    return call("charge", "ada", **options)

@@ -17,13 +17,13 @@ async def steps_namespace(stack_environment: dict[str, str]) -> str:
 
 @pytest.fixture(autouse=True)
 def isolated_declarations() -> Iterator[None]:
-    others, remote = dict(UNDOABLE_ACTIVITIES), set(REMOTE_DECLARATIONS)
-    UNDOABLE_ACTIVITIES.clear()
+    saved = [(registry, dict(registry)) for registry in (UNDOABLE_ACTIVITIES, REMOTE_DECLARATIONS)]
+    for registry, _ in saved:
+        registry.clear()
     yield
-    UNDOABLE_ACTIVITIES.clear()
-    UNDOABLE_ACTIVITIES.update(others)
-    for name in REMOTE_DECLARATIONS.keys() - remote:
-        del REMOTE_DECLARATIONS[name]
+    for registry, others in saved:
+        registry.clear()
+        registry.update(others)
 
 
 @pytest.fixture

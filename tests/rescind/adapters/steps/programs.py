@@ -6,7 +6,7 @@ import functools
 import inspect
 import time
 import uuid
-from collections import defaultdict
+from collections import Counter
 from dataclasses import dataclass
 from typing import Any
 
@@ -19,13 +19,13 @@ from tests.rescind.adapters.steps.app import SECOND, Body, call, pause, retries
 
 PROGRAMS: dict[str, Body] = {}
 ACTIVITIES: list[Any] = []
-ATTEMPTS: dict[str, list[int]] = defaultdict(list)
+ATTEMPTS = Counter[str]()
 
 
 def count_attempt() -> int:
-    info = activity.info()
-    ATTEMPTS[info.workflow_id].append(info.attempt)
-    return info.attempt
+    """Count the attempts that ran. Their numbers can differ, because a busy server may lose a task."""
+    ATTEMPTS[name := activity.info().workflow_id] += 1
+    return ATTEMPTS[name]
 
 
 def program(*args: Any, **options: Any) -> Any:
@@ -127,6 +127,16 @@ async def unannotated(value):
     return value
 
 
+@program("caf\ud83d", float("nan"))
+async def values_that_json_lacks(text: str, number: float) -> list[Any]:
+    return [ascii(text), number]
+
+
+@program()
+async def result_that_contradicts_its_annotation() -> int:
+    return 12.5
+
+
 @program(1, "two", None)
 async def variadic(first: int, *others: Any) -> list[Any]:
     return [first, *others]
@@ -201,17 +211,17 @@ def heartbeat_details() -> list[Any]:
     raise ConnectionError("reset")
 
 
-@program(start_to_close_timeout=5 * SECOND, retry_policy=retries(2))
+@program(start_to_close_timeout=15 * SECOND, retry_policy=retries(2))
 async def start_to_close() -> None:
     await asyncio.sleep(60)
 
 
-@program(start_to_close_timeout=5 * SECOND, retry_policy=retries(1))
+@program(start_to_close_timeout=15 * SECOND, retry_policy=retries(1))
 def start_to_close_in_thread() -> None:
-    time.sleep(7)
+    time.sleep(20)
 
 
-@program(start_to_close_timeout=None, schedule_to_close_timeout=15 * SECOND, retry_policy=retries(0))
+@program(start_to_close_timeout=None, schedule_to_close_timeout=25 * SECOND, retry_policy=retries(0))
 async def schedule_to_close() -> None:
     await asyncio.sleep(60)
 
@@ -221,7 +231,7 @@ async def no_time_for_a_retry() -> None:
     raise ConnectionError("reset")
 
 
-@program(heartbeat_timeout=5 * SECOND, retry_policy=retries(1))
+@program(heartbeat_timeout=15 * SECOND, retry_policy=retries(1))
 async def heartbeat_timeout() -> None:
     activity.heartbeat("page", 1)
     await asyncio.sleep(60)

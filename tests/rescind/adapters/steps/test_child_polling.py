@@ -11,6 +11,8 @@ from rescind._core.saga import _child
 from tests.rescind.adapters.steps.app import BODIES, SECOND, App, RunBody, in_saga, pause
 from tests.rescind.sagas import until
 
+pytestmark = pytest.mark.ci
+
 
 async def test_child_closing_during_poll_leaves_no_unretrieved_exception(
     app: App, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture

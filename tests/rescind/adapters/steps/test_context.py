@@ -30,10 +30,22 @@ from rescind import (
 from rescind._core.protocol._system_workflows import reconciliation_id
 from rescind.ledger import Ledger
 from rescind.recovery import Sweeping
-from tests.rescind.adapters.steps.app import SECOND, App, RunBody, call, get_outcome, in_saga, pause
+from tests.rescind.adapters.steps.app import (
+    SECOND,
+    App,
+    RunBody,
+    call,
+    get_outcome,
+    in_saga,
+    pause,
+    then_pause,
+)
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.sagas import Handle, Sagas, eventually, until
+from tests.support.cases import one_quick
+
+pytestmark = pytest.mark.ci
 
 tenant = ContextVar("tenant", default="")
 
@@ -137,14 +149,15 @@ async def test_workflow_undoes_each_step_for_its_own_tenant(app: App) -> None:
     assert (table.rows, len(table.lookups)) == (set(), 2)
 
 
-@pytest.mark.release
 @pytest.mark.parametrize(
     ("options", "has_history", "expected"),
-    [
-        ({}, True, (Outcome.UNDONE, 0)),
-        ({}, False, (Outcome.INCOMPLETE, 2)),
-        ({"stored_headers": ["tenant"], "ignored_headers": ["token"]}, False, (Outcome.UNDONE, 0)),
-    ],
+    one_quick(
+        [
+            ({}, True, (Outcome.UNDONE, 0)),
+            ({}, False, (Outcome.INCOMPLETE, 2)),
+            ({"stored_headers": ["tenant"], "ignored_headers": ["token"]}, False, (Outcome.UNDONE, 0)),
+        ]
+    ),
 )
 async def test_undo_after_completion(
     app: App, ledger: Ledger, options: Any, has_history: bool, expected: Any
@@ -180,18 +193,13 @@ class ReversingCodec(PayloadCodec):
 @pytest.mark.release
 @pytest.mark.parametrize("stored", [[], ["tenant"]])
 async def test_sweeper_and_reconciliation_keep_tenant_with_header_codec(app: App, stored: list[str]) -> None:
-    async def insert_and_pause() -> None:
-        await insert_for_two_tenants()
-        await pause()
-
     table, app.namespace = Rows(), await new_namespace(app.address, "context")
     codec = {
         "data_converter": DataConverter(payload_codec=ReversingCodec()),
         "header_codec_behavior": HeaderCodecBehavior.CODEC,
     }
     async with table.serve(app, codec, operations=True, cache=100, stored_headers=stored):
-        handle = await app.start(in_saga(insert_and_pause))
-        await handle.execute_update(RunBody.wait_until_paused)
+        handle = await app.start_paused(in_saga(then_pause(insert_for_two_tenants)))
         await handle.terminate()
         await look_once(app.client, handle.id, Sweeping())
         await eventually(lambda: not table.rows, within=90)
@@ -240,8 +248,6 @@ async def test_quick_step_is_not_undone_for_another_tenant(app: App, restart: bo
         compensate=drop_row,
         is_reversible=True,
         quick=True,
-        timeout=2 * SECOND,
-        undo_timeout=2 * SECOND,
     )
     options = {
         "tools": [tool],

@@ -53,12 +53,13 @@ def add_region(_version: int, stored: dict[str, Any]) -> dict[str, Any]:
 EU = {"region": (str, "eu")}
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("old", "new", "options", "is_undone"),
     [
-        pytest.param({"note": (str, "x")}, {}, {}, True, id="field removed"),
+        pytest.param({"note": (str, "x")}, {}, {}, True, id="field removed", marks=pytest.mark.release),
         pytest.param({"zone": (str, "us")}, EU, {}, False, id="field renamed"),
-        pytest.param({}, EU, {"version": 2}, False, id="no hook"),
+        pytest.param({}, EU, {"version": 2}, False, id="no hook", marks=pytest.mark.release),
         pytest.param({}, EU, {"version": 2, "upgrade": add_region}, True, id="hook"),
     ],
 )
@@ -72,8 +73,7 @@ async def test_changed_tool_undoes_old_step_only_if_still_readable(
 
     disks = set()
     async with app.serve(tools=[tool := build_tool(disks, old)]):
-        handle = await app.start(body)
-        await handle.execute_update(RunBody.wait_until_paused)
+        handle = await app.start_paused(body)
     async with app.serve(tools=[tool := build_tool(disks, new, **options)]):
         await handle.signal(RunBody.resume)
         assert (await get_outcome(handle), disks) == (
@@ -81,6 +81,7 @@ async def test_changed_tool_undoes_old_step_only_if_still_readable(
         )
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("is_retrying", [False, pytest.param(True, marks=pytest.mark.release)])
 async def test_changed_activity_signature_undoes_with_original_arguments(app: App, is_retrying: bool) -> None:
     disks = set()

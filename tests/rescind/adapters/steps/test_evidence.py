@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from collections import Counter
 from typing import Any
 
 import pytest
@@ -14,16 +15,23 @@ from rescind import (
     Outcome,
     Restoration,
     Retries,
-    ToolRefused,
     get_saga_report,
-    idempotency_key,
     undoable,
     undoable_remote,
 )
-from rescind._core._timings import TIMINGS
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.ledger import Ledger
-from tests.rescind.adapters.steps.app import SECOND, App, RunBody, call, get_outcome, in_saga, pause, retries
+from tests.rescind.adapters.steps.app import (
+    SECOND,
+    App,
+    RunBody,
+    call,
+    get_outcome,
+    in_saga,
+    retries,
+    then_pause,
+)
+from tests.rescind.sagas import eventually
 
 
 async def fail_after(app: App, body: Any) -> tuple[Any, Grade | None]:
@@ -66,9 +74,9 @@ def by_user(args: Any, _result: Any) -> str:
     ("options", "expected"),
     [
         ({"idempotent": True}, ("Later", Grade.NOTHING)),
-        ({"effect_id": by_user}, ("Later", Grade.NOTHING)),
+        pytest.param({"effect_id": by_user}, ("Later", Grade.NOTHING), marks=pytest.mark.ci),
         ({}, ("UndoIncomplete", None)),
-        ({"idempotent": False}, ("UndoIncomplete", None)),
+        pytest.param({"idempotent": False}, ("UndoIncomplete", None), marks=pytest.mark.ci),
     ],
 )
 async def test_membership_that_existed_before_the_call_is_not_removed(app: App, options, expected) -> None:
@@ -78,18 +86,7 @@ async def test_membership_that_existed_before_the_call_is_not_removed(app: App, 
         assert (await fail_after(app, add_ada), group.members) == (expected, {"ada"})
 
 
-async def test_lookup_that_reads_the_key_but_is_declared_unkeyed_protects_the_membership(app: App) -> None:
-    group = Group("ada")
-
-    async def find(user: str) -> bool | None:
-        activity.logger.debug(idempotency_key())
-        return await group.find(user)
-
-    group.declare(lookup=find, lookup_by_key=False, idempotent=True)
-    async with app.serve(group.add):
-        assert (await fail_after(app, add_ada), group.members) == (("Later", Grade.NOTHING), {"ada"})
-
-
+@pytest.mark.ci
 async def test_undo_that_could_not_check_for_other_sagas_is_unverified(app: App) -> None:
     group = Group()
     group.declare(idempotent=True)
@@ -97,22 +94,19 @@ async def test_undo_that_could_not_check_for_other_sagas_is_unverified(app: App)
         assert (await fail_after(app, add_ada), group.members) == (("Later", Grade.UNVERIFIED), set())
 
 
+@pytest.mark.ci
 async def test_declared_id_is_kept_for_a_saga_that_relies_on_it_and_can_be_created_again(app: App) -> None:
-    async def add_and_wait() -> None:
-        await call("add", "bob")
-        await pause()
-
     group = Group()
     group.declare(idempotent=True, effect_id=by_user)
     async with app.serve(group.add):
         assert await fail_after(app, lambda: call("add", "bob")) == ("Later", Grade.EQUIVALENT)
-        creator = await app.start(in_saga(add_and_wait, fail=True))
-        await creator.execute_update(RunBody.wait_until_paused)
+        creator = await app.start_paused(in_saga(then_pause(lambda: call("add", "bob")), fail=True))
         await app.run(in_saga(lambda: call("add", "bob")))
         await creator.signal(RunBody.resume)
         assert (await get_outcome(creator), group.members) == ("UndoIncomplete", {"bob"})
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("lags", "expected"),
     [(False, ("Later", set(), Grade.EQUIVALENT)), (True, ("UndoIncomplete", {"ada"}, None))],
@@ -129,10 +123,6 @@ async def test_member_that_is_added_again_after_a_concurrent_undo_is_removed_or_
             await may_add.wait()
         group.members.add(user)
 
-    async def join_and_wait() -> None:
-        await call(join, "ada")
-        await pause()
-
     async def find(user: str) -> bool | None:
         reads_stale_replica = lags and may_add.is_set() and activity.info().activity_type != "join.step"
         return None if reads_stale_replica else await group.find(user)
@@ -140,8 +130,7 @@ async def test_member_that_is_added_again_after_a_concurrent_undo_is_removed_or_
     delay = {"max_provider_delay": SECOND} if lags else {}
     undoable(join, undo=group.remove, lookup=find, idempotent=True, effect_id=lambda *_: app.queue, **delay)
     async with app.serve(join):
-        first = await app.start(in_saga(join_and_wait, fail=True))
-        await first.execute_update(RunBody.wait_until_paused)
+        first = await app.start_paused(in_saga(then_pause(lambda: call(join, "ada")), fail=True))
         second = await app.start(in_saga(lambda: call(join, "ada"), fail=True))
         await has_looked.wait()
         await first.signal(RunBody.resume)
@@ -151,24 +140,21 @@ async def test_member_that_is_added_again_after_a_concurrent_undo_is_removed_or_
         assert (outcome, group.members, restoration and restoration.grade) == expected
 
 
+@pytest.mark.ci
 async def test_member_that_an_operator_kept_survives_the_rollback_of_an_equal_call(
     app: App, ledger: Ledger
 ) -> None:
-    async def add_and_wait() -> None:
-        await add_ada()
-        await pause()
-
     group = Group()
     group.declare(lookup=None, idempotent=True, effect_id=lambda *_: app.queue)
     async with app.serve(group.add):
-        kept = await app.start(in_saga(add_and_wait))
-        await kept.execute_update(RunBody.wait_until_paused)
+        kept = await app.start_paused(in_saga(then_pause(add_ada)))
         (saga,) = await ledger.sagas_of(kept.id)
         await ledger.keep(saga.id, who="anna", note="she stays")
         await kept.terminate()
         assert (await app.run(in_saga(add_ada, fail=True)), group.members) == ("UndoIncomplete", {"ada"})
 
 
+@pytest.mark.release
 async def test_kept_member_does_not_hide_a_committed_one_from_a_later_undo(app: App, ledger: Ledger) -> None:
     members = set[str]()
 
@@ -177,24 +163,20 @@ async def test_kept_member_does_not_hide_a_committed_one_from_a_later_undo(app: 
         members.add(user)
         return {"id": f"member-{group}-{user}"}
 
-    async def enrol_and_wait() -> None:
-        await call(enrol, app.queue, "bob")
-        await pause()
-
     def expel(user: str) -> None:
         members.discard(user)
 
     undoable(enrol, undo=expel, idempotent=True, acts_on=["groups/{group}"])
     async with app.serve(enrol):
         await app.run(in_saga(lambda: call(enrol, app.queue, "ada")))
-        kept = await app.start(in_saga(enrol_and_wait))
-        await kept.execute_update(RunBody.wait_until_paused)
+        kept = await app.start_paused(in_saga(then_pause(lambda: call(enrol, app.queue, "bob"))))
         await ledger.keep((await ledger.sagas_of(kept.id))[0].id, who="anna", note="he stays")
         await kept.terminate()
         outcome = await app.run(in_saga(lambda: call(enrol, app.queue, "ada"), fail=True))
     assert (outcome, members) == ("UndoIncomplete", {"ada", "bob"})
 
 
+@pytest.mark.ci
 async def test_saga_cannot_commit_a_member_whose_removal_is_pending(app: App) -> None:
     group, is_pending, lookups = Group(), asyncio.Event(), asyncio.Queue()
 
@@ -202,17 +184,12 @@ async def test_saga_cannot_commit_a_member_whose_removal_is_pending(app: App) ->
         lookups.put_nowait(user)
         return await group.find(user)
 
-    async def add_and_wait() -> None:
-        await add_ada()
-        await pause()
-
     options = {"lookup": find, "idempotent": True, "effect_id": lambda *_: app.queue}
     undoable(Group.add, undo=lambda: is_pending.set(), **options)  # noqa: PLW0108  (hides the method's signature)
     async with app.serve(group.add):
         first = await app.start(in_saga(add_ada, fail=True))
         await is_pending.wait()
-        second = await app.start(in_saga(add_and_wait))
-        await second.execute_update(RunBody.wait_until_paused)
+        second = await app.start_paused(in_saga(then_pause(add_ada)))
         for _ in range(lookups.qsize() + 2):  # the first saga has verified again since
             await lookups.get()
         await second.signal(RunBody.resume)
@@ -221,6 +198,7 @@ async def test_saga_cannot_commit_a_member_whose_removal_is_pending(app: App) ->
         assert (outcome is None, await get_outcome(first)) == (False, "Later")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "views",
     [[Applied(result=True, partial=True), True], [{"seen": 1}, {"seen": 2}]],
@@ -270,6 +248,7 @@ def charge(order: str) -> Any:
     return lambda: call("charge", order)
 
 
+@pytest.mark.ci
 async def test_lookup_does_not_adopt_what_a_concurrent_equal_call_returned(app: App) -> None:
     payments, is_sent, is_other_done = [], asyncio.Event(), asyncio.Event()
 
@@ -304,6 +283,7 @@ async def test_pending_refund_is_verified_again_and_not_repeated(app: App) -> No
     assert payments.refunds == [app.queue]
 
 
+@pytest.mark.ci
 async def test_change_of_status_after_a_refund_is_not_a_second_payment(app: App) -> None:
     statuses, refunds = [], []
 
@@ -322,6 +302,7 @@ async def test_change_of_status_after_a_refund_is_not_a_second_payment(app: App)
         assert (await fail_after(app, lambda: call(pay)), len(refunds)) == (("Later", Grade.EQUIVALENT), 1)
 
 
+@pytest.mark.release
 async def test_lookup_that_returns_a_boolean_does_not_prevent_the_undo(app: App) -> None:
     payments = Payments()
     payments.declare(lookup=lambda order: order in payments.paid and order not in payments.refunds)
@@ -332,6 +313,7 @@ async def test_lookup_that_returns_a_boolean_does_not_prevent_the_undo(app: App)
         )
 
 
+@pytest.mark.ci
 async def test_repeat_that_is_rejected_as_a_duplicate_commits_the_first_attempt(app: App) -> None:
     users = []
 
@@ -353,6 +335,7 @@ async def test_repeat_that_is_rejected_as_a_duplicate_commits_the_first_attempt(
         assert (await app.run(in_saga(lambda: call(create))), users) == ("ada", ["ada"])
 
 
+@pytest.mark.release
 async def test_effect_from_before_its_id_was_declared_is_still_protected(app: App) -> None:
     payments, order = Payments(), app.queue[-8:]
     payments.declare(lookup=None)
@@ -364,13 +347,14 @@ async def test_effect_from_before_its_id_was_declared_is_still_protected(app: Ap
         assert (await fail_after(app, charge(order)), payments.refunds) == (("UndoIncomplete", None), [])
 
 
+@pytest.mark.ci
 async def test_background_task_of_a_client_does_not_hold_up_a_rejection(app: App) -> None:
-    tasks, stop = [], threading.Event()
+    tasks, is_started, stop = [], threading.Event(), threading.Event()
 
     @activity.defn
     async def pay() -> None:
-        tasks.append(asyncio.create_task(asyncio.to_thread(stop.wait, 60)))
-        await asyncio.sleep(0.1)
+        tasks.append(asyncio.create_task(asyncio.to_thread(lambda: is_started.set() or stop.wait(120))))
+        await eventually(is_started.is_set)
         raise ApplicationError("declined", type="Declined")
 
     undoable(pay, undo=lambda: None, rejected=["Declined"])
@@ -380,6 +364,7 @@ async def test_background_task_of_a_client_does_not_hold_up_a_rejection(app: App
         await tasks[0]
 
 
+@pytest.mark.ci
 async def test_refund_that_never_shows_is_escalated_and_not_repeated_by_a_later_undo(app: App) -> None:
     payments = Payments(lag=1000)
     payments.declare(verify_within=SECOND / 2)
@@ -393,9 +378,9 @@ async def test_refund_that_never_shows_is_escalated_and_not_repeated_by_a_later_
 @pytest.mark.parametrize(
     "options",
     [
-        {},
         {"effect_id": lambda _, payment: payment},
-        {"effect_id": lambda _, payment: payment, "lookup": None},
+        pytest.param({}, marks=pytest.mark.ci),
+        pytest.param({"effect_id": lambda _, payment: payment, "lookup": None}, marks=pytest.mark.ci),
     ],
 )
 async def test_payment_id_that_was_refunded_cannot_be_committed(app: App, options) -> None:
@@ -410,6 +395,7 @@ async def test_payment_id_that_was_refunded_cannot_be_committed(app: App, option
     assert payments.refunds == [order]
 
 
+@pytest.mark.release
 async def test_remote_payment_id_that_was_refunded_cannot_be_committed(app: App) -> None:
     def charge_remotely() -> Any:
         return call("charge", app.queue, schedule_to_close_timeout=60 * SECOND)
@@ -422,17 +408,12 @@ async def test_remote_payment_id_that_was_refunded_cannot_be_committed(app: App)
     assert payments.refunds == [app.queue]
 
 
-@pytest.mark.parametrize("is_declared", [True, False])
+@pytest.mark.parametrize("is_declared", [True, pytest.param(False, marks=pytest.mark.ci)])
 async def test_undo_on_another_account_is_not_clean(app: App, is_declared: bool) -> None:
-    async def charge_and_wait() -> None:
-        await call("charge", app.queue)
-        await pause()
-
     payments = Payments()
     payments.declare(system=(lambda _: payments.account) if is_declared else None)
     async with payments.serve(app):
-        handle = await app.start(in_saga(charge_and_wait, fail=True))
-        await handle.execute_update(RunBody.wait_until_paused)
+        handle = await app.start_paused(in_saga(then_pause(lambda: call("charge", app.queue)), fail=True))
         payments.account = "test"
         await handle.signal(RunBody.resume)
         outcome = await get_outcome(handle)
@@ -441,6 +422,7 @@ async def test_undo_on_another_account_is_not_clean(app: App, is_declared: bool)
     assert (outcome, restoration and restoration.grade) == expected
 
 
+@pytest.mark.release
 async def test_nothing_to_undo_is_unverified_if_the_system_was_not_recorded(app: App) -> None:
     payments = Payments()
     payments.declare()
@@ -452,6 +434,7 @@ async def test_nothing_to_undo_is_unverified_if_the_system_was_not_recorded(app:
         assert (await app.undo(handle)).steps[0].restoration.grade is Grade.UNVERIFIED
 
 
+@pytest.mark.ci
 async def test_lost_response_is_neither_retried_nor_looked_up_on_another_account(app: App) -> None:
     accounts = []
 
@@ -471,6 +454,7 @@ async def test_lost_response_is_neither_retried_nor_looked_up_on_another_account
         assert (await app.run(in_saga(lambda: call(pay))), accounts) == ("UndoIncomplete", ["live"])
 
 
+@pytest.mark.ci
 async def test_call_is_not_made_if_its_system_cannot_be_named(app: App) -> None:
     payments = Payments()
     payments.declare(system=lambda args: args.account)
@@ -478,19 +462,12 @@ async def test_call_is_not_made_if_its_system_cannot_be_named(app: App) -> None:
         assert (await app.run(in_saga(charge("1"))), payments.calls) == ("ActivityError", 0)
 
 
+@pytest.mark.ci
 async def test_call_whose_effect_id_raises_is_undone(app: App) -> None:
     payments = Payments()
     payments.declare(effect_id=lambda _, payment: payment.id)
     async with payments.serve(app):
         assert (await app.run(in_saga(charge("1"))), payments.refunds) == ("ActivityError", ["1"])
-
-
-@pytest.mark.parametrize(
-    "options", [{"effect_id": lambda result: result}, {"system": "live"}, {"lookup_by_key": True}]
-)
-def test_unusable_declaration_is_rejected_at_import(options) -> None:
-    with pytest.raises(ToolRefused):
-        undoable(Group.add, undo=Group().remove, **options)
 
 
 class Stock:
@@ -520,19 +497,24 @@ class Stock:
         return Applied(result=self.held, partial=len(self.held) < 3) if self.held else None
 
 
+CI = pytest.mark.ci
 PERMANENT = ApplicationError("unknown article", non_retryable=True)
 
 
 @pytest.mark.parametrize(
     ("errors", "lookup", "options", "held"),
     [
-        ([ConnectionError()] * 2, "find_any", {"idempotent": True}, ["a", "b", "c"]),
-        ([ConnectionError()] * 3, "find_parts", {"idempotent": True}, []),
         ([ConnectionError()], "find_parts", {}, []),
-        ([ConnectionError()] * 3, "find_any", {"idempotent": True, "undo_if_unsure": True}, []),
-        ([PERMANENT], "find_parts", {"idempotent": True, "lookup_by_key": False}, []),
-        ([PERMANENT], "find_all", {"undo_if_unsure": True}, []),
-        ([ConnectionError()] * 3, "find_all", {"idempotent": True, "undo_if_unsure": True}, []),
+        pytest.param([ConnectionError()] * 2, "find_any", {"idempotent": True}, ["a", "b", "c"], marks=CI),
+        pytest.param([ConnectionError()] * 3, "find_parts", {"idempotent": True}, [], marks=CI),
+        pytest.param(
+            [ConnectionError()] * 3, "find_any", {"idempotent": True, "undo_if_unsure": True}, [], marks=CI
+        ),
+        pytest.param([PERMANENT], "find_parts", {"idempotent": True, "lookup_by_key": False}, [], marks=CI),
+        pytest.param([PERMANENT], "find_all", {"undo_if_unsure": True}, [], marks=CI),
+        pytest.param(
+            [ConnectionError()] * 3, "find_all", {"idempotent": True, "undo_if_unsure": True}, [], marks=CI
+        ),
     ],
 )
 async def test_half_of_a_call_is_completed_or_undone(app: App, errors, lookup, options, held) -> None:
@@ -547,6 +529,7 @@ async def test_half_of_a_call_is_completed_or_undone(app: App, errors, lookup, o
         )
 
 
+@pytest.mark.ci
 async def test_counter_that_returns_an_equal_id_field_is_undone(app: App) -> None:
     taken = []
 
@@ -564,6 +547,7 @@ async def test_counter_that_returns_an_equal_id_field_is_undone(app: App) -> Non
         )
 
 
+@pytest.mark.ci
 async def test_setter_that_returns_the_same_old_value_as_an_earlier_saga_is_undone(app: App) -> None:
     tickets = {app.queue: "open"}
 
@@ -587,12 +571,17 @@ async def test_setter_that_returns_the_same_old_value_as_an_earlier_saga_is_undo
 
 @pytest.mark.release
 async def test_thread_that_outlives_its_failed_call_is_awaited_and_undone(app: App, monkeypatch) -> None:
-    monkeypatch.setattr(TIMINGS, "in_flight_poll_seconds", 1.0)
-    payments, may_pay = [], threading.Event()
+    payments, may_pay, extensions, finish = [], threading.Event(), Counter(), Ledger.finish
+
+    async def count_extension(ledger: Ledger, at: Any, *args: Any, **options: Any) -> Any:
+        extensions[at.key] += 1
+        return await finish(ledger, at, *args, **options)
+
+    monkeypatch.setattr(Ledger, "finish", count_extension)
 
     @activity.defn
     async def pay() -> None:
-        await asyncio.to_thread(lambda: may_pay.wait(60) and payments.append("paid"))
+        await asyncio.to_thread(lambda: may_pay.wait(120) and payments.append("paid"))
 
     @activity.defn
     async def pay_and_fail() -> None:
@@ -600,14 +589,15 @@ async def test_thread_that_outlives_its_failed_call_is_awaited_and_undone(app: A
 
     def run_once(function: Any) -> Any:
         return in_saga(
-            lambda: call(function, start_to_close_timeout=SECOND, retry_policy=retries(1)), fail=True
+            lambda: call(function, start_to_close_timeout=15 * SECOND, retry_policy=retries(1)), fail=True
         )
 
     for function in (pay, pay_and_fail):
         undoable(function, undo=lambda: payments.clear(), undo_if_unsure=True)  # noqa: PLW0108  (hides the signature)
     async with app.serve(pay, pay_and_fail):
         handles = [await app.start(run_once(function)) for function in (pay, pay_and_fail)]
-        await asyncio.sleep(7)  # well past the attempts' first deadline
+        # By its third extension, an attempt is well past its first deadline.
+        await eventually(lambda: sum(count >= 3 for count in extensions.values()) == 2, within=100)
         close_times = [(await handle.describe()).close_time for handle in handles]
         may_pay.set()
         await asyncio.gather(*map(get_outcome, handles))

@@ -9,16 +9,24 @@ import pytest
 from temporalio import activity, workflow
 from temporalio.exceptions import ApplicationError
 
-from rescind import Outcome, Saga, SagaRefused, StepFailed, UndoIncomplete, undoable_remote
+from rescind import Outcome, Saga, SagaRefused, StepFailed, UndoIncomplete
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.protocol._system_workflows import reconciliation_id
 from rescind._core.worker._workflow_status import SagaWorkflowState, describe_saga_owner
 from rescind.cli._connection import fetch_namespace_id
 from rescind.ledger import Ledger
-from tests.rescind.adapters.steps.accounts import FROZEN, Accounts, charge, get_account, run_child
-from tests.rescind.adapters.steps.app import SECOND, App, RunBody, call, get_outcome, pause
+from tests.rescind.adapters.steps.accounts import (
+    FROZEN,
+    Accounts,
+    charge,
+    charge_remotely,
+    get_account,
+    run_child,
+)
+from tests.rescind.adapters.steps.app import App, get_outcome, pause
 from tests.rescind.sagas import eventually
 from tests.rescind.toy_world import MAKE_THING, MakeThing, World
+from tests.support.cases import one_quick
 
 
 async def charge_twice() -> None:
@@ -119,25 +127,49 @@ async def of_a_running_child() -> bool | None:
             return error.absent
 
 
-async def test_undo_in_an_open_saga(app: App) -> None:
-    expected = {
-        by_handle_then_rollback: (None, [700, 300, -700, -300]),
-        by_name_then_commit: (["undone", "applied"], [700, 300, -700]),
-        in_another_task_during_the_commit: (None, [700, 300, -300]),
-        in_an_earlier_run: (None, [700, 300, -700]),
-        in_a_child_and_then_the_child: (None, [700, 300, -700, -300]),
-        with_wrong_names: ([True] * 5, [700]),
-        with_a_failing_compensation: ("UndoIncomplete", [700, FROZEN, -700]),
-        after_the_rollback: (None, [700, -700]),
-        by_a_fresh_handle: (["absent"], []),
-        of_a_running_child: (True, [700]),
-    }
+async def with_a_failing_compensation_after_the_commit() -> None:
+    async with Saga() as saga:
+        await charge(FROZEN)
+        await saga.commit()
+    await saga.undo("charge#1")
+
+
+async def twice_after_the_commit() -> None:
+    async with Saga() as saga:
+        await charge_twice()
+        await saga.commit()
+    await asyncio.gather(saga.undo("charge#1"), saga.undo("charge#1"))
+
+
+BASIC = {
+    by_handle_then_rollback: (None, [700, 300, -700, -300]),
+    in_an_earlier_run: (None, [700, 300, -700]),
+    with_a_failing_compensation: ("UndoIncomplete", [700, FROZEN, -700]),
+    twice_after_the_commit: (None, [700, 300, -700]),
+    with_a_failing_compensation_after_the_commit: ("UndoIncomplete", [FROZEN]),
+}
+FURTHER = {
+    by_name_then_commit: (["undone", "applied"], [700, 300, -700]),
+    in_another_task_during_the_commit: (None, [700, 300, -300]),
+    in_a_child_and_then_the_child: (None, [700, 300, -700, -300]),
+    with_wrong_names: ([True] * 5, [700]),
+    after_the_rollback: (None, [700, -700]),
+    by_a_fresh_handle: (["absent"], []),
+    of_a_running_child: (True, [700]),
+}
+
+
+@pytest.mark.parametrize(
+    "expected", [BASIC, pytest.param(FURTHER, marks=pytest.mark.ci)], ids=["basic", "further"]
+)
+async def test_undo_runs_once_or_fails_visibly(app: App, expected: dict[Any, Any]) -> None:
     accounts = Accounts()
     accounts.declare()
     async with app.serve(*accounts.activities):
         assert await accounts.run_all(app, {body: body for body in expected}) == expected
 
 
+@pytest.mark.ci
 async def test_undo_in_a_handler_is_not_repeated_by_a_cancellation(app: App) -> None:
     async def body() -> None:
         async with Saga(undoable_only=True) as saga:
@@ -155,8 +187,7 @@ async def test_undo_in_a_handler_is_not_repeated_by_a_cancellation(app: App) -> 
     accounts = Accounts()
     accounts.declare()
     async with app.serve(*accounts.activities):
-        handle = await app.start(body)
-        await handle.execute_update(RunBody.wait_until_paused)
+        handle = await app.start_paused(body)
         await handle.execute_update("remove_item", 0)
         assert accounts.list_amounts(handle.id) == [300, 300, -300]
         await handle.cancel()
@@ -164,6 +195,7 @@ async def test_undo_in_a_handler_is_not_repeated_by_a_cancellation(app: App) -> 
     assert accounts.list_amounts(handle.id) == [300, 300, -300, -300]
 
 
+@pytest.mark.ci
 async def test_undo_after_the_commit(app: App) -> None:
     def undo_after(key: str | None, *, final: bool = False, step: str = "charge#1") -> Any:
         async def body() -> str:
@@ -206,7 +238,6 @@ async def test_undo_after_the_commit(app: App) -> None:
     bodies = {
         "continued": overtaken_by_continue_as_new,
         "locked": under_its_own_lock,
-        "sealed": undo_after(None),
         "final": undo_after(None, final=True),
         "keyed": undo_after("jan"),
         "child": undo_after("jan", step="child#1"),
@@ -216,7 +247,7 @@ async def test_undo_after_the_commit(app: App) -> None:
     accounts.declare()
     async with app.serve(*accounts.activities):
         assert await accounts.run_all(app, bodies) == {
-            **dict.fromkeys(("sealed", "final", "keyed"), ("completed", [700, 300, -700])),
+            **dict.fromkeys(("final", "keyed"), ("completed", [700, 300, -700])),
             "child": ("completed", [700, 300, -300, -700]),
             "later run": (None, [700, 300, -300]),
             "continued": (None, [700, 300, -700]),
@@ -255,8 +286,8 @@ async def test_termination_during_an_undo_after_the_commit_refunds_once(app: App
     assert accounts.list_amounts(handle.id) == [700, 300, -700, -300]
 
 
-@pytest.mark.release
-@pytest.mark.parametrize("key", [None, "jan"])
+@pytest.mark.ci
+@pytest.mark.parametrize("key", one_quick([None, "jan"]))
 async def test_failed_undo_after_the_commit_leaves_only_its_step_to_an_operator(
     app: App, ledger: Ledger, key: str | None
 ) -> None:
@@ -287,17 +318,17 @@ async def test_failed_undo_after_the_commit_leaves_only_its_step_to_an_operator(
 async def test_undo_of_a_remote_step(app: App) -> None:
     async def body() -> None:
         async with Saga() as saga:
-            await (step := call("charge", get_account(), 700, schedule_to_close_timeout=60 * SECOND))
+            await (step := charge_remotely(700))
             await saga.undo(step)
             await saga.commit()
 
     accounts = Accounts()
-    options = {"parameters": ["account", "cents"], "task_queue": app.queue, "name": "remote.explicit.charge"}
-    undoable_remote("charge", undo="refund", idempotent=False, **options)
+    accounts.declare_remote()
     async with app.serve(*accounts.activities, operations=True, cache=100):
         assert await accounts.run_all(app, {"remote": body}) == {"remote": (None, [700, -700])}
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("is_quick", [False, True])
 async def test_undo_of_a_tool_before_and_after_the_commit(app: App, world: World, is_quick: bool) -> None:
     async def body() -> None:

@@ -14,6 +14,9 @@ from rescind._core.recovery._history import read_steps_from_history
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome
 from tests.rescind.adapters.steps.bank import Bank
 from tests.rescind.adapters.steps.test_saga_report import CREATE, Item, fail
+from tests.support.cases import one_quick
+
+pytestmark = pytest.mark.ci
 
 
 @activity.defn
@@ -30,13 +33,12 @@ async def recall(_order: str) -> None:
 
 def call_remote(order: str) -> Any:
     queue = f"{workflow.info().task_queue}-remote"
-    return workflow.execute_activity("ship", order, task_queue=queue, schedule_to_close_timeout=30 * SECOND)
+    return workflow.execute_activity("ship", order, task_queue=queue, schedule_to_close_timeout=60 * SECOND)
 
 
-@pytest.mark.release
 @pytest.mark.parametrize(
     ("is_quick", "should_commit", "state"),
-    [(False, True, "applied"), (False, False, "undone"), (True, False, "undone")],
+    one_quick([(False, False, "undone"), (False, True, "applied"), (True, False, "undone")]),
 )
 async def test_history_has_the_workflows_steps(
     app: App, is_quick: bool, should_commit: bool, state: str
@@ -52,7 +54,7 @@ async def test_history_has_the_workflows_steps(
             await call("charge", "bob", activity_id="chosen/undo")
             with suppress(ActivityError):
                 await call("charge", "declined")
-            await call("charge", "found by the lookup", start_to_close_timeout=2 * SECOND)
+            await call("charge", "found by the lookup")
             await call_remote("17")
             with suppress(ActivityError):
                 await call_remote("declined")

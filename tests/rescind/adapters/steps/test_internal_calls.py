@@ -10,9 +10,11 @@ from temporalio.exceptions import ApplicationError
 from rescind import FailureNotice, Risk, Saga, SagaRefused, SagaReport, undoable
 from rescind.agents import AgentCheckInput, RunAgent, RunAgentInput
 from tests.rescind.adapters.steps.app import App, RunBody, call, get_outcome, in_saga, pause
+from tests.support.cases import one_quick
+
+pytestmark = pytest.mark.ci
 
 ARGUMENTS: dict[str, Callable[[SagaReport], object]] = {
-    "text": lambda _: "high",
     "Risk": lambda _: Risk.HIGH,
     "SagaReport": lambda report: report,
     "FailureNotice": lambda report: FailureNotice(reference="o-17", key="key", report=report),
@@ -46,7 +48,7 @@ def tickets() -> Tickets:
     return Tickets()
 
 
-@pytest.mark.parametrize("kind", ARGUMENTS)
+@pytest.mark.parametrize("kind", one_quick(ARGUMENTS))
 async def test_undoable_call_with_any_argument_type_is_undone(app: App, tickets: Tickets, kind: str) -> None:
     async def body() -> None:
         async with Saga(undoable_only=True) as saga:
@@ -131,7 +133,6 @@ async def test_run_that_skipped_the_step_before_the_patch_still_replays(
             earlier_release.setattr(
                 workflow, "patched", lambda name: name != "rescind-explicit-internal-calls" and patched(name)
             )
-            handle = await app.start(in_saga(body))
-            await handle.execute_update(RunBody.wait_until_paused)
+            handle = await app.start_paused(in_saga(body))
         await handle.signal(RunBody.resume)
         assert await get_outcome(handle) == "completed"

@@ -11,6 +11,9 @@ from temporalio.worker import Worker
 from rescind import Risk, get_saga_report, undoable, undoable_remote
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga
 from tests.rescind.approvals.conftest import People
+from tests.support.cases import one_quick
+
+pytestmark = pytest.mark.ci
 
 CASES = {
     "approved": ("sent", "applied"),
@@ -20,8 +23,7 @@ CASES = {
 }
 
 
-@pytest.mark.release
-@pytest.mark.parametrize("is_remote", [False, True], ids=["local", "remote"])
+@pytest.mark.parametrize("is_remote", one_quick([False, True]), ids=["local", "remote"])
 async def test_call_waits_for_approval_and_runs_once(app: App, *, is_remote: bool) -> None:
     sent: list[str] = []
     queue = f"{app.queue}-mail"

@@ -15,13 +15,14 @@ from rescind.ledger import Ledger
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga
 from tests.rescind.adapters.steps.bank import Bank
 from tests.rescind.sagas import Handle, eventually, until
+from tests.support.cases import one_quick
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 
-LONG = {"start_to_close_timeout": 7200 * SECOND, "heartbeat_timeout": 4 * SECOND}
+LONG = {"start_to_close_timeout": 7200 * SECOND, "heartbeat_timeout": 15 * SECOND}
 
 
-@pytest.mark.parametrize("kind", ["async", "thread", "shielded", "polling"])
+@pytest.mark.parametrize("kind", one_quick(["async", "thread", "shielded", "polling"]))
 async def test_cancellation_is_delivered_and_then_compensated(app: App, kind: str) -> None:
     log = []
 
@@ -97,9 +98,10 @@ async def wait_until_blocked(handle: Handle, activity_type: str) -> None:
             (item.activity_type.name, item.last_failure.application_failure_info.type) for item in pending
         ]
 
-    await until(is_blocked)
+    await until(is_blocked, within=90)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("options", "has_lookup", "expected"),
     [
@@ -123,6 +125,7 @@ async def test_retry_starts_promptly_but_undo_waits_for_running_attempt(
     assert job.resumed_from == ["checkpoint"]
 
 
+@pytest.mark.release
 async def test_other_steps_wait_and_keep_their_checkpoint(app: App) -> None:
     job = Export(writes_late=False)
     job.declare(lookup=job.find, idempotent=False)
@@ -134,6 +137,7 @@ async def test_other_steps_wait_and_keep_their_checkpoint(app: App) -> None:
         assert (await get_outcome(handle), job.resumed_from) == ("file-2", ["checkpoint"])
 
 
+@pytest.mark.release
 async def test_undo_that_starts_too_late_uses_no_attempt(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
     undo_begin, delays = Ledger.undo_begin, [3.5]
 

@@ -16,6 +16,7 @@ from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner, SandboxR
 from rescind import (
     Outcome,
     RescindPlugin,
+    Risk,
     Saga,
     Tool,
     ToolRefused,
@@ -30,9 +31,10 @@ from rescind._temporal_compat import get_workflow_run_method
 from rescind.ledger import Ledger
 from tests.rescind.adapters.steps import forgetful_workflows
 from tests.rescind.adapters.steps.app import SECOND, App, RunBody, call, get_outcome, in_saga, pause
-from tests.rescind.adapters.steps.bank import Bank
-from tests.rescind.adapters.steps.test_saga_report import CREATE, Item, charge, create_item, delete_item
+from tests.rescind.adapters.steps.bank import Bank, charge
+from tests.rescind.adapters.steps.test_saga_report import CREATE, Item, create_item, delete_item
 from tests.rescind.sagas import Handle
+from tests.support.cases import one_quick
 
 
 async def wait_for_task_failure(handle: Handle) -> str:
@@ -57,14 +59,17 @@ def bank() -> Bank:
 PASSTHROUGH = SandboxRestrictions.default.with_passthrough_modules("tests", "rescind")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("definition", "runner"),
-    [
-        (forgetful_workflows.Pay, SandboxedWorkflowRunner()),
-        (forgetful_workflows.Pay, SandboxedWorkflowRunner(restrictions=PASSTHROUGH)),
-        (forgetful_workflows.Pay, UnsandboxedWorkflowRunner()),
-        (forgetful_workflows.PayUnsandboxed, SandboxedWorkflowRunner()),
-    ],
+    one_quick(
+        [
+            (forgetful_workflows.Pay, SandboxedWorkflowRunner()),
+            (forgetful_workflows.Pay, SandboxedWorkflowRunner(restrictions=PASSTHROUGH)),
+            (forgetful_workflows.Pay, UnsandboxedWorkflowRunner()),
+            (forgetful_workflows.PayUnsandboxed, SandboxedWorkflowRunner()),
+        ]
+    ),
     ids=["imports passed through", "passthrough modules", "unsandboxed runner", "sandboxed=False"],
 )
 async def test_saga_without_plugin_fails_its_task_before_any_effect(
@@ -92,8 +97,7 @@ async def test_open_saga_waits_on_worker_without_plugin_and_then_continues(app: 
         await charge()
 
     async with app.serve(*bank.activities):
-        handle = await app.start(in_saga(body))
-        await handle.execute_update(RunBody.wait_until_paused)
+        handle = await app.start_paused(in_saga(body))
     async with app.serve(*bank.activities, tools=None):
         await handle.signal(RunBody.resume)
         assert "RescindPlugin" in await wait_for_task_failure(handle)
@@ -112,6 +116,7 @@ def run_step(tool: Any, request: Any) -> Callable[[], Any]:
     return body
 
 
+@pytest.mark.ci
 async def test_saga_of_tools_replays_with_and_without_plugin(app: App) -> None:
     async with app.serve(tools=[CREATE]):
         await (handle := await app.start(run_step(CREATE, Item()))).result()
@@ -120,6 +125,7 @@ async def test_saga_of_tools_replays_with_and_without_plugin(app: App) -> None:
         await replayer.replay_workflow(await handle.fetch_history())
 
 
+@pytest.mark.release
 async def test_activity_worker_without_plugin_is_named_in_the_log(
     app: App, bank: Bank, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -131,14 +137,17 @@ async def test_activity_worker_without_plugin_is_named_in_the_log(
     assert list_logged(caplog, "activity.charge", "RescindPlugin")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("tool", "request_value", "fix"),
-    [
-        (create_item, Item(), "workflow.execute_activity"),
-        ("shop.create", Item(), "Tool(...)"),
-        (None, Item(), "Tool(...)"),
-        (CREATE, {"can_delete": True}, "Item(...)"),
-    ],
+    one_quick(
+        [
+            (create_item, Item(), "workflow.execute_activity"),
+            ("shop.create", Item(), "Tool(...)"),
+            (None, Item(), "Tool(...)"),
+            (CREATE, {"can_delete": True}, "Item(...)"),
+        ]
+    ),
     ids=["activity", "name", "None", "dict"],
 )
 async def test_step_with_wrong_argument_is_refused(app: App, tool: Any, request_value: Any, fix: str) -> None:
@@ -149,6 +158,7 @@ async def test_step_with_wrong_argument_is_refused(app: App, tool: Any, request_
     assert fix in failed.value.cause.message
 
 
+@pytest.mark.release
 async def test_step_with_activity_options_is_refused(app: App) -> None:
     async def body() -> None:
         async with Saga() as saga:
@@ -160,6 +170,7 @@ async def test_step_with_activity_options_is_refused(app: App) -> None:
     assert "workflow.execute_activity" in failed.value.cause.message
 
 
+@pytest.mark.ci
 async def test_commit_without_entering_the_block_is_refused(app: App) -> None:
     async with app.serve():
         with pytest.raises(WorkflowFailureError) as failed:
@@ -190,6 +201,7 @@ class ChargeUndeclared:
 CHILD_SAGA_WORKFLOWS.add("ChargeUndeclared")
 
 
+@pytest.mark.ci
 async def test_saga_part_without_plugin_waits_only_as_a_child_saga(app: App, bank: Bank) -> None:
     plain, queue = await Client.connect(app.address, namespace=app.namespace), f"{app.queue}-part"
 
@@ -202,8 +214,7 @@ async def test_saga_part_without_plugin_waits_only_as_a_child_saga(app: App, ban
         app.serve(),
         Worker(plain, task_queue=queue, workflows=[ChargeAsPart], activities=bank.activities),
     ):
-        handle = await app.start(in_saga(body))
-        await handle.execute_update(RunBody.wait_until_paused)
+        handle = await app.start_paused(in_saga(body))
         assert "RescindPlugin" in await wait_for_task_failure(plain.get_workflow_handle(queue))
         await handle.terminate()
         assert bank.payments == {}
@@ -226,6 +237,7 @@ class DelegateCharge:
         await workflow.execute_child_workflow(ChargeUndeclared.run, "paid", task_queue=queue)
 
 
+@pytest.mark.release
 async def test_grandchild_that_completes_without_plugin_leaves_the_undo_incomplete(
     app: App, bank: Bank
 ) -> None:
@@ -242,7 +254,8 @@ async def test_grandchild_that_completes_without_plugin_leaves_the_undo_incomple
     assert ((await get_saga_report(handle)).outcome, len(bank.payments)) == (Outcome.INCOMPLETE, 1)
 
 
-@pytest.mark.parametrize("result", [None, "paid", {"result": 1}])
+@pytest.mark.ci
+@pytest.mark.parametrize("result", one_quick([None, "paid", {"result": 1}]))
 async def test_child_that_completes_without_plugin_leaves_the_undo_incomplete(
     app: App, bank: Bank, ledger: Ledger, result: Any
 ) -> None:
@@ -273,6 +286,7 @@ async def test_step_of_missing_tool_is_logged_and_runs_after_a_deploy(
         assert await get_outcome(handle) is None
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("is_caught", [False, True])
 async def test_value_error_in_block_is_explained_only_if_it_pauses_the_saga(
     app: App, bank: Bank, caplog: pytest.LogCaptureFixture, *, is_caught: bool
@@ -292,7 +306,8 @@ async def test_value_error_in_block_is_explained_only_if_it_pauses_the_saga(
     assert bool(explanations) == bool(bank.payments) == (not is_caught)
 
 
-@pytest.mark.parametrize("kind", ["local", "remote"])
+@pytest.mark.ci
+@pytest.mark.parametrize("kind", one_quick(["local", "remote"]))
 async def test_undoable_call_outside_block_runs_and_warns_once(
     app: App, caplog: pytest.LogCaptureFixture, kind: str
 ) -> None:
@@ -303,9 +318,7 @@ async def test_undoable_call_outside_block_runs_and_warns_once(
         calls.append(name)
 
     async def body() -> None:
-        await asyncio.gather(
-            *(workflow.execute_activity(name, start_to_close_timeout=9 * SECOND) for _ in "ab")
-        )
+        await asyncio.gather(call(name), call(name))
 
     if kind == "local":
         undoable(notify, undo=lambda: None)
@@ -325,6 +338,10 @@ def declare_charge(*args: Any, **options: Any) -> None:
     undoable(Bank.charge, *args, **options)
 
 
+def declare_undo(**options: Any) -> None:
+    declare_charge(undo=refund, **options)
+
+
 def declare_remote(**options: Any) -> None:
     undoable_remote("Charge", idempotent=True, **options)
 
@@ -339,16 +356,35 @@ def refund(customer: str) -> None: ...
         (declare_tool, {"compensate": delete_item, "is_reversable": True}, "is_reversible="),
         (declare_tool, {"rejected": ["Declined"]}, "Refused"),
         (declare_charge, {"compensate": refund}, "undo="),
-        (declare_charge, {"undo": refund, "look_up": refund}, "lookup="),
-        (declare_charge, {"undo": refund, "undo_timout": SECOND}, "undo_timeout="),
-        (declare_charge, {"undo": refund, "zzz": 1}, "help(undoable)"),
+        (declare_undo, {"look_up": refund}, "lookup="),
+        (declare_undo, {"undo_timout": SECOND}, "undo_timeout="),
+        (declare_undo, {"zzz": 1}, "help(undoable)"),
         (declare_charge, {}, "Risk.HIGH"),
         (declare_charge, {"undo": None}, "after the commit"),
         (lambda: declare_charge(refund), {}, "undo="),
         (declare_charge, {"undo": 17}, "without calling it"),
-        (declare_charge, {"undo": refund, "lookup": "find"}, "function"),
-        (declare_charge, {"undo": refund, "lookup": lambda _customer, _cents: None}, "(customer)"),
-        (declare_charge, {"undo": refund, "lookup": lambda *, customer: customer}, "(customer)"),
+        (declare_undo, {"lookup": "find"}, "function"),
+        (declare_undo, {"lookup": lambda _customer, _cents: None}, "(customer)"),
+        (declare_undo, {"lookup": lambda *, customer: customer}, "(customer)"),
+        (declare_charge, {"undo": None, "risk": Risk.HIGH, "undo_args": lambda *_: []}, "undo_args"),
+        (declare_undo, {"undo_args": lambda args: [args]}, "two parameters"),
+        (declare_undo, {"undo_args": lambda args, _: [args.client]}, "(customer)"),
+        (declare_undo, {"undo_args": lambda *_: []}, "0 arguments"),
+        (declare_undo, {"effect_id": lambda result: result}, "effect_id"),
+        (declare_undo, {"system": "live"}, "system"),
+        (declare_undo, {"lookup_by_key": True}, "lookup="),
+        (declare_undo, {"failed_if": "Error"}, "failed_if"),
+        (declare_undo, {"failed_if": asyncio.sleep}, "failed_if"),
+        (declare_undo, {"undo_failed_if": lambda _args, _result: False}, "undo_failed_if"),
+        (declare_undo, {"state": "read", "acts_on": ["bank"]}, "state"),
+        (declare_undo, {"state": lambda _customer, _cents: None, "acts_on": ["bank"]}, "state"),
+        (declare_undo, {"state": lambda: None}, "acts_on"),
+        (
+            declare_undo,
+            {"state": lambda: None, "acts_on": ["bank"], "detect_conflicts": False},
+            "detect_conflicts",
+        ),
+        (declare_undo, {"state": lambda: None, "lookup": lambda: None}, "lookup"),
         (declare_remote, {"compensate": "Refund"}, "undo="),
         (declare_remote, {}, "Risk.HIGH"),
     ],

@@ -11,6 +11,7 @@ from rescind import RescindPlugin, undoable
 from tests.rescind.adapters.steps.app import App, call, in_saga
 
 
+@pytest.mark.release
 async def test_entry_from_the_escalation_lets_only_that_system_undo(
     app: App, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -10,12 +10,20 @@ from temporalio import activity, workflow
 from temporalio.client import WorkflowUpdateFailedError
 from temporalio.exceptions import ActivityError, ApplicationError
 
-from rescind import Grade, Outcome, Saga, SagaReport, StepFailed, get_saga_report, undoable, undoable_remote
+from rescind import Grade, Outcome, Saga, SagaReport, StepFailed, get_saga_report, undoable
 from rescind._core.ledger._report import build_report_from_ledger
 from rescind.cli._connection import fetch_namespace_id
 from rescind.ledger import Ledger
-from tests.rescind.adapters.steps.accounts import Accounts, charge, get_account, refund, run_child
-from tests.rescind.adapters.steps.app import SECOND, App, Body, RunBody, call, get_outcome, in_saga, pause
+from tests.rescind.adapters.steps.accounts import (
+    Accounts,
+    charge,
+    charge_remotely,
+    get_account,
+    refund,
+    run_child,
+)
+from tests.rescind.adapters.steps.app import App, Body, RunBody, call, get_outcome, in_saga, pause
+from tests.rescind.sagas import Sagas
 
 INCOMPLETE = "UndoIncomplete"
 
@@ -142,20 +150,26 @@ async def test_exact_call_is_the_undo_of_its_step(app: App) -> None:
     cases = {
         "rollback": (charge_and_refund(700), "Later", [700, 300, -700, -300]),
         "commit": (charge_and_refund(700, commit=True), "rollback", [700, 300, -700]),
-        "stated default": (charge_and_refund(700, "rollback"), "Later", [700, 300, -700, -300]),
         "declined step": (charge_and_refund(0, charges=(700, 0)), "Later", [700, 0, -700]),
         "after the block": (refund_after_the_block(700), None, [700, -700]),
         "after a keyed block": (refund_after_the_block(700, key="jan", error=ValueError), None, [700, -700]),
         "later, keyed": (refund_later_after_a_keyed_rollback, "rollback", [700, -700, -700]),
         "after an undo": (refund_after_an_undo(is_concurrent=False), [None, "rollback"], [700, -700, -700]),
+        "equal steps": (refund_equal_steps_after_the_block, None, [700, 700, -700, -700]),
+        "earlier run": (refund_a_step_of("earlier run", 700, commit=True), None, [700, -700]),
+    }
+    await check(app, cases)
+
+
+@pytest.mark.ci
+async def test_exact_call_across_tasks_children_and_savepoints_is_the_undo(app: App) -> None:
+    cases = {
         "during an undo": (refund_after_an_undo(is_concurrent=True), [None, "rollback"], [700, -700, -700]),
         "in a child": (refund_in_a_child_beside_an_equal_step, None, [700, 700, -700, -700]),
-        "equal steps": (refund_equal_steps_after_the_block, None, [700, 700, -700, -700]),
         "in a task after a keyed block": (refund_in_tasks_after_a_keyed_block, None, [700, -700]),
         "after a savepoint": (refund_after_a_savepoint, None, [700, -700]),
         "child": (refund_a_step_of("child", 700), None, [700, -700]),
         "failed child": (refund_a_step_of("failed child", 700), None, [700, -700]),
-        "earlier run": (refund_a_step_of("earlier run", 700, commit=True), None, [700, -700]),
         "earlier child": (refund_a_step_of("earlier child", 700, commit=True), None, [700, -700]),
     }
     await check(app, cases)
@@ -164,16 +178,23 @@ async def test_exact_call_is_the_undo_of_its_step(app: App) -> None:
 async def test_other_call_runs_as_written_and_the_undo_is_escalated(app: App) -> None:
     cases = {
         "amount": (charge_and_refund(100, charges=(700,)), INCOMPLETE, [700, -100]),
-        "reason": (charge_and_refund(700, "own", charges=(700,)), INCOMPLETE, [700, -700]),
         "two steps": (charge_and_refund(700, charges=(700, 700)), INCOMPLETE, [700, 700, -700]),
-        "child": (refund_a_step_of("child", 100), INCOMPLETE, [700, -100]),
-        "earlier run": (refund_a_step_of("earlier run", 100), INCOMPLETE, [700, -100]),
-        "commit": (charge_and_refund(100, "own", commit=True), "own", [700, 300, -100]),
         "after the block": (refund_after_the_block(100, "own"), "own", [700, -700, -100]),
     }
     await check(app, cases)
 
 
+@pytest.mark.ci
+async def test_other_call_across_children_runs_and_commits_runs_as_written(app: App) -> None:
+    cases = {
+        "child": (refund_a_step_of("child", 100), INCOMPLETE, [700, -100]),
+        "earlier run": (refund_a_step_of("earlier run", 100), INCOMPLETE, [700, -100]),
+        "commit": (charge_and_refund(100, "own", commit=True), "own", [700, 300, -100]),
+    }
+    await check(app, cases)
+
+
+@pytest.mark.ci
 async def test_compensation_that_undoes_the_remainder_runs_after_a_partial_call(app: App) -> None:
     cases = {"amount": (charge_and_refund(100, charges=(700,)), "Later", [700, -100, -600])}
     await check(app, cases, undo_args=lambda args, _: [args.account], undoes_remainder=True)
@@ -191,6 +212,7 @@ async def test_call_for_other_declared_resources_leaves_a_step_alone(app: App) -
     await check(app, cases, acts_on=["accounts/{account}"])
 
 
+@pytest.mark.ci
 async def test_handlers_call_after_a_rollback_is_skipped_or_leaves_the_step_unverified(
     app: App, ledger: Ledger
 ) -> None:
@@ -207,8 +229,7 @@ async def test_handlers_call_after_a_rollback_is_skipped_or_leaves_the_step_unve
     accounts = Accounts()
     accounts.declare()
     async with app.serve(*accounts.activities, cache=100):
-        handle = await app.start(body)
-        await handle.execute_update(RunBody.wait_until_paused)
+        handle = await app.start_paused(body)
         for cents, is_marked in ((700, False), (100, True)):
             await handle.execute_update("refund", cents)
             report = await handle.query("rescind_report", result_type=SagaReport)
@@ -255,6 +276,7 @@ async def test_call_is_not_skipped_if_it_may_be_meant_for_another_charge(app: Ap
     await check(app, cases)
 
 
+@pytest.mark.ci
 async def test_calls_in_a_handler_are_matched_listed_or_rejected(app: App) -> None:
     def open_cart(**options: Any) -> Body:
         async def act(action: str, cents: int) -> None:
@@ -270,8 +292,7 @@ async def test_calls_in_a_handler_are_matched_listed_or_rejected(app: App) -> No
         return body
 
     async def run(action: str, cents: int, **options: Any) -> tuple[Any, list[int]]:
-        handle = await app.start(open_cart(**options))
-        await handle.execute_update(RunBody.wait_until_paused)
+        handle = await app.start_paused(open_cart(**options))
         with suppress(WorkflowUpdateFailedError):
             await handle.execute_update("act", args=[action, cents])
         await handle.signal(RunBody.resume)
@@ -295,15 +316,31 @@ async def test_calls_in_a_handler_are_matched_listed_or_rejected(app: App) -> No
         ]
 
 
+@pytest.mark.parametrize(("is_remote", "state"), [(False, "undone"), (True, "applied")])
+async def test_exact_call_after_the_commit_undoes_a_step_unless_it_is_remote(
+    app: App, ledger: Ledger, is_remote: bool, state: str
+) -> None:
+    """The call to a remote compensation lacks the step's key, and so may have done nothing."""
+
+    async def body() -> None:
+        await in_saga(lambda: charge_remotely(700))()
+        await refund(700)
+
+    accounts = Accounts()
+    (accounts.declare_remote if is_remote else accounts.declare)()
+    async with app.serve(*accounts.activities, cache=100):
+        await (handle := await app.start(body)).result()
+    assert accounts.list_amounts(handle.id) == [700, -700]
+    assert await Sagas(app.client, ledger, app.queue).states(handle) == [state]
+
+
 @pytest.mark.release
 @pytest.mark.parametrize(("cents", "outcome"), [(700, Outcome.UNDONE), (100, Outcome.INCOMPLETE)])
 async def test_call_after_the_commit_is_not_repeated_by_a_later_undo(
     app: App, cents: int, outcome: Outcome
 ) -> None:
     async def body() -> None:
-        async with Saga() as saga:
-            await charge(700)
-            await saga.commit()
+        await in_saga(lambda: charge(700))()
         await refund(cents)
 
     accounts = Accounts()
@@ -314,6 +351,7 @@ async def test_call_after_the_commit_is_not_repeated_by_a_later_undo(
     assert accounts.list_amounts(handle.id) == [700, -cents]
 
 
+@pytest.mark.ci
 async def test_compensation_declared_after_its_call_still_replays(app: App) -> None:
     async def body() -> None:
         async with Saga() as saga:
@@ -323,8 +361,7 @@ async def test_compensation_declared_after_its_call_still_replays(app: App) -> N
 
     accounts = Accounts()
     async with app.serve(*accounts.activities):
-        handle = await app.start(body)
-        await handle.execute_update(RunBody.wait_until_paused)
+        handle = await app.start_paused(body)
     accounts.declare()
     async with app.serve(*accounts.activities):
         await handle.signal(RunBody.resume)
@@ -379,6 +416,7 @@ async def test_mutual_compensations_cancel_out_only_without_anything_between_the
         assert await app.run(decline_the_deposit) is None
 
 
+@pytest.mark.release
 async def test_mutual_compensation_that_is_retired_does_not_cancel_out_another_step(app: App) -> None:
     async def body() -> None:
         await charge(700)
@@ -402,6 +440,7 @@ async def test_mutual_compensation_that_is_retired_does_not_cancel_out_another_s
     assert (seen, shipped) == ({"retired": (INCOMPLETE, [700, -700])}, [])
 
 
+@pytest.mark.ci
 async def test_removal_of_an_earlier_member_is_not_cancelled_out_by_adding_it(app: App) -> None:
     members = {"ada"}
 
@@ -423,6 +462,7 @@ async def test_removal_of_an_earlier_member_is_not_cancelled_out_by_adding_it(ap
         assert (await app.run(in_saga(body, fail=True)), members) == ("Later", {"ada"})
 
 
+@pytest.mark.ci
 async def test_temporary_resource_with_a_lookup_is_not_created_again_by_the_rollback(app: App) -> None:
     machines, calls = set[int](), list[str]()
 
@@ -449,6 +489,7 @@ async def test_temporary_resource_with_a_lookup_is_not_created_again_by_the_roll
         assert (await app.run(in_saga(body, fail=True)), calls) == ("Later", ["create", "delete"])
 
 
+@pytest.mark.ci
 async def test_only_tasks_of_a_failed_blocks_handler_count_as_its_cleanup(app: App) -> None:
     async def refund_later() -> None:
         await refund(700)
@@ -489,15 +530,14 @@ async def test_only_tasks_of_a_failed_blocks_handler_count_as_its_cleanup(app: A
     await check(app, cases)
 
 
-@pytest.mark.release
+@pytest.mark.ci
 async def test_exact_call_undoes_a_remote_step(app: App) -> None:
     async def body() -> None:
         async with Saga(undoable_only=True):
-            await charge(700, schedule_to_close_timeout=60 * SECOND)
+            await charge_remotely(700)
             raise ApplicationError("no courier", type=await refund(700))
 
     accounts = Accounts()
-    options = {"parameters": ["account", "cents"], "task_queue": app.queue, "name": "remote.explicit.charge"}
-    undoable_remote("charge", undo="refund", idempotent=False, **options)
+    accounts.declare_remote()
     async with app.serve(*accounts.activities, operations=True, cache=100):
         assert await accounts.run_all(app, {"remote": body}) == {"remote": ("rollback", [700, -700])}

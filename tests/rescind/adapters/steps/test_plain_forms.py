@@ -11,13 +11,13 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError, ChildWorkflowError
 from temporalio.worker import Worker
 
-from rescind import Outcome, Saga, get_saga_report, undoable_remote
+from rescind import Outcome, Saga, get_saga_report
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._undoable import CHILD_SAGA_WORKFLOWS
 from rescind._core.protocol._states import SagaState
 from rescind.evidence._exception_utils import iter_causes
 from rescind.ledger import Ledger
-from tests.rescind.adapters.steps.accounts import Accounts, charge, get_account
+from tests.rescind.adapters.steps.accounts import Accounts, charge, charge_remotely, get_account
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, retries
 from tests.rescind.sagas import eventually
 
@@ -29,6 +29,7 @@ def accounts() -> Accounts:
     return accounts
 
 
+@pytest.mark.ci
 async def test_saga_per_run_keeps_the_earlier_commits_when_a_later_run_fails(
     app: App, accounts: Accounts, ledger: Ledger
 ) -> None:
@@ -54,6 +55,7 @@ async def test_saga_per_run_keeps_the_earlier_commits_when_a_later_run_fails(
     assert [step.state for step in report.steps] == ["applied", "applied", "undone", "undone"]
 
 
+@pytest.mark.ci
 async def test_step_that_no_worker_starts_fails_without_effect(app: App, accounts: Accounts) -> None:
     async def time_out() -> None:
         await charge(700)
@@ -85,7 +87,7 @@ async def test_retry_that_no_worker_starts_leaves_the_first_attempt_to_an_operat
     async def body() -> None:
         await charge(700)
         policy = retries(3, initial_interval=3 * SECOND)
-        await charge(300, task_queue=host, schedule_to_start_timeout=3 * SECOND, retry_policy=policy)
+        await charge(300, task_queue=host, schedule_to_start_timeout=20 * SECOND, retry_policy=policy)
 
     monkeypatch.setattr(TIMINGS, "worker_wait", 2 * SECOND)
     host = f"{app.queue}-host"
@@ -117,6 +119,7 @@ class ChargeAndEnd:
 CHILD_SAGA_WORKFLOWS.add("ChargeAndEnd")
 
 
+@pytest.mark.release
 async def test_child_with_a_retry_policy_is_refused_with_advice_for_a_child(
     app: App, accounts: Accounts
 ) -> None:
@@ -139,6 +142,7 @@ async def test_child_with_a_retry_policy_is_refused_with_advice_for_a_child(
     assert not accounts.entries
 
 
+@pytest.mark.release
 async def test_child_that_fails_without_the_plugin_is_escalated_if_it_made_a_call(
     app: App, accounts: Accounts
 ) -> None:
@@ -165,6 +169,7 @@ async def test_child_that_fails_without_the_plugin_is_escalated_if_it_made_a_cal
     assert outcomes == [Outcome.INCOMPLETE, Outcome.INCOMPLETE, Outcome.UNDONE]
 
 
+@pytest.mark.release
 async def test_child_with_the_plugin_that_times_out_before_its_step_starts_is_clean(
     app: App, accounts: Accounts
 ) -> None:
@@ -180,6 +185,7 @@ async def test_child_with_the_plugin_that_times_out_before_its_step_starts_is_cl
         assert await accounts.run_all(app, {"child": in_saga(body)}) == {"child": ("ChildWorkflowError", [])}
 
 
+@pytest.mark.ci
 async def test_child_that_is_cancelled_before_it_starts_is_clean(app: App, accounts: Accounts) -> None:
     async def body() -> None:
         child = asyncio.create_task(
@@ -206,12 +212,8 @@ async def test_remote_refusal_proves_no_effect_only_for_the_first_attempt(app: A
             raise ConnectionError("response lost")
         raise ApplicationError("not processed", type="Refused", non_retryable=not cents)
 
-    options = {"parameters": ["account", "cents"], "task_queue": app.queue, "name": "remote.refused.charge"}
-    undoable_remote("charge", undo="refund", idempotent=True, refused=["Refused"], **options)
-    bodies = {
-        cents: in_saga(lambda cents=cents: charge(cents, schedule_to_close_timeout=60 * SECOND))
-        for cents in (0, 700)
-    }
+    accounts.declare_remote(idempotent=True, refused=["Refused"])
+    bodies = {cents: in_saga(lambda cents=cents: charge_remotely(cents)) for cents in (0, 700)}
     async with app.serve(charge_or_refuse, accounts.refund):
         assert await accounts.run_all(app, bodies) == {
             0: ("ActivityError", []),
@@ -219,6 +221,7 @@ async def test_remote_refusal_proves_no_effect_only_for_the_first_attempt(app: A
         }
 
 
+@pytest.mark.ci
 async def test_saga_per_run_is_joined_like_the_first_and_refuses_once(app: App, accounts: Accounts) -> None:
     async def charge_beside_the_block() -> None:
         async def charge_later() -> None:

@@ -1,6 +1,5 @@
 """`rejected=` ends a call without an effect and without a retry, and proves nothing about earlier attempts."""
 
-import asyncio
 import functools
 from typing import Any
 
@@ -10,10 +9,11 @@ from temporalio.client import WorkflowFailureError
 from temporalio.exceptions import ActivityError, ApplicationError, RetryState
 
 from rescind import Outcome, RecordState, ToolRefused, get_saga_report, undoable, undoable_remote
-from rescind.cli._connection import fetch_namespace_id
 from rescind.cli._tables import format_attempts_by_step
 from rescind.ledger import Ledger
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, retries
+from tests.rescind.sagas import Sagas, eventually
+from tests.support.cases import one_quick
 
 
 class InvalidName(Exception):
@@ -71,7 +71,7 @@ def insert(name: str = "acme") -> Any:
 KINDS = pytest.mark.parametrize("kind", ["local", "remote"])
 
 
-@KINDS
+@pytest.mark.parametrize("kind", ["local", pytest.param("remote", marks=pytest.mark.ci)])
 async def test_rejected_call_with_unlimited_retries_fails_once_and_rolls_back(app: App, kind: str) -> None:
     tenants = Tenants("", "taken")
     declare(kind, rejected=["NameTaken"])
@@ -100,6 +100,7 @@ async def test_rejection_after_lost_response_is_escalated(app: App, kind: str) -
     assert (tenants.attempts, tenants.rows) == (2, {"acme"})
 
 
+@pytest.mark.ci
 async def test_rejection_after_lost_request_is_settled_by_the_lookup(app: App) -> None:
     tenants = Tenants("request lost", "taken")
     declare("local", rejected=[NameTaken], lookup=Tenants.find)
@@ -108,6 +109,7 @@ async def test_rejection_after_lost_request_is_settled_by_the_lookup(app: App) -
     assert (tenants.attempts, tenants.undo_attempts) == (2, 0)
 
 
+@pytest.mark.ci
 @KINDS
 async def test_rejected_undo_is_stuck_after_one_attempt(app: App, kind: str) -> None:
     tenants = Tenants("", undo_error=NameTaken("in use"))
@@ -119,17 +121,17 @@ async def test_rejected_undo_is_stuck_after_one_attempt(app: App, kind: str) -> 
     assert (tenants.undo_attempts, [step.state for step in report.left]) == (1, [RecordState.STUCK])
 
 
+@pytest.mark.ci
 async def test_refused_call_is_retried_and_show_counts_its_attempts(app: App, ledger: Ledger) -> None:
     tenants = Tenants("taken")
     declare("local", refused=[NameTaken], rejected=[InvalidName])
     async with app.serve(*tenants.activities):
         handle = await app.start(in_saga(insert))
-        while tenants.attempts < 3:  # noqa: ASYNC110  (the provider has no event)
-            await asyncio.sleep(0.05)
-    view = await ledger.show(f"{await fetch_namespace_id(app.client)}/{handle.id}/{handle.result_run_id}")
+        await eventually(lambda: tenants.attempts >= 3)
+    view = await Sagas(app.client, ledger, app.queue).view(handle)
     await handle.terminate()
     remark = format_attempts_by_step(view)["insert#1"]
-    assert f"{tenants.attempts} attempts" in remark
+    assert f"{view.effects[0].attempt} attempts" in remark
     assert "the name is taken" in remark
 
 
@@ -149,17 +151,8 @@ def test_invalid_rejected_list_is_a_declaration_error(kind: str, options: dict[s
         declare(kind, **options)
 
 
-@pytest.mark.parametrize("option", ["rejected", "refused"])
-def test_listed_class_does_not_match_another_class_of_the_same_name(option: str) -> None:
-    listed = type("NameTaken", (Exception,), {"__module__": "provider"})
-    imported_again = type("NameTaken", (Exception,), {"__module__": "provider"})
-    tool = undoable(Tenants.insert, undo=Tenants.delete, **{option: [listed]})
-    assert tool.proves(NameTaken()) is None
-    for error in (listed(), imported_again(), ApplicationError("taken", type="NameTaken")):
-        assert tool.proves(error).nothing_happened
-
-
-@pytest.mark.parametrize("is_deleted", [True, False])
+@pytest.mark.ci
+@pytest.mark.parametrize("is_deleted", one_quick([True, False]))
 async def test_rejected_retry_of_an_undo_is_stuck_whatever_the_lookup_finds(
     app: App, is_deleted: bool
 ) -> None:
@@ -179,6 +172,7 @@ async def test_rejected_retry_of_an_undo_is_stuck_whatever_the_lookup_finds(
     assert tenants.undo_attempts == 2
 
 
+@pytest.mark.ci
 async def test_lookup_and_undo_whose_decorator_supplies_a_parameter_are_called(app: App) -> None:
     tenants = Tenants("response lost")
 

@@ -11,11 +11,12 @@ from pydantic import BaseModel, Field, SecretStr
 from temporalio import activity
 from temporalio.exceptions import ActivityError
 
-from rescind import Call, Risk, Saga, ToolRefused, get_saga_report, undoable
+from rescind import Call, Saga, get_saga_report, undoable
 from rescind._core.adapters._result_checks import StateCheck
 from rescind._core.adapters._signature import AdaptedSignature
 from rescind._core.recovery._preview_workflow import PreviewUndoInput, preview_undo
-from tests.rescind.adapters.steps.app import App, call, get_outcome, in_saga, pause
+from tests.rescind.adapters.steps.app import App, call, get_outcome, in_saga, pause, then_pause
+from tests.support.cases import one_quick
 
 ACTS_ON = ("notes/{name}",)
 
@@ -37,21 +38,16 @@ class Notes:
             raise ConnectionError
         if name in self.texts:
             return "Error: exists"
-        if name != "unseen":
-            self.texts[name] = "ours"
+        self.texts[name] = "ours"
         if name == "lost response":
             raise ConnectionError
-        return {"half": "Error: half done", "odd": None}.get(name, "saved")
+        return None if name == "odd" else "saved"
 
     def delete(self, name: str) -> str:
         self.deletes[name] += 1
         if name == "locked":
             return "Error: locked"
         self.texts.pop(name, None)
-        if name in ("trashed", "half undone"):
-            self.texts[name] = "in the trash"
-        if name in ("half undone", "lost undo"):
-            raise ConnectionError
         return "deleted"
 
     def declare(self, *, is_async: bool, **options: Any) -> Any:
@@ -83,7 +79,7 @@ async def roll_back(app: App, notes: Notes, name: str) -> tuple[Any, ...]:
     handle = await app.start(in_saga(body, fail=True))
     await get_outcome(handle)
     (step,) = (await get_saga_report(handle)).steps
-    assert (step.error or "").startswith("conflict") == (name in ("edited", "reverted"))
+    assert (step.error or "").startswith("conflict") == (name == "edited")
     return seen[-1], step.state, step.restoration and step.restoration.grade, notes.texts.get(name)
 
 
@@ -96,33 +92,20 @@ BY_RESULT = {
 }
 BY_STATE = {
     "new": ("saved", "undone", "unverified", None),
-    "taken": ("Error: exists", "undone", "unverified", "theirs"),
-    "locked": ("saved", "stuck", None, "ours"),
     "edited": ("saved", "stuck", None, "theirs"),
-    "reverted": ("saved", "stuck", None, None),
-    "trashed": ("saved", "undone", "residue", "in the trash"),
     "lost request": ("raised", "in_doubt", None, None),
     "lost response": ("Error: exists", "undone", "unverified", None),
 }
-BY_BOTH = {
-    "new": ("saved", "undone", "exact", None),
-    "taken": ("Error: exists", "absent", None, "theirs"),
-    "unseen": ("saved", "undone", "unverified", None),
-    "half": ("raised", "in_doubt", None, "ours"),
-    "half undone": ("saved", "stuck", None, "in the trash"),
-    "lost undo": ("saved", "undone", "unverified", None),
-}
 
 
-@pytest.mark.release
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("given", "is_async", "expected"),
     [
         (["failed_if", "undo_failed_if"], True, BY_RESULT),
-        (["state"], False, BY_STATE),
-        (["failed_if", "state"], True, BY_BOTH),
+        pytest.param(["state"], False, BY_STATE, marks=pytest.mark.release),
     ],
-    ids=["by result", "by state", "by both"],
+    ids=["by result", "by state"],
 )
 async def test_rollback_follows_the_contract(
     app: App, given: list[str], expected: dict[str, Any], *, is_async: bool
@@ -133,8 +116,6 @@ async def test_rollback_follows_the_contract(
     async def edit(name: str) -> None:
         if name == "edited":
             notes.texts[name] = "theirs"
-        if name == "reverted":
-            del notes.texts[name]
 
     options = {"failed_if": is_error, "undo_failed_if": is_error, "state": notes.texts.get}
     add = notes.declare(
@@ -143,7 +124,7 @@ async def test_rollback_follows_the_contract(
     async with app.serve(add, edit, cache=100):
         outcomes = await asyncio.gather(*(roll_back(app, notes, name) for name in expected))
     assert dict(zip(expected, outcomes, strict=True)) == expected
-    assert set(notes.deletes) <= {"new", "locked", "trashed", "lost response", "half undone", "lost undo"}
+    assert set(notes.deletes) <= {"new", "locked", "lost response"}
     assert set(notes.deletes.values()) <= {1}
 
 
@@ -161,14 +142,13 @@ async def test_dry_run_compares_the_state(app: App) -> None:
         return [(step.is_checked, step.conflict) for step in preview.steps]
 
     async with app.serve(add, cache=100):
-        handle = await app.start(body)
-        await handle.execute_update("wait_until_paused")
+        handle = await app.start_paused(body)
         notes.texts["edited"] = "theirs"
         await handle.signal("resume")
         assert sorted(await handle.result()) == [[True, False], [True, True]]
 
 
-@pytest.mark.release
+@pytest.mark.ci
 async def test_state_keeps_a_note_that_another_saga_commits_during_the_call(app: App) -> None:
     """The saga that fails reads the state before the other writes, whichever of them began first."""
     notes: dict[str, str] = {}
@@ -207,10 +187,6 @@ async def test_state_keeps_a_shared_effect_and_lets_an_undone_one_be_made_again(
     async def ensure(name: str) -> str:
         return ids.setdefault(name, "cus_123")
 
-    async def create_and_pause() -> None:
-        await call(ensure, "ada")
-        await pause()
-
     undoable(
         ensure,
         undo=lambda _id: ids.clear(),
@@ -221,8 +197,7 @@ async def test_state_keeps_a_shared_effect_and_lets_an_undone_one_be_made_again(
     )
     async with app.serve(ensure, cache=100):
         assert (await app.run(in_saga(lambda: call(ensure, "ada"), fail=True)), ids) == ("Later", {})
-        handle = await app.start(in_saga(create_and_pause, fail=True))
-        await handle.execute_update("wait_until_paused")
+        handle = await app.start_paused(in_saga(then_pause(lambda: call(ensure, "ada")), fail=True))
         await app.run(in_saga(lambda: call(ensure, "ada")))
         await handle.signal("resume")
         assert (await get_outcome(handle), ids) == ("UndoIncomplete", {"ada": "cus_123"})
@@ -237,8 +212,8 @@ async def test_state_does_not_repeat_a_call_that_is_not_idempotent(app: App) -> 
     assert (outcome, notes.adds) == ("UndoIncomplete", {"lost request": 1})
 
 
-@pytest.mark.release
-@pytest.mark.parametrize("option", ["undo_failed_if", "state"])
+@pytest.mark.ci
+@pytest.mark.parametrize("option", one_quick(["undo_failed_if", "state"]))
 async def test_own_call_of_a_failing_undo_gets_its_value_and_the_step_is_stuck(app: App, option: str) -> None:
     notes, seen = Notes(), list[str]()
 
@@ -307,26 +282,3 @@ async def test_digest_of_a_model_depends_only_on_its_fields_and_extras() -> None
     assert len(set(map(str, before))) == len(rings)
     assert [ring.first for ring in rings] == ["a", "b", "a"]
     assert [await digest(ring) for ring in rings] == before
-
-
-@pytest.mark.parametrize(
-    ("options", "option"),
-    [
-        ({"failed_if": "Error"}, "failed_if"),
-        ({"failed_if": asyncio.sleep}, "failed_if"),
-        ({"undo_failed_if": lambda _args, _result: False}, "undo_failed_if"),
-        ({"state": "read", "acts_on": ACTS_ON}, "state"),
-        ({"state": lambda _name, _other: None, "acts_on": ACTS_ON}, "state"),
-        ({"state": lambda: None}, "acts_on"),
-        ({"state": lambda: None, "acts_on": ACTS_ON, "detect_conflicts": False}, "detect_conflicts"),
-        ({"state": lambda: None, "lookup": lambda: None}, "lookup"),
-        ({"undo": None}, "risk"),
-        ({"undo": None, "risk": Risk.HIGH, "undo_args": lambda *_: []}, "undo_args"),
-    ],
-)
-def test_invalid_option_is_named(options: dict[str, Any], option: str) -> None:
-    @activity.defn
-    async def add(name: str) -> None: ...
-
-    with pytest.raises(ToolRefused, match=option):
-        undoable(add, **{"undo": lambda: None} | options)

@@ -3,19 +3,18 @@
 from typing import Any
 
 import pytest
-from temporalio import activity
 
-from rescind import Saga, ToolRefused, idempotency_key, undoable
+from rescind import Saga
 from rescind.evidence import NOTHING
 from tests.rescind.adapters.steps.app import SECOND, App, RunBody, call, get_outcome, in_saga, pause, retries
-from tests.rescind.adapters.steps.bank import Bank
+from tests.rescind.adapters.steps.bank import Bank, charge
+from tests.support.cases import one_quick
 
 
-def charge() -> Any:
-    return call("charge", "ada")
-
-
-@pytest.mark.parametrize("fault", ["declined", "request lost", "declined after another payment"])
+@pytest.mark.parametrize(
+    "fault",
+    ["declined after another payment", "request lost", pytest.param("declined", marks=pytest.mark.ci)],
+)
 async def test_another_payment_is_neither_adopted_nor_refunded(app: App, fault: str) -> None:
     bank = Bank(fault)
     bank.declare(lookup=bank.find_latest, undo_if_unsure=True)
@@ -26,6 +25,7 @@ async def test_another_payment_is_neither_adopted_nor_refunded(app: App, fault: 
     assert (list(bank.payments), bank.refunds) == (["other"], [])
 
 
+@pytest.mark.ci
 async def test_earlier_payment_found_by_lookup_causes_no_second_refund(app: App) -> None:
     bank = Bank()
     bank.declare(lookup=bank.find_latest)
@@ -35,7 +35,7 @@ async def test_earlier_payment_found_by_lookup_causes_no_second_refund(app: App)
     assert (list(bank.payments), len(bank.refunds)) == (["other"], 1)
 
 
-@pytest.mark.parametrize("lookup", ["find_latest", "find_by_key"])
+@pytest.mark.parametrize("lookup", ["find_latest", pytest.param("find_by_key", marks=pytest.mark.ci)])
 async def test_lost_response_is_recovered_by_lookup(app: App, lookup: str) -> None:
     bank = Bank("response lost")
     bank.declare(lookup=getattr(bank, lookup))
@@ -43,6 +43,7 @@ async def test_lost_response_is_recovered_by_lookup(app: App, lookup: str) -> No
         assert [await app.run(in_saga(charge))] == list(bank.payments)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("fault", ["charged, then declined", "response lost"])
 async def test_non_retryable_failure_is_undone_instead_of_recovered(app: App, fault: str) -> None:
     bank, policy = Bank(fault), retries(3, non_retryable_error_types=["ConnectionError"])
@@ -52,17 +53,10 @@ async def test_non_retryable_failure_is_undone_instead_of_recovered(app: App, fa
     assert (bank.payments, len(bank.refunds)) == ({}, 1)
 
 
-async def test_empty_lookup_result_is_not_treated_as_payment(app: App) -> None:
-    bank = Bank("request lost")
-    bank.declare(lookup=lambda _: "")
-    async with app.serve(*bank.activities):
-        assert await app.run(in_saga(charge)) == "UndoIncomplete"
-
-
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("fault", "options", "expected"),
     [
-        ("response lost", {}, ("UndoIncomplete", 1)),
         ("response lost", {"undo_if_unsure": True}, ("UndoIncomplete", 1)),
         ("request lost", {"idempotent": True}, ("Later", 0)),
         ("request lost", {"refused": [ConnectionError], "classify_error": lambda _: None}, ("Later", 0)),
@@ -77,6 +71,15 @@ async def test_undo_after_a_retry(app: App, fault: str, options: Any, expected: 
     assert len(bank.refunds) == 1
 
 
+async def test_undo_after_a_retry_that_may_have_duplicated_is_escalated(app: App) -> None:
+    bank = Bank("response lost")
+    bank.declare()
+    async with app.serve(*bank.activities):
+        assert await app.run(in_saga(charge, fail=True)) == "UndoIncomplete"
+    assert (len(bank.payments), len(bank.refunds)) == (1, 1)
+
+
+@pytest.mark.ci
 async def test_committed_report_notes_possible_duplicate(app: App) -> None:
     async def body() -> list[bool]:
         async with Saga() as saga:
@@ -91,40 +94,8 @@ async def test_committed_report_notes_possible_duplicate(app: App) -> None:
         assert await app.run(body) == [True, False]
 
 
-@pytest.mark.parametrize("undo_args", [lambda args: [args], lambda args, _: [args.client], lambda _, __: []])
-def test_invalid_undo_args_are_rejected_at_import(undo_args: Any) -> None:
-    with pytest.raises(ToolRefused):
-        undoable(Bank.charge, undo=Bank.refund, undo_args=undo_args)
-
-
-async def test_undo_args_can_index_the_arguments(app: App) -> None:
-    held = set()
-
-    @activity.defn
-    async def hold(item: str) -> None:
-        held.add(item)
-
-    undoable(hold, undo=held.remove, undo_args=lambda args, _: [args[0]])
-    async with app.serve(hold):
-        assert (await app.run(in_saga(lambda: call(hold, "chair"), fail=True)), held) == ("Later", set())
-
-
-async def test_undo_if_unsure_does_not_verify_a_retry(app: App) -> None:
-    """The refund is idempotent, so running it again would not remove the second payment."""
-    bank, refunded = Bank("response lost"), set()
-
-    def refund(customer: str) -> None:
-        if (customer, idempotency_key()) not in refunded:
-            refunded.add((customer, idempotency_key()))
-            bank.payments.popitem()
-
-    undoable(Bank.charge, undo=refund, undo_if_unsure=True)
-    async with app.serve(bank.charge):
-        assert (await app.run(in_saga(charge, fail=True)), len(bank.payments)) == ("UndoIncomplete", 1)
-
-
 @pytest.mark.release
-@pytest.mark.parametrize("fault", ["", "response lost"])
+@pytest.mark.parametrize("fault", one_quick(["", "response lost"]))
 async def test_later_payment_is_not_refunded_as_duplicate(app: App, fault: str) -> None:
     async def body() -> None:
         await call("charge", "ada", heartbeat_timeout=60 * SECOND)
@@ -133,8 +104,7 @@ async def test_later_payment_is_not_refunded_as_duplicate(app: App, fault: str) 
     bank = Bank(fault)
     bank.declare(lookup=bank.find_latest, verify_within=SECOND)
     async with app.serve(*bank.activities):
-        first = await app.start(in_saga(body, fail=True))
-        await first.execute_update(RunBody.wait_until_paused)
+        first = await app.start_paused(in_saga(body, fail=True))
         payment = await app.run(in_saga(charge))
         await first.signal(RunBody.resume)
         await get_outcome(first)

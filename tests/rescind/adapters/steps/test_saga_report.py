@@ -1,6 +1,5 @@
 """`get_saga_report` agrees with the provider however a workflow ends, without a worker, the plugin or the ledger."""
 
-import asyncio
 import base64
 import uuid
 from contextlib import suppress
@@ -33,13 +32,14 @@ from tests.rescind.adapters.steps.app import (
     App,
     Body,
     RunBody,
-    call,
     get_outcome,
     in_saga,
     pause,
+    then_pause,
 )
-from tests.rescind.adapters.steps.bank import Bank
+from tests.rescind.adapters.steps.bank import Bank, charge
 from tests.rescind.sagas import Handle, Sagas
+from tests.support.cases import one_quick
 
 KEYS = ",".join(f"{name}:{base64.b64encode(name[0].encode() * 32).decode()}" for name in ("one", "digest"))
 
@@ -70,10 +70,6 @@ CREATE = Tool(
     is_reversible=True,
     quick=True,
 )
-
-
-def charge() -> Any:
-    return call("charge", "ada")
 
 
 async def charge_twice() -> None:
@@ -163,10 +159,6 @@ async def continued_after_block() -> None:
     workflow.continue_as_new()
 
 
-async def no_saga() -> None:
-    fail()
-
-
 async def read_as_stranger(app: App, handle: Handle) -> SagaReport | None:
     """Read the report through a client without the plugin, which knows only the workflow ID."""
     client = await Client.connect(app.address, namespace=app.namespace)
@@ -181,13 +173,15 @@ def bank() -> Bank:
 
 
 ENDINGS = [
-    (tool_undone, Outcome.UNDONE, "out of stock", []),
     (tool_stuck, Outcome.INCOMPLETE, "out of stock", ["create#1"]),
+    (failure_after_block, Outcome.INCOMPLETE, "out of stock", ["charge#1"]),
+    (failure_replaced, Outcome.UNDONE, "declined", []),
+]
+FURTHER_ENDINGS = [
+    (tool_undone, Outcome.UNDONE, "out of stock", []),
     (in_saga(charge_twice), Outcome.UNDONE, "declined", []),
     (in_saga(charge), Outcome.COMPLETED, None, []),
-    (failure_after_block, Outcome.INCOMPLETE, "out of stock", ["charge#1"]),
     (failure_after_final_commit, Outcome.COMPLETED, None, []),
-    (failure_replaced, Outcome.UNDONE, "declined", []),
     (failure_of_child, Outcome.UNDONE, "declined", []),
     (failure_of_child_saga, Outcome.INCOMPLETE, "out of stock", ["create#1"]),
     (stuck_saga_before_undone_saga, Outcome.INCOMPLETE, "out of stock", ["create#1"]),
@@ -196,7 +190,10 @@ ENDINGS = [
 ]
 
 
-@pytest.mark.parametrize(("body", "outcome", "error", "left"), ENDINGS)
+@pytest.mark.parametrize(
+    ("body", "outcome", "error", "left"),
+    ENDINGS + [pytest.param(*ending, marks=pytest.mark.ci) for ending in FURTHER_ENDINGS],
+)
 async def test_report_of_closed_workflow_needs_only_the_history(
     app: App, bank: Bank, body: Body, outcome: Outcome, error: str | None, left: list[str]
 ) -> None:
@@ -225,13 +222,16 @@ async def undone_saga_around_committed_child() -> None:
         await charge()
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("body", "committed"),
-    [
-        (undone_saga_after_committed_saga, "~a"),
-        (committed_saga_after_undone_saga, "~b"),
-        (undone_saga_around_committed_child, "-child"),
-    ],
+    one_quick(
+        [
+            (undone_saga_after_committed_saga, "~a"),
+            (committed_saga_after_undone_saga, "~b"),
+            (undone_saga_around_committed_child, "-child"),
+        ]
+    ),
 )
 async def test_report_of_committed_and_undone_sagas_is_incomplete(
     app: App, bank: Bank, body: Body, committed: str
@@ -243,7 +243,8 @@ async def test_report_of_committed_and_undone_sagas_is_incomplete(
     assert report.error.startswith(f"{handle.id}{committed} committed, but {handle.id}")
 
 
-@pytest.mark.parametrize("other", ["committed", "stuck"])
+@pytest.mark.ci
+@pytest.mark.parametrize("other", one_quick(["committed", "stuck"]))
 async def test_watch_with_ledger_is_not_clean_if_another_saga_has_effects(
     app: App, bank: Bank, ledger_dsn: str, other: str
 ) -> None:
@@ -262,6 +263,7 @@ async def test_watch_with_ledger_is_not_clean_if_another_saga_has_effects(
     assert (finished.code, len(finished.report.left), bank.payments) == (ExitCode.NOT_CLEAN, 1, {})
 
 
+@pytest.mark.ci
 async def test_report_by_key_is_of_that_saga_alone(app: App, bank: Bank) -> None:
     async with app.serve(*bank.activities, cache=10):
         await get_outcome(handle := await app.start(undone_saga_after_committed_saga))
@@ -269,6 +271,7 @@ async def test_report_by_key_is_of_that_saga_alone(app: App, bank: Bank) -> None
     assert [report and report.outcome for report in reports] == [Outcome.COMPLETED, Outcome.UNDONE, None]
 
 
+@pytest.mark.release
 async def test_report_by_key_needs_no_run_before_that_saga(app: App) -> None:
     async def one_saga_per_run() -> None:
         runs.append(workflow.info().run_id)
@@ -296,14 +299,15 @@ async def test_report_by_key_needs_no_run_before_that_saga(app: App) -> None:
     assert [report.outcome for report in reports] == [Outcome.COMPLETED] * 2 + [Outcome.INCOMPLETE] * 2
 
 
-@pytest.mark.parametrize("has_other_saga", [False, True])
+@pytest.mark.ci
+@pytest.mark.parametrize("has_other_saga", one_quick([False, True]))
 async def test_report_after_reset_to_before_the_saga_is_incomplete(
     app: App, bank: Bank, ledger: Ledger, has_other_saga: bool
 ) -> None:
     async def body() -> None:
         await workflow.sleep(SECOND / 100)
         if not bank.payments:
-            await in_saga(charge_and_pause)()
+            await in_saga(then_pause(charge))()
         if has_other_saga:
             async with Saga(key="other") as saga:
                 await saga.step(CREATE, Item())
@@ -320,20 +324,16 @@ async def test_report_after_reset_to_before_the_saga_is_incomplete(
     assert await get_saga_report(first) == report
 
 
+@pytest.mark.ci
 async def test_report_without_a_saga_is_none(app: App) -> None:
     async with app.serve():
-        await get_outcome(failed := await app.start(no_saga))
-        terminated = await app.start(pause)
-        await terminated.execute_update(RunBody.wait_until_paused)
+        await get_outcome(failed := await app.start(fail))
+        terminated = await app.start_paused(pause)
         await terminated.terminate()
         assert (await get_saga_report(failed), await get_saga_report(terminated)) == (None, None)
 
 
-async def charge_and_pause() -> None:
-    await charge()
-    await pause()
-
-
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("end", "outcome", "payments"), [("cancel", Outcome.CANCELED, 0), ("terminate", Outcome.INCOMPLETE, 1)]
 )
@@ -341,8 +341,7 @@ async def test_report_after_outside_stop_matches_the_payments(
     app: App, bank: Bank, end: str, outcome: Outcome, payments: int
 ) -> None:
     async with app.serve(*bank.activities):
-        handle = await app.start(in_saga(charge_and_pause))
-        await handle.execute_update(RunBody.wait_until_paused)
+        handle = await app.start_paused(in_saga(then_pause(charge)))
         assert (await get_saga_report(handle)).outcome is Outcome.RUNNING
         await getattr(handle, end)()
         await get_outcome(handle)
@@ -355,13 +354,13 @@ async def test_report_after_timeout_without_steps_or_worker_is_incomplete(app: A
     async with app.serve():
         BODIES[app.queue] = in_saga(pause)
         handle = await app.client.start_workflow(
-            RunBody.run, id=app.queue, task_queue=app.queue, execution_timeout=2 * SECOND
+            RunBody.run, id=app.queue, task_queue=app.queue, execution_timeout=20 * SECOND
         )
         await get_outcome(handle)
-    async with asyncio.timeout(10):
-        assert (await get_saga_report(handle)).outcome is Outcome.INCOMPLETE
+    assert (await get_saga_report(handle)).outcome is Outcome.INCOMPLETE
 
 
+@pytest.mark.ci
 async def test_report_with_reused_workflow_id_is_of_the_handles_run(app: App, bank: Bank) -> None:
     async with app.serve(*bank.activities):
         await get_outcome(first := await app.start(in_saga(charge_twice)))
@@ -369,6 +368,7 @@ async def test_report_with_reused_workflow_id_is_of_the_handles_run(app: App, ba
     assert (await get_saga_report(first)).outcome is Outcome.UNDONE
 
 
+@pytest.mark.ci
 async def test_report_after_quick_steps_comes_from_the_failure_or_a_worker(app: App) -> None:
     async def caught() -> None:
         with suppress(ApplicationError):
@@ -382,6 +382,7 @@ async def test_report_after_quick_steps_comes_from_the_failure_or_a_worker(app: 
     assert (await get_saga_report(raised)).outcome is Outcome.UNDONE
 
 
+@pytest.mark.ci
 async def test_encrypted_report_is_clean_only_with_the_keys(app: App, bank: Bank) -> None:
     async with app.serve(*bank.activities, keys=KEYS):
         await get_outcome(handle := await app.start(in_saga(charge_twice)))

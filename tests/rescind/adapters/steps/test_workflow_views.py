@@ -63,6 +63,7 @@ def test_sensitive_names_come_from_values_at_any_depth(values: list[object], exp
     assert find_names_in_values(("first", "rest"), values) == expected
 
 
+@pytest.mark.ci
 async def test_field_that_only_the_arguments_type_marks_is_masked(app: App) -> None:
     @activity.defn
     async def charge(order: str, method: Any) -> None:
@@ -107,6 +108,7 @@ def child(work: Callable[[Saga], Any]) -> Callable[[Saga], Any]:
     return lambda saga: saga.child(RunBody.run, None, id=name)
 
 
+@pytest.mark.release
 async def test_residue_of_children_earlier_runs_and_savepoints_is_in_every_view(app: App, world) -> None:
     async def make(saga: Saga) -> None:
         name = workflow.uuid4().hex[:8]
@@ -147,6 +149,7 @@ async def test_residue_of_children_earlier_runs_and_savepoints_is_in_every_view(
         )
 
 
+@pytest.mark.ci
 async def test_unverified_undo_of_a_cancelled_child_is_in_the_parents_report(app: App) -> None:
     @activity.defn
     async def book() -> None: ...
@@ -170,8 +173,7 @@ async def test_unverified_undo_of_a_cancelled_child_is_in_the_parents_report(app
     undoable(book, undo=cancel, idempotent=True)
     BODIES[name := str(uuid.uuid4())] = in_saga(child)
     async with app.serve(book, cancel, cache=10):
-        handle = await app.start(parent)
-        await handle.execute_update(RunBody.wait_until_paused)
+        handle = await app.start_paused(parent)
         async for event in handle.fetch_history_events(wait_new_event=True):
             if event.HasField("child_workflow_execution_started_event_attributes"):
                 break

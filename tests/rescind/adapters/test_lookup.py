@@ -1,0 +1,79 @@
+"""What the value of an application's lookup proves, before the call and after it."""
+
+from typing import Any
+
+import pytest
+
+from rescind import Absent, Applied, Call, Unknown, idempotency_key, undoable
+from rescind._core.adapters._declaration import get_adapter
+from rescind._core.adapters._lookup import (
+    Baseline,
+    Observation,
+    contradict_baseline,
+    dump_baseline,
+    parse_baseline,
+)
+from tests.rescind.adapters.steps.bank import Bank
+from tests.rescind.adapters.steps.conftest import isolated_declarations  # noqa: F401  (an autouse fixture)
+
+
+def declare(lookup: Any, **options: Any) -> tuple[Any, Call[Any]]:
+    tool = undoable(Bank.charge, undo=lambda: None, lookup=lookup, **options)
+    return tool, Call[tool.request_type](
+        request=tool.request_type(customer="ada"), key="rsc-1", undo_key="rsc-2"
+    )
+
+
+@pytest.mark.parametrize(
+    ("values", "baseline", "result_type", "is_partial"),
+    [
+        ([None, Absent()], "absent", Absent, False),
+        ([Unknown(why="down")], "unavailable", Unknown, False),
+        ([False, 0, 0.0, "", [], {}], "empty", Unknown, False),
+        (["pay-1", Applied(result="pay-1")], "found", Applied, False),
+        ([Applied(result="pay-1", partial=True)], "found", Applied, True),
+    ],
+)
+def test_only_none_proves_absence_and_an_empty_value_proves_nothing(
+    values: list[Any], baseline: str, result_type: type, is_partial: bool
+) -> None:
+    remaining = iter(values)
+    tool, call = declare(lambda: next(remaining))
+    for value in values:
+        before, result = Observation(value).to_baseline(), tool.lookup(call)
+        assert (before.lookup, isinstance(result, result_type)) == (baseline, True), value
+        assert bool(before.is_partial) == getattr(result, "partial", False) == is_partial
+        assert baseline != "found" or result.result.value == "pay-1"
+
+
+def test_baselines_are_equal_only_for_equal_effects() -> None:
+    first, wrapped, other = (Observation(value).to_baseline() for value in ("a", Applied(result="a"), "b"))
+    assert first == wrapped != other
+    assert (parse_baseline(dump_baseline(first)), parse_baseline({"own": "image"})) == (first, None)
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("absent", "contradicted"),
+        ("found", "contradicted"),
+        ("unavailable", "unavailable"),
+        (None, "unavailable"),
+    ],
+)
+def test_definite_failure_contradicts_only_a_baseline_that_was_read(before: Any, after: str) -> None:
+    stored = before and dump_baseline(Baseline(lookup=before))
+    assert parse_baseline(contradict_baseline(stored)).lookup == after
+
+
+@pytest.mark.parametrize("by_key", [None, True, False])
+@pytest.mark.parametrize("reads_key", [True, False])
+async def test_lookup_is_keyed_as_declared_or_else_if_it_reads_the_key(by_key: Any, reads_key: bool) -> None:
+    tool, call = declare(Bank().find_by_key if reads_key else Bank().find_latest, lookup_by_key=by_key)
+    lookup, expected = get_adapter(tool).lookup, reads_key if by_key is None else by_key
+    assert (lookup.is_keyed, (await lookup.observe(call)).is_keyed) == (expected, expected)
+
+
+def test_lookup_receives_the_arguments_and_the_key_of_the_call() -> None:
+    tool, call = declare(lambda customer: f"{customer} {idempotency_key()}")
+    assert tool.lookup(call).result.value == "ada rsc-1"
