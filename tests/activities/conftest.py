@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.rescind.tools.conftest import sandbox, unconfigured
+from tests.rescind.tools.conftest import impatient_sandbox, sandbox, unconfigured
 
 pytestmark = pytest.mark.ci
 
-__all__ = ["sandbox", "unconfigured"]
+__all__ = ["impatient_sandbox", "sandbox", "unconfigured"]

@@ -15,7 +15,7 @@ from activities.hotels import BOOK_ROOM, BOOK_ROOM_BLIND, BookRoom
 from rescind import Absent, Applied, Call, Grade, Receipt, Repeat, Tool
 from rescind.evidence import REFUSED, UNKNOWN, Conflict, NothingHappened, classify_error
 from tests.docs.errors.sockets import answering, http
-from tests.rescind.tools.fake_providers import FakeProviders, make_call
+from tests.rescind.tools.fake_providers import FakeProviders, make_call, timeouts_for
 
 
 @dataclass
@@ -102,7 +102,7 @@ async def test_lookup_and_retry_after_lost_response_return_same_booking(
     """It is unknown, the lookup finds it, and another attempt gets the same booking."""
     call = make_call(kind.request(who))
     await sandbox.inject_fault(f"{kind.system}.book", fault)
-    with pytest.raises((httpx.HTTPError, Unreadable)) as lost:
+    with timeouts_for(fault), pytest.raises((httpx.HTTPError, Unreadable)) as lost:
         await kind.run("forward")(call)
     assert not classify_error(lost.value, kind.tool.proves).nothing_happened
     found = await kind.run("lookup")(call)
@@ -117,7 +117,7 @@ async def test_nothing_was_booked(sandbox: FakeProviders, kind: Kind, who: str, 
     """The lookup says absent, whatever the answer proved; an undo of it says that there was nothing."""
     call = make_call(kind.request(who))
     await sandbox.inject_fault(f"{kind.system}.book", fault)
-    with pytest.raises(httpx.HTTPError) as refused:
+    with timeouts_for(fault), pytest.raises(httpx.HTTPError) as refused:
         await kind.run("forward")(call)
     proven = classify_error(refused.value, kind.tool.proves)
     assert proven.nothing_happened == (fault in ("refuse", "throttled"))
@@ -140,7 +140,7 @@ async def test_it_acts_late(sandbox: FakeProviders, kind: Kind, who: str) -> Non
     """A booking that comes after its key was cancelled is not made."""
     call = make_call(kind.request(who))
     await sandbox.inject_fault(f"{kind.system}.book", "late", seconds=0.5)
-    with pytest.raises(httpx.HTTPError):
+    with timeouts_for("late"), pytest.raises(httpx.HTTPError):
         await kind.run("forward")(call)
     nothing = kind.tool.result_type(booking="x", price=1, currency="eur", **{kind.system[:-1]: "x"})
     with pytest.raises(Conflict):  # the receipt names a booking that the provider does not have

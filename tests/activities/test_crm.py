@@ -10,7 +10,7 @@ from activities.crm import OrderStatus, SetStatus, find_status, set_status, set_
 from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
 from rescind.evidence import Conflict, NothingHappened, Refused
 from tests.rescind.tools.attempts import AttemptRunner
-from tests.rescind.tools.fake_providers import FakeProviders, make_call
+from tests.rescind.tools.fake_providers import FakeProviders, make_call, timeouts_for
 
 Set = Call[SetStatus]
 
@@ -90,7 +90,7 @@ async def test_status_change_with_lost_response_is_found_and_undone(
     ledger, call = await set_on(sandbox)
     before = await sandbox.order(call.request.order)
     await sandbox.inject_fault("crm.change", fault)
-    with pytest.raises((httpx.HTTPError, Unreadable)):
+    with timeouts_for(fault), pytest.raises((httpx.HTTPError, Unreadable)):
         await ledger.run_async(set_status, call)
     found = await ledger.run_async(find_status, call)
     assert isinstance(found, Applied)

@@ -21,7 +21,7 @@ from activities.sms import SEND_SMS, SendSms
 from rescind import Absent, Applied, Repeat, Risk, Tool
 from rescind.evidence import REFUSED, Refused, classify_error
 from rescind.parsing import validate_new_input
-from tests.rescind.tools.fake_providers import FakeProviders, make_call
+from tests.rescind.tools.fake_providers import FakeProviders, make_call, timeouts_for
 
 
 @dataclass(frozen=True)
@@ -81,7 +81,7 @@ async def test_retry_after_lost_response_takes_effect_once(
     """It is unknown, and another attempt with the key does not do it again."""
     call = make_call(kind.request(text))
     await sandbox.inject_fault(kind.tool.name, fault)
-    with pytest.raises((httpx.HTTPError, Unreadable)) as lost:
+    with timeouts_for(fault), pytest.raises((httpx.HTTPError, Unreadable)) as lost:
         await kind.forward(call)
     assert not classify_error(lost.value, kind.tool.proves).nothing_happened
     await kind.forward(call)

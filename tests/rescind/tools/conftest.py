@@ -12,7 +12,8 @@ from botocore.config import Config
 
 from rescind_dev.isolated import isolated
 from tests.rescind.tools.docker_fixtures import client, docker_host
-from tests.rescind.tools.fake_providers import sandbox
+from tests.rescind.tools.fake_providers import FakeProviders
+from tests.rescind.tools.fake_providers import sandbox as impatient_sandbox
 from tests.rescind.tools.postgres_fixtures import database, server
 from tests.support.faults import servers
 
@@ -21,7 +22,15 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.ci
 
-__all__ = ["client", "database", "docker_host", "sandbox", "server"]
+__all__ = ["client", "database", "docker_host", "impatient_sandbox", "server"]
+
+
+@pytest.fixture
+def sandbox(impatient_sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch) -> FakeProviders:
+    """The fake providers, with timeouts that a busy machine can meet. `timeouts_for` shortens them for one call."""
+    monkeypatch.setenv("RESCIND_HTTP_SECONDS", "8")  # the most that the setting allows
+    monkeypatch.setenv("RESCIND_MAIL_SECONDS", "30")
+    return impatient_sandbox
 
 
 @pytest.fixture(scope="session")

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import uuid
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator
+from contextlib import asynccontextmanager, contextmanager
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
@@ -128,6 +128,16 @@ async def connect_fake_providers(stack_environment: dict[str, str]) -> AsyncGene
         await made.clear_faults()
         yield made
         await made.clear_faults()
+
+
+@contextmanager
+def timeouts_for(fault: str) -> Generator[None]:
+    """Shorten the clients' timeouts during the block, if the fault lasts until the client gives up."""
+    with pytest.MonkeyPatch.context() as patch:
+        if fault in ("hang", "hang_after", "late"):
+            patch.setenv("RESCIND_HTTP_SECONDS", "1.5")
+            patch.setenv("RESCIND_MAIL_SECONDS", "3")
+        yield
 
 
 @pytest.fixture

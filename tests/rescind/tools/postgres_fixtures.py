@@ -1,7 +1,9 @@
 """A real PostgreSQL server, a fresh database for each test, and a full snapshot of what is in it."""
 
+import asyncio
 import json
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
 from typing import Any
 from uuid import uuid4
 
@@ -13,6 +15,10 @@ from embedded import Description
 from rescind_dev.postgres import ADMIN
 
 ALIAS = "app"
+GATE = (
+    "DO $$ BEGIN WHILE NOT pg_try_advisory_xact_lock_shared(1) LOOP PERFORM pg_sleep(0.05); END LOOP; END $$"
+)
+"""A statement that waits during `closed_gate`. It polls, because the tools limit waits for locks to a second."""
 
 _SNAPSHOT = {
     "columns": """SELECT table_schema, table_name, column_name, ordinal_position, data_type, is_nullable, column_default
@@ -54,6 +60,23 @@ def run(address: str, statement: str) -> list[tuple[Any, ...]]:
     with psycopg.connect(address, autocommit=True) as connection:
         cursor = connection.execute(statement.encode())
         return cursor.fetchall() if cursor.description else []
+
+
+@contextmanager
+def closed_gate(address: str) -> Generator[None]:
+    """Hold every `GATE` statement until the block ends. A held session has the wait event `PgSleep`."""
+    with psycopg.connect(address, autocommit=True) as connection:
+        connection.execute("SELECT pg_advisory_lock(1)")
+        yield
+        connection.execute("SELECT pg_advisory_unlock(1)")
+
+
+async def wait_for_sessions(address: str, event: str, count: int = 1) -> None:
+    """Wait until this many sessions of the database have the wait event."""
+    query = f"SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event = '{event}'"
+    async with asyncio.timeout(60):
+        while len(await asyncio.to_thread(run, address, query)) < count:  # noqa: ASYNC110  (polls the database)
+            await asyncio.sleep(0.05)
 
 
 def snapshot(address: str) -> dict[str, list[tuple[Any, ...]]]:

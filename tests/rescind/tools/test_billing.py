@@ -19,7 +19,7 @@ from rescind.tools.stripe import (
     find_invoice,
 )
 from tests.rescind.tools.attempts import AttemptRunner
-from tests.rescind.tools.fake_providers import FakeProviders, make_call
+from tests.rescind.tools.fake_providers import FakeProviders, make_call, timeouts_for
 
 Made = Call[CreateInvoice]
 
@@ -80,7 +80,7 @@ async def test_stopped_in_between(sandbox: FakeProviders, operation: str, fault:
     """The attempt is unknown; the lookup tells a part from the whole, and the next attempt completes it."""
     call = await for_new_customer(sandbox)
     await sandbox.inject_fault(operation, fault)
-    with pytest.raises((stripe.StripeError, InvoiceUnfinished)) as failed:
+    with timeouts_for(fault), pytest.raises((stripe.StripeError, InvoiceUnfinished)) as failed:
         await create_invoice(call)
     assert not classify_error(failed.value, CREATE_INVOICE.proves).nothing_happened
     found = await find_invoice(call)

@@ -32,6 +32,8 @@ from tests.support.faults import servers
 if TYPE_CHECKING:
     from mypy_boto3_ecs.client import ECSClient
 
+pytestmark = pytest.mark.release
+
 
 @pytest.fixture
 def ecs(moto_url: str, aws: None, monkeypatch: pytest.MonkeyPatch) -> Iterator["ECSClient"]:
@@ -315,7 +317,6 @@ async def test_it_is_not_clear_which_container_is_meant(ecs: "ECSClient", servic
     assert snapshot(ecs, service) == before
 
 
-@pytest.mark.release
 async def test_incomplete_deployment_is_rolled_back_after_its_time_limit(
     aws: None, service: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

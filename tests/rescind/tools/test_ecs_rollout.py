@@ -26,6 +26,8 @@ from tests.rescind.tools.attempts import AttemptRunner
 from tests.rescind.tools.aws_stubs import serve_fake_aws
 from tests.rescind.tools.ecs_stub import EcsStub
 
+pytestmark = pytest.mark.release
+
 T = TypeVar("T")
 
 ONE_POLL_SECONDS = 30

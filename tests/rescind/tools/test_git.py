@@ -21,6 +21,8 @@ from tests.rescind.tools.attempts import AttemptRunner
 from tests.support.faults import Fault
 from tests.support.faults.git import GitFaults
 
+pytestmark = pytest.mark.release
+
 CLEAN = {
     "PATH": os.environ["PATH"],
     "LC_ALL": "C",
@@ -325,7 +327,6 @@ OUTCOMES = {
 }
 
 
-@pytest.mark.release
 @pytest.mark.parametrize("fault", OUTCOMES)
 async def test_push_failure_is_classified_and_resolved_by_lookup(
     bare: Path, monkeypatch: pytest.MonkeyPatch, fault: Fault
@@ -380,7 +381,7 @@ def test_refused_connection_is_classified_as_no_effect(monkeypatch: pytest.Monke
 @pytest.fixture
 def pushing(bare: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[subprocess.Popen[bytes]]:
     """A process that creates the branch, at the moment when the remote's hook holds its push."""
-    hook(bare, "pre-receive", f"echo $$ > {bare}/held; sleep 4")
+    hook(bare, "pre-receive", f"echo $$ $PPID > {bare}/pids; : > {bare}/held; sleep 200")
     program = (
         "from rescind.tools.git import *; from rescind import Call; create_branch(Call[CreateBranch]("
         "request=CreateBranch(remote='app', branch='feature/x'), key='key-1', undo_key='undo'))"
@@ -398,18 +399,16 @@ def pushing(bare: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[subprocess.
     process.wait()
 
 
-@pytest.mark.release
 def test_killing_worker_terminates_its_running_push(bare: Path, pushing: subprocess.Popen[bytes]) -> None:
     """Neither git nor the hook of a local remote outlives a worker that was killed, so nothing lands later."""
     before = snapshot(bare)
-    held = int((bare / "held").read_text())
+    held = [int(pid) for pid in (bare / "pids").read_text().split()]  # the hook and receive-pack
     pushing.send_signal(signal.SIGKILL)
     pushing.wait()
-    deadline = time.monotonic() + 3
-    while _lives(held) and time.monotonic() < deadline:
+    deadline = time.monotonic() + 60
+    while any(map(_lives, held)) and time.monotonic() < deadline:
         time.sleep(0.02)
-    assert not _lives(held)
-    time.sleep(4.5)  # longer than the hook would have held the push
+    assert not any(map(_lives, held))
     assert snapshot(bare) == before
     assert find_branch(asked()) == Absent()
 

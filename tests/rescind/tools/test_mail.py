@@ -15,7 +15,7 @@ from rescind.ledger import install
 from rescind.testing._harness import CrashPoint, StepHarness, create_crashing_runtime
 from rescind.tools.smtp import SEND_EMAIL, Email, SendEmail, SentUnproven, correct_email, send_email
 from rescind.tools.smtp._client import build_message_id
-from tests.rescind.tools.fake_providers import FakeProviders, make_call, new_address
+from tests.rescind.tools.fake_providers import FakeProviders, make_call, new_address, timeouts_for
 
 # The sandbox says no as 550, "later" as 451, "too many" as 421.
 BEFORE = [
@@ -57,7 +57,7 @@ async def test_before_the_message(
     """Nothing was sent: for good with a 5xx, for now with anything else; the server's words are kept."""
     call = make_call(SendEmail(to=new_address(), subject="x", text="x"))
     await sandbox.inject_fault(stage, fault)
-    with pytest.raises(Exception, match="Nothing was sent") as failed:
+    with timeouts_for(fault), pytest.raises(Exception, match="Nothing was sent") as failed:
         await send_email(call)
     assert classify_error(failed.value, SEND_EMAIL.proves).outcome is outcome
     assert await sandbox.mails(call.request.to) == []
@@ -93,17 +93,20 @@ async def test_missing_reply_at_end_of_data_leaves_outcome_unknown(
     """It is unknown whether the mail arrives, and the error says what to look for."""
     call = make_call(SendEmail(to=new_address(), subject="x", text="x"))
     await sandbox.inject_fault("mail.end", fault)
-    with pytest.raises(SentUnproven, match=call.key) as failed:
+    with timeouts_for(fault), pytest.raises(SentUnproven, match=call.key) as failed:
         await send_email(call)
     assert classify_error(failed.value, SEND_EMAIL.proves).outcome is AttemptOutcome.UNKNOWN
     assert len(await sandbox.mails(call.request.to)) == arrives
     assert isinstance(failed.value.__cause__, aiosmtplib.SMTPException)
 
 
-async def test_send_succeeds_with_slow_reply_at_end_of_data(sandbox: FakeProviders) -> None:
+async def test_send_succeeds_with_slow_reply_at_end_of_data(
+    sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The server has longer for that than for anything else, since it has the mail all the while."""
     call = make_call(SendEmail(to=new_address(), subject="x", text="x"))
-    await sandbox.inject_fault("mail.end", "slow", seconds=2)
+    monkeypatch.setenv("RESCIND_HTTP_SECONDS", "4")
+    await sandbox.inject_fault("mail.end", "slow", seconds=5)
     assert (await send_email(call)).message_id == build_message_id(call.key)
     assert (
         SEND_EMAIL.timeout.total_seconds() > Settings.model_fields["mail_seconds"].default >= 600

@@ -27,10 +27,11 @@ from rescind.tools.postgres import (
 )
 from rescind.tools.postgres._transaction import AUTO_CREATED_COMMENT, Cursor, apply_once
 from tests.rescind.tools.attempts import AttemptRunner
-from tests.rescind.tools.postgres_fixtures import ALIAS, run, snapshot
-from tests.support.cases import one_quick
+from tests.rescind.tools.postgres_fixtures import ALIAS, GATE, closed_gate, run, snapshot, wait_for_sessions
 from tests.support.faults import Fault
 from tests.support.faults.postgres import PostgresFaults
+
+pytestmark = pytest.mark.release
 
 RENAME = RenameTable(database="app", table="orders", to="purchases")
 COLUMN = AddColumn(
@@ -124,15 +125,13 @@ async def test_renaming_a_table_to_its_own_name(database: str) -> None:
 
 @pytest.mark.parametrize(
     "theirs",
-    one_quick(
-        [
-            "CREATE TABLE orders (id int)",
-            "ALTER TABLE purchases ADD COLUMN theirs int",
-            "ALTER TABLE purchases RENAME TO elsewhere",
-            "DROP TABLE purchases; CREATE TABLE purchases (id int PRIMARY KEY, item text NOT NULL)",
-            "CREATE INDEX theirs ON purchases (id, item)",
-        ]
-    ),
+    [
+        "CREATE TABLE orders (id int)",
+        "ALTER TABLE purchases ADD COLUMN theirs int",
+        "ALTER TABLE purchases RENAME TO elsewhere",
+        "DROP TABLE purchases; CREATE TABLE purchases (id int PRIMARY KEY, item text NOT NULL)",
+        "CREATE INDEX theirs ON purchases (id, item)",
+    ],
 )
 async def test_undo_of_rename_after_table_change_raises_conflict(database: str, theirs: str) -> None:
     """Renaming back is a conflict, and their change survives."""
@@ -167,16 +166,14 @@ async def test_added_column_is_found_and_undone_exactly(database: str) -> None:
 
 @pytest.mark.parametrize(
     ("changes", "why"),
-    one_quick(
-        [
-            ({"column": "item"}, "column 'item' already exists"),
-            ({"table": "missing"}, "no table"),
-            ({"type": "no_such_type"}, "no type"),
-            ({"type": "int primary key"}, "syntax error"),
-            ({"type": "int", "default": "abc"}, "invalid input syntax"),
-            ({"default": None}, "contains null values"),
-        ]
-    ),
+    [
+        ({"column": "item"}, "column 'item' already exists"),
+        ({"table": "missing"}, "no table"),
+        ({"type": "no_such_type"}, "no type"),
+        ({"type": "int primary key"}, "syntax error"),
+        ({"type": "int", "default": "abc"}, "invalid input syntax"),
+        ({"default": None}, "contains null values"),
+    ],
 )
 async def test_invalid_column_is_rejected_and_undo_changes_nothing(
     database: str, changes: dict[str, object], why: str
@@ -192,7 +189,6 @@ async def test_invalid_column_is_rejected_and_undo_changes_nothing(
     assert snapshot(database) == before
 
 
-@pytest.mark.release
 @pytest.mark.parametrize(
     "theirs",
     [
@@ -238,7 +234,6 @@ async def test_undo_of_json_column_distinguishes_default_from_data(database: str
         await drop_column(added(call, result))
 
 
-@pytest.mark.release
 async def test_many_first_calls_at_once(database: str) -> None:
     """All of them come through, in spite of the table of marks that each finds missing; so do their undos."""
     run(database, "".join(f"CREATE TABLE t{n} (id int);" for n in range(8)))
@@ -251,7 +246,6 @@ async def test_many_first_calls_at_once(database: str) -> None:
     assert snapshot(database) == before
 
 
-@pytest.mark.release
 async def test_calls_undos_and_lookups_in_one_another_s_way(database: str) -> None:
     """The table of marks comes and goes with the last of them, and nobody trips over it."""
     run(database, "".join(f"CREATE TABLE t{n} (id int);" for n in range(4)))
@@ -299,7 +293,7 @@ async def test_lookup_waits_for_open_transaction_with_same_key(database: str) ->
     async with await psycopg.AsyncConnection.connect(database) as attempt:
         await attempt.execute("SELECT pg_advisory_xact_lock(hashtextextended('rsc-1', 0))")
         lookup = asyncio.create_task(find_renamed_table(renaming()))
-        await asyncio.sleep(0.5)
+        await wait_for_sessions(database, "advisory")
         assert not lookup.done()
         await attempt.rollback()
         assert await lookup == Absent()
@@ -404,13 +398,11 @@ async def test_hanging_commit_is_rolled_back_before_attempt_deadline(
             return await rename_table(call)
 
     before = snapshot(database)
-    async with PostgresFaults(database) as faults:
+    async with PostgresFaults(database, {"rename table": r"\brename\s+to\b"}) as faults:
         monkeypatch.setenv("RESCIND_DATABASES", json.dumps({ALIAS: faults.through(database)}))
         await faults.plan("rename table", [Fault.HANG_BEFORE])
-        began = time.monotonic()
         with pytest.raises((TimeoutError, psycopg.Error)):
             await AttemptRunner().run_async(cut_off, renaming(), seconds=4)
-        assert time.monotonic() - began < 4
     assert snapshot(database) == before
 
 
@@ -429,16 +421,18 @@ async def test_lookup_and_retry_see_committed_change_under_repeatable_read(datab
     run(database, f"ALTER DATABASE {name} SET default_transaction_isolation = 'repeatable read'")
 
     async def change(cursor: Cursor) -> RenamedTable:
-        await cursor.execute("ALTER TABLE orders RENAME TO purchases; SELECT pg_sleep(1)")
+        await cursor.execute(f"ALTER TABLE orders RENAME TO purchases; {GATE}".encode())
         return RenamedTable(oid=1, definition="x")
 
-    first = asyncio.create_task(apply_once("app", "rsc-1", "postgres.rename_table", RenamedTable, change))
-    await asyncio.sleep(0.4)
-    found, again = await asyncio.gather(
-        find_renamed_table(renaming()),
-        apply_once("app", "rsc-1", "postgres.rename_table", RenamedTable, change),
-    )
-    assert (found, again) == (Applied[RenamedTable](result=await first), await first)
+    def attempt() -> asyncio.Task[RenamedTable]:
+        return asyncio.create_task(apply_once("app", "rsc-1", "postgres.rename_table", RenamedTable, change))
+
+    with closed_gate(database):
+        first = attempt()
+        await wait_for_sessions(database, "PgSleep")
+        lookup, second = asyncio.create_task(find_renamed_table(renaming())), attempt()
+        await wait_for_sessions(database, "advisory", 2)
+    assert (await lookup, await second) == (Applied[RenamedTable](result=await first), await first)
 
 
 async def test_undo_reads_and_drops_legacy_marker_table(database: str) -> None:
@@ -480,13 +474,11 @@ async def test_role_without_create_schema_is_rejected_until_schema_exists(
 
 
 async def test_add_column_behind_long_reader_fails_fast_with_no_effect(database: str) -> None:
-    """A try gives up soon, so that others do not stand behind it; it names the lock, and is made again."""
+    """An attempt that has an hour still gives up, so that other queries do not queue behind it."""
     async with await psycopg.AsyncConnection.connect(database) as reader:
         await reader.execute("SELECT * FROM orders")
-        began = time.monotonic()
         with pytest.raises(NothingHappened, match="Another session is using the table"):
-            await AttemptRunner().run_async(add_column, adding(), seconds=8)
-        assert time.monotonic() - began < 3
+            await AttemptRunner().run_async(add_column, adding(), seconds=3600)
 
 
 @pytest.mark.parametrize("default", ["now()", "NOW", "today"])

@@ -12,8 +12,9 @@ from rescind.evidence import Conflict, NothingHappened, Refused
 from rescind.tools.postgres._introspection import TableDefinition, read_table_definitions
 from rescind.tools.postgres.migration import Migrate, Migration, find_migration, migrate, migrate_back
 from tests.rescind.tools.attempts import AttemptRunner
-from tests.rescind.tools.postgres_fixtures import run, snapshot
-from tests.support.cases import one_quick
+from tests.rescind.tools.postgres_fixtures import GATE, closed_gate, run, snapshot, wait_for_sessions
+
+pytestmark = pytest.mark.release
 
 UP = """
 CREATE TABLE bills (id int PRIMARY KEY, "order" int REFERENCES orders);
@@ -78,24 +79,22 @@ async def test_migration_failing_midway_leaves_nothing_to_undo(database: str) ->
 
 @pytest.mark.parametrize(
     "text",
-    one_quick(
-        [
-            "CREATE TABLE bills (id int); COMMIT",
-            "CREATE TABLE bills (id int);/* a /* nested */ comment */ commit",
-            "CREATE TABLE bills (id int); -- a comment\rEND",
-            "CREATE INDEX CONCURRENTLY ON orders (item)",
-            "create unique index concurrently if not exists i on orders (item)",
-            "DROP INDEX CONCURRENTLY orders_item_idx",
-            "REINDEX (VERBOSE) TABLE CONCURRENTLY orders",
-            "VACUUM orders",
-            "SELECT E'it\\'s; '; ROLLBACK",
-            "SELECT $a$;$b$; $a$; BEGIN",
-            "PREPARE TRANSACTION 'x'",
-            "ALTER SYSTEM SET work_mem = '1GB'",
-            "CREATE DATABASE other",
-            "CREATE FUNCTION f() RETURNS int LANGUAGE sql BEGIN ATOMIC SELECT 1; END; COMMIT",
-        ]
-    ),
+    [
+        "CREATE TABLE bills (id int); COMMIT",
+        "CREATE TABLE bills (id int);/* a /* nested */ comment */ commit",
+        "CREATE TABLE bills (id int); -- a comment\rEND",
+        "CREATE INDEX CONCURRENTLY ON orders (item)",
+        "create unique index concurrently if not exists i on orders (item)",
+        "DROP INDEX CONCURRENTLY orders_item_idx",
+        "REINDEX (VERBOSE) TABLE CONCURRENTLY orders",
+        "VACUUM orders",
+        "SELECT E'it\\'s; '; ROLLBACK",
+        "SELECT $a$;$b$; $a$; BEGIN",
+        "PREPARE TRANSACTION 'x'",
+        "ALTER SYSTEM SET work_mem = '1GB'",
+        "CREATE DATABASE other",
+        "CREATE FUNCTION f() RETURNS int LANGUAGE sql BEGIN ATOMIC SELECT 1; END; COMMIT",
+    ],
 )
 async def test_non_transactional_statement_is_rejected_in_up_and_down(database: str, text: str) -> None:
     """It is refused beforehand, in up and in down."""
@@ -122,16 +121,14 @@ async def test_sql_that_only_resembles_transaction_end_is_accepted(database: str
 
 @pytest.mark.parametrize(
     "theirs",
-    one_quick(
-        [
-            "INSERT INTO bills VALUES (2, 2)",
-            'UPDATE bills SET "order" = 2',
-            "ALTER TABLE bills ADD COLUMN theirs int",
-            "ALTER TABLE orders ALTER paid SET DEFAULT false",
-            "DROP TABLE bills",
-            "CREATE VIEW theirs AS SELECT paid FROM orders",
-        ]
-    ),
+    [
+        "INSERT INTO bills VALUES (2, 2)",
+        'UPDATE bills SET "order" = 2',
+        "ALTER TABLE bills ADD COLUMN theirs int",
+        "ALTER TABLE orders ALTER paid SET DEFAULT false",
+        "DROP TABLE bills",
+        "CREATE VIEW theirs AS SELECT paid FROM orders",
+    ],
 )
 async def test_undo_after_dependent_external_change_raises_conflict(database: str, theirs: str) -> None:
     """Taking it back is a conflict, and their change survives."""
@@ -154,12 +151,13 @@ async def test_rows_of_the_application(database: str) -> None:
 async def test_concurrent_changes_to_other_tables_are_ignored(database: str) -> None:
     """What others make, change and drop while `up` runs is not the migration's, and nothing to its undo."""
     run(database, "CREATE TABLE theirs (id int); CREATE TABLE also_theirs (id int)")
-    made = call(up="CREATE TABLE bills (id int); SELECT pg_sleep(1)", down="DROP TABLE bills")
-    running = asyncio.create_task(migrate(made))
-    await asyncio.sleep(0.5)
-    await asyncio.to_thread(
-        run, database, "CREATE TABLE newer (id int); ALTER TABLE theirs RENAME TO changed"
-    )
+    made = call(up=f"CREATE TABLE bills (id int); {GATE}", down="DROP TABLE bills")
+    with closed_gate(database):
+        running = asyncio.create_task(migrate(made))
+        await wait_for_sessions(database, "PgSleep")
+        await asyncio.to_thread(
+            run, database, "CREATE TABLE newer (id int); ALTER TABLE theirs RENAME TO changed"
+        )
     result = await running
     assert [each.definition.name for each in result.touched.values()] == ["public.bills"]
     run(database, "DROP TABLE newer, changed, also_theirs")
@@ -178,13 +176,16 @@ async def test_lock_on_unrelated_table_does_not_block_migration_or_undo(database
 async def test_others_drop_their_tables_meanwhile(database: str) -> None:
     """Neither the migration nor its undo is taken for the one who did."""
     run(database, "CREATE TABLE theirs AS SELECT 1; CREATE TABLE also_theirs AS SELECT 1")
-    made = call("CREATE TABLE bills (id int); SELECT pg_sleep(1)", "DROP TABLE bills; SELECT pg_sleep(1)")
-    running = asyncio.create_task(migrate(made))
-    await asyncio.sleep(0.5)
-    await asyncio.to_thread(run, database, "DROP TABLE theirs")
-    undoing = asyncio.create_task(migrate_back(receipt(made, await running)))
-    await asyncio.sleep(0.5)
-    await asyncio.to_thread(run, database, "DROP TABLE also_theirs")
+    made = call(f"CREATE TABLE bills (id int); {GATE}", f"DROP TABLE bills; {GATE}")
+    with closed_gate(database):
+        running = asyncio.create_task(migrate(made))
+        await wait_for_sessions(database, "PgSleep")
+        await asyncio.to_thread(run, database, "DROP TABLE theirs")
+    result = await running
+    with closed_gate(database):
+        undoing = asyncio.create_task(migrate_back(receipt(made, result)))
+        await wait_for_sessions(database, "PgSleep")
+        await asyncio.to_thread(run, database, "DROP TABLE also_theirs")
     assert (await undoing).grade is Grade.EQUIVALENT
 
 
@@ -263,40 +264,38 @@ CREATE SEQUENCE numbers START 50; SELECT nextval('numbers');
 
 @pytest.mark.parametrize(
     ("up", "left"),
-    one_quick(
-        [
-            ("ALTER TABLE orders DISABLE TRIGGER t", "the trigger t on public.orders was not restored"),
-            ("GRANT SELECT ON orders TO pg_monitor", "the table public.orders was not restored"),
-            ("GRANT SELECT (id) ON orders TO pg_monitor", "column public.orders.id was not restored"),
-            (
-                "CREATE RULE r AS ON DELETE TO orders DO INSTEAD NOTHING",
-                "the rule r on public.orders still exists",
-            ),
-            (
-                'ALTER TABLE orders ALTER item TYPE text COLLATE "C"',
-                "column public.orders.item was not restored",
-            ),
-            (
-                "ALTER TABLE parts ATTACH PARTITION part FOR VALUES FROM (1) TO (9)",
-                "the table public.part was not restored",
-            ),
-            ("GRANT CREATE ON SCHEMA public TO pg_monitor", "the schema public was not restored"),
-            (
-                "GRANT EXECUTE ON FUNCTION f(int) TO pg_monitor",
-                r"the function public.f\(integer\) was not restored",
-            ),
-            ("GRANT USAGE ON SEQUENCE numbers TO pg_monitor", "the sequence public.numbers was not restored"),
-            ("SELECT setval('numbers', 7)", "the sequence public.numbers was reset to 7"),
-            ("INSERT INTO orders VALUES (9, 'x')", "1 rows remain in public.orders"),
-            ("COMMENT ON FUNCTION f(int) IS 'x'", "function public.f.integer. was not restored"),
-            ("CREATE PUBLICATION p FOR TABLE orders", "the publication p still exists"),
-            (
-                "ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO pg_monitor",
-                "the default acl .* still exists",
-            ),
-            ("SELECT lo_create(0)", "catalog pg_largeobject_metadata was not restored"),
-        ]
-    ),
+    [
+        ("ALTER TABLE orders DISABLE TRIGGER t", "the trigger t on public.orders was not restored"),
+        ("GRANT SELECT ON orders TO pg_monitor", "the table public.orders was not restored"),
+        ("GRANT SELECT (id) ON orders TO pg_monitor", "column public.orders.id was not restored"),
+        (
+            "CREATE RULE r AS ON DELETE TO orders DO INSTEAD NOTHING",
+            "the rule r on public.orders still exists",
+        ),
+        (
+            'ALTER TABLE orders ALTER item TYPE text COLLATE "C"',
+            "column public.orders.item was not restored",
+        ),
+        (
+            "ALTER TABLE parts ATTACH PARTITION part FOR VALUES FROM (1) TO (9)",
+            "the table public.part was not restored",
+        ),
+        ("GRANT CREATE ON SCHEMA public TO pg_monitor", "the schema public was not restored"),
+        (
+            "GRANT EXECUTE ON FUNCTION f(int) TO pg_monitor",
+            r"the function public.f\(integer\) was not restored",
+        ),
+        ("GRANT USAGE ON SEQUENCE numbers TO pg_monitor", "the sequence public.numbers was not restored"),
+        ("SELECT setval('numbers', 7)", "the sequence public.numbers was reset to 7"),
+        ("INSERT INTO orders VALUES (9, 'x')", "1 rows remain in public.orders"),
+        ("COMMENT ON FUNCTION f(int) IS 'x'", "function public.f.integer. was not restored"),
+        ("CREATE PUBLICATION p FOR TABLE orders", "the publication p still exists"),
+        (
+            "ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO pg_monitor",
+            "the default acl .* still exists",
+        ),
+        ("SELECT lo_create(0)", "catalog pg_largeobject_metadata was not restored"),
+    ],
 )
 async def test_each_kind_of_leftover_from_down_is_reported_as_residue(
     database: str, up: str, left: str
@@ -312,30 +311,28 @@ async def test_each_kind_of_leftover_from_down_is_reported_as_residue(
 
 @pytest.mark.parametrize(
     ("up", "down"),
-    one_quick(
-        [
-            (
-                "GRANT SELECT ON orders TO pg_monitor; GRANT USAGE ON SEQUENCE numbers TO pg_monitor",
-                "REVOKE SELECT ON orders FROM pg_monitor; REVOKE USAGE ON SEQUENCE numbers FROM pg_monitor",
-            ),
-            ("ALTER TABLE orders DISABLE TRIGGER t", "ALTER TABLE orders ENABLE TRIGGER t"),
-            (
-                "CREATE TABLE a (o int REFERENCES orders); COMMENT ON TABLE a IS 'x'; INSERT INTO a VALUES (1)",
-                "DROP TABLE a",
-            ),
-            ("ALTER TABLE orders ADD a uuid DEFAULT gen_random_uuid()", "ALTER TABLE orders DROP a"),
-            ("INSERT INTO orders VALUES (8, 'a'), (9, 'b')", "DELETE FROM orders WHERE id IN (8, 9)"),
-            (
-                "CREATE TABLE old AS TABLE orders; DELETE FROM orders",
-                "INSERT INTO orders TABLE old; DROP TABLE old",
-            ),
-            ("CREATE PUBLICATION p FOR TABLE orders", "DROP PUBLICATION p"),
-            (
-                "ALTER TABLE orders RENAME TO o; ALTER TABLE o RENAME item TO i",
-                "ALTER TABLE o RENAME i TO item; ALTER TABLE o RENAME TO orders",
-            ),
-        ]
-    ),
+    [
+        (
+            "GRANT SELECT ON orders TO pg_monitor; GRANT USAGE ON SEQUENCE numbers TO pg_monitor",
+            "REVOKE SELECT ON orders FROM pg_monitor; REVOKE USAGE ON SEQUENCE numbers FROM pg_monitor",
+        ),
+        ("ALTER TABLE orders DISABLE TRIGGER t", "ALTER TABLE orders ENABLE TRIGGER t"),
+        (
+            "CREATE TABLE a (o int REFERENCES orders); COMMENT ON TABLE a IS 'x'; INSERT INTO a VALUES (1)",
+            "DROP TABLE a",
+        ),
+        ("ALTER TABLE orders ADD a uuid DEFAULT gen_random_uuid()", "ALTER TABLE orders DROP a"),
+        ("INSERT INTO orders VALUES (8, 'a'), (9, 'b')", "DELETE FROM orders WHERE id IN (8, 9)"),
+        (
+            "CREATE TABLE old AS TABLE orders; DELETE FROM orders",
+            "INSERT INTO orders TABLE old; DROP TABLE old",
+        ),
+        ("CREATE PUBLICATION p FOR TABLE orders", "DROP PUBLICATION p"),
+        (
+            "ALTER TABLE orders RENAME TO o; ALTER TABLE o RENAME item TO i",
+            "ALTER TABLE o RENAME i TO item; ALTER TABLE o RENAME TO orders",
+        ),
+    ],
 )
 async def test_undo_with_complete_down_is_graded_exact(database: str, up: str, down: str) -> None:
     """Its undo is exact, and nothing in the way of comparing makes it less."""

@@ -22,7 +22,8 @@ from rescind.tools.postgres._footprint import MAX_LISTED_ENTRIES
 from rescind.tools.postgres.migration import migrate_back
 from tests.rescind.tools.postgres_fixtures import run, snapshot
 from tests.rescind.tools.postgres_migrations import SHOP, apply, apply_with_approval, dump_rows
-from tests.support.cases import one_quick
+
+pytestmark = pytest.mark.release
 
 BACKFILL = (
     "ALTER TABLE client ADD label text; UPDATE client SET label = name",
@@ -51,39 +52,37 @@ def shop(database):
 
 @pytest.mark.parametrize(
     ("up", "down", "lost"),
-    one_quick(
-        [
-            (
-                "ALTER TABLE client ADD IF NOT EXISTS phone text",
-                "ALTER TABLE client DROP IF EXISTS phone",
-                "phone",
-            ),
-            (
-                "ALTER TABLE client RENAME phone TO mobile",
-                "ALTER TABLE client DROP mobile, ADD phone text",
-                "phone",
-            ),
-            ("DROP TABLE tag", "CREATE TABLE tag (id int); INSERT INTO tag VALUES (0)", "rows of public.tag"),
-            (
-                "ALTER TABLE client ALTER credit TYPE int",
-                "ALTER TABLE client ALTER credit TYPE numeric(10,2)",
-                "credit",
-            ),
-            ("UPDATE client SET name = 'x'", "UPDATE client SET name = 'y'", "column name"),
-            ("UPDATE client SET name = nullif(name, '')", "SELECT 1", "column name"),
-            ("UPDATE client SET phone = translate(phone, '12', '21')", "SELECT 1", "phone"),
-            (
-                "DELETE FROM client WHERE id = 2",
-                "INSERT INTO client VALUES (2, 'Bo', '222', 4)",
-                "other..Note",
-            ),
-            ('DELETE FROM other."Note %"', """INSERT INTO other."Note %" VALUES (2, '{}')""", "other..Note"),
-            ("INSERT INTO job VALUES (1)", "DELETE FROM job", "label of public.tag"),
-            ("DO $$ BEGIN EXECUTE 'TRUNCATE ev' || 'ent'; END $$", "SELECT 1", "event_high.*event_low"),
-            ("DROP SCHEMA other CASCADE", "CREATE SCHEMA other", "other..Note"),
-            ("DROP SEQUENCE tag_id_seq CASCADE", "CREATE SEQUENCE tag_id_seq", "sequence public.tag_id_seq"),
-        ]
-    ),
+    [
+        (
+            "ALTER TABLE client ADD IF NOT EXISTS phone text",
+            "ALTER TABLE client DROP IF EXISTS phone",
+            "phone",
+        ),
+        (
+            "ALTER TABLE client RENAME phone TO mobile",
+            "ALTER TABLE client DROP mobile, ADD phone text",
+            "phone",
+        ),
+        ("DROP TABLE tag", "CREATE TABLE tag (id int); INSERT INTO tag VALUES (0)", "rows of public.tag"),
+        (
+            "ALTER TABLE client ALTER credit TYPE int",
+            "ALTER TABLE client ALTER credit TYPE numeric(10,2)",
+            "credit",
+        ),
+        ("UPDATE client SET name = 'x'", "UPDATE client SET name = 'y'", "column name"),
+        ("UPDATE client SET name = nullif(name, '')", "SELECT 1", "column name"),
+        ("UPDATE client SET phone = translate(phone, '12', '21')", "SELECT 1", "phone"),
+        (
+            "DELETE FROM client WHERE id = 2",
+            "INSERT INTO client VALUES (2, 'Bo', '222', 4)",
+            "other..Note",
+        ),
+        ('DELETE FROM other."Note %"', """INSERT INTO other."Note %" VALUES (2, '{}')""", "other..Note"),
+        ("INSERT INTO job VALUES (1)", "DELETE FROM job", "label of public.tag"),
+        ("DO $$ BEGIN EXECUTE 'TRUNCATE ev' || 'ent'; END $$", "SELECT 1", "event_high.*event_low"),
+        ("DROP SCHEMA other CASCADE", "CREATE SCHEMA other", "other..Note"),
+        ("DROP SEQUENCE tag_id_seq CASCADE", "CREATE SEQUENCE tag_id_seq", "sequence public.tag_id_seq"),
+    ],
 )
 async def test_data_loss_needs_approval_and_undo_reports_residue(shop, up, down, lost):
     """Nothing is committed until the named loss is approved, and the undo then reports it."""
@@ -97,7 +96,6 @@ async def test_data_loss_needs_approval_and_undo_reports_residue(shop, up, down,
     assert receipt.result.lost[0] in undone.detail
 
 
-@pytest.mark.release
 @pytest.mark.parametrize(
     ("setup", "up", "down"),
     [
@@ -124,27 +122,25 @@ async def test_indirect_data_loss_needs_approval(database, setup, up, down):
 
 @pytest.mark.parametrize(
     ("migration", "edit"),
-    one_quick(
-        [
-            (BACKFILL, "UPDATE client SET label = 'edited' WHERE id = 1"),
-            (BACKFILL, "UPDATE client SET label = NULL WHERE id = 1"),
-            (SEED, "UPDATE client SET phone = '333' WHERE id = 9"),
-            (SEED, 'INSERT INTO other."Note %" VALUES (9)'),
-            (TIMESTAMP, "UPDATE client SET at = '2001-01-01' WHERE id = 1"),
-            (CENTS, "UPDATE client SET credit = 0.01 WHERE id = 1"),
-            (BACKUP, "UPDATE tag SET label = 'edited'"),
-            (BACKUP, "DELETE FROM tag"),
-            (EMPTY_COLUMN, "CREATE INDEX ON client (label)"),
-            (
-                ("ALTER TABLE event ADD n int", "ALTER TABLE event DROP n"),
-                "INSERT INTO event VALUES (12, 'c', 1)",
-            ),
-            (
-                ("SELECT setval('tag_id_seq', 50)", "SELECT setval('tag_id_seq', 1)"),
-                "INSERT INTO tag DEFAULT VALUES",
-            ),
-        ]
-    ),
+    [
+        (BACKFILL, "UPDATE client SET label = 'edited' WHERE id = 1"),
+        (BACKFILL, "UPDATE client SET label = NULL WHERE id = 1"),
+        (SEED, "UPDATE client SET phone = '333' WHERE id = 9"),
+        (SEED, 'INSERT INTO other."Note %" VALUES (9)'),
+        (TIMESTAMP, "UPDATE client SET at = '2001-01-01' WHERE id = 1"),
+        (CENTS, "UPDATE client SET credit = 0.01 WHERE id = 1"),
+        (BACKUP, "UPDATE tag SET label = 'edited'"),
+        (BACKUP, "DELETE FROM tag"),
+        (EMPTY_COLUMN, "CREATE INDEX ON client (label)"),
+        (
+            ("ALTER TABLE event ADD n int", "ALTER TABLE event DROP n"),
+            "INSERT INTO event VALUES (12, 'c', 1)",
+        ),
+        (
+            ("SELECT setval('tag_id_seq', 50)", "SELECT setval('tag_id_seq', 1)"),
+            "INSERT INTO tag DEFAULT VALUES",
+        ),
+    ],
 )
 async def test_undo_after_later_edit_raises_conflict(shop, migration, edit):
     """The undo changes nothing, even if the migration declared a loss."""
@@ -158,28 +154,26 @@ async def test_undo_after_later_edit_raises_conflict(shop, migration, edit):
 
 @pytest.mark.parametrize(
     ("migration", "edit", "grade", "survivor"),
-    one_quick(
-        [
-            (
-                BACKFILL,
-                "UPDATE client SET name = 'new'; DELETE FROM client WHERE id = 2",
-                Grade.EXACT,
-                "name = 'new'",
-            ),
-            (BACKFILL, "CREATE INDEX ON client (name); INSERT INTO client VALUES (7)", Grade.EXACT, "id = 7"),
-            (BACKFILL, "VACUUM FULL client", Grade.EXACT, "id = 1"),
-            (SEED, "UPDATE client SET name = 'new' WHERE id = 1", Grade.EXACT, "name = 'new'"),
-            (CENTS, "INSERT INTO client (id, credit) VALUES (7, 950)", Grade.UNVERIFIED, "credit = 9.5"),
-            (MOVE, "UPDATE client SET mobile = 'new'", Grade.UNVERIFIED, "phone = 'new'"),
-            (MOVE, "SELECT 1", Grade.EQUIVALENT, "phone = '111'"),
-            (
-                (SEED[0], "DELETE FROM client WHERE name = 'seed'"),
-                "UPDATE client SET name = 'x'",
-                Grade.RESIDUE,
-                "id = 9",
-            ),
-        ]
-    ),
+    [
+        (
+            BACKFILL,
+            "UPDATE client SET name = 'new'; DELETE FROM client WHERE id = 2",
+            Grade.EXACT,
+            "name = 'new'",
+        ),
+        (BACKFILL, "CREATE INDEX ON client (name); INSERT INTO client VALUES (7)", Grade.EXACT, "id = 7"),
+        (BACKFILL, "VACUUM FULL client", Grade.EXACT, "id = 1"),
+        (SEED, "UPDATE client SET name = 'new' WHERE id = 1", Grade.EXACT, "name = 'new'"),
+        (CENTS, "INSERT INTO client (id, credit) VALUES (7, 950)", Grade.UNVERIFIED, "credit = 9.5"),
+        (MOVE, "UPDATE client SET mobile = 'new'", Grade.UNVERIFIED, "phone = 'new'"),
+        (MOVE, "SELECT 1", Grade.EQUIVALENT, "phone = '111'"),
+        (
+            (SEED[0], "DELETE FROM client WHERE name = 'seed'"),
+            "UPDATE client SET name = 'x'",
+            Grade.RESIDUE,
+            "id = 9",
+        ),
+    ],
 )
 async def test_undo_succeeds_when_down_preserves_later_edit(shop, migration, edit, grade, survivor):
     """It is no conflict, and the grade shows how much could be compared."""
@@ -191,43 +185,41 @@ async def test_undo_succeeds_when_down_preserves_later_edit(shop, migration, edi
 
 @pytest.mark.parametrize(
     "steps",
-    one_quick(
+    [
         [
-            [
-                (
-                    "ALTER TABLE client ADD debt numeric(10,2) DEFAULT '0' NOT NULL",
-                    "ALTER TABLE client DROP debt",
-                )
-            ],
-            [
-                ("CREATE VIEW v AS SELECT id FROM client", "DROP VIEW v"),
-                (
-                    "DROP VIEW v; CREATE VIEW v AS SELECT id, name FROM client",
-                    "DROP VIEW v; CREATE VIEW v AS SELECT id FROM client",
-                ),
-            ],
-            [BACKFILL, BACKFILL[::-1]],
-            [
-                ("CREATE TABLE t AS SELECT 1 AS n", "DROP TABLE t"),
-                ("DROP TABLE t", "CREATE TABLE t AS SELECT 1 AS n"),
-            ],
-            [
-                (
-                    "SET timezone = 'Asia/Tokyo'; SET search_path = other; CREATE TABLE t AS TABLE public.tag",
-                    "DROP TABLE other.t",
-                )
-            ],
-            [BACKUP, CENTS, TIMESTAMP, (SWAP, SWAP)],
-            [("CREATE EXTENSION citext", "DROP EXTENSION citext")],
-            [("ALTER SCHEMA other RENAME TO moved", "ALTER SCHEMA moved RENAME TO other")],
-            [
-                (
-                    "ALTER TABLE event DETACH PARTITION event_high",
-                    "ALTER TABLE event ATTACH PARTITION event_high DEFAULT",
-                )
-            ],
-        ]
-    ),
+            (
+                "ALTER TABLE client ADD debt numeric(10,2) DEFAULT '0' NOT NULL",
+                "ALTER TABLE client DROP debt",
+            )
+        ],
+        [
+            ("CREATE VIEW v AS SELECT id FROM client", "DROP VIEW v"),
+            (
+                "DROP VIEW v; CREATE VIEW v AS SELECT id, name FROM client",
+                "DROP VIEW v; CREATE VIEW v AS SELECT id FROM client",
+            ),
+        ],
+        [BACKFILL, BACKFILL[::-1]],
+        [
+            ("CREATE TABLE t AS SELECT 1 AS n", "DROP TABLE t"),
+            ("DROP TABLE t", "CREATE TABLE t AS SELECT 1 AS n"),
+        ],
+        [
+            (
+                "SET timezone = 'Asia/Tokyo'; SET search_path = other; CREATE TABLE t AS TABLE public.tag",
+                "DROP TABLE other.t",
+            )
+        ],
+        [BACKUP, CENTS, TIMESTAMP, (SWAP, SWAP)],
+        [("CREATE EXTENSION citext", "DROP EXTENSION citext")],
+        [("ALTER SCHEMA other RENAME TO moved", "ALTER SCHEMA moved RENAME TO other")],
+        [
+            (
+                "ALTER TABLE event DETACH PARTITION event_high",
+                "ALTER TABLE event ATTACH PARTITION event_high DEFAULT",
+            )
+        ],
+    ],
 )
 async def test_correct_migrations_are_undone_exactly(shop, steps):
     """New object IDs, column numbers and spellings of a value make no difference."""
@@ -237,7 +229,6 @@ async def test_correct_migrations_are_undone_exactly(shop, steps):
     assert snapshot(shop) == before
 
 
-@pytest.mark.release
 async def test_trials_use_up_no_ids(shop):
     """A row gets the ID that a single run would give it, although `up` ran again for a table found late."""
     up = "INSERT INTO tag (label) VALUES ('b'); DO 'BEGIN UPDATE client SET name = name; END'"
@@ -246,14 +237,12 @@ async def test_trials_use_up_no_ids(shop):
     assert (await migrate_back(receipt)).grade is Grade.EQUIVALENT
 
 
-@pytest.mark.release
 async def test_down_that_depends_on_session_of_up_is_rejected(shop):
     """It is rejected, because the undo runs in another session."""
     with pytest.raises(Refused, match="does not exist at line 2"):
         await apply("CREATE TEMP TABLE saved AS TABLE tag; DELETE FROM tag", "\nINSERT INTO tag TABLE saved")
 
 
-@pytest.mark.release
 async def test_undo_conflicts_with_later_no_op_migration_of_same_table(database):
     """The table stays, although the later migration changed nothing."""
     migration = "CREATE TABLE IF NOT EXISTS t (id int)", "DROP TABLE t", "equivalent"
@@ -263,7 +252,6 @@ async def test_undo_conflicts_with_later_no_op_migration_of_same_table(database)
         await migrate_back(first)
 
 
-@pytest.mark.release
 async def test_undo_of_large_backfill_conflicts_only_on_edit_of_new_column(shop):
     """Its checksum still separates an edit of the new column from other writes."""
     run(shop, f"INSERT INTO client SELECT n, n FROM generate_series(10, {MAX_LISTED_ENTRIES + 20}) n")
@@ -277,19 +265,17 @@ async def test_undo_of_large_backfill_conflicts_only_on_edit_of_new_column(shop)
 
 @pytest.mark.parametrize(
     ("up", "down"),
-    one_quick(
-        [
-            CENTS,
-            SEED,
-            BACKFILL,
-            (SWAP, "SELECT 1"),
-            ("ALTER TABLE client DROP phone", "ALTER TABLE client ADD phone text"),
-            (
-                "CREATE TABLE saved AS SELECT generate_series(1, 9); " + CENTS[0],
-                CENTS[1] + "; DROP TABLE saved",
-            ),
-        ]
-    ),
+    [
+        CENTS,
+        SEED,
+        BACKFILL,
+        (SWAP, "SELECT 1"),
+        ("ALTER TABLE client DROP phone", "ALTER TABLE client ADD phone text"),
+        (
+            "CREATE TABLE saved AS SELECT generate_series(1, 9); " + CENTS[0],
+            CENTS[1] + "; DROP TABLE saved",
+        ),
+    ],
 )
 async def test_changing_a_table_above_the_limit(shop, monkeypatch, up, down):
     """It needs approval, and the undo is unverified."""
@@ -299,7 +285,6 @@ async def test_changing_a_table_above_the_limit(shop, monkeypatch, up, down):
     assert (await migrate_back(receipt)).grade is Grade.UNVERIFIED
 
 
-@pytest.mark.release
 async def test_migration_does_not_lock_table_above_row_limit(shop, monkeypatch):
     """Another session's open write does not hold up the migration."""
     monkeypatch.setenv("RESCIND_MIGRATION_MAX_ROWS", "2")
@@ -309,7 +294,6 @@ async def test_migration_does_not_lock_table_above_row_limit(shop, monkeypatch):
         await migrate_back(receipt)
 
 
-@pytest.mark.release
 async def test_adding_to_a_table_above_the_limit(shop, monkeypatch):
     """It needs no approval, and later values in the new column are still a conflict."""
     monkeypatch.setenv("RESCIND_MIGRATION_MAX_ROWS", "2")
@@ -324,7 +308,6 @@ async def test_adding_to_a_table_above_the_limit(shop, monkeypatch):
     assert (await migrate_back(receipt)).grade is Grade.UNVERIFIED
 
 
-@pytest.mark.release
 async def test_undo_conflicts_on_outgrown_table_until_row_limit_is_raised(shop, monkeypatch):
     """No approval covers an unchecked undo, so it waits for a higher limit."""
     monkeypatch.setenv("RESCIND_MIGRATION_MAX_ROWS", "9")
@@ -336,7 +319,6 @@ async def test_undo_conflicts_on_outgrown_table_until_row_limit_is_raised(shop, 
     assert (await migrate_back(receipt)).grade is Grade.EXACT
 
 
-@pytest.mark.release
 async def test_unprivileged_role_migrates_but_hidden_rows_need_approval(shop, monkeypatch):
     """Tables that it cannot read are no obstacle, and rows that a policy hides are not taken for absent."""
     role = f"r{uuid4().hex}"
@@ -352,25 +334,23 @@ async def test_unprivileged_role_migrates_but_hidden_rows_need_approval(shop, mo
 
 @pytest.mark.parametrize(
     ("migration", "own", "edit", "is_safe"),
-    one_quick(
-        [
-            (
-                ("ALTER TABLE client ADD IF NOT EXISTS phone text", "ALTER TABLE client DROP phone"),
-                {},
-                "",
-                False,
-            ),
-            (("ALTER TABLE tag ADD IF NOT EXISTS at timestamptz", "ALTER TABLE tag DROP at"), {}, "", False),
-            (BACKFILL, {"values": {"5": 3}}, "", True),
-            (BACKFILL, {"values": {"5": 3}}, "UPDATE client SET label = 'edited' WHERE id = 1", False),
-            (TIMESTAMP, {"values": {"5": 0}}, "", True),
-            (TIMESTAMP, None, "", True),
-            (("INSERT INTO client VALUES (9, random())", SEED[1]), None, "", True),
-            ((SEED[0], "DELETE FROM client"), None, "", False),
-            (("INSERT INTO client VALUES (9, random())", SEED[1]), {"rows": 1}, "", True),
-            (SEED, {"rows": 1}, "UPDATE client SET phone = '333' WHERE id = 9", False),
-        ]
-    ),
+    [
+        (
+            ("ALTER TABLE client ADD IF NOT EXISTS phone text", "ALTER TABLE client DROP phone"),
+            {},
+            "",
+            False,
+        ),
+        (("ALTER TABLE tag ADD IF NOT EXISTS at timestamptz", "ALTER TABLE tag DROP at"), {}, "", False),
+        (BACKFILL, {"values": {"5": 3}}, "", True),
+        (BACKFILL, {"values": {"5": 3}}, "UPDATE client SET label = 'edited' WHERE id = 1", False),
+        (TIMESTAMP, {"values": {"5": 0}}, "", True),
+        (TIMESTAMP, None, "", True),
+        (("INSERT INTO client VALUES (9, random())", SEED[1]), None, "", True),
+        ((SEED[0], "DELETE FROM client"), None, "", False),
+        (("INSERT INTO client VALUES (9, random())", SEED[1]), {"rows": 1}, "", True),
+        (SEED, {"rows": 1}, "UPDATE client SET phone = '333' WHERE id = 9", False),
+    ],
 )
 async def test_marker_without_checksums_is_undone_only_if_no_data_is_lost(
     shop, migration, own, edit, is_safe
@@ -403,7 +383,6 @@ async def test_add_column_with_a_numeric_default(database):
     assert (await drop_column(Receipt(call=call, result=await add_column(call)))).grade is Grade.EXACT
 
 
-@pytest.mark.release
 async def test_later_migrations_set_the_same_values_again(shop):
     """The values are equal, but they now belong to the last migration."""
     receipts = [await apply(*step) for step in (CENTS, CENTS[::-1], CENTS)]
@@ -412,7 +391,6 @@ async def test_later_migrations_set_the_same_values_again(shop):
     assert {(await migrate_back(receipt)).grade for receipt in reversed(receipts)} == {Grade.EXACT}
 
 
-@pytest.mark.release
 async def test_later_steps_set_the_same_name_again(database):
     """The name is equal, but it now belongs to the last step."""
     requests = [
@@ -426,7 +404,6 @@ async def test_later_steps_set_the_same_name_again(database):
     assert {(await rename_table_back(receipt)).grade for receipt in reversed(receipts)} == {Grade.EXACT}
 
 
-@pytest.mark.release
 @pytest.mark.parametrize(
     "columns",
     ["repeat('x', 50000) AS body", ", ".join(f"0 AS c{n}" for n in range(40))],
@@ -440,7 +417,6 @@ async def test_wide_rows_count_towards_the_limit(database, monkeypatch, columns)
         await apply("UPDATE t SET n = n + 1", "UPDATE t SET n = n - 1")
 
 
-@pytest.mark.release
 async def test_up_takes_its_tables_over_the_limit(database, monkeypatch):
     """The undo still compares them."""
     monkeypatch.setenv("RESCIND_MIGRATION_MAX_ROWS", "2")

@@ -9,7 +9,8 @@ from rescind.tools.postgres._migration_file import parse_down, parse_up
 from rescind.tools.postgres.migration import Migrate, migrate_back
 from tests.rescind.tools.postgres_fixtures import run, snapshot
 from tests.rescind.tools.postgres_migrations import apply
-from tests.support.cases import one_quick
+
+pytestmark = pytest.mark.release
 
 UP, DOWN = "CREATE TABLE book (id int)", "DROP TABLE IF EXISTS book"
 DBMATE = f"-- migrate:up\n{UP};\n\n-- migrate:down\n{DOWN};\n"
@@ -103,7 +104,7 @@ def test_down_is_required_without_a_down_section():
     assert [detail["loc"] for detail in caught.value.errors()] == [("down",)]
 
 
-@pytest.mark.parametrize(("up", "down"), one_quick([(DBMATE, DOWN), (GOOSE, ""), ALEMBIC, PRISMA]))
+@pytest.mark.parametrize(("up", "down"), [(DBMATE, DOWN), (GOOSE, ""), ALEMBIC, PRISMA])
 async def test_files_are_applied_and_undone(database, up, down):
     """The table exists after the step, and the undo leaves no trace."""
     before = snapshot(database)

@@ -13,6 +13,8 @@ from rescind.tools.postgres.migration import migrate_back
 from tests.rescind.tools.postgres_fixtures import run, snapshot
 from tests.rescind.tools.postgres_migrations import SHOP, apply_with_approval, dump_rows
 
+pytestmark = pytest.mark.release
+
 COLUMNS = [("client", "name"), ("client", "phone"), ("event", "kind"), ("tag", "label")]
 SENTINEL = "@-@"
 """A later edit that no case change or reversal alters."""
@@ -118,7 +120,7 @@ async def check_edit_survives(database, receipt, case):
     return outcome
 
 
-@pytest.mark.release
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("batch", range(20 if os.environ.get("RESCIND_SOAK") else 1))
 async def test_generated_migrations_match_oracle_on_approval_and_grade(database, batch):
     """Approval is needed exactly if data is lost, `exact` is given exactly if all is equal, and edits survive."""

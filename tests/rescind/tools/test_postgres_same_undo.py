@@ -15,7 +15,8 @@ from rescind_dev._binaries import find_postgres_bin
 from tests.compat.released.compare import load_snapshot
 from tests.rescind.tools.postgres_fixtures import run, snapshot
 from tests.rescind.tools.postgres_migrations import apply, apply_with_approval, make_call
-from tests.support.cases import one_quick
+
+pytestmark = pytest.mark.release
 
 CREATE = "CREATE TABLE a (id int)", "DROP TABLE a"
 COLUMN = AddColumn(database="app", table="orders", column="note", type="text")
@@ -53,7 +54,6 @@ async def test_system_is_the_same_after_a_step_and_for_an_ordinary_role(database
     run(database, f"DROP ROLE {role}")
 
 
-@pytest.mark.release
 async def test_system_differs_for_an_empty_database_of_the_same_name(server, database):
     names = await read_names()
     await apply(*CREATE)
@@ -61,7 +61,6 @@ async def test_system_differs_for_an_empty_database_of_the_same_name(server, dat
     assert set(await read_names()).isdisjoint(names)
 
 
-@pytest.mark.release
 async def test_system_differs_for_a_copy_under_another_name(server, database, monkeypatch):
     names, name = await read_names(), database.rpartition("/")[2]
     await apply(*CREATE)
@@ -71,7 +70,6 @@ async def test_system_differs_for_a_copy_under_another_name(server, database, mo
     run(f"{server}/postgres", f"DROP DATABASE {name}_copy WITH (FORCE)")
 
 
-@pytest.mark.release
 async def test_restored_dump_undoes_migrations_in_order_but_not_a_column(server, database):
     call = Call(request=COLUMN, key="k", undo_key="u")
     column = Receipt(call=call, result=await add_column(call))
@@ -98,38 +96,36 @@ async def test_column_with_the_default_of_its_domain_is_dropped(database):
 
 @pytest.mark.parametrize(
     ("up", "down", "max_rows", "reason"),
-    one_quick(
-        [
-            (CREATE[0], "DROP TABLE a, empty", "", "would drop the table column public.empty.id"),
-            (CREATE[0], "DROP TABLE a; ALTER TABLE empty DROP id", "", "`up` did not create"),
-            (
-                "INSERT INTO orders SELECT n, 'x' FROM generate_series(10, 30) n",
-                "DELETE FROM orders WHERE id >= 10",
-                "2",
-                "cannot be checked",
-            ),
-            (
-                "ALTER TABLE orders ADD body text; UPDATE orders SET body = repeat('x', 50000)",
-                "ALTER TABLE orders DROP body",
-                "2",
-                "cannot be checked",
-            ),
-            (f"{CREATE[0]}; PREPARE p AS SELECT 1", "EXECUTE p; DROP TABLE a", "", "does not exist"),
-            (f"{CREATE[0]}; DECLARE c CURSOR FOR SELECT 1", "FETCH c; DROP TABLE a", "", "does not exist"),
-            (
-                "INSERT INTO empty VALUES (nextval('numbers'))",
-                "DELETE FROM empty WHERE id = currval('numbers')",
-                "",
-                "not yet defined",
-            ),
-            (
-                "SET app.id = 7; INSERT INTO empty VALUES (7)",
-                "DELETE FROM empty WHERE id = current_setting('app.id')::int",
-                "",
-                "fails",
-            ),
-        ]
-    ),
+    [
+        (CREATE[0], "DROP TABLE a, empty", "", "would drop the table column public.empty.id"),
+        (CREATE[0], "DROP TABLE a; ALTER TABLE empty DROP id", "", "`up` did not create"),
+        (
+            "INSERT INTO orders SELECT n, 'x' FROM generate_series(10, 30) n",
+            "DELETE FROM orders WHERE id >= 10",
+            "2",
+            "cannot be checked",
+        ),
+        (
+            "ALTER TABLE orders ADD body text; UPDATE orders SET body = repeat('x', 50000)",
+            "ALTER TABLE orders DROP body",
+            "2",
+            "cannot be checked",
+        ),
+        (f"{CREATE[0]}; PREPARE p AS SELECT 1", "EXECUTE p; DROP TABLE a", "", "does not exist"),
+        (f"{CREATE[0]}; DECLARE c CURSOR FOR SELECT 1", "FETCH c; DROP TABLE a", "", "does not exist"),
+        (
+            "INSERT INTO empty VALUES (nextval('numbers'))",
+            "DELETE FROM empty WHERE id = currval('numbers')",
+            "",
+            "not yet defined",
+        ),
+        (
+            "SET app.id = 7; INSERT INTO empty VALUES (7)",
+            "DELETE FROM empty WHERE id = current_setting('app.id')::int",
+            "",
+            "fails",
+        ),
+    ],
 )
 async def test_migration_whose_undo_would_fail_is_rejected_before_commit(
     database, monkeypatch, up, down, max_rows, reason
@@ -156,7 +152,6 @@ async def test_undo_on_a_connection_with_other_settings_does_what_the_trial_did(
     assert snapshot(database) == before
 
 
-@pytest.mark.release
 @pytest.mark.parametrize(
     ("up", "down"),
     [

@@ -363,7 +363,7 @@ def test_s3_still_shows_a_bucket_that_was_deleted(outside: "S3Client", bucket_na
     with stub_aws_response("GetBucketTagging", 404, "NoSuchBucket"):
         assert find_bucket(asked(bucket_name)) == Absent()
         assert delete_bucket(receipt(asked(bucket_name))).grade is Grade.NOTHING
-    with stub_aws_response("GetBucketTagging", 404, "NoSuchBucket", times=1):
+    with stub_aws_response("GetBucketTagging", 404, "NoSuchBucket", times=1, dated=False):  # ignores its age
         assert create_bucket(asked(bucket_name)).changed
     assert snapshot(outside, bucket_name)["tags"] == [{"Key": "rescind-key", "Value": "key-1"}]
 

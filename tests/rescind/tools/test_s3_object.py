@@ -22,13 +22,14 @@ from rescind.tools.s3.object import find_object, put_object, restore_object
 from tests.rescind.tools.attempts import AttemptRunner
 from tests.rescind.tools.aws_stubs import stub_aws_response
 from tests.rescind.tools.s3_snapshot import snapshot
-from tests.support.cases import one_quick
 from tests.support.faults import Fault
 from tests.support.faults.http_proxy import HttpFaults
 from tests.support.faults.providers import S3
 
 if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
+
+pytestmark = pytest.mark.release
 
 KEY = "conf/app settings.json"
 OLD: dict[str, Any] = {
@@ -84,7 +85,7 @@ WORLDS = [_nothing, _old, _versions, _versions_and_old, _old_then_versions]
 World = Callable[["S3Client", str], None]
 
 
-@pytest.mark.parametrize("world", one_quick(WORLDS))
+@pytest.mark.parametrize("world", WORLDS)
 async def test_put_writes_once_and_undo_restores_previous_state(
     outside: "S3Client", bucket: str, world: World
 ) -> None:
@@ -141,9 +142,7 @@ def _deleted(s3: "S3Client", bucket: str) -> None:
     s3.delete_object(Bucket=bucket, Key=KEY)
 
 
-@pytest.mark.parametrize(
-    "theirs", one_quick([_overwritten, _same_content, _tagged, _header_changed, _deleted])
-)
+@pytest.mark.parametrize("theirs", [_overwritten, _same_content, _tagged, _header_changed, _deleted])
 async def test_undo_after_external_object_change_raises_conflict(
     outside: "S3Client", bucket: str, theirs: World
 ) -> None:
@@ -269,7 +268,6 @@ OUTCOMES: dict[Fault, Evidence] = {
 }
 
 
-@pytest.mark.release
 @pytest.mark.parametrize("fault", OUTCOMES)
 async def test_put_failure_is_classified_and_resolved_by_lookup(
     moto_url: str, outside: "S3Client", bucket: str, monkeypatch: pytest.MonkeyPatch, fault: Fault

@@ -2,10 +2,8 @@
 
 import asyncio
 import re
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Self
 from urllib.parse import urlsplit
 
@@ -39,23 +37,23 @@ class HttpFaults(Script):
     bodies are held in memory. Connection upgrades are not passed on.
     """
 
-    def __init__(self, upstream: str, dialect: Dialect, *, listen: Path | None = None) -> None:
-        """`upstream` is http://host:port or unix:///path; `listen` a socket's path instead of a free port."""
+    def __init__(self, upstream: str, dialect: Dialect) -> None:
+        """`upstream` is http://host:port or unix:///path."""
         super().__init__(dialect.operations)
         self._upstream = upstream
         self._dialect = dialect
-        self._listen = listen
         self._port = 0
         self._server: asyncio.Server | None = None
         self._connections: set[asyncio.Task[None]] = set()
 
     @property
     def url(self) -> str:
-        """Where clients find the provider: http://127.0.0.1:port, or unix:///path."""
-        return f"unix://{self._listen}" if self._listen else f"http://127.0.0.1:{self._port}"
+        """Where clients find the provider: http://127.0.0.1:port."""
+        return f"http://127.0.0.1:{self._port}"
 
     async def __aenter__(self) -> Self:
-        await self._open()
+        self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
+        self._port = self._server.sockets[0].getsockname()[1]
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -64,30 +62,12 @@ class HttpFaults(Script):
         finally:
             await self._close()
 
-    @asynccontextmanager
-    async def down(self) -> AsyncGenerator[None]:
-        """Inside the block connections are refused, and those that were open are cut."""
-        await self._close()
-        try:
-            yield
-        finally:
-            await self._open()
-
-    async def _open(self) -> None:
-        if self._listen:
-            self._server = await asyncio.start_unix_server(self._accept, self._listen)
-            return
-        self._server = await asyncio.start_server(self._accept, "127.0.0.1", self._port)
-        self._port = self._server.sockets[0].getsockname()[1]
-
     async def _close(self) -> None:
         if self._server:
             self._server.close()
         for connection in self._connections:
             connection.cancel()
         await asyncio.gather(*self._connections, return_exceptions=True)
-        if self._listen:
-            self._listen.unlink(missing_ok=True)
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.ensure_future(self._serve(Caller(reader, writer)))

@@ -11,12 +11,6 @@ from tests.support.faults.pg_control import PostgresControl
 from tests.support.faults.pg_wire import startup
 from tests.support.faults.script import Script
 
-OPERATIONS = {
-    "rename table": r"\balter\s+table\b.*\brename\s+to\b",
-    "add column": r"\balter\s+table\b.*\badd\s+column\b",
-    "drop column": r"\balter\s+table\b.*\bdrop\s+column\b",
-}
-
 
 class PostgresFaults(Script):
     """A FaultyProvider before a PostgreSQL server, for clients that connect with `through(dsn)`.
@@ -27,7 +21,7 @@ class PostgresFaults(Script):
     the event trigger is gone when it is left.
     """
 
-    def __init__(self, admin_dsn: str, operations: Mapping[str, str] = OPERATIONS) -> None:
+    def __init__(self, admin_dsn: str, operations: Mapping[str, str]) -> None:
         """`admin_dsn` is a superuser's, of the database to fail; `operations` are regular expressions."""
         super().__init__(operations)
         self._operations = operations

@@ -70,7 +70,6 @@ class Imap(socketserver.StreamRequestHandler):
         self.wfile.write(f"{line}\r\n".encode())
 
 
-@pytest.mark.release
 @pytest.mark.timeout(600)
 def test_certifying_mail_server_via_imap_matches_stored_report(
     stack_environment: dict[str, str], tmp_path: Path
@@ -94,18 +93,8 @@ def test_certifying_mail_server_via_imap_matches_stored_report(
     assert but_for_its_place(made) == but_for_its_place(KEPT["email.send"])
 
 
-@pytest.mark.release
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    "what",
-    [
-        "stripe",
-        *(
-            pytest.param(each, marks=pytest.mark.release)
-            for each in ("git", "s3.create_bucket", "ecs", "ec2")
-        ),
-    ],
-)
+@pytest.mark.parametrize("what", ["stripe", "git", "s3.create_bucket", "ecs", "ec2"])
 def test_certifying_account_matches_report_and_keeps_other_resources(
     what: str, stack_environment: dict[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -109,7 +109,7 @@ DOOMED_IN_SHORT = (Trouble.DROPPED, Trouble.TIMED_OUT, Trouble.LATE)
 
 
 def compact(*, engine: bool) -> list[Cell]:
-    """A sample for `make test-all`, in which every trouble and every step occurs."""
+    """A sample for the release checks, in which every trouble and every step occurs."""
     cells = [
         Cell(Step.SERVICE, Trouble.NONE),
         Cell(Step.CONTAINER, Trouble.NONE),

@@ -11,6 +11,8 @@ from tests.system.matrix.cells import Cell, compact, soak
 from tests.system.matrix.engine import an_engine
 from tests.system.matrix.run import Outcome, run_matrix
 
+pytestmark = pytest.mark.release
+
 CELLS = (soak if os.environ.get("RESCIND_SOAK") else compact)(engine=True)
 """Those of containers are skipped where no engine can be started."""
 

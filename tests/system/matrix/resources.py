@@ -11,7 +11,7 @@ import psycopg
 from psycopg import sql
 from psycopg.conninfo import make_conninfo
 
-from tests.support.faults.one_call import AWS
+from tests.support.faults.servers import AWS
 from tests.system.matrix.cells import Cell, Step
 
 IMAGE = "rescind-demo:1"

@@ -12,13 +12,13 @@ from temporalio.contrib.pydantic import pydantic_data_converter
 
 from embedded.world import snapshot
 from rescind.ledger import install
-from tests.support.faults.one_call import AWS
+from tests.support.faults.servers import AWS
 from tests.system.matrix.cells import Cell, Step, Trouble
 from tests.system.matrix.harness import run_bench
 from tests.system.matrix.resources import Places, places_of
 from tests.system.matrix.run import judge_all
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 
 def _branch(places: Places, cell: Cell) -> None:

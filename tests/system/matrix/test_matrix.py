@@ -10,15 +10,10 @@ from tests.system.matrix.conftest import CELLS
 from tests.system.matrix.run import Outcome
 from tests.system.matrix.table import summary, table
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(1800)]
-
-PARAMETERS = [
-    pytest.param(cell, id=cell.name, marks=pytest.mark.release if cell.step is Step.CONTAINER else ())
-    for cell in CELLS
-]
+pytestmark = pytest.mark.timeout(1800)
 
 
-@pytest.mark.parametrize("cell", PARAMETERS)
+@pytest.mark.parametrize("cell", CELLS, ids=lambda cell: cell.name)
 def test_step_under_fault_keeps_state_report_and_ledger_consistent(
     cell: Cell, matrix: Outcome, engine: tuple[Path | None, str]
 ) -> None:

@@ -21,7 +21,7 @@ from tests.system.matrix.harness import SAGA_SECONDS, closed, run_bench, start, 
 from tests.system.matrix.resources import Places, places_of
 from tests.system.matrix.run import judge_all, saga_view
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(2 * SAGA_SECONDS)]
+pytestmark = pytest.mark.timeout(2 * SAGA_SECONDS)
 
 
 @dataclass

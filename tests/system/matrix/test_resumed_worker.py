@@ -26,7 +26,7 @@ from tests.system.matrix.harness import closed, start, strike, wake, worker
 from tests.system.matrix.resources import Places, places_of
 from tests.system.matrix.run import saga_view
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 CRM = Dialect({"change": "^PATCH /crm/orders/"}, Answer(422), Answer(429), Answer(503))
 ORDER = f"woken-{uuid.uuid4().hex[:8]}"

@@ -39,7 +39,6 @@ def servers(tmp_path: Path) -> Iterator[DevServers]:
         yield started
 
 
-@pytest.mark.release
 @pytest.mark.timeout(600 + 4 * SAGAS_PER_ROUND)
 @pytest.mark.parametrize("seed", [SEED + number * SAGAS_PER_ROUND for number in range(ROUNDS)])
 async def test_random_scenarios_under_faults_keep_the_guarantees(

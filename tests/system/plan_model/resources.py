@@ -12,7 +12,7 @@ from psycopg import sql
 from psycopg.conninfo import make_conninfo
 
 from tests.rescind.tools.fake_providers import FakeProviders
-from tests.support.faults.one_call import AWS
+from tests.support.faults.servers import AWS
 from tests.support.machines import an_image
 from tests.system.plan_model.generated import Alternative, GeneratedPlan
 from tests.system.plan_model.requests import CLUSTER, CUSTOMER, DATABASE, IMAGE

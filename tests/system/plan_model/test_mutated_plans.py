@@ -4,7 +4,6 @@ import copy
 import random
 from typing import Any
 
-import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from pydantic import JsonValue
@@ -21,7 +20,6 @@ KNOWN = {CUSTOMER: "cus_1", IMAGE: "ami-12345678"}
 SETTINGS = settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 
 
-@pytest.mark.release
 @SETTINGS
 @given(drawn_plans())
 def test_valid_random_plan_is_accepted_and_fully_previewed(drawn: GeneratedPlan) -> None:
@@ -33,7 +31,6 @@ def test_valid_random_plan_is_accepted_and_fully_previewed(drawn: GeneratedPlan)
     assert len(preview(found, CATALOGUE)) == len(drawn.steps)
 
 
-@pytest.mark.release
 @SETTINGS
 @given(drawn_plans(), st.sampled_from(DAMAGES), st.randoms(use_true_random=False))
 def test_damaged_plan_is_rejected_with_path_message_and_remedy(

@@ -14,8 +14,6 @@ from tests.system.plan_model.oracle import find_violations
 from tests.system.plan_model.run import run_plans
 from tests.system.plan_model.strategies import drawn_plans
 
-pytestmark = pytest.mark.release
-
 SOAK = os.environ.get("RESCIND_SOAK")
 PLANS = int(os.environ.get("RESCIND_MODEL_PLANS") or ("200" if SOAK else "12"))
 SEED = int(os.environ.get("RESCIND_SEED", "20261201"))

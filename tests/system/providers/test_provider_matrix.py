@@ -13,7 +13,7 @@ from tests.system.providers.cells import Cell, draw_sample, list_cells
 from tests.system.providers.judge import find_harms
 from tests.system.providers.runner import Run, run_cells
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(1800)]
+pytestmark = pytest.mark.timeout(1800)
 
 CELLS = (
     list_cells() if os.environ.get("RESCIND_SOAK") else draw_sample(int(os.environ.get("RESCIND_SEED") or 1))

@@ -23,7 +23,6 @@ RATE = float(os.environ.get("RESCIND_SOAK_RATE") or 1)
 
 if os.environ.get("RESCIND_SOAK"):  # not a skip, which CI counts as a failure
 
-    @pytest.mark.release
     @pytest.mark.timeout(SECONDS + 4 * STALL_SECONDS)
     async def test_soak_has_no_violation(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
         with (

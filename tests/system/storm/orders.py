@@ -18,9 +18,9 @@ from temporalio.service import RPCError, RPCStatusCode
 from rescind import RecordState, SagaReport
 from rescind.ledger import Ledger, Verified, install
 from tests.rescind.tools.fake_providers import FakeProviders, connect_fake_providers
-from tests.support.faults.workers import PLACES, Workers
 from tests.support.forked import ROOT
 from tests.system.storm.random_faults import PLANS, break_out
+from tests.system.storm.workers import PLACES, Workers
 from workflows.fulfil_order import CustomerOrder, FulfilOrder
 
 BEFORE = "on_hold"

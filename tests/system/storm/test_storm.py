@@ -9,7 +9,7 @@ import pytest
 
 from tests.system.storm.orders import storm
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(3600)]
+pytestmark = pytest.mark.timeout(3600)
 ORDERS = 1000 if os.environ.get("RESCIND_SOAK") else 50
 
 

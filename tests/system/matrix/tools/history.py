@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from tests.rescind.tools.fake_providers import FakeProviders
-from tests.support.faults.one_call import AWS
+from tests.support.faults.servers import AWS
 from tests.system.matrix.tools.providers import Case, Keys
 from tests.system.matrix.tools.resources import Places
 from tests.system.matrix.tools.subjects import Side, Subject

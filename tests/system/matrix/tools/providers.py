@@ -14,7 +14,7 @@ from pydantic import JsonValue
 from embedded.sandbox.faults import Fault
 from rescind._core.protocol._keys import provider_key, provider_undo_key
 from tests.rescind.tools.fake_providers import FakeProviders
-from tests.support.faults.one_call import AWS
+from tests.support.faults.servers import AWS
 from tests.support.keys import effect_key
 from tests.support.machines import an_image
 from tests.system.matrix.resources import CLUSTER, IMAGE

@@ -17,12 +17,12 @@ from rescind.tools.s3.object import PUT_OBJECT, PutObject
 from tests.rescind.tools.fake_providers import connect_fake_providers
 from tests.support.faults import Fault
 from tests.support.faults.http_proxy import HttpFaults
-from tests.support.faults.one_call import AWS
 from tests.support.faults.providers import S3
+from tests.support.faults.servers import AWS
 from tests.system.matrix.run import saga_view
 from tests.system.matrix.tools.saga import OneStep, TakeAndGiveBack
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(200)]
+pytestmark = pytest.mark.timeout(200)
 TOOLS: list[Any] = [SET_STATUS, PUT_OBJECT]
 
 

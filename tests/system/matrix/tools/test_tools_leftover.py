@@ -14,7 +14,7 @@ import pytest
 from embedded.sandbox.faults import Fault
 from embedded.world import snapshot
 from tests.rescind.tools.fake_providers import FakeProviders, connect_fake_providers
-from tests.support.faults.one_call import AWS
+from tests.support.faults.servers import AWS
 from tests.system.matrix.resources import IMAGE
 from tests.system.matrix.tools.cells import NOTHING, Cell, Trouble
 from tests.system.matrix.tools.harness import run_cells
@@ -26,10 +26,7 @@ from tests.system.matrix.tools.verdict import judge_all
 if TYPE_CHECKING:
     from mypy_boto3_ec2.type_defs import TagSpecificationTypeDef
 
-pytestmark = [
-    pytest.mark.release,
-    pytest.mark.timeout(300),
-]
+pytestmark = pytest.mark.timeout(300)
 
 
 async def _status(sandbox: FakeProviders, case: Case) -> None:

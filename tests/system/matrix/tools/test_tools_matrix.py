@@ -1,32 +1,30 @@
 """Every tool meets every fault on the call and on the undo: what is left is what the reports say."""
 
+import os
 import sys
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from tests.system.matrix.tools.cells import Cell, Trouble, soak, troubles
+from tests.system.matrix.tools.cells import Cell, Trouble, documented, soak, troubles
 from tests.system.matrix.tools.harness import run_cells
 from tests.system.matrix.tools.subjects import Side, Subject
 from tests.system.matrix.tools.table import summary, tables
 from tests.system.matrix.tools.verdict import Judgement, judge_all
 
-pytestmark = [
-    pytest.mark.release,
-    pytest.mark.timeout(3600),
-]
+pytestmark = pytest.mark.timeout(3600)
 
 
 @pytest.fixture(scope="module")
 async def judged(stack_environment: dict[str, str], engine: tuple[Path | None, str]) -> Judgement:
-    """The whole matrix; without an engine it has no cells of containers.
+    """The cells of the report, or every combination with RESCIND_SOAK=1. Containers need an engine.
 
     On a busy machine a call may time out, so that there is nothing to undo and the undo's fault is not met: a fault
     that no cell has met is tried once more, beside few others.
     """
     socket, _ = engine
-    cells = soak(engine=socket is not None)
+    cells = (soak if os.environ.get("RESCIND_SOAK") else documented)(engine=socket is not None)
     first = judge_all(await run_cells(cells, stack_environment, socket))
     if not (again := [replace(cell, run="again") for cell in missed(first)]):
         return first
