@@ -29,7 +29,7 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: make test PYTHON=python
 
-  # Installs the programs that the slow tests need, then runs make check, docs, test and test-all.
+  # Installs the programs that the tests need, then runs make check, docs, test and test-ci.
   all:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
@@ -39,3 +39,8 @@ jobs:
           persist-credentials: false
       # The Docker and file ownership tests need root, and a skipped test fails the run.
       - run: sudo .ci/run
+      - if: ${{ !cancelled() }}
+        uses: actions/upload-artifact@v4
+        with:
+          name: test-results
+          path: build/test-results
