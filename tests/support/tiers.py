@@ -40,7 +40,8 @@ def pytest_collect_directory(
     if marker := getattr(conftest, "pytestmark", None):
         folder.add_marker(marker)
     latest = max(map(TIERS.index, _get_selected_tiers(parent.config)))
-    return folder if TIERS.index(get_tier(folder)) <= latest else None
+    is_named = parent.session.isinitpath(path, with_parents=True)  # pytest would report it as not found
+    return folder if is_named or TIERS.index(get_tier(folder)) <= latest else None
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
