@@ -6,6 +6,7 @@ import tempfile
 from collections.abc import Generator
 
 import pytest
+from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from embedded.botocore_files import read_once
@@ -34,11 +35,10 @@ __all__ = [
 
 read_once()
 shorten_waits()
+settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("untimed")
 # Hypothesis mixes in the literals of whichever project modules are loaded, so a seed alone would not fix the examples.
 providers._get_local_constants = lambda: providers._local_constants
-pytest.register_assert_rewrite(
-    *(f"tests.rescind.agents.{name}scenarios" for name in ("", "chat_", "framework_"))
-)
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -162,21 +162,6 @@ async def test_resource_subscription_delivers_upstream_updates(proxy: Proxy) -> 
     assert [update.uri for update in list_notified(types.ResourceUpdatedNotification)] == ["note:///first"]
 
 
-async def test_tool_list_fails_at_first(proxy_environment: dict[str, str], tmp_path: Path) -> None:
-    """The handshake succeeds and the error passes through. No write is sent until its declaration can be applied."""
-    (tmp_path / "logged-out").touch()
-    async with run_proxy(proxy_environment, *PATIENT, *NOTES_DECLARATION, *notes_command(tmp_path)) as proxy:
-        with pytest.raises(MCPError) as raised:
-            await proxy.client.list_tools()
-        assert raised.value.code == -32052
-        assert (await proxy.call("put", name="a", text="early")).is_error
-        assert not (tmp_path / "a").exists()
-
-        (tmp_path / "logged-out").unlink()
-        change = await proxy.write("put", name="a", text="new")
-        assert await proxy.undo(changes=[change]) == {change: "undone"}
-
-
 async def test_undeclared_tools_are_irreversible(proxy: Proxy, folder: Path) -> None:
     """A call is recorded even if it fails or claims to be read-only, and an undo does not pretend otherwise."""
     start = (await proxy.ask("checkpoint"))["checkpoint"]

@@ -10,11 +10,12 @@ from temporalio.testing import ActivityEnvironment
 
 from rescind._core._timings import TIMINGS
 from rescind._core.worker._attempt import auto_heartbeat
+from tests.rescind.namespaces import define_task_queue
 from tests.rescind.sagas import Sagas, eventually, until
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
 
-pytestmark = pytest.mark.usefixtures("toy_worker")
+task_queue = define_task_queue(workflows=[MakeThings], max_cached_workflows=0)
 
 
 @pytest.mark.parametrize("tool", ["toy.make_thing", "toy.make_in_thread"], ids=["async def", "def"])

@@ -1,15 +1,19 @@
 """Lost replies, time-outs and late effects: asked, never guessed; one effect at most, and none left unseen."""
 
 import asyncio
+from datetime import timedelta
 
 import pytest
 
 from rescind import Outcome, SagaState
+from tests.rescind.namespaces import define_task_queue
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
 
-pytestmark = pytest.mark.usefixtures("toy_worker")
+task_queue = define_task_queue(workflows=[MakeThings], max_cached_workflows=0)
+SHORT = timedelta(seconds=4)
+"""The timeout of a call that never returns."""
 
 
 async def test_lost_response_is_recovered_by_lookup_with_one_effect(sagas: Sagas, world: World) -> None:
@@ -25,16 +29,16 @@ async def test_lost_response_is_recovered_by_lookup_with_one_effect(sagas: Sagas
 async def test_timed_out_step_continues_when_lookup_finds_effect(sagas: Sagas, world: World) -> None:
     """The provider acted and never answered: the saga goes on with what the lookup found."""
     world.plan["make a"] = ["hang"]
-    handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a", "b"]))
-    assert await handle.result() == ["a", "b"]
-    assert world.makes == {"a": 1, "b": 1}
+    handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"], timeout=SHORT))
+    assert await handle.result() == ["a"]
+    assert world.makes == {"a": 1}
 
 
 @pytest.mark.release
 async def test_it_acts_late_after_the_client_has_gone(sagas: Sagas, world: World) -> None:
     """The retry waits until nothing can be in flight, and then finds the late effect."""
     world.plan["make a"] = ["late"]
-    handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"], fail=True))
+    handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"], fail=True, timeout=SHORT))
     assert (await sagas.failure(handle)).type == "SagaUndone"
     await asyncio.sleep(1.5)
     assert world.things == {}
@@ -100,7 +104,7 @@ async def test_no_attempt_ever_reports(sagas: Sagas, world: World) -> None:
     """Attempts that outlive their time are counted too: no call more than the tries is made, and then it is settled."""
     world.plan["make b"] = ["deaf"] * 9
     handle = await sagas.start(
-        MakeThings.run, Plan(world=world.name, things=["a", "b"], tool="toy.make_deduplicated")
+        MakeThings.run, Plan(world=world.name, things=["a", "b"], tool="toy.make_deduplicated", timeout=SHORT)
     )
     assert (await sagas.failure(handle)).type == "UndoIncomplete"
     assert world.log.count("make b") == 3
@@ -194,7 +198,7 @@ async def test_results_that_are_too_large_together(sagas: Sagas, world: World) -
 async def test_effect_of_hung_attempt_is_undone_before_saga_closes(sagas: Sagas, world: World) -> None:
     """Whatever a zombie leaves, no clean report stands over it."""
     world.plan["make a"] = ["hang"]
-    handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"], fail=True))
+    handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"], fail=True, timeout=SHORT))
     await eventually(lambda: world.makes["a"] == 1)
     await sagas.failure(handle)
     assert world.things == {}

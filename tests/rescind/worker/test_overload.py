@@ -1,6 +1,7 @@
 """More blocking tools than threads: they come one after the other, and none has failed by waiting."""
 
 import asyncio
+from datetime import timedelta
 
 import pytest
 from temporalio.worker import Worker
@@ -23,7 +24,9 @@ async def test_one_thread_for_five_tools(
     for name in names:
         world.plan[f"{call} {name}"] = ["slow"]
     async with Worker(client, task_queue=sagas.task_queue, workflows=WORKFLOWS):
-        plans = [Plan(world=world.name, things=[name], tool=tool) for name in names]
+        plans = [
+            Plan(world=world.name, things=[name], tool=tool, timeout=timedelta(seconds=4)) for name in names
+        ]
         handles = [await sagas.start(MakeThings.run, plan) for plan in plans]
         await asyncio.gather(*(handle.result() for handle in handles))
     assert sorted(world.log) == [f"{call} {name}" for name in names]

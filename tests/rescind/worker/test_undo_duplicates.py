@@ -5,11 +5,12 @@ import pytest
 from rescind import Outcome
 from rescind._core._timings import TIMINGS
 from rescind.ledger import UnresolvedReason
+from tests.rescind.namespaces import define_task_queue
 from tests.rescind.sagas import Handle, Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
 
-pytestmark = pytest.mark.usefixtures("toy_worker")
+task_queue = define_task_queue(workflows=[MakeThings], max_cached_workflows=0)
 
 
 async def how_open(sagas: Sagas, handle: Handle) -> UnresolvedReason:

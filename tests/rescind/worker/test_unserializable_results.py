@@ -3,12 +3,13 @@
 import pytest
 
 from rescind import Outcome
+from tests.rescind.namespaces import define_task_queue
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import UNSERIALIZABLE_VALUES, World
 from tests.support.cases import one_quick
 
-pytestmark = pytest.mark.usefixtures("toy_worker")
+task_queue = define_task_queue(workflows=[MakeThings], max_cached_workflows=0)
 
 
 @pytest.mark.parametrize("odd", one_quick(UNSERIALIZABLE_VALUES))
