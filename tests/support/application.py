@@ -1,4 +1,4 @@
-"""Runs the example application's worker.py and starter.py as processes."""
+"""Runs the example application: worker.py as a process, and starter.py in the test's process or its own."""
 
 import json
 import subprocess
@@ -37,10 +37,17 @@ class Application:
         """Run a program to completion."""
         return run([program, *args], self.environment | settings)
 
-    def provision(self, *args: str, **settings: str) -> CommandResult:
+    def starter(self, *args: str) -> CommandResult:
+        """Run a command of starter.py in this process."""
+        import starter  # noqa: PLC0415  (every test imports this module, and few need the commands)
+        from tests.support.commands import invoke  # noqa: PLC0415  (likewise)
+
+        return invoke(starter.app, *args, environment=self.environment)
+
+    def provision(self, *args: str) -> CommandResult:
         """Provision an environment, with the last step approved."""
         approved = ("--pre-approve", "chat.notify", "--on", "ecs", "--task-queue", self.task_queue)
-        return self.run("starter.py", "provision", *args, *approved, **settings)
+        return self.starter("provision", *args, *approved)
 
     @contextmanager
     def worker(self) -> Generator[subprocess.Popen[str]]:

@@ -1,4 +1,4 @@
-"""The toy program against the stand-ins."""
+"""The toy program on the test servers."""
 
 import uuid
 from collections.abc import Iterator
@@ -6,6 +6,9 @@ from collections.abc import Iterator
 import pytest
 
 from tests.rescind.cli.program import Program
+from tests.support.commands import long_deadlines, no_wait_for_worker
+
+__all__ = ["long_deadlines", "no_wait_for_worker"]
 
 pytestmark = pytest.mark.ci
 
@@ -29,7 +32,6 @@ def program(unattended: Program, empty_operations_queue: None) -> Iterator[Progr
         **{f"make doubtful-{number}": ["lose_reply"] for number in range(9)},
         **{f"unmake theirs-{number}": ["conflict"] * 9 for number in range(9)},
         "unmake theirs": ["conflict"] * 99,
-        "make slow": ["slow"] * 99,
     }
     with attended.worker(plan):
         yield attended

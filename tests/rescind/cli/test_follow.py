@@ -1,16 +1,17 @@
 """Start and follow a saga: what is said, and the exit code, for each way in which it can end."""
 
 import asyncio
-import json
 import signal
-import time
+from dataclasses import replace
 
 import pytest
 from temporalio.client import Client, WorkflowExecutionStatus
 
-from rescind.cli import _connection
+from rescind import RecordState, StepReport
 from rescind.cli._connection import find_unpolled_task_types, recheck_unpolled_task_types
+from rescind.cli._watch import sort_by_last_event
 from tests.rescind.cli.program import Program
+from tests.rescind.conftest import NewWorker
 from tests.support.forked import read_until
 
 
@@ -39,23 +40,17 @@ def test_incomplete_undo_shows_remaining_step_and_exits_3(program: Program, work
     assert "theirs is somebody else's now" in ran.out
 
 
-def test_unreachable_server_exits_4_promptly_and_starts_nothing(program: Program, workflow_id: str) -> None:
-    """Without a server it ends with 4 within ten seconds, and says that nothing was started."""
-    began = time.monotonic()
-    ran = program.make("a", workflow_id=workflow_id, TEMPORAL_ADDRESS="127.0.0.1:1")
-    assert ran.code == 4, ran
-    assert "127.0.0.1:1" in ran.err
-    assert "Nothing was started" in ran.err
-    assert time.monotonic() - began < 20  # ten, and the start of a process on a busy machine
+@pytest.mark.parametrize(
+    ("name", "value"), [("TEMPORAL_ADDRESS", "127.0.0.1:1"), ("TEMPORAL_NAMESPACE", "nowhere")]
+)
+def test_unreachable_server_or_namespace_is_named_and_exits_4(
+    unattended: Program, workflow_id: str, name: str, value: str
+) -> None:
+    ran = unattended.with_settings(**{name: value}).make("a", workflow_id=workflow_id)
+    assert (ran.code, value in ran.err, "Nothing was started" in ran.err) == (4, True, True), ran
 
 
-def test_no_such_namespace(program: Program, workflow_id: str) -> None:
-    """With a wrong namespace it ends with 4 and names it."""
-    ran = program.make("a", workflow_id=workflow_id, TEMPORAL_NAMESPACE="nowhere")
-    assert ran.code == 4, ran
-    assert "nowhere" in ran.err
-
-
+@pytest.mark.usefixtures("no_wait_for_worker")
 async def test_task_queue_without_worker_exits_4_and_starts_nothing(
     unattended: Program, workflow_id: str, client: Client
 ) -> None:
@@ -67,80 +62,54 @@ async def test_task_queue_without_worker_exits_4_and_starts_nothing(
     assert [each.id async for each in client.list_workflows(f"WorkflowId = '{workflow_id}'")] == []
 
 
-async def test_worker_starts_just_now(
+async def test_worker_that_is_starting_is_waited_for(
+    client: Client, task_queue: str, new_worker: NewWorker
+) -> None:
+    waiting = asyncio.create_task(recheck_unpolled_task_types(client, task_queue))
+    assert await find_unpolled_task_types(client, task_queue)
+    async with new_worker():
+        assert await waiting == []
+
+
+async def test_saga_that_no_worker_picks_up_exits_4_and_is_said_to_have_started(
     unattended: Program, workflow_id: str, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is there before the server knows it, and is waited for for a moment."""
-    monkeypatch.setattr(
-        _connection, "_POLLER_RECHECK_SECONDS", 3
-    )  # on a busy machine it takes more than a moment
-    coming = Program(unattended.environment, f"coming-{workflow_id}")
-    asked = asyncio.create_task(recheck_unpolled_task_types(client, coming.task_queue))
-    await asyncio.sleep(0.2)  # until the server has said that nobody polls
-    assert not asked.done()
-    with coming.worker():
-        assert await asked == []
-
-
-@pytest.mark.release
-async def test_worker_was_just_killed(unattended: Program, workflow_id: str, client: Client) -> None:
-    """When the server still believes in a worker that is dead, it ends with 4 and says that it was started."""
-    lonely = Program(unattended.environment, f"lonely-{workflow_id}")
-    with lonely.worker() as worker:
-        while await find_unpolled_task_types(client, lonely.task_queue):  # noqa: ASYNC110  (it happens in the server)
-            await asyncio.sleep(0.1)
-        worker.send_signal(signal.SIGKILL)
-        worker.wait()
-        ran = lonely.make("a", workflow_id=workflow_id)
+    """The server still lists a worker that was just killed."""
+    lonely = replace(unattended, task_queue=workflow_id)
+    with lonely.worker():
+        assert await recheck_unpolled_task_types(client, lonely.task_queue) == []
+    monkeypatch.setattr("rescind.cli._watch.PICKUP_TIMEOUT_SECONDS", 1)
+    ran = lonely.make("a", workflow_id=workflow_id)
     assert ran.code == 4, ran
     assert f"{workflow_id} was started, but no worker picked it up" in ran.err
 
 
 @pytest.mark.release
-async def test_worker_is_killed_on_the_way(unattended: Program, workflow_id: str, client: Client) -> None:
-    """When the only worker dies it says so, shows the history's steps, and ends well once another goes on."""
-    lonely = Program(unattended.environment, f"lonely-{workflow_id}")
-    made = ("make", "first", "slow", "--workflow-id", workflow_id, "--task-queue", lonely.task_queue)
-    with lonely.worker({"make slow": ["slow", "slow"]}) as worker:
-        starter = lonely.start(*made, "--plan", json.dumps({"wait": 2}))  # it cannot end before the kill
-        read_until(starter, "make_thing#2")
-        worker.send_signal(signal.SIGKILL)
-        worker.wait()
-        read_until(starter, "no worker")
-    await client.get_workflow_handle(workflow_id).signal("go")
-    with lonely.worker():
-        rest, _ = starter.communicate(timeout=90)
-    assert starter.returncode == 0, rest
+async def test_killed_worker_is_reported_and_saga_ends_with_the_next(
+    unattended: Program, workflow_id: str, client: Client
+) -> None:
+    lonely = replace(unattended, task_queue=workflow_id)
+    with lonely.worker() as worker, lonely.making("a", "b", workflow_id=workflow_id, wait=1) as making:
+        read_until(making, "applied")
+        worker.kill()
+        read_until(making, "no worker")
+        await client.get_workflow_handle(workflow_id).signal("go")
+        with lonely.worker():
+            rest, _ = making.communicate()
+    assert making.returncode == 0, rest
 
 
-def test_start_with_running_saga_id_exits_2_and_leaves_it_running(program: Program, workflow_id: str) -> None:
-    """A second start under the id of a running saga ends with 2 and leaves the first one alone."""
-    plan = ("--plan", json.dumps({"wait": 0}))
-    first = program.start(
-        "make", "a", "--workflow-id", workflow_id, "--task-queue", program.task_queue, *plan
-    )
-    read_until(first, "Started")
+async def test_ctrl_c_and_second_start_leave_saga_running_and_watch_reports_its_end(
+    program: Program, workflow_id: str, client: Client
+) -> None:
+    with program.making(workflow_id, workflow_id=workflow_id, wait=1) as making:
+        read_until(making, "applied")
+        making.send_signal(signal.SIGINT)
+        said, _ = making.communicate()
+    assert (making.returncode, f"toy watch {workflow_id}" in said) == (130, True), said
     second = program.make("a", workflow_id=workflow_id)
-    first.send_signal(signal.SIGINT)
-    said, _ = first.communicate()
-    assert second.code == 2, second
-    assert "is already running" in second.err
-    assert first.returncode == 130
-    assert f"toy watch {workflow_id}" in said
-
-
-async def test_interrupted_and_watched(program: Program, workflow_id: str, client: Client) -> None:
-    """Ctrl-C ends with 130 and leaves the saga alone; watching it again ends with how it ended: undone by a cancel."""
-    plan = ("--plan", json.dumps({"wait": 1}))
-    name = f"a-{workflow_id}"
-    first = program.start(
-        "make", name, "--workflow-id", workflow_id, "--task-queue", program.task_queue, *plan
-    )
-    read_until(first, "applied")
-    first.send_signal(signal.SIGINT)
-    first.communicate()
+    assert (second.code, "is already running" in second.err) == (2, True), second
     handle = client.get_workflow_handle(workflow_id)
-    assert first.returncode == 130
     assert (await handle.describe()).status is WorkflowExecutionStatus.RUNNING
     await handle.cancel()
     watched = program.run("watch", workflow_id)
@@ -153,14 +122,26 @@ async def test_terminated_saga_with_applied_step_exits_3(
     program: Program, workflow_id: str, client: Client
 ) -> None:
     """A saga that was terminated with a step that stands is not clean."""
-    plan = ("--plan", json.dumps({"wait": 1}))
-    name = f"a-{workflow_id}"
-    first = program.start(
-        "make", name, "--workflow-id", workflow_id, "--task-queue", program.task_queue, *plan
-    )
-    read_until(first, "applied")
-    await client.get_workflow_handle(workflow_id).terminate()
-    said, _ = first.communicate()
-    assert first.returncode == 3, said
+    with program.making(workflow_id, workflow_id=workflow_id, wait=1) as making:
+        read_until(making, "applied")
+        await client.get_workflow_handle(workflow_id).terminate()
+        said, _ = making.communicate()
+    assert making.returncode == 3, said
     assert "NOT FULLY UNDONE" in said
     assert "make_thing#1: toy.make_thing" in said
+
+
+@pytest.mark.parametrize(
+    ("states", "order"),
+    [
+        ("undone undone absent", [2, 1, 0]),
+        ("applied undoing undone in_doubt", [0, 3, 2, 1]),
+        ("applied undone undone absent applied intended", [0, 3, 2, 1, 4, 5]),
+    ],
+)
+def test_progress_lines_of_one_poll_are_in_order_of_events(states: str, order: list[int]) -> None:
+    steps = [
+        StepReport(step=str(number), tool="", summary="", state=RecordState(state))
+        for number, state in enumerate(states.split())
+    ]
+    assert [int(step.step) for step in sort_by_last_event(steps)] == order

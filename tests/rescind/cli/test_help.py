@@ -1,32 +1,35 @@
-"""`--version` and the grouping of `--help`."""
+"""`--version`, the grouping of `--help`, and what all commands have in common."""
 
 import re
+from collections.abc import Iterator
 from importlib import metadata
+from typing import Any
 
 import pytest
 import typer
-from typer.testing import CliRunner
 
 import starter
 from rescind.cli._app import app
 from rescind.cli._options import HelpPanel
 from rescind.cli._overview import create_overview_app
+from tests.support.commands import invoke
 
 SHARED_PANELS = [HelpPanel.INSPECT, HelpPanel.APPROVE, HelpPanel.RECOVER, HelpPanel.MAINTAIN]
+SERVERS_AND_GENERATORS = {"init", "dev", "mcp", "console"}
 
 
 def test_version_option_prints_installed_version() -> None:
     """`--version` prints the installed version and needs no command."""
     version = metadata.version("rescind")
-    result = CliRunner().invoke(app, ["--version"])
-    assert (result.exit_code, result.output) == (0, f"rescind {version}\n")
+    result = invoke(app, "--version")
+    assert (result.code, result.out) == (0, f"rescind {version}\n")
 
 
 @pytest.mark.parametrize("arguments", [[], ["--help"], ["--version"]])
 def test_overview_matches_the_commands(arguments: list[str]) -> None:
     """If this fails, update the summaries in rescind/cli/_overview.py."""
-    overview, full = (CliRunner().invoke(program, arguments) for program in (create_overview_app(), app))
-    assert (overview.exit_code, overview.output) == (full.exit_code, full.output)
+    overview, full = (invoke(program, *arguments) for program in (create_overview_app(), app))
+    assert overview == full
 
 
 @pytest.mark.parametrize(
@@ -34,8 +37,27 @@ def test_overview_matches_the_commands(arguments: list[str]) -> None:
     [(app, [HelpPanel.DEVELOP]), (starter.app, ["Run example workflows", HelpPanel.RUN])],
 )
 def test_help_is_grouped_by_task(program: typer.Typer, first_panels: list[str]) -> None:
-    """Every command is in a panel, and the alias `desk` is hidden."""
-    output = CliRunner().invoke(program, ["--help"]).output
+    """Every command is in a panel, the alias `desk` is hidden, and flags are shown without a value."""
+    output = invoke(program, "--help").out
     assert re.findall(r"╭─ (.+?) ─", output) == ["Options", *first_panels, *SHARED_PANELS]
     assert "│ unresolved " in output
     assert "desk" not in output
+    assert (
+        "<bool>"
+        not in output + invoke(program, "undo", "--help").out + invoke(app, "ledger", "purge", "--help").out
+    )
+
+
+def list_commands(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
+    if not hasattr(command, "commands"):
+        yield path, command
+    for name, subcommand in getattr(command, "commands", {}).items():
+        yield from list_commands(subcommand, (*path, name))
+
+
+def test_every_command_that_reports_has_json() -> None:
+    commands = list_commands(typer.main.get_command(app))
+    without = {
+        " ".join(path) for path, command in commands if not any("--json" in p.opts for p in command.params)
+    }
+    assert without == SERVERS_AND_GENERATORS

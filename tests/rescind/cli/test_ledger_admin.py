@@ -1,4 +1,4 @@
-"""The `ledger` commands use the documented exit codes through both entry points."""
+"""The `ledger` commands use the documented exit codes."""
 
 import os
 import uuid
@@ -9,11 +9,13 @@ import psycopg
 import pytest
 
 from rescind.cli import ExitCode
+from rescind.cli._app import app
 from rescind.ledger import install
+from rescind_dev.found import NAMED_BY
 from tests.rescind.ledger.postgres import Server
-from tests.support.forked import run
+from tests.support.commands import invoke
+from tests.support.forked import run, start
 
-pytestmark = pytest.mark.parametrize("entry_point", ["rescind ledger", "rescind.ledger"])
 both_commands = pytest.mark.parametrize("command", ["install", "verify"])
 
 
@@ -27,52 +29,65 @@ def postgres() -> Iterator[Server]:
         yield server
 
 
-def run_ledger_command(entry_point: str, *args: str) -> int:
-    """Return the exit code, after checking that a failure prints a message and no traceback or password."""
-    result = run(["-m", *entry_point.split(), *args], os.environ)
+def run_ledger_command(*args: str) -> int:
+    """Return the exit code, after checking that a failure prints a message and no password."""
+    result = invoke(app, "ledger", *args)
     assert bool(result.err) == bool(result.code)
-    assert "Traceback" not in result.err
     assert "hunter2" not in result.err
     return result.code
 
 
 @both_commands
-def test_command_on_intact_ledger_exits_0(entry_point: str, command: str, postgres: Server) -> None:
+def test_command_on_intact_ledger_exits_0(command: str, postgres: Server) -> None:
     """Both commands exit with 0 on an intact ledger."""
-    assert run_ledger_command(entry_point, command, "--dsn", postgres.dsn("ledger")) == ExitCode.DONE
+    assert run_ledger_command(command, "--dsn", postgres.dsn("ledger")) == ExitCode.DONE
+
+
+@pytest.mark.parametrize("command", ["rescind ledger install", "rescind.ledger verify"])
+def test_unreachable_server_exits_4_from_both_entry_points(command: str, tmp_path: Path) -> None:
+    """The tab in libpq's message is not printed as an escape sequence."""
+    result = run(["-m", *command.split(), "--dsn", f"host={tmp_path}"], os.environ)
+    assert result.code == ExitCode.UNREACHABLE
+    assert [text for text in ("Traceback", "\\u0009") if text in result.err] == []
 
 
 @both_commands
-def test_unreachable_server_exits_4(entry_point: str, command: str, tmp_path: Path) -> None:
-    """A socket directory without a server exits with 4, not with the code of an undone saga."""
-    assert run_ledger_command(entry_point, command, "--dsn", f"host={tmp_path}") == ExitCode.UNREACHABLE
-
-
-@both_commands
-def test_malformed_dsn_exits_2_without_echoing_password(entry_point: str, command: str) -> None:
+def test_malformed_dsn_exits_2_without_echoing_password(command: str) -> None:
     """A malformed DSN is invalid input and is not echoed."""
-    assert run_ledger_command(entry_point, command, "--dsn", "admin:hunter2") == ExitCode.BAD_INPUT
+    assert run_ledger_command(command, "--dsn", "admin:hunter2") == ExitCode.BAD_INPUT
 
 
 @both_commands
-def test_unprivileged_role_exits_4(entry_point: str, command: str, postgres: Server) -> None:
+def test_unprivileged_role_exits_4(command: str, postgres: Server) -> None:
     """A role without privileges cannot use the database."""
     dsn = postgres.dsn("ledger", "unprivileged")
-    assert run_ledger_command(entry_point, command, "--dsn", dsn) == ExitCode.UNREACHABLE
+    assert run_ledger_command(command, "--dsn", dsn) == ExitCode.UNREACHABLE
 
 
 @pytest.mark.parametrize("role", ["", "pg_reserved", "rescind_worker"])
-def test_install_with_invalid_worker_role_exits_2(entry_point: str, role: str, postgres: Server) -> None:
+def test_install_with_invalid_worker_role_exits_2(role: str, postgres: Server) -> None:
     """An empty name, a reserved name and the group role itself are invalid input."""
     args = ("install", "--dsn", postgres.dsn("ledger"), "--worker", role)
-    assert run_ledger_command(entry_point, *args) == ExitCode.BAD_INPUT
+    assert run_ledger_command(*args) == ExitCode.BAD_INPUT
 
 
-def test_missing_or_newer_schema(entry_point: str, postgres: Server) -> None:
+def test_missing_or_newer_schema(postgres: Server) -> None:
     """`verify` needs an installed ledger, and `install` does not downgrade one."""
     dsn = postgres.create_database(f"ledger_{uuid.uuid4().hex}")
-    assert run_ledger_command(entry_point, "verify", "--dsn", dsn) == ExitCode.UNREACHABLE
+    assert run_ledger_command("verify", "--dsn", dsn) == ExitCode.UNREACHABLE
     install(dsn)
     with psycopg.connect(dsn) as connection:
         connection.execute("update rescind.installed set version = version + 1")
-    assert run_ledger_command(entry_point, "install", "--dsn", dsn) == ExitCode.UNREACHABLE
+    assert run_ledger_command("install", "--dsn", dsn) == ExitCode.UNREACHABLE
+
+
+def test_verify_an_unknown_saga_in_a_project(tmp_path, stack, ledger_dsn):
+    """The command finds the project's ledger, and does not report success for a prefix that matches nothing."""
+    (tmp_path / ".rescind").symlink_to(stack.directory)
+    environment = {name: value for name, value in os.environ.items() if name not in NAMED_BY}
+    with start(
+        ["-m", "rescind", "ledger", "verify", "--saga", "order-17"], environment, cwd=tmp_path
+    ) as process:
+        output = process.stdout.read()
+        assert process.wait(60) == ExitCode.BAD_INPUT
+    assert "order-17" in output

@@ -1,22 +1,20 @@
-"""Listing and retrying many sagas, and the commands that `unresolved` prints. The commands run in this process."""
+"""Listing and retrying many sagas, and the commands that `unresolved` prints."""
 
 import asyncio
 import json
 import shlex
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import Any
 
 import pytest
-import typer
 from temporalio.client import Client
 from temporalio.worker import Worker
-from typer.testing import CliRunner
 
 from rescind import RescindPlugin
 from rescind._core.protocol._states import OperatorAction, UndoOutcome
-from rescind.cli import ExitCode, Server, Stopped, _bulk_retry, create_operator_app
-from rescind.cli._app import app as rescind_app
+from rescind.cli import ExitCode, Server, Stopped, _bulk_retry
+from rescind.cli._app import app
 from rescind.cli._bulk_retry import BulkRetry, list_retry_targets
 from rescind.cli._connection import fetch_namespace_id
 from rescind.ledger import EffectAddress, Ledger, install
@@ -25,46 +23,19 @@ from tests.rescind.ledger.steps import applied, undoing
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import TOOLS, World
+from tests.support.commands import invoke_async, point_at
 from tests.support.databases import create_database
-
-SERVERS_AND_GENERATORS = {"init", "dev", "mcp", "console"}
-
-
-def list_commands(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
-    if not hasattr(command, "commands"):
-        yield path, command
-    for name, subcommand in getattr(command, "commands", {}).items():
-        yield from list_commands(subcommand, (*path, name))
-
-
-def test_every_command_that_reports_has_json() -> None:
-    commands = list_commands(typer.main.get_command(rescind_app))
-    without = {
-        " ".join(path) for path, command in commands if not any("--json" in p.opts for p in command.params)
-    }
-    assert without == SERVERS_AND_GENERATORS
-
-
-@pytest.mark.parametrize("path", [(), ("undo",), ("ledger",), ("ledger", "purge")])
-def test_help_shows_flags_without_a_value(path: tuple[str, ...]) -> None:
-    output = CliRunner().invoke(rescind_app, [*path, "--help"]).output
-    assert "--help" in output
-    assert "<bool>" not in output
 
 
 @dataclass
 class Desk:
     """The commands, for a namespace and a ledger of their own."""
 
-    app: typer.Typer
     sagas: Sagas
 
     async def run(self, *words: str) -> tuple[int, str]:
-        result = await asyncio.to_thread(CliRunner().invoke, self.app, words, env={"COLUMNS": "200"})
-        if isinstance(result.exception, Stopped):
-            return result.exception.code, str(result.exception)
-        assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
-        return result.exit_code, result.stdout
+        result = await invoke_async(app, *words)
+        return result.code, result.out or result.err
 
     async def read(self, *words: str) -> tuple[int, Any]:
         code, output = await self.run(*words, "--json")
@@ -86,14 +57,9 @@ async def desk(stack_environment: dict[str, str]) -> AsyncIterator[Desk]:
     client = await Client.connect(
         address, namespace=namespace, plugins=[RescindPlugin(TOOLS, ledger=dsn, sweeping=None)]
     )
-
-    async def connect() -> Server:
-        options = {"namespace": namespace, "data_converter": client.data_converter}
-        return Server(await Client.connect(address, **options), address)
-
-    app = create_operator_app(connect, ledger=lambda: dsn, command="rescind", help="")
     async with Ledger(dsn) as ledger, Worker(client, task_queue="many", workflows=[RunSteps]):
-        yield Desk(app, Sagas(client, ledger, "many"))
+        with point_at(address, namespace, dsn):
+            yield Desk(Sagas(client, ledger, "many"))
 
 
 async def retry_without_workers(desk: Desk) -> set[str]:
@@ -106,7 +72,6 @@ async def retry_without_workers(desk: Desk) -> set[str]:
     }
 
 
-@pytest.mark.release
 async def test_outage_is_found_previewed_and_retried_with_one_step_failing(desk: Desk, world: World) -> None:
     for thing in ("a0", "b0", "a1", "b1", "a2", "b2"):
         world.plan[f"unmake {thing}"] = ["refuse"] * (2 if thing == "a1" else 1)
@@ -155,7 +120,9 @@ async def test_outage_is_found_previewed_and_retried_with_one_step_failing(desk:
         ("list", "--since", "x"),
     ]
     assert [(await desk.run(*words))[0] for words in rejected] == [2] * 4
-    assert await retry_without_workers(desk) == {"unresolved", "not_sent"}
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("rescind.cli._connection._POLLER_RECHECKS", 0)
+        assert await retry_without_workers(desk) == {"unresolved", "not_sent"}
     assert len(world.log) == calls
 
     code, result = await desk.read(*retry, "--yes", "--note", "it is back")
@@ -178,7 +145,6 @@ async def test_outage_is_found_previewed_and_retried_with_one_step_failing(desk:
     assert decisions == [("retry", "anna", "it is back")] * 2
 
 
-@pytest.mark.release
 async def test_every_command_that_unresolved_prints_is_accepted(desk: Desk, world: World) -> None:
     """Each saga is named after the command that is run for it. A leading dash must not make that name an option."""
     tools = dict.fromkeys(("retry", "resolve", "waive"), "make_thing") | dict.fromkeys(

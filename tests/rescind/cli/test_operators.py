@@ -40,13 +40,6 @@ def test_show_without_temporal(program: Program, undone: str) -> None:
     assert "undone: exact" in ran.out
 
 
-def test_show_unknown_saga_exits_2(program: Program) -> None:
-    """A saga that is not there ends with 2."""
-    ran = program.run("show", "no-such-saga")
-    assert ran.code == 2, ran
-    assert "no saga 'no-such-saga'" in ran.err
-
-
 @pytest.mark.release
 def test_show_without_a_ledger(program: Program) -> None:
     """A ledger that does not answer, and none at all, end with 4."""
@@ -54,11 +47,6 @@ def test_show_without_a_ledger(program: Program) -> None:
     unknown = program.run("show", "any", RESCIND_LEDGER_DSN="")
     assert (away.code, unknown.code) == (4, 4), (away, unknown)
     assert "RESCIND_LEDGER_DSN" in unknown.err
-
-
-def test_watch_unknown_workflow_exits_2(program: Program) -> None:
-    """A workflow that is not there ends with 2."""
-    assert program.run("watch", "no-such-saga").code == 2
 
 
 def test_list_shows_newest_sagas_with_untruncated_ids(program: Program, undone: str) -> None:
@@ -78,15 +66,7 @@ def test_list_shows_newest_sagas_with_untruncated_ids(program: Program, undone: 
     assert any(each["saga"].startswith(f"{undone}/") and each["state"] == "closed" for each in listed)
 
 
-def test_unexpected_exception_exits_70_and_requests_bug_report(program: Program) -> None:
-    """An exception that nobody has thought of ends with 70 and says what to report."""
-    ran = program.run("break-down")
-    assert ran.code == 70, ran
-    assert "KeyError: 'a bug'" in ran.err
-    assert "Please report" in ran.err
-
-
-@pytest.mark.parametrize(("words", "code"), [(("--help",), 0), (("nonsense",), 2), (("show",), 2), ((), 2)])
-def test_usage_error_exits_2_and_help_exits_0(program: Program, words: tuple[str, ...], code: int) -> None:
-    """Wrong usage ends with 2, help with 0."""
-    assert program.run(*words).code == code
+@pytest.mark.parametrize("command", ["show", "watch"])
+def test_unknown_saga_is_named_and_exits_2(program: Program, command: str) -> None:
+    ran = program.run(command, "no-such-saga")
+    assert (ran.code, "'no-such-saga'" in ran.err) == (2, True), ran

@@ -1,50 +1,27 @@
-"""The command that checks, shows and runs plans; a process where it runs one, else in this one."""
-
-from __future__ import annotations
+"""The command that checks, shows and runs plans."""
 
 import json
-import os
-import pty
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
-import typer
-from typer.testing import CliRunner, Result
 
-from rescind.cli import ExitCode, Server, Stopped, plan_command
+from rescind.cli import ExitCode
 from tests.rescind.cli.program import Program
-from tests.rescind.toy_world import TOOLS
+from tests.rescind.cli.toy_program import app
+from tests.rescind.planner.conftest import make
+from tests.support.commands import invoke
+from tests.support.forked import CommandResult
 
 
-async def nowhere() -> Server:
-    """Refuses to connect: a plan that is refused or only shown asks no server."""
-    raise AssertionError("the server was asked")
+def run(*words: str) -> CommandResult:
+    """Run the command without a server, which a rejected plan and a dry run do not need."""
+    return invoke(app, "plan", *words, environment={"COLUMNS": "160", "TEMPORAL_ADDRESS": "127.0.0.1:1"})
 
 
-app = typer.Typer()
-plan_command(app, nowhere, lambda: TOOLS, command="toy")
-
-
-@app.callback()
-def program_of_one_command() -> None:
-    """With a callback the command keeps its name."""
-
-
-def run(*words: str) -> Result:
-    return CliRunner().invoke(app, ["plan", *words], env={"COLUMNS": "160"})
-
-
-def refusal(ran: Result) -> str:
-    assert isinstance(ran.exception, Stopped), ran.exception
-    assert ran.exception.code is ExitCode.BAD_INPUT
-    return str(ran.exception)
-
-
-def make(name: str, *needs: str, tool: str = "toy.make_thing") -> dict[str, Any]:
-    return {"id": name, "tool": tool, "arguments": {"world": "toy", "name": name}, "needs": list(needs)}
+def refusal(ran: CommandResult) -> str:
+    assert ran.code == ExitCode.BAD_INPUT, ran
+    return ran.err.rstrip()
 
 
 def written(folder: Path, *steps: dict[str, Any], **more: Any) -> str:
@@ -67,7 +44,7 @@ def test_problems_as_json(tmp_path: Path) -> None:
     """A program gets kind, place, message and remedy of each."""
     ran = run(written(tmp_path, make("a", tool="x.y")), "--json")
     refusal(ran)
-    (problem,) = json.loads(ran.stdout)
+    (problem,) = json.loads(ran.out)
     assert (problem["fault"], problem["place"]) == ("unknown_tool", "/steps/0/tool")
 
 
@@ -80,8 +57,8 @@ def test_dry_run_shows_steps_approvals_and_failure_consequences(tmp_path: Path) 
         make("look", tool="toy.count_things"),
     ]
     ran = run(written(tmp_path, *steps), "--dry-run")
-    assert ran.exception is None, ran.exception
-    lines = [line.strip() for line in ran.stdout.splitlines()]
+    assert ran.code == 0, ran
+    lines = [line.strip() for line in ran.out.splitlines()]
     assert lines.index("Stage 1") < lines.index("a: toy.make_thing world=toy, name=a")
     assert "undo: unmake_thing (unverified)" in lines
     assert "undo: not needed (read-only)" in lines
@@ -96,7 +73,7 @@ def test_dry_run_shows_steps_approvals_and_failure_consequences(tmp_path: Path) 
 def test_json_dry_run_lists_stages_pre_approvals_and_undone_steps(tmp_path: Path) -> None:
     """The same for programs."""
     file = written(tmp_path, make("a"), make("tell", "a", tool="toy.tell_world"))
-    found = json.loads(run(file, "--dry-run", "--json", "--pre-approve", "toy.tell_world").stdout)
+    found = json.loads(run(file, "--dry-run", "--json", "--pre-approve", "toy.tell_world").out)
     assert [(step["step"], step["stage"], step["pre_approved"]) for step in found["steps"]] == [
         ("a", 1, False),
         ("tell", 2, True),
@@ -134,36 +111,23 @@ def test_malformed_or_excessive_plan_file_is_rejected(
 
 def test_plan_exits_0_when_done_and_1_when_undone(program: Program, workflow_id: str, tmp_path: Path) -> None:
     """The command follows it to its end and says by its exit code how it ended."""
-    words = ("--workflow-id", workflow_id, "--task-queue", program.task_queue)
+    words = program.options(workflow_id)
     done = program.run("plan", written(tmp_path, make("a"), make("b", "a")), *words)
     assert (done.code, "done: all steps are applied" in done.out) == (0, True), done
     undone = program.run("plan", written(tmp_path, make("c"), make("refused", "c")), *words, "--again")
     assert (undone.code, "undone: all applied steps" in undone.out) == (1, True), undone
 
 
-@pytest.mark.release
 def test_rerunning_completed_plan_requires_again_or_confirmation(
     program: Program, tmp_path: Path, workflow_id: str
 ) -> None:
     """While it stands it is not run again without a word: 2, `--again`, or a yes on a terminal."""
     file = written(tmp_path, make("again", tool="toy.make_deduplicated"))
-    words = ("plan", file, "--workflow-id", workflow_id, "--task-queue", program.task_queue)
+    words = ("plan", file, *program.options(workflow_id))
     assert program.run(*words).code == 0
     refused = program.run(*words)
     assert refused.code == 2, refused
     assert f"{workflow_id} has already completed" in refused.err
     assert "Nothing was started. To run it again, add --again. To undo it: toy undo" in refused.err
     assert program.run(*words, "--again").code == 0
-    for answer, code in (("n", 2), ("y", 0)):
-        terminal, theirs = pty.openpty()
-        with subprocess.Popen(
-            [sys.executable, *program.command(*words)],
-            env=program.environment,
-            stdin=theirs,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-        ) as asked:
-            os.write(terminal, f"{answer}\n".encode())
-            assert asked.wait(60) == code
-        os.close(terminal)
-        os.close(theirs)
+    assert [program.run(*words, typed=f"{answer}\n").code for answer in "ny"] == [2, 0]

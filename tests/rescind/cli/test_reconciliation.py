@@ -9,8 +9,6 @@ import pytest
 
 from tests.rescind.cli.program import Program
 
-BLIND = ("--plan", json.dumps({"tool": "toy.make_blind"}))
-
 
 def named(program: Program, saga: str) -> dict[str, Any] | None:
     """The saga on the desk."""
@@ -32,7 +30,7 @@ def conflict(program: Program, workflow_id: str) -> str:
 def doubt(program: Program, workflow_id: str) -> str:
     """A saga of which nobody can tell whether its step took effect."""
     thing = f"doubtful-{next(_numbers)}"
-    ran = program.run("make", thing, "--workflow-id", workflow_id, "--task-queue", program.task_queue, *BLIND)
+    ran = program.make(thing, workflow_id=workflow_id, tool="toy.make_blind")
     assert ran.code == 3, ran
     return workflow_id
 

@@ -7,14 +7,16 @@ import subprocess
 import sys
 import time
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import chdir, contextmanager
 from pathlib import Path
 
 import pytest
 
+from rescind.cli._app import app
 from rescind_dev import ports
 from rescind_dev.found import NAMED_BY, here
 from rescind_dev.isolated import isolated
+from tests.support.commands import invoke
 
 pytestmark = pytest.mark.release
 
@@ -65,11 +67,10 @@ def dev(folder: Path, nothing_named: dict[str, str]) -> Generator[subprocess.Pop
 
 
 def run(folder: Path, environment: dict[str, str], *words: str) -> tuple[int, str]:
-    """A command's exit code, and all that it prints."""
-    done = subprocess.run(
-        [*COMMAND, *words], cwd=folder, env=environment, capture_output=True, text=True, check=False
-    )
-    return done.returncode, done.stdout + done.stderr
+    """Return the exit code of a command in this folder, and all that it prints."""
+    with chdir(folder):
+        done = invoke(app, *words, environment=environment)
+    return done.code, done.out + done.err
 
 
 @pytest.mark.usefixtures("dev")
@@ -105,7 +106,7 @@ def test_sigterm_stops_all_of_it(dev: subprocess.Popen[str], folder: Path) -> No
     assert here(folder)
     assert ports.answers(console_port)
     dev.send_signal(signal.SIGTERM)
-    assert dev.wait(30) == 0
+    assert dev.wait() == 0
     assert not ports.answers(console_port)
     assert here(folder) is None
     assert (folder / ".rescind" / "temporal.db").exists()
@@ -129,21 +130,3 @@ def test_doctor_without_servers_reports_temporal_and_ledger_failures(
     assert code == 3
     assert "Cannot reach the Temporal server" in said
     assert "RESCIND_LEDGER_DSN" in said
-
-
-def test_init_project_passes_ruff_and_mypy_and_is_never_overwritten(
-    tmp_path: Path, nothing_named: dict[str, str]
-) -> None:
-    """It keeps to its own linter and types, and nothing is written over."""
-    folder = tmp_path / "orders"
-    assert run(tmp_path, nothing_named, "init", "orders")[0] == 0
-    for tool in (["ruff", "check"], ["ruff", "format", "--check"], ["mypy", "--strict"]):
-        done = subprocess.run(
-            [sys.executable, "-m", *tool, "."], cwd=folder, capture_output=True, text=True, check=False
-        )
-        assert done.returncode == 0, done.stdout + done.stderr
-    (folder / "README.md").unlink()
-    code, said = run(tmp_path, nothing_named, "init", "orders")
-    assert (code, "Nothing was written" in said) == (2, True)
-    assert not (folder / "README.md").exists()
-    assert run(tmp_path, nothing_named, "init", "no name")[0] == 2

@@ -3,28 +3,21 @@
 import json
 
 import pytest
-import typer
-from typer.testing import CliRunner, Result
 
-from rescind.cli import ExitCode, Stopped, tools_command
+from rescind.cli import ExitCode
+from tests.rescind.cli.toy_program import app
 from tests.rescind.toy_world import TOOLS
-
-app = typer.Typer()
-tools_command(app, lambda: TOOLS)
-
-
-@app.callback()
-def program() -> None:
-    """With a callback the command keeps its name."""
+from tests.support.commands import invoke
+from tests.support.forked import CommandResult
 
 
-def run(*words: str) -> Result:
-    return CliRunner().invoke(app, ["tools", *words], env={"COLUMNS": "200"})
+def run(*words: str) -> CommandResult:
+    return invoke(app, "tools", *words, environment={"COLUMNS": "200"})
 
 
 def test_table_shows_class_risk_undo_and_description_of_each_tool() -> None:
     """Each tool with its class, its risk and its undo, and below it what it does and lacks."""
-    lines = run().stdout.splitlines()
+    lines = run().out.splitlines()
     at = next(number for number, line in enumerate(lines) if line.startswith("toy.tell_world"))
     assert lines[at].split(maxsplit=3)[1:] == ["irreversible", "high", "none; needs approval"]
     assert lines[at + 1].strip() == "Say something; it can't be unsaid. Checked before the call."
@@ -38,7 +31,7 @@ def test_table_shows_class_risk_undo_and_description_of_each_tool() -> None:
 
 def test_json_output_lists_named_tools_in_order_with_schemas() -> None:
     """All facts and both schemas, for the tools that are named, in that order."""
-    found = json.loads(run("--json", "toy.tell_world", "toy.make_thing").stdout)
+    found = json.loads(run("--json", "toy.tell_world", "toy.make_thing").out)
     assert [(each["name"], each["class"]) for each in found] == [
         ("toy.tell_world", "irreversible"),
         ("toy.make_thing", "compensatable"),
@@ -53,7 +46,7 @@ def test_json_output_lists_named_tools_in_order_with_schemas() -> None:
 )
 def test_format_option_exports_every_tool_in_host_format(form: str, key: str) -> None:
     """A list of definitions as that kind of host takes them."""
-    found = json.loads(run("--format", form).stdout)
+    found = json.loads(run("--format", form).out)
     assert len(found) == len(TOOLS)
     assert all(key in each for each in found)
 
@@ -61,6 +54,5 @@ def test_format_option_exports_every_tool_in_host_format(form: str, key: str) ->
 def test_unknown_tool_is_rejected_with_nearest_names() -> None:
     """It is bad input, and the nearest names are told."""
     ran = run("toy.make_think")
-    assert isinstance(ran.exception, Stopped)
-    assert ran.exception.code is ExitCode.BAD_INPUT
-    assert "Nearest: toy.make_thing" in str(ran.exception)
+    assert ran.code == ExitCode.BAD_INPUT
+    assert "Nearest: toy.make_thing" in ran.err

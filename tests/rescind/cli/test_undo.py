@@ -1,6 +1,5 @@
 """The command undo: the whole saga, a part of it, twice, and what it would do."""
 
-import json
 import re
 import uuid
 
@@ -46,7 +45,9 @@ def test_two_sagas_of_one_workflow_id(program: Program, workflow_id: str) -> Non
     assert (last.code, "still applied" in last.out) == (0, False), last
 
 
-async def test_of_a_server_that_is_gone(program: Program, workflow_id: str, ledger: Ledger) -> None:
+async def test_saga_of_another_server_is_undone_only_by_its_full_id(
+    program: Program, workflow_id: str, ledger: Ledger
+) -> None:
     """It is marked in the list, and shown; its undo is refused, and names the command that does it on purpose."""
     saga = f"{uuid.uuid4()}/{workflow_id}/{uuid.uuid4()}"
     key = f"{saga.partition('/')[2]}/make_thing#1"
@@ -59,7 +60,7 @@ async def test_of_a_server_that_is_gone(program: Program, workflow_id: str, ledg
         repeat=Repeat.LOOKED_UP,
         digest="digest",
         request=request,
-        ttl=9,
+        ttl=600,
         owner="a run",
     )
     assert isinstance(begun, Go)
@@ -116,19 +117,16 @@ def test_undo_of_unknown_or_omitted_saga_exits_2(program: Program, words: tuple[
     assert program.run("undo", *words).code == 2
 
 
-def test_server_is_away(program: Program) -> None:
+def test_undo_without_temporal_exits_4(program: Program) -> None:
     """Without Temporal nothing is undone: 4."""
     ran = program.run("undo", "any", TEMPORAL_ADDRESS="127.0.0.1:1")
     assert ran.code == 4, ran
 
 
-def test_with_a_point_of_no_return(program: Program, workflow_id: str) -> None:
+def test_undo_with_irreversible_step_exits_3_and_closes_saga(program: Program, workflow_id: str) -> None:
     """It is shown beforehand that it stays; by the command that is known, and it is on nobody's desk."""
-    plan = json.dumps({"tell": workflow_id, "approved": ["toy.tell_world"]})
     assert (
-        program.run(
-            "make", "theta", "--plan", plan, "--workflow-id", workflow_id, "--task-queue", program.task_queue
-        ).code
+        program.make("theta", workflow_id=workflow_id, tell=workflow_id, approved=["toy.tell_world"]).code
         == 0
     )
     ran = program.run("undo", workflow_id, COLUMNS="200")
@@ -139,3 +137,10 @@ def test_with_a_point_of_no_return(program: Program, workflow_id: str) -> None:
     assert workflow_id not in program.run("desk").out
     again = program.run("undo", workflow_id)
     assert (again.code, "the saga is closed" in again.out) == (3, True), again
+
+
+def test_blank_or_overlong_operator_name_exits_2(program: Program, workflow_id: str) -> None:
+    """It is refused with 2 before anything is looked at."""
+    for who in (" ", "a" * 201):
+        ran = program.run("undo", workflow_id, "--who", who)
+        assert (ran.code, "--who must be a name" in ran.err) == (2, True), ran

@@ -5,6 +5,7 @@ import json
 import os
 from typing import Annotated
 
+import pytest
 import typer
 from rich.console import Console
 
@@ -22,10 +23,12 @@ from rescind.cli import (
     run,
     serve,
     start,
+    tools_command,
 )
 from rescind.plans import ExecutePlan
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, Plan
 from tests.rescind.toy_world import TOOLS, WORLDS
+from tests.support.commands import LONG_DEADLINES
 
 COMMAND = "toy"
 
@@ -40,7 +43,7 @@ async def server() -> Server:
 
 app = create_operator_app(server, ledger=ledger, command=COMMAND, help="Make things.")
 
-
+tools_command(app, lambda: TOOLS)
 plan_command(app, server, lambda: TOOLS, command=COMMAND)
 agent_command(app, server, lambda: TOOLS, command=COMMAND)
 
@@ -91,4 +94,6 @@ def break_down() -> None:
 
 
 if __name__ == "__main__":
+    for name, value in LONG_DEADLINES.items():
+        pytest.MonkeyPatch().setattr(name, value)
     run(app)

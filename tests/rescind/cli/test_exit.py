@@ -1,9 +1,10 @@
-"""A program of an application's own, run by `rescind.cli.run`: its exit code, and what its user reads."""
+"""`rescind.cli.run` turns the end of a command or a coroutine into an exit code and a message."""
 
 import pytest
 
 from rescind.cli import ExitCode, Stopped
 from rescind.cli._exit import _run_to_exit_code
+from tests.rescind.cli.program import Program
 
 
 @pytest.mark.parametrize(
@@ -35,3 +36,19 @@ def test_its_own_exit_code() -> None:
         return 1
 
     assert _run_to_exit_code(program()) == 1
+
+
+@pytest.mark.parametrize(
+    ("word", "code", "texts"),
+    [
+        ("--help", 0, ["Usage"]),
+        ("nonsense", 2, ["Usage"]),
+        ("break-down", 70, ["KeyError: 'a bug'", "Please report"]),
+    ],
+)
+def test_process_exits_with_code_of_its_command(
+    unattended: Program, word: str, code: int, texts: list[str]
+) -> None:
+    with unattended.started(word) as process:
+        output, _ = process.communicate()
+    assert (process.returncode, [text for text in texts if text not in output]) == (code, [])
