@@ -1,17 +1,16 @@
 """Input that can't be meant: `order`, `trip`, `provision` and `plan` refuse it before they reach any server."""
 
 import json
-import sys
-from io import BytesIO, TextIOWrapper
+import re
 from pathlib import Path
 from typing import Any
 
 import pytest
-from typer.testing import CliRunner
 
-from rescind.cli import ExitCode, Stopped
+from rescind.cli import ExitCode
 from rescind.tools.money import with_currency
 from starter import app
+from tests.support.commands import invoke
 from workflows.fulfil_order import CustomerOrder
 
 ORDER: dict[str, Any] = {
@@ -34,19 +33,15 @@ def nowhere(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.chdir(tmp_path)
 
 
-def ended(*words: str) -> Stopped:
-    """How a command ends that starts nothing."""
-    ran = CliRunner().invoke(app, words)
-    assert isinstance(ran.exception, Stopped), (ran.exception, ran.output)
-    assert "Nothing was started" in str(ran.exception)
-    return ran.exception
+def ended(code: ExitCode, *words: str, stdin: str = "") -> str:
+    """Return the message of a command that exits with this code and starts nothing."""
+    ran = invoke(app, *words, stdin=stdin)
+    assert (ran.code, bool(re.search("Nothing was (started|sent)", ran.err))) == (code, True), ran
+    return ran.err
 
 
-def refused(*words: str) -> str:
-    """What is said of bad input."""
-    stopped = ended(*words)
-    assert stopped.code is ExitCode.BAD_INPUT, stopped
-    return str(stopped)
+def refused(*words: str, stdin: str = "") -> str:
+    return ended(ExitCode.BAD_INPUT, *words, stdin=stdin)
 
 
 @pytest.mark.parametrize(
@@ -85,7 +80,7 @@ def test_amount_with_currency_uses_its_decimal_places(words: str, amount: int, c
     """It is taken by the currency's own decimals."""
     order = CustomerOrder.model_validate({**ORDER, "amount": words})
     assert (order.amount, order.currency) == (amount, currency)
-    assert ended("order", *OPTIONS, "--amount", words).code is ExitCode.UNREACHABLE
+    ended(ExitCode.UNREACHABLE, "order", *OPTIONS, "--amount", words)
 
 
 def test_amount_in_different_currency_is_rejected() -> None:
@@ -171,7 +166,7 @@ def test_conflicting_or_invalid_options_are_rejected(words: tuple[str, ...], sai
 @pytest.mark.parametrize("where", ["docker", "ecs"])
 def test_capitalized_environment_name_passes_validation(where: str) -> None:
     """What is called after an environment is called as it can be."""
-    assert ended("provision", "--name", "Blue", "--on", where).code is ExitCode.UNREACHABLE
+    ended(ExitCode.UNREACHABLE, "provision", "--name", "Blue", "--on", where)
 
 
 @pytest.mark.parametrize(
@@ -187,18 +182,17 @@ def test_plan_without_step_list_is_rejected_with_specific_error(plan: Any, said:
     assert said in refused("plan", "it.json", "--dry-run")
 
 
-def test_dash_reads_standard_input_and_names_it_in_errors(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dash_reads_standard_input_and_names_it_in_errors() -> None:
     """`-` reads what is piped in, and is named so."""
-    monkeypatch.setattr(sys, "stdin", TextIOWrapper(BytesIO(json.dumps({**ORDER, "amount": 1.5}).encode())))
-    ran = CliRunner().invoke(app, ["order", "--file", "-"], input=json.dumps({**ORDER, "amount": 1.5}))
-    assert "Standard input is invalid:\n  - amount: 1.5 is ambiguous" in str(ran.exception)
+    said = refused("order", "--file", "-", stdin=json.dumps({**ORDER, "amount": 1.5}))
+    assert "Standard input is invalid:\n  - amount: 1.5 is ambiguous" in said
 
 
 def test_unfilled_placeholder_prints_note() -> None:
     """A placeholder that nobody fills in is told of."""
     Path("it.json").write_text(json.dumps({**ORDER, "description": "Your {{ product.name }}"}))
-    ran = CliRunner().invoke(app, ["order", "--file", "it.json"])
-    assert "Note: description contains {{ product.name }}, which is used literally" in ran.stderr
+    said = ended(ExitCode.UNREACHABLE, "order", "--file", "it.json")
+    assert "Note: description contains {{ product.name }}, which is used literally" in said
 
 
 @pytest.mark.parametrize(
@@ -211,8 +205,31 @@ def test_unfilled_placeholder_prints_note() -> None:
 )
 def test_invalid_confirm_result_is_rejected_before_sending(result: str, said: str) -> None:
     """It is read as strictly, and nothing is sent."""
-    ran = CliRunner().invoke(app, ["confirm", "trip-1", "book_room#1", "--result", result])
-    assert isinstance(ran.exception, Stopped), ran.exception
-    assert ran.exception.code is ExitCode.BAD_INPUT
-    assert said in str(ran.exception)
-    assert "Nothing was sent" in str(ran.exception)
+    assert said in refused("confirm", "trip-1", "book_room#1", "--result", result)
+
+
+@pytest.mark.parametrize(
+    ("words", "problems"),
+    [
+        (("provision",), ["--name"]),
+        (("provision", "--name", "Not a name"), ["branch.branch", "bucket.bucket"]),
+        (("provision", "--file", "it.yaml"), ["bucket.size: unknown field", "bucket.bucket: ", "branch: "]),
+        (
+            ("order", "--order", "A B", "--amount", "0"),
+            ["order: ", "amount: ", "customer is missing", "email is missing"],
+        ),
+        (
+            ("trip", "--trip", "t", "--day", "tomorrow"),
+            ["email is missing", "flight.flight is missing", "flight.day: "],
+        ),
+    ],
+)
+def test_every_problem_of_the_input_is_listed(words: tuple[str, ...], problems: list[str]) -> None:
+    Path("it.yaml").write_text("bucket: {bucket: A B, size: 3}\nbranch: null")
+    ran = invoke(app, *words)
+    assert (ran.code, [problem for problem in problems if problem not in ran.err]) == (ExitCode.BAD_INPUT, [])
+
+
+@pytest.mark.parametrize("command", ["provision", "order", "trip"])
+def test_again_may_be_combined_with_a_file_and_a_missing_one_is_named(command: str) -> None:
+    assert "missing.yaml" in refused(command, "--file", "missing.yaml", "--again")

@@ -4,62 +4,46 @@ import json
 import signal
 import uuid
 from pathlib import Path
+from typing import Any
 
+import psycopg
 import pytest
 import yaml
 
 from embedded import Description, isolated
 from embedded.world import difference
+from embedded.world._aws import s3_client
 from rescind import SagaReport
+from tests.rescind.tools.fake_providers import FakeProviders, new_address
 from tests.support.application import Application
-from tests.support.forked import read_until
+from tests.support.forked import ROOT, CommandResult, read_until
+from tests.workflows.business import new_environment
+from tests.workflows.conftest import sandbox
+
+__all__ = ["sandbox"]
 
 
 @pytest.fixture
 def name() -> str:
-    """The name of an environment that nothing else has."""
+    """The name of an environment, order or trip that nothing else has."""
     return f"s-{uuid.uuid4().hex[:8]}"
 
 
-def wanted(name: str) -> dict[str, object]:
-    """A whole input."""
-    return {
-        "branch": {"remote": "app", "branch": f"env/{name}"},
-        "bucket": {"bucket": name},
-        "migrate": {
-            "database": "app",
-            "name": name,
-            "up": f'CREATE TABLE "{name}" ()',
-            "down": f'DROP TABLE "{name}"',
-        },
-        "service": {"cluster": "default", "service": name, "image": "web:1"},
-        "notification": {"webhook": "ops", "text": f"{name} is there"},
-        "pre_approved": ["chat.notify"],
-    }
-
-
 @pytest.mark.release
-def test_provision_with_name_only_succeeds(application: Application, name: str) -> None:
-    """With a name alone everything is made, the steps are shown, and the code is 0."""
-    ran = application.provision("--name", name)
-    assert ran.code == 0, ran
-    assert "done: all steps are applied" in ran.out
-    assert f"env-{name}" in application.world().buckets
-
-
-@pytest.mark.release
-@pytest.mark.parametrize("kind", ["json", "yaml"])
-def test_provision_reads_input_from_json_or_yaml_file(
-    application: Application, name: str, kind: str, tmp_path: Path
+@pytest.mark.parametrize(
+    ("kind", "dump"), [("json", json.dumps), ("yaml", yaml.safe_dump)], ids=["json", "yaml"]
+)
+def test_provision_reads_input_from_file(
+    application: Application, name: str, kind: str, dump: Any, tmp_path: Path
 ) -> None:
-    """The whole input may come from a JSON or a YAML file."""
     file = tmp_path / f"{name}.{kind}"
-    file.write_text(json.dumps(wanted(name)) if kind == "json" else yaml.safe_dump(wanted(name)))
+    file.write_text(dump(new_environment(bucket={"bucket": name})))
     ran = application.provision("--file", str(file))
     assert ran.code == 0, ran
     assert name in application.world().buckets
 
 
+@pytest.mark.release
 def test_provision_rejected_at_last_step_is_undone_and_exits_1(application: Application, name: str) -> None:
     """A refusal at the last step ends with 1; error and restorations are printed, and the ledger has the same."""
     before = application.world()
@@ -69,9 +53,7 @@ def test_provision_rejected_at_last_step_is_undone_and_exits_1(application: Appl
     assert (
         ran.out.count("undone: exact") >= 3
     )  # in the table in the end; the lines before it may leave states out
-    report = SagaReport.model_validate_json(
-        application.run("starter.py", "show", f"provision-{name}", "--json").out
-    )
+    report = SagaReport.model_validate_json(application.starter("show", f"provision-{name}", "--json").out)
     assert report.failed_at == "notify#1"
     assert difference(before, application.world()) == []
 
@@ -90,68 +72,38 @@ def test_provision_with_failed_undo_names_step_and_exits_3(application: Applicat
     assert f"public.{table}" in application.world().databases["app"].relations
 
 
-@pytest.mark.parametrize(
-    ("words", "said"),
-    [
-        (("--name", "Not a name"), ["branch.branch", "bucket.bucket"]),
-        (("--file", "/no/such/file.yaml"), ["cannot read the input"]),
-        ((), ["--name"]),
-    ],
-    ids=["name", "file", "nothing"],
-)
-def test_invalid_options_exit_2_and_list_every_problem(
-    application: Application, words: tuple[str, ...], said: list[str]
-) -> None:
-    """Bad input ends with 2, names every problem, and starts nothing."""
-    ran = application.provision(*words)
-    assert ran.code == 2, ran
-    assert [word for word in said if word not in ran.err] == []
-
-
-def test_invalid_file_exits_2_and_lists_every_problem(
-    application: Application, name: str, tmp_path: Path
-) -> None:
-    """Every problem of a file is named in plain words."""
-    file = tmp_path / "bad.yaml"
-    file.write_text(yaml.safe_dump({**wanted(name), "bucket": {"bucket": "A B", "size": 3}, "branch": None}))
-    ran = application.provision("--file", str(file))
-    assert ran.code == 2, ran
-    for said in ("bucket.size: unknown field", "bucket.bucket: ", "branch: ", "Nothing was started"):
-        assert said in ran.err
-
-
-@pytest.mark.release
-def test_unapproved_step_prints_approve_command_and_runs_once_approved(
+def test_interrupted_starter_leaves_saga_that_worker_commits_once_approved(
     application: Application, name: str
 ) -> None:
-    """The last step waits for a person, the way to approve it is said, and approved it is done."""
+    """Both programs are processes here, and the commands that the starter prints work."""
     words = ("provision", "--name", name, "--on", "ecs", "--task-queue", application.task_queue)
-    with application.started("starter.py", *words) as running:
-        assert running.stdout is not None
-        said = next(line for line in running.stdout if "waits for approval until" in line)
-        command = f"approve provision-{name} --step notify#1"
-        assert f"python starter.py {command}" in said
-        assert f"provision-{name}" in application.run("starter.py", "approvals").out
-        approved = application.run("starter.py", *command.split())
-        assert approved.code == 0, approved
-        assert "done: all steps are applied" in running.stdout.read()
-        assert running.wait(30) == 0
-
-
-def test_provision_without_worker_exits_4_and_starts_nothing(
-    idle_application: Application, name: str
-) -> None:
-    """On a queue without a worker it ends with 4, and nothing was started."""
-    ran = idle_application.provision("--name", name)
-    assert ran.code == 4, ran
-    assert "Nothing was started" in ran.err
+    approve, watch = f"approve provision-{name} --step notify#1", f"watch provision-{name}"
+    with application.started("starter.py", *words) as starter:
+        read_until(starter, f"python starter.py {approve}")
+        starter.send_signal(signal.SIGINT)
+        said, _ = starter.communicate()
+    assert (starter.returncode, f"python starter.py {watch}" in said) == (130, True), said
+    for command in (approve, watch):
+        ran = application.run("starter.py", *command.split())
+        assert ran.code == 0, ran
+    assert f"env-{name}" in application.world().buckets
 
 
 @pytest.mark.release
 def test_finds_stand_ins(application: Application, stack: Description, name: str) -> None:
     """With an environment that names no server it uses the stand-ins that run in the folder, and says so."""
-    bare = Application(isolated(application.environment, stack.directory), application.task_queue)
-    ran = bare.provision("--name", name, RESCIND_DIRECTORY=str(stack.directory))
+    bare = Application(isolated(application.environment, stack.directory))
+    words = (
+        "--name",
+        name,
+        "--pre-approve",
+        "chat.notify",
+        "--on",
+        "ecs",
+        "--task-queue",
+        application.task_queue,
+    )
+    ran = bare.run("starter.py", "provision", *words, RESCIND_DIRECTORY=str(stack.directory))
     assert ran.code == 0, ran
     assert f"Temporal: {stack.services['temporal'].address}" in ran.err
     assert f"local services in {stack.directory}" in ran.err
@@ -159,15 +111,122 @@ def test_finds_stand_ins(application: Application, stack: Description, name: str
 
 
 @pytest.mark.release
-def test_ctrl_c_exits_130_and_saga_continues(application: Application, name: str) -> None:
-    """Ctrl-C ends with 130 and says how to watch the saga, which goes on."""
-    up = f'CREATE TABLE "{name}" AS SELECT 1 AS one FROM pg_sleep(3)'
-    words = ("--name", name, "--up", up, "--down", f'DROP TABLE "{name}"', "--pre-approve", "chat.notify")
-    queue = ("--on", "ecs", "--task-queue", application.task_queue)
-    with application.started("starter.py", "provision", *words, *queue) as starter:
-        read_until(starter, "migrate#1")
-        starter.send_signal(signal.SIGINT)
-        said, _ = starter.communicate(timeout=60)
-    assert starter.returncode == 130, said
-    assert f"python starter.py watch provision-{name}" in said
-    assert application.run("starter.py", "watch", f"provision-{name}").code == 0
+@pytest.mark.usefixtures("sandbox")
+def test_non_empty_bucket_alerts_and_retry_deletes_it_once_emptied(
+    application: Application, name: str
+) -> None:
+    """The bucket is not deleted and operations are alerted; once the file is gone, a retry takes the bucket away."""
+    bucket, saga = f"env-{name}", f"provision-{name}"
+    s3 = s3_client(application.environment["RESCIND_S3_ENDPOINT"])
+    words = ("provision", "--name", name, "--on", "ecs", "--task-queue", application.task_queue)
+    with application.started("starter.py", *words) as starter:
+        read_until(starter, "waits for approval until")
+        s3.put_object(Bucket=bucket, Key="notes.txt", Body=b"ours")
+        assert application.starter("reject", saga, "--note", "not today").code == 0
+        said, _ = starter.communicate()
+    assert starter.returncode == 3, said
+    desk = application.starter("unresolved", "--limit", "500").out
+    assert saga in desk
+    assert "conflict" in desk
+    retried = application.starter("retry", saga, "create_bucket#1")
+    assert retried.code == 3, retried
+    assert "notes.txt" in retried.out
+    s3.delete_object(Bucket=bucket, Key="notes.txt")
+    retried = application.starter("retry", saga, "create_bucket#1", "--who", "anna")
+    assert retried.code == 0, retried
+    assert "undone: all applied steps were rolled back" in application.starter("show", saga).out
+    world = application.world()
+    assert bucket not in world.buckets
+    told = [str(message.body.get("text")) for message in world.messages]
+    alerts = [text for text in told if f"{saga} needs an operator" in text]
+    assert len(alerts) == 1
+    assert "notes.txt" in alerts[0]
+
+
+@pytest.mark.release
+def test_plan_command_runs_example_plan(application: Application, name: str, tmp_path: Path) -> None:
+    file = tmp_path / f"{name}.yaml"
+    file.write_text((ROOT / "plans/environment.yaml").read_text().replace("blue", name))
+    ran = application.starter(
+        "plan", str(file), "--pre-approve", "chat.notify", "--task-queue", application.task_queue
+    )
+    assert ran.code == 0, ran
+    assert f"env-{name}" in application.world().buckets
+
+
+@pytest.mark.release
+async def test_order_options_confirm_order_with_one_mail(
+    application: Application, sandbox: FakeProviders
+) -> None:
+    order, customer, email = await sandbox.new_order(), await sandbox.new_customer(), new_address()
+    words = ("--order", order, "--customer", customer, "--amount", "4200", "--email", email)
+    ran = application.starter("order", *words, "--task-queue", application.task_queue)
+    assert ran.code == 0, ran
+    assert (await sandbox.order(order))["status"] == "confirmed"
+    assert len(await sandbox.mails(email)) == 1
+
+
+def trip(application: Application, name: str, *words: str) -> CommandResult:
+    """Book a trip with a flight."""
+    flight = (
+        "--flight",
+        "LH123",
+        "--day",
+        "2027-01-10",
+        "--traveller",
+        name,
+        "--email",
+        f"{name}@example.com",
+    )
+    return application.starter(
+        "trip", "--trip", name, *flight, *words, "--task-queue", application.task_queue
+    )
+
+
+@pytest.mark.release
+async def test_trip_books_flight_and_two_rooms_and_exits_0(
+    application: Application, sandbox: FakeProviders, name: str
+) -> None:
+    """Flight and two rooms are booked."""
+    ran = trip(application, name, "--hotel", "Grand", "--hotel", "Plaza", "--nights", "2")
+    assert ran.code == 0, ran
+    assert len(await sandbox.list_active_bookings("flights", name)) == 1
+    rooms = await sandbox.list_active_bookings("hotels", name)
+    assert {room["hotel"] for room in rooms} == {"Grand", "Plaza"}
+
+
+@pytest.mark.release
+async def test_trip_with_hotel_in_doubt_names_booking_and_exits_3(
+    application: Application, sandbox: FakeProviders, name: str
+) -> None:
+    """The message names the hotel, the guest, the key and the system to look in; the flight is given back."""
+    await sandbox.inject_fault("blind.book", "drop_after", contains=name)
+    ran = trip(application, name, "--blind-hotel", "Grand")
+    assert ran.code == 3, ran
+    said = "".join(ran.out.split())
+    for word in ("NOTFULLYUNDONE", "lookinhotels", "Grand", name, "rsc-"):
+        assert word in said
+    assert await sandbox.list_active_bookings("flights", name) == []
+
+
+@pytest.mark.release
+async def test_recovery_by_lookup_is_in_table_report_and_journal(
+    application: Application, sandbox: FakeProviders, name: str
+) -> None:
+    """A room whose booking was never confirmed is found by its key; table, report and journal say that it was."""
+    await sandbox.inject_fault("hotels.book", "drop_after", calls=None, contains=name)
+    ran = trip(application, name, "--hotel", "Grand")
+    assert ran.code == 0, ran
+    shown = application.starter("show", f"trip-{name}", "--json")
+    report = SagaReport.model_validate_json(shown.out)
+    assert [step.recovered_by_lookup for step in report.steps] == [False, True, False]
+    table = application.starter("show", f"trip-{name}")
+    assert "recovered by lookup" in " ".join((ran.out + table.out).split())
+    with psycopg.connect(application.environment["RESCIND_LEDGER_ADMIN_DSN"]) as connection:
+        found = connection.execute(
+            "select h.event, e.tool, e.state from rescind.history as h join rescind.effects as e "
+            "on (e.saga, e.key) = (h.saga, h.body ->> 'key') "
+            "where h.saga like %s and h.recovered_by_lookup and e.recovered_by_lookup",
+            (f"%/trip-{name}/%",),
+        ).fetchall()
+    assert found == [("finish", "hotels.book", "applied")]

@@ -1,10 +1,13 @@
 """worker.py as people use it: how it starts, how it stops, and what it says when it can't."""
 
+import json
 import signal
 import subprocess
+import time
 import uuid
 from pathlib import Path
 
+import psycopg
 import pytest
 
 from embedded import Description, isolated, running
@@ -14,20 +17,23 @@ from tests.support.forked import read_until
 pytestmark = pytest.mark.release
 
 
+WAIT_AT_GATE = """
+create function wait_at_gate() returns int language plpgsql as $$
+begin
+    while not pg_try_advisory_xact_lock_shared(17) loop perform pg_sleep(0.05); end loop;
+    return 1;
+end $$
+"""
+
+
 def test_sigterm_finishes_the_step(idle_application: Application) -> None:
     """SIGTERM in mid-step lets the step finish: one attempt, exit code 0, and the next worker goes on after it."""
-    one = Application(idle_application.environment)
-    name = f"w-{uuid.uuid4().hex[:8]}"
-    slow = (
-        "--up",
-        f'CREATE TABLE "{name}" AS SELECT 1 AS one FROM pg_sleep(3)',
-        "--down",
-        f'DROP TABLE "{name}"',
-    )
+    one, name = Application(idle_application.environment), f"w-{uuid.uuid4().hex[:8]}"
+    held = ("--up", f'CREATE TABLE "{name}" AS SELECT wait_at_gate()', "--down", f'DROP TABLE "{name}"')
     words = (
         "--name",
         name,
-        *slow,
+        *held,
         "--pre-approve",
         "chat.notify",
         "--on",
@@ -35,15 +41,20 @@ def test_sigterm_finishes_the_step(idle_application: Application) -> None:
         "--task-queue",
         one.task_queue,
     )
-    with one.worker() as worker, one.started("starter.py", "provision", *words) as starter:
-        read_until(starter, "migrate#1")
-        worker.send_signal(signal.SIGTERM)
-        said, _ = worker.communicate(timeout=60)
-        assert worker.returncode == 0, said
-        assert "Finishing the running steps" in said
-        assert "WARNING" not in said
-        with one.worker():
-            rest, _ = starter.communicate(timeout=90)
+    with psycopg.connect(json.loads(one.environment["RESCIND_DATABASES"])["app"], autocommit=True) as gate:
+        gate.execute(WAIT_AT_GATE)
+        gate.execute("select pg_advisory_lock(17)")
+        with one.worker() as worker, one.started("starter.py", "provision", *words) as starter:
+            while not gate.execute("select from pg_stat_activity where wait_event = 'PgSleep'").rowcount:
+                assert starter.poll() is None, starter.communicate()
+                time.sleep(0.05)
+            worker.send_signal(signal.SIGTERM)
+            read_until(worker, "Finishing the running steps")
+            gate.execute("select pg_advisory_unlock(17)")
+            said, _ = worker.communicate()
+            assert (worker.returncode, "WARNING" in said) == (0, False), said
+            with one.worker():
+                rest, _ = starter.communicate()
     assert starter.returncode == 0, rest
     assert "attempt 2" not in rest
 
@@ -59,7 +70,7 @@ def test_idle_worker_exits_130_on_ctrl_c(idle_application: Application) -> None:
 def test_second_worker_finds_the_stand_ins(idle_application: Application, stack: Description) -> None:
     """Where the environment names no server, the running stand-ins are used, and it says which.
 
-    It is a fresh worker with the sandbox, the whole workflow package and all tools: it starts (scenario 30).
+    It is a fresh worker with the sandbox, the whole workflow package and all tools: it starts.
     """
     bare = Application(isolated(idle_application.environment, stack.directory))
     with bare.started("worker.py", "--directory", str(stack.directory)) as worker:

@@ -1,5 +1,10 @@
-"""The earliest tier of the tests in this folder."""
+"""The example application in the test's process."""
 
 import pytest
+
+from tests.support.commands import long_deadlines
+from tests.workflows.conftest import business, client, sandbox
+
+__all__ = ["business", "client", "long_deadlines", "sandbox"]
 
 pytestmark = pytest.mark.ci

@@ -1,4 +1,4 @@
-"""The example plans, run by the application's own worker: the same outcome as the workflows written by hand."""
+"""The example plans, run with the application's own tools: the same outcome as the workflows written by hand."""
 
 from __future__ import annotations
 
@@ -11,9 +11,8 @@ import psycopg
 import pytest
 import yaml
 from psycopg import sql
-from temporalio.client import Client, WorkflowFailureError
+from temporalio.client import Client
 from temporalio.contrib.pydantic import pydantic_data_converter
-from temporalio.exceptions import ApplicationError
 
 from activities.catalogue import CATALOGUE
 from command_line.starter_app import CONFORMANCE_REPORTS
@@ -29,10 +28,11 @@ from rescind.plans import (
     load_grade_lookup,
     preview,
 )
-from tests.rescind.sagas import until
-from tests.rescind.tools.fake_providers import connect_fake_providers, new_address
+from tests.rescind.sagas import Handle, until
+from tests.rescind.tools.fake_providers import FakeProviders
 from tests.support.application import Application
 from tests.support.forked import ROOT
+from tests.workflows.business import Business, new_order, report_of
 from workflows.fulfil_order import CustomerOrder, FulfilOrder
 
 EXAMPLES = sorted((ROOT / "plans").glob("*.yaml"))
@@ -40,15 +40,8 @@ FAILURES: dict[str, dict[str, Any]] = {
     "branch": {"from_ref": "no-such-ref"},
     "schema": {"up": "DROP TABLE nowhere", "down": "SELECT 1"},
     "program": {"cluster": "nowhere"},
-    "announce": {"webhook": "revoked"},
+    "announce": {"webhook": "unknown"},
 }
-
-
-@pytest.fixture(scope="module")
-async def client(application: Application) -> Client:
-    """A client of the dev server."""
-    address = application.environment["TEMPORAL_ADDRESS"]
-    return await Client.connect(address, data_converter=pydantic_data_converter)
 
 
 def example(name: str, instead: dict[str, str]) -> dict[str, Any]:
@@ -66,11 +59,21 @@ def step(plan: dict[str, Any], name: str) -> dict[str, Any]:
     return found
 
 
-async def run(client: Client, application: Application, plan: dict[str, Any]) -> Any:
-    order = ExecutePlanInput(plan=Plan.model_validate(plan), pre_approved=["chat.notify"])
-    return await client.execute_workflow(
-        ExecutePlan.run, order, id=f"plan-{uuid.uuid4()}", task_queue=application.task_queue
+async def start(business: Business, plan: dict[str, Any], *pre_approved: str) -> Handle:
+    return await business.start(
+        ExecutePlan.run, ExecutePlanInput(plan=Plan.model_validate(plan), pre_approved=list(pre_approved))
     )
+
+
+async def run(business: Business, plan: dict[str, Any]) -> Any:
+    return await (await start(business, plan, "chat.notify")).result()
+
+
+async def failing(business: Business, plan: dict[str, Any]) -> SagaReport:
+    """Run a plan that fails and is undone."""
+    report = report_of(await business.failed(await start(business, plan, "chat.notify")))
+    assert report.outcome is Outcome.UNDONE
+    return report
 
 
 @pytest.mark.parametrize("file", EXAMPLES, ids=lambda file: file.stem)
@@ -107,11 +110,11 @@ def test_mail_left_on_undo_runs_last_unless_needed_earlier() -> None:
 
 
 @pytest.mark.release
-async def test_environment_plan_provisions_all_five_systems(client: Client, application: Application) -> None:
+async def test_environment_plan_provisions_all_five_systems(business: Business) -> None:
     """All five systems have what the plan says, and the chat is told the commit."""
     name = f"e-{uuid.uuid4().hex[:8]}"
-    done = await run(client, application, example("environment", {"blue": name}))
-    world = application.world()
+    done = await run(business, example("environment", {"blue": name}))
+    world = business.world()
     assert world.git["app"][f"refs/heads/env/{name}"] == done.steps["branch"].result["commit"]
     assert f"env-{name}" in world.buckets
     assert f"public.{name}_settings" in world.databases["app"].relations
@@ -122,20 +125,18 @@ async def test_environment_plan_provisions_all_five_systems(client: Client, appl
 
 @pytest.mark.release
 @pytest.mark.parametrize("at", FAILURES)
-async def test_environment_plan_failure_at_any_step_restores_state(
-    at: str, client: Client, application: Application
-) -> None:
+async def test_environment_plan_failure_at_any_step_restores_state(at: str, business: Business) -> None:
     """A refusal at any step leaves the world, value by value, as it was; those beside it are undone, too."""
     plan = example("environment", {"blue": f"e-{uuid.uuid4().hex[:8]}"})
     step(plan, at)["arguments"] |= FAILURES[at]
-    before = application.world()
-    report = await failing(client, application, plan)
+    before = business.world()
+    report = await failing(business, plan)
     assert report.failed_at == f"{at}#1"
-    assert difference(before, application.world()) == []
+    assert difference(before, business.world()) == []
 
 
 @pytest.mark.release
-async def test_emptied_while_people_thought(client: Client, application: Application) -> None:
+async def test_account_emptied_during_approval_sends_no_transfer(business: Business) -> None:
     """Two people approve a transfer, the account is emptied meanwhile: nothing is sent to the bank, all is undone."""
     name = uuid.uuid4().hex[:16]
     digits = 98 - int("".join(str(int(each, 36)) for each in f"{name}DE00")) % 97
@@ -145,136 +146,55 @@ async def test_emptied_while_people_thought(client: Client, application: Applica
         {"id": "bucket", "tool": "s3.create_bucket", "arguments": {"bucket": f"b-{name}"}},
         {"id": "rent", "tool": "payments.transfer", "needs": ["bucket"], "arguments": pay},
     ]
-    before = application.world()
-    running = await client.start_workflow(
-        ExecutePlan.run,
-        ExecutePlanInput(plan=Plan.model_validate({"steps": steps})),
-        id=f"plan-{name}",
-        task_queue=application.task_queue,
-    )
-    await until(lambda: waits(application, running.id))
-    assert application.run("starter.py", "approve", running.id, "--who", "anna").code == 0
-    async with connect_fake_providers(application.environment) as sandbox:
-        sent = await sandbox.calls("payments.transfer")
-        await sandbox.mark_sold_out("payments", source)
-        assert application.run("starter.py", "approve", running.id, "--who", "ben").code == 0
-        with pytest.raises(WorkflowFailureError) as failed:
-            await running.result()
-        assert await sandbox.calls("payments.transfer") == sent
-    assert isinstance(failed.value.cause, ApplicationError)
-    report = SagaReport.model_validate(failed.value.cause.details[0])
+    before = business.world()
+    running, sent = await start(business, {"steps": steps}), await business.sandbox.calls("payments.transfer")
+    await business.decide(running, "approve", "--who", "anna")
+    await business.sandbox.mark_sold_out("payments", source)
+    await business.decide(running, "approve", "--who", "ben")
+    report = report_of(await business.failed(running))
+    assert await business.sandbox.calls("payments.transfer") == sent
     assert report.failed_at == "rent#1"
     assert f"{source} now has less than 42.00 EUR (from the precondition check" in str(report.error)
-    assert difference(before, application.world()) == []
+    assert difference(before, business.world()) == []
+
+
+def order_plan(order: CustomerOrder) -> dict[str, Any]:
+    return example(
+        "order", {"order-1001": order.order, "cus_1001": order.customer, "ada@example.com": order.email}
+    )
 
 
 @pytest.mark.release
-async def test_announced_too_early(client: Client, application: Application) -> None:
-    """A person approves the word to the team, then the deployment fails: all else is undone, operations are alerted."""
-    name = f"e-{uuid.uuid4().hex[:8]}"
-    plan = example("environment", {"blue": name})
-    step(plan, "program")["needs"].append("announce")
-    step(plan, "program")["arguments"]["cluster"] = "nowhere"
-    before = application.world()
-    running = await client.start_workflow(
-        ExecutePlan.run,
-        ExecutePlanInput(plan=Plan.model_validate(plan)),
-        id=f"plan-{name}",
-        task_queue=application.task_queue,
-    )
-    await until(lambda: waits(application, running.id))
-    approved = application.run(
-        "starter.py", "approve", running.id, "--who", "anna", "--note", "they wait for it"
-    )
-    assert approved.code == 0, approved
-    assert "announce#1 is approved by anna: they wait for it" in approved.out
-    with pytest.raises(WorkflowFailureError) as failed:
-        await running.result()
-    assert isinstance(failed.value.cause, ApplicationError)
-    assert failed.value.cause.type == "UndoIncomplete"
-    after = application.world()
-    assert [each.text for each in after.messages if f"{name} is ready" in each.text] != []
-    assert (after.git, after.buckets, after.clusters) == (before.git, before.buckets, before.clusters)
-    assert after.databases == before.databases
-    alert = f"CRITICAL: Provision the environment {name}"
-
-    async def told() -> bool:
-        async with connect_fake_providers(application.environment) as sandbox:
-            chat = [str(each["body"]["text"]) for each in await sandbox.get("/messages")]
-            mails = [str(each) for each in await sandbox.get("/mails")]
-        return any(alert in each for each in chat) and any(alert in each for each in mails)
-
-    await until(told)
-    assert running.id in application.run("starter.py", "unresolved", "--limit", "500").out
-
-
-async def waits(application: Application, workflow_id: str) -> bool:
-    """Whether a saga waits for approval."""
-    found = json.loads(application.run("starter.py", "approvals", "--json").out)
-    return any(each["workflow"] == workflow_id for each in found)
-
-
-@pytest.mark.release
-async def test_order_plan_has_same_outcome_as_order_workflow(
-    client: Client, application: Application
-) -> None:
+async def test_order_plan_has_same_outcome_as_order_workflow(business: Business) -> None:
     """The plan and the workflow leave the same: the order's status, an open invoice, and the mail word for word."""
-    address, other = new_address(), new_address()
-    async with connect_fake_providers(application.environment) as sandbox:
-        order, customer = await sandbox.new_order("pending"), await sandbox.new_customer()
-        by_hand, by_hand_customer = await sandbox.new_order("pending"), await sandbox.new_customer()
-        names = {"order-1001": order, "cus_1001": customer, "ada@example.com": address}
-        await run(client, application, example("order", names))
-        wanted = CustomerOrder(
-            order=by_hand, customer=by_hand_customer, email=other, amount=4200, description="A book"
-        )
-        await client.execute_workflow(
-            FulfilOrder.run,
-            wanted,
-            id=f"order-{uuid.uuid4()}",
-            task_queue=application.task_queue,
-        )
-        assert (
-            (await sandbox.order(order))["status"] == (await sandbox.order(by_hand))["status"] == "confirmed"
-        )
-        (planned,) = await sandbox.invoices(customer)
-        (written,) = await sandbox.invoices(by_hand_customer)
-        assert (planned.status, planned.amount_due) == (written.status, written.amount_due) == ("open", 4200)
-        (mail,) = await sandbox.mails(address)
-        (model,) = await sandbox.mails(other)
-    text = model["text"].replace(by_hand, order).replace(str(written.number), str(planned.number))
-    assert mail["text"] == text
+    sandbox, texts = business.sandbox, []
+    planned, written = await new_order(sandbox), await new_order(sandbox)
+    await run(business, order_plan(planned))
+    await business.run(FulfilOrder.run, written)
+    for order in (planned, written):
+        assert (await sandbox.order(order.order))["status"] == "confirmed"
+        (invoice,), (mail,) = await sandbox.invoices(order.customer), await sandbox.mails(order.email)
+        assert (invoice.status, invoice.amount_due) == ("open", 4200)
+        texts.append(mail["text"].replace(order.order, "ORDER").replace(str(invoice.number), "INVOICE"))
+    assert texts[0] == texts[1]
 
 
 @pytest.mark.release
-async def test_order_plan_with_rejected_mail_undoes_status_and_invoice(
-    client: Client, application: Application
-) -> None:
-    """Status and invoice are taken back as the workflow does."""
-    address = new_address()
-    async with connect_fake_providers(application.environment) as sandbox:
-        order, customer = await sandbox.new_order("on_hold"), await sandbox.new_customer()
-        before = await sandbox.order(order)
-        await sandbox.inject_fault("mail.rcpt", "refuse", calls=None, contains=address)
-        names = {"order-1001": order, "cus_1001": customer, "ada@example.com": address}
-        with pytest.raises(WorkflowFailureError):
-            await run(client, application, example("order", names))
-        assert await sandbox.order(order) == before
-        assert [each.status for each in await sandbox.invoices(customer)] == ["void"]
-
-
-def machine(name: str) -> dict[str, Any]:
-    return example("machine", {"build-1": name})
+async def test_order_plan_with_rejected_mail_undoes_status_and_invoice(business: Business) -> None:
+    order = await new_order(business.sandbox)
+    before = await business.sandbox.order(order.order)
+    await business.sandbox.inject_fault("mail.rcpt", "refuse", contains=order.email)
+    await failing(business, order_plan(order))
+    assert await business.sandbox.order(order.order) == before
+    assert [each.status for each in await business.sandbox.invoices(order.customer)] == ["void"]
 
 
 @pytest.mark.release
-async def test_machine_plan_launches_machine_and_writes_file(
-    client: Client, application: Application
-) -> None:
+async def test_machine_plan_launches_machine_and_writes_file(business: Business) -> None:
     """It runs, and the file says which machine and which commit."""
     name = f"m-{uuid.uuid4().hex[:8]}"
-    done = await run(client, application, machine(name))
-    world = application.world()
+    done = await run(business, example("machine", {"build-1": name}))
+    world = business.world()
     found = world.machines[done.steps["machine"].result["instance"]]
     assert (found.state, found.tags["Name"]) == ("running", name)
     assert f"app/{name}.txt" in world.files
@@ -283,55 +203,64 @@ async def test_machine_plan_launches_machine_and_writes_file(
 @pytest.mark.release
 @pytest.mark.parametrize("unreadable", [{"branch": "no-such-branch"}, {"remote": "no-such-remote"}])
 async def test_machine_plan_with_unreadable_repository_undoes_launch(
-    unreadable: dict[str, str], client: Client, application: Application
+    unreadable: dict[str, str], business: Business
 ) -> None:
     """Afterwards no machine runs that was not there before."""
-    plan = machine(f"m-{uuid.uuid4().hex[:8]}")
+    plan = example("machine", {"build-1": f"m-{uuid.uuid4().hex[:8]}"})
     step(plan, "repository")["arguments"] |= unreadable
-    before = application.world()
-    report = await failing(client, application, plan)
+    before = business.world()
+    report = await failing(business, plan)
     assert report.failed_at == "repository"
     assert [each.tool for each in report.steps] == ["vm.launch"]
-    assert difference(before, application.world()) == []
+    assert difference(before, business.world()) == []
 
 
 @pytest.mark.release
-async def test_rename_plan_with_unhealthy_service_restores_table(
-    client: Client, application: Application
-) -> None:
+async def test_rename_plan_with_unhealthy_service_restores_table(business: Business) -> None:
     """Afterwards the table has its old name and its rows, and no service is left."""
     name = f"r-{uuid.uuid4().hex[:8]}"
     old, new = f"{name}-orders", f"{name}-purchases"
     plan = example("rename", {"table: orders": f"table: {old}", "to: purchases": f"to: {new}", "shop": name})
     # The stand-in runs one task of each new service, so that of two it never runs enough.
     step(plan, "program")["arguments"] |= {"tasks": 2, "healthy_within": 2}
-    with psycopg.connect(json.loads(application.environment["RESCIND_DATABASES"])["app"]) as database:
+    with psycopg.connect(json.loads(business.sandbox.environment["RESCIND_DATABASES"])["app"]) as database:
         database.execute(sql.SQL("CREATE TABLE {} AS SELECT 1 AS id").format(sql.Identifier(old)))
-    before = application.world()
-    report = await failing(client, application, plan)
+    before = business.world()
+    report = await failing(business, plan)
     assert report.failed_at == "program#1"
     assert report.steps[0].tool == "postgres.rename_table"
     assert "was not healthy" in str(report.error)
-    assert difference(before, application.world()) == []
-
-
-async def failing(client: Client, application: Application, plan: dict[str, Any]) -> SagaReport:
-    """Run a plan that fails and is undone."""
-    with pytest.raises(WorkflowFailureError) as failed:
-        await run(client, application, plan)
-    assert isinstance(failed.value.cause, ApplicationError)
-    report = SagaReport.model_validate(failed.value.cause.details[0])
-    assert report.outcome is Outcome.UNDONE
-    return report
+    assert difference(before, business.world()) == []
 
 
 @pytest.mark.release
-def test_by_the_command_line(application: Application, tmp_path: Path) -> None:
-    """The command runs it to its end."""
+async def test_failure_after_announcement_undoes_other_steps_and_alerts(
+    sandbox: FakeProviders, application: Application
+) -> None:
+    """A person approves the word to the team, then the deployment fails: all else is undone, operations are alerted."""
     name = f"e-{uuid.uuid4().hex[:8]}"
-    file = tmp_path / f"{name}.yaml"
-    file.write_text(yaml.safe_dump(example("environment", {"blue": name})))
-    words = ("--pre-approve", "chat.notify", "--task-queue", application.task_queue)
-    done = application.run("starter.py", "plan", str(file), *words)
-    assert done.code == 0, done
-    assert "done: all steps are applied" in done.out
+    plan = example("environment", {"blue": name})
+    # Only worker.py has alert channels, so this test runs last, and no other worker polls the operations queue.
+    client = await Client.connect(
+        application.environment["TEMPORAL_ADDRESS"], data_converter=pydantic_data_converter
+    )
+    business = Business(
+        client, sandbox, application.task_queue, application.environment["RESCIND_OPERATIONS_ADDRESS"]
+    )
+    step(plan, "program")["needs"].append("announce")
+    step(plan, "program")["arguments"]["cluster"] = "nowhere"
+    before = business.world()
+    running = await start(business, plan)
+    await business.decide(running, "approve", "--who", "anna")
+    assert (await business.failed(running)).type == "UndoIncomplete"
+    after = business.world()
+    assert [each.text for each in after.messages if f"{name} is ready" in each.text] != []
+    assert (after.git, after.buckets, after.clusters) == (before.git, before.buckets, before.clusters)
+    assert after.databases == before.databases
+
+    async def is_told() -> bool:
+        chat = (await business.notices(alert))[0]
+        return bool(chat) and alert in str(await business.sandbox.get("/mails"))
+
+    alert = f"CRITICAL: Provision the environment {name}"
+    await until(is_told)

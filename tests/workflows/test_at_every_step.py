@@ -12,34 +12,21 @@ from activities.operations import NOTICES
 from embedded.world._aws import ecs_client, s3_client
 from embedded.world._repositories import read_chat_messages, read_git_refs
 from rescind import RescindPlugin
-from rescind.ledger import install
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
-from rescind.testing import SagaCheck, check_saga
-from tests.rescind.tools.fake_providers import FakeProviders, new_address, sandbox
-from tests.workflows.test_book_trip import trip
-from tests.workflows.test_provision_environment import wanted
+from rescind.testing import check_saga
+from tests.rescind.tools.fake_providers import FakeProviders
+from tests.workflows.business import new_environment, new_order, new_trip
 from workflows.book_trip import BookTrip, Trip
 from workflows.fulfil_order import CustomerOrder, FulfilOrder
 from workflows.provision_environment import Environment, ProvisionEnvironment
-
-__all__ = ["sandbox"]
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
 
 @pytest.fixture
-def options(
-    sandbox: FakeProviders, stack_environment: dict[str, str], monkeypatch: pytest.MonkeyPatch
-) -> dict[str, Any]:
+def options(sandbox: FakeProviders, stack_environment: dict[str, str], ledger_dsn: str) -> dict[str, Any]:
     """How this application's worker is made."""
-    for name, value in stack_environment.items():
-        if name.startswith("AWS_"):
-            monkeypatch.setenv(name, value)
-    monkeypatch.setenv("RESCIND_HTTP_SECONDS", "5")  # nobody is slow but a busy machine
-    monkeypatch.setenv("RESCIND_OPERATIONS_WEBHOOK", "ops")
-    monkeypatch.setenv("RESCIND_OPERATIONS_ADDRESS", new_address())
-    install(stack_environment["RESCIND_LEDGER_ADMIN_DSN"], workers=["rescind_ledger_worker"])
-    plugin = RescindPlugin(CATALOGUE, ledger=stack_environment["RESCIND_LEDGER_DSN"], sweeping=None)
+    plugin = RescindPlugin(CATALOGUE, ledger=ledger_dsn, sweeping=None)
     return {
         "activities": NOTICES,
         "plugins": [plugin],
@@ -48,20 +35,6 @@ def options(
         "patience": timedelta(minutes=3),
         "leftovers": ["send_email", "mail"],  # an email is corrected, not removed
     }
-
-
-def told(check: SagaCheck) -> set[str]:
-    """What is left at any point, of which a person is told."""
-    print(check)  # noqa: T201  (for whoever reads a failure)
-    return {str(each) for point in check.require().points for each in point.left if not point.after}
-
-
-async def new_order(sandbox: FakeProviders) -> CustomerOrder:
-    """An order that waits to be fulfilled."""
-    name, customer = await sandbox.new_order("on_hold"), await sandbox.new_customer()
-    return CustomerOrder(
-        order=name, customer=customer, email=new_address(), amount=4200, description="A book"
-    )
 
 
 async def of_order(sandbox: FakeProviders, order: str, customer: str, email: str) -> dict[str, Any]:
@@ -82,10 +55,9 @@ async def test_order_completes_or_is_undone_with_fault_at_each_step(
     async def stands(order: CustomerOrder) -> dict[str, Any]:
         return await of_order(sandbox, order.order, order.customer, order.email)
 
-    told(await check_saga(FulfilOrder, lambda: new_order(sandbox), stands, **options))
+    (await check_saga(FulfilOrder, lambda: new_order(sandbox), stands, **options)).require()
 
 
-@pytest.mark.release
 async def test_order_plan_completes_or_is_undone_with_fault_at_each_step(
     sandbox: FakeProviders, options: dict[str, Any]
 ) -> None:
@@ -121,7 +93,7 @@ async def test_order_plan_completes_or_is_undone_with_fault_at_each_step(
             sandbox, *(str(each) for each in (invoice["order"], invoice["customer"], mail["to"]))
         )
 
-    told(await check_saga(ExecutePlan, plan, stands, **options))
+    (await check_saga(ExecutePlan, plan, stands, **options)).require()
 
 
 async def test_trip_completes_or_is_undone_with_fault_at_each_step(
@@ -137,10 +109,9 @@ async def test_trip_completes_or_is_undone_with_fault_at_each_step(
         }
         return booked | {"mails": [each["subject"].split()[0] for each in await sandbox.mails(trip.email)]}
 
-    told(await check_saga(BookTrip, lambda: trip("Grand", "Grand"), stands, **options))
+    (await check_saga(BookTrip, lambda: new_trip("Grand", "Grand"), stands, **options)).require()
 
 
-@pytest.mark.release
 async def test_environment_completes_or_is_undone_with_fault_at_each_step(
     stack_environment: dict[str, str], options: dict[str, Any]
 ) -> None:
@@ -163,8 +134,12 @@ async def test_environment_completes_or_is_undone_with_fault_at_each_step(
         }
         return [what for what, is_there in found.items() if is_there]
 
-    told(
+    (
         await check_saga(
-            ProvisionEnvironment, lambda: Environment.model_validate(wanted()), stands, at_a_time=5, **options
+            ProvisionEnvironment,
+            lambda: Environment.model_validate(new_environment()),
+            stands,
+            at_a_time=5,
+            **options,
         )
-    )
+    ).require()

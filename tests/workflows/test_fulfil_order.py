@@ -6,83 +6,44 @@ from email.message import EmailMessage
 from typing import Any
 
 import pytest
-from temporalio.client import WorkflowFailureError, WorkflowHistory
-from temporalio.exceptions import ApplicationError
+from temporalio.client import WorkflowHistory
 from temporalio.worker import Replayer
 
+from activities.catalogue import CATALOGUE
 from rescind import Grade, Outcome, RescindPlugin
 from rescind.tools.smtp._client import send_via_smtp
-from tests.rescind.tools.fake_providers import new_address
-from tests.workflows.conftest import TOOLS, Business, report_of, states
-from workflows.fulfil_order import CustomerOrder, Fulfilled, FulfilOrder
+from tests.workflows.business import Business, new_order, report_of, states
+from workflows.fulfil_order import FulfilOrder
+
+pytestmark = pytest.mark.release
 
 
-async def new_order(business: Business, status: str = "pending") -> CustomerOrder:
-    sandbox = business.sandbox
-    return CustomerOrder(
-        order=await sandbox.new_order(status),
-        customer=await sandbox.new_customer(),
-        email=new_address(),
-        amount=4200,
-        description="A book",
-    )
-
-
-@pytest.mark.parametrize(("currency", "cost"), [("eur", "42.00 EUR"), ("jpy", "4200 JPY")])
-async def test_fulfilled_order_is_confirmed_with_one_invoice_and_mail(
-    business: Business, currency: str, cost: str
-) -> None:
-    """The order is confirmed, has one open invoice, and its customer one mail that names it; nobody is told."""
-    order = (await new_order(business)).model_copy(update={"currency": currency})
-    done = Fulfilled.model_validate(await (await business.start(FulfilOrder.run, order)).result())
-    assert (await business.sandbox.order(order.order))["status"] == "confirmed"
-    (invoice,) = await business.sandbox.invoices(order.customer)
-    assert (invoice.id, invoice.status) == (done.invoice, "open")
+async def test_mail_shows_amount_with_decimal_places_of_its_currency(business: Business) -> None:
+    order = (await new_order(business.sandbox)).model_copy(update={"currency": "jpy"})
+    await business.run(FulfilOrder.run, order)
     (mail,) = await business.sandbox.mails(order.email)
-    assert mail["message_id"] == done.message_id
-    assert f"The invoice {invoice.number} over {cost} is" in " ".join(mail["text"].split())
-    assert await business.notices(order.order) == ([], [])
+    assert "over 4200 JPY" in " ".join(mail["text"].split())
 
 
-@pytest.mark.release
-@pytest.mark.parametrize(
-    ("operation", "fault", "words"),
-    [("mail.rcpt", "unavailable", "451"), ("mail.rcpt", "refuse", "550"), ("mail.rcpt", "throttled", "421")],
-)
+@pytest.mark.parametrize(("fault", "words"), [("unavailable", "451"), ("throttled", "421")])
 async def test_permanent_mail_failure_voids_invoice_and_restores_status(
-    business: Business, operation: str, fault: str, words: str
+    business: Business, fault: str, words: str
 ) -> None:
     """Invoice voided, CRM as it was before and not a constant, its own words with the caller, operations told once."""
-    order = await new_order(business, "on_hold")
+    order = await new_order(business.sandbox)
     before = await business.sandbox.order(order.order)
-    await business.sandbox.inject_fault(operation, fault, calls=None, contains=order.email)
+    await business.sandbox.inject_fault("mail.rcpt", fault, calls=None, contains=order.email)
     failure = await business.failure(FulfilOrder.run, order)
     assert failure.type == "SagaUndone"
     assert words in failure.message
     assert await business.sandbox.order(order.order) == before
     assert [each.status for each in await business.sandbox.invoices(order.customer)] == ["void"]
     assert await business.sandbox.mails(order.email) == []
-    await business.sandbox.clear_faults()
 
 
-async def test_operations_are_told(business: Business) -> None:
-    """Once by chat and once by mail: the case, the original error, each step's outcome."""
-    order = await new_order(business)
-    await business.sandbox.inject_fault("stripe.create_invoice", "refuse")
-    failure = await business.failure(FulfilOrder.run, order)
-    assert failure.type == "SagaUndone"
-    chat, mails = await business.notices(order.order)
-    for told in (chat, mails):
-        (text,) = told
-        assert f"Order {order.order}" in text
-        assert "create_invoice#1 failed" in text
-        assert "set_status#1" in text
-        assert "undone, restored: exact" in text
-
-
-async def test_operations_can_not_be_told(business: Business) -> None:
+async def test_failed_notices_do_not_change_outcome(business: Business) -> None:
     """The outcome is the same, and the workflow ends."""
-    order = await new_order(business)
+    order = await new_order(business.sandbox)
     await business.sandbox.inject_fault("stripe.create_invoice", "refuse")
     await business.sandbox.inject_fault("chat.post", "error_after", calls=None)
     await business.sandbox.inject_fault("mail.from", "refuse", calls=None)
@@ -95,7 +56,7 @@ async def test_operations_can_not_be_told(business: Business) -> None:
 
 async def test_unfinalized_invoice_draft_is_deleted_and_status_restored(business: Business) -> None:
     """A draft that could not be finished is not taken for an invoice: it is deleted, and the status goes back."""
-    order = await new_order(business)
+    order = await new_order(business.sandbox)
     await business.sandbox.inject_fault("stripe.finalize_invoice", "refuse", calls=None)
     failure = await business.failure(FulfilOrder.run, order)
     report = report_of(failure)
@@ -103,14 +64,14 @@ async def test_unfinalized_invoice_draft_is_deleted_and_status_restored(business
     assert report.steps[1].restoration is not None
     assert report.steps[1].restoration.grade is Grade.EXACT
     assert await business.sandbox.invoices(order.customer) == []
-    assert (await business.sandbox.order(order.order))["status"] == "pending"
+    assert (await business.sandbox.order(order.order))["status"] == "on_hold"
 
 
 async def test_order_shipped_during_saga_conflicts_and_keeps_status(
     business: Business, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Conflict: their status stays, the rest is undone, and a person is told what holds."""
-    order, sandbox = await new_order(business), business.sandbox
+    order, sandbox = await new_order(business.sandbox), business.sandbox
     sending, shipped = asyncio.Event(), asyncio.Event()
 
     async def send_once_shipped(mail: EmailMessage) -> None:
@@ -124,27 +85,16 @@ async def test_order_shipped_during_saga_conflicts_and_keeps_status(
     await asyncio.wait_for(sending.wait(), 60)
     await sandbox.change_order(order.order, "shipped", "by hand")
     shipped.set()
-    with pytest.raises(WorkflowFailureError) as failed:
-        await handle.result()
-    assert isinstance(failed.value.cause, ApplicationError)
-    assert failed.value.cause.type == "UndoIncomplete"
+    assert (await business.failed(handle)).type == "UndoIncomplete"
     assert (await sandbox.order(order.order))["status"] == "shipped"
     assert [each.status for each in await sandbox.invoices(order.customer)] == ["void"]
     chat, _ = await business.notices(order.order)
     assert "operator action required" in chat[0]
 
 
-async def test_invalid_order_fails_without_creating_invoice(business: Business) -> None:
-    """It fails at once, with no effect."""
-    plain = (await new_order(business)).model_dump() | {"amount": -1}
-    await business.failure(FulfilOrder.run, plain)
-    assert await business.sandbox.invoices(str(plain["customer"])) == []
-
-
-@pytest.mark.release
-async def test_only_the_mail_is_in_doubt(business: Business) -> None:
+async def test_mail_in_doubt_is_named_and_other_steps_are_undone(business: Business) -> None:
     """Invoice and status are taken back; the mail is left to a person, who is told which one to look for."""
-    order = await new_order(business)
+    order = await new_order(business.sandbox)
     await business.sandbox.inject_fault("mail.end", "drop_after")
     failure = await business.failure(FulfilOrder.run, order)
     report = report_of(failure)
@@ -163,18 +113,18 @@ async def test_only_the_mail_is_in_doubt(business: Business) -> None:
 @pytest.mark.parametrize("amount", ["42.00", 42.5e1, True], ids=str)
 async def test_ambiguous_amount_in_workflow_input_is_rejected(business: Business, amount: Any) -> None:
     """It is refused there as on the command line: nobody is billed a hundredth of it, and nothing is begun."""
-    order = await new_order(business)
+    order = await new_order(business.sandbox)
     given = order.model_dump(mode="json") | {"amount": amount}
     failure = await business.failure(FulfilOrder.run, given)
     assert failure.type == "ValidationError"
     assert "is ambiguous" in failure.message
     assert await business.sandbox.invoices(order.customer) == []
-    assert (await business.sandbox.order(order.order))["status"] == "pending"
+    assert (await business.sandbox.order(order.order))["status"] == "on_hold"
 
 
 async def test_history_recorded_with_ambiguous_amount_still_replays(business: Business) -> None:
     """A workflow that was started with such an amount before that was refused takes the same way as then."""
-    order = (await new_order(business)).model_copy(update={"amount": 42})
+    order = (await new_order(business.sandbox)).model_copy(update={"amount": 42})
     running = await business.start(FulfilOrder.run, order)
     await running.result()
     plain = (await running.fetch_history()).to_json_dict()
@@ -183,6 +133,6 @@ async def test_history_recorded_with_ambiguous_amount_still_replays(business: Bu
     given["data"] = base64.b64encode(written).decode()
     assert b"42.00" in written
     replayer = Replayer(
-        workflows=[FulfilOrder], plugins=[RescindPlugin(TOOLS, ledger="postgresql://nowhere")]
+        workflows=[FulfilOrder], plugins=[RescindPlugin(CATALOGUE, ledger="postgresql://nowhere")]
     )
     await replayer.replay_workflow(WorkflowHistory.from_json(running.id, plain))

@@ -1,12 +1,16 @@
 """A mail of which the request specifies that the effect is kept, and then a later step fails."""
 
+import pytest
+
 from rescind import Outcome, RecordState
 from rescind._core.reconciliation._payloads import ReconciliationStatus
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
 from rescind.reconciliation import reconciliation_id
 from tests.rescind.sagas import until
 from tests.rescind.tools.fake_providers import new_address
-from tests.workflows.conftest import Business, report_of
+from tests.workflows.business import Business, report_of
+
+pytestmark = pytest.mark.release
 
 
 async def test_mail_left_on_undo_escalates_as_critical_after_failure(business: Business) -> None:

@@ -1,0 +1,85 @@
+"""Each of the three example systems commits, and rolls back. The other files of this folder cover their faults."""
+
+import uuid
+
+from embedded.world import difference
+from tests.workflows.business import Business, new_environment, new_order, new_trip, report_of, states
+from workflows.book_trip import BookTrip
+from workflows.fulfil_order import FulfilOrder
+from workflows.provision_environment import Environment, ProvisionEnvironment
+
+
+async def test_environment_is_provisioned_in_all_five_systems(business: Business) -> None:
+    wanted = Environment.model_validate(new_environment())
+    made = await business.run(ProvisionEnvironment.run, wanted)
+    world = business.world()
+    assert world.git["app"][f"refs/heads/{wanted.branch.branch}"] == made.commit
+    assert made.bucket in world.buckets
+    assert f"public.{made.bucket}" in world.databases["app"].relations
+    assert made.deployment in world.clusters["default"].services
+    assert any(wanted.notification.text == message.text for message in world.messages)
+
+
+async def test_environment_with_rejected_notification_leaves_all_systems_unchanged(
+    business: Business,
+) -> None:
+    wanted, before = Environment.model_validate(new_environment()), business.world()
+    await business.sandbox.inject_fault("chat.post", "refuse", contains=wanted.notification.text)
+    failure = await business.failure(ProvisionEnvironment.run, wanted)
+    assert (failure.type, report_of(failure).failed_at) == ("SagaUndone", "notify#1")
+    assert list(states(report_of(failure)).values()) == [*["undone"] * 4, "absent"]
+    assert difference(before, business.world()) == []
+
+
+async def test_fulfilled_order_is_confirmed_with_one_invoice_and_mail(business: Business) -> None:
+    order = await new_order(business.sandbox)
+    done = await business.run(FulfilOrder.run, order)
+    assert (await business.sandbox.order(order.order))["status"] == "confirmed"
+    (invoice,) = await business.sandbox.invoices(order.customer)
+    assert (invoice.id, invoice.status) == (done.invoice, "open")
+    (mail,) = await business.sandbox.mails(order.email)
+    assert mail["message_id"] == done.message_id
+    assert f"{invoice.number} over 42.00 EUR" in " ".join(mail["text"].split())
+    assert await business.notices(order.order) == ([], [])
+
+
+async def test_order_with_rejected_mail_voids_invoice_restores_status_and_tells_operations(
+    business: Business,
+) -> None:
+    order = await new_order(business.sandbox)
+    before = await business.sandbox.order(order.order)
+    await business.sandbox.inject_fault("mail.rcpt", "refuse", contains=order.email)
+    failure = await business.failure(FulfilOrder.run, order)
+    assert (failure.type, "550" in failure.message) == ("SagaUndone", True)
+    assert await business.sandbox.order(order.order) == before
+    assert [each.status for each in await business.sandbox.invoices(order.customer)] == ["void"]
+    assert await business.sandbox.mails(order.email) == []
+    for (notice,) in await business.notices(f"Order {order.order}"):
+        assert [text for text in ("send_email#1 failed", "set_status#1", "exact") if text not in notice] == []
+
+
+async def test_trip_books_flight_and_rooms_and_sends_one_mail(business: Business) -> None:
+    """Flight, two rooms of one hotel under two keys, a room of the blind supplier, and one mail."""
+    wanted = new_trip("Grand", "Grand", blind=("Plaza",))
+    done = await business.run(BookTrip.run, wanted)
+    assert await business.count_bookings(wanted) == {"flights": 1, "hotels": 2, "blind": 1}
+    assert len(set(done.rooms)) == 3
+    (mail,) = await business.sandbox.mails(wanted.email)
+    assert all(room in mail["text"] for room in done.rooms)
+
+
+async def test_sold_out_hotel_is_called_once_and_flight_is_cancelled(business: Business) -> None:
+    """Asked once: a refusal is final and needs no lookup; the flight is given back."""
+    wanted = new_trip(f"Full {uuid.uuid4()}")
+    await business.sandbox.mark_sold_out("hotels", wanted.hotels[0].hotel)
+    before = await calls_of_hotels(business)
+    failure = await business.failure(BookTrip.run, wanted)
+    assert "is sold out. Nothing was booked" in failure.message
+    assert states(report_of(failure)) == {"book_flight#1": "undone", "book_room#1": "absent"}
+    assert await calls_of_hotels(business) == [before[0] + 1, before[1]]
+    assert await business.count_bookings(wanted) == {"flights": 0, "hotels": 0, "blind": 0}
+
+
+async def calls_of_hotels(business: Business) -> list[int]:
+    """How often the supplier was asked to book, and how often for a booking."""
+    return [len(await business.sandbox.calls(f"hotels.{name}")) for name in ("book", "find")]
