@@ -15,6 +15,7 @@ from rescind.testing import Fault, RunVerdict, check_saga
 from tests.rescind.adapters.converted import ACTIVITIES, BOOKED, Apologise, Invite, InviteByHand, IssueBadge
 from tests.rescind.adapters.steps.app import describe_error
 from tests.rescind.sagas import Sagas
+from tests.support.cases import one_quick
 
 pytestmark = pytest.mark.ci
 
@@ -27,7 +28,7 @@ async def worker(client: Client, task_queue: str) -> AsyncIterator[None]:
 
 
 @pytest.mark.usefixtures("worker")
-@pytest.mark.parametrize("declined", ["seat", "badge", "mail"])
+@pytest.mark.parametrize("declined", one_quick(["badge", "seat", "mail"]))
 async def test_converted_saga_has_same_errors_and_effects_as_hand_written(
     sagas: Sagas, declined: str
 ) -> None:
@@ -69,6 +70,7 @@ async def test_undo_preview_without_lookup_shows_summary_and_no_conflict(sagas: 
     assert steps["IssueBadge#1/print_badge#1"] == ("activity.print_badge guest=ada", None, False)
 
 
+@pytest.mark.release
 async def test_check_saga_lists_leftovers_of_workflow_completing_after_undo(client: Client) -> None:
     options = {
         "activities": ACTIVITIES,

@@ -26,6 +26,7 @@ from tests.rescind.ledger.steps import advance_in_flight_deadline
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.sagas import Sagas, eventually, until
+from tests.support.cases import one_quick
 
 pytestmark = pytest.mark.ci
 
@@ -162,7 +163,7 @@ async def test_declined_payment_raises_usual_temporal_error(shop, via):
     assert "4242-4242" not in (await shop.view(handle)).effects[0].error
 
 
-@pytest.mark.parametrize("via", ["python", "unsure", "nexus.pay_later"])
+@pytest.mark.parametrize("via", one_quick(["python", "unsure", "nexus.pay_later"]))
 async def test_call_that_fails_after_taking_effect_is_refunded(shop, via):
     assert (await get_failure_types(await shop.order(via, "fail", then="commit")))[-1] == "Broken"
     assert (shop.payments, shop.count("repay")) == ([], 1)
@@ -230,7 +231,7 @@ async def test_undo_after_completion_and_its_dry_run(shop):
     ).result()
     assert (len(shop.payments), shop.count("find")) == (1, 1)
     await (
-        await start_undo(shop.client, UndoSagaInput(who="ada", why="test", committed=True, **saga))
+        await start_undo(shop.client, UndoSagaInput(who="ada", why="test", committed=True, **saga), join=True)
     ).result()
     assert not shop.payments
 

@@ -6,6 +6,7 @@ import pytest
 
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind._core.worker import _remote_steps
 from tests.rescind.adapters.steps.app import App
 from tests.rescind.namespaces import new_namespace
 
@@ -20,7 +21,9 @@ def isolated_declarations() -> Iterator[None]:
     saved = [(registry, dict(registry)) for registry in (UNDOABLE_ACTIVITIES, REMOTE_DECLARATIONS)]
     for registry, _ in saved:
         registry.clear()
+    _remote_steps._build_tool.cache_clear()  # workers share remote tools by name
     yield
+    _remote_steps._build_tool.cache_clear()
     for registry, others in saved:
         registry.clear()
         registry.update(others)

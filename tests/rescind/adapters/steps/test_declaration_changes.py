@@ -10,6 +10,7 @@ from rescind import Saga, SagaUndone
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from tests.rescind.adapters.steps.app import BODIES, App, RunBody, call, get_outcome, in_saga, pause, retries
 from tests.rescind.adapters.steps.bank import Bank
+from tests.support.cases import one_quick
 
 pytestmark = pytest.mark.ci
 
@@ -22,11 +23,13 @@ async def charge_around_a_deploy() -> None:
 
 @pytest.mark.parametrize(
     ("first", "second", "untracked", "markers"),
-    [
-        (None, {}, ["old"], ["rescind-untracked-charge-1", "rescind-tracked-charge-2"]),
-        ({}, {"retired": True}, ["new"], ["rescind-untracked-charge-2"]),
-        ({"retired": True}, None, ["old", "new"], ["rescind-untracked-charge-1"]),
-    ],
+    one_quick(
+        [
+            (None, {}, ["old"], ["rescind-untracked-charge-1", "rescind-tracked-charge-2"]),
+            ({}, {"retired": True}, ["new"], ["rescind-untracked-charge-2"]),
+            ({"retired": True}, None, ["old", "new"], ["rescind-untracked-charge-1"]),
+        ]
+    ),
 )
 async def test_declaration_change_mid_run_affects_only_later_calls(
     app: App, first: Any, second: Any, untracked: list[str], markers: list[str]

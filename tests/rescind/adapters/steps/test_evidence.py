@@ -140,7 +140,7 @@ async def test_member_that_is_added_again_after_a_concurrent_undo_is_removed_or_
         assert (outcome, group.members, restoration and restoration.grade) == expected
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_member_that_an_operator_kept_survives_the_rollback_of_an_equal_call(
     app: App, ledger: Ledger
 ) -> None:
@@ -283,7 +283,7 @@ async def test_pending_refund_is_verified_again_and_not_repeated(app: App) -> No
     assert payments.refunds == [app.queue]
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_change_of_status_after_a_refund_is_not_a_second_payment(app: App) -> None:
     statuses, refunds = [], []
 
@@ -529,7 +529,7 @@ async def test_half_of_a_call_is_completed_or_undone(app: App, errors, lookup, o
         )
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_counter_that_returns_an_equal_id_field_is_undone(app: App) -> None:
     taken = []
 

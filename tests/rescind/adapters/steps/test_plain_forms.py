@@ -221,7 +221,7 @@ async def test_remote_refusal_proves_no_effect_only_for_the_first_attempt(app: A
         }
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_saga_per_run_is_joined_like_the_first_and_refuses_once(app: App, accounts: Accounts) -> None:
     async def charge_beside_the_block() -> None:
         async def charge_later() -> None:

@@ -56,12 +56,14 @@ async def test_non_retryable_failure_is_undone_instead_of_recovered(app: App, fa
 @pytest.mark.ci
 @pytest.mark.parametrize(
     ("fault", "options", "expected"),
-    [
-        ("response lost", {"undo_if_unsure": True}, ("UndoIncomplete", 1)),
-        ("request lost", {"idempotent": True}, ("Later", 0)),
-        ("request lost", {"refused": [ConnectionError], "classify_error": lambda _: None}, ("Later", 0)),
-        ("request lost", {"refused": ["Declined"], "classify_error": lambda _: NOTHING}, ("Later", 0)),
-    ],
+    one_quick(
+        [
+            ("response lost", {"undo_if_unsure": True}, ("UndoIncomplete", 1)),
+            ("request lost", {"idempotent": True}, ("Later", 0)),
+            ("request lost", {"refused": [ConnectionError], "classify_error": lambda _: None}, ("Later", 0)),
+            ("request lost", {"refused": ["Declined"], "classify_error": lambda _: NOTHING}, ("Later", 0)),
+        ]
+    ),
 )
 async def test_undo_after_a_retry(app: App, fault: str, options: Any, expected: Any) -> None:
     bank = Bank(fault)

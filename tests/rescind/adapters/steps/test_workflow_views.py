@@ -149,7 +149,7 @@ async def test_residue_of_children_earlier_runs_and_savepoints_is_in_every_view(
         )
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_unverified_undo_of_a_cancelled_child_is_in_the_parents_report(app: App) -> None:
     @activity.defn
     async def book() -> None: ...
