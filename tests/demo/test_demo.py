@@ -6,22 +6,21 @@ import sys
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 
-import boto3
 import httpx
 import psutil
 import pytest
-from botocore.config import Config
 
 from embedded import environment, isolated, running
+from embedded.environment import only
 from embedded.world import snapshot
+from embedded.world._aws import s3_client
 from tests.docs.pages import text
 from tests.support.containers import none_stays
 from tests.support.forked import ROOT, kill_on_exit, read_until
 from tests.support.stack_fixture import fresh_stack
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 
 @contextmanager
@@ -76,29 +75,16 @@ def test_demo_runs_every_scenario_and_exits_0(tmp_path: Path) -> None:
     assert all(score in text("README.md") for score in rows[-1])
 
 
-@pytest.mark.release
 def test_demo_reports_injected_leftover_and_exits_3(tmp_path: Path) -> None:
     """A bucket that somebody makes by hand while a run fails is called left behind, and the code is not 0."""
     with fresh_stack(tmp_path) as stack, demo(tmp_path, "--runs", "1") as process:
         read_until(process, "provision-demo-")
-        plant(environment(stack.description))
+        with only(settings := environment(stack.description)):
+            s3_client(settings["RESCIND_S3_ENDPOINT"]).create_bucket(Bucket="planted-by-hand")
         output, _ = process.communicate()
         assert process.returncode == 3, output
     assert "\nDIFFERENT " in output
     assert "planted-by-hand" in output
-
-
-def plant(settings: dict[str, str]) -> None:
-    """Make a bucket with the provider's own client."""
-    s3: Any = boto3.client(
-        "s3",
-        endpoint_url=settings["RESCIND_S3_ENDPOINT"],
-        region_name=settings["AWS_REGION"],
-        aws_access_key_id="other",
-        aws_secret_access_key="other",
-        config=Config(proxies={}),
-    )
-    s3.create_bucket(Bucket="planted-by-hand")
 
 
 def test_demo_up_restarts_killed_worker_and_exits_0_on_sigterm(tmp_path: Path) -> None:

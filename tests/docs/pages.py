@@ -61,7 +61,7 @@ def run_python(folder: Path, environment: dict[str, str], *arguments: str) -> st
         env=environment | {"PYTHONPATH": str(ROOT)},
         capture_output=True,
         text=True,
-        timeout=90,
+        timeout=240,
         check=False,
     )
     assert process.returncode == 0, process.stderr

@@ -44,6 +44,7 @@ def python(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.release
+@pytest.mark.timeout(900)  # the first builds a wheel and an environment
 @pytest.mark.parametrize("framework", ["with_pydantic_ai", "with_openai_agents", "with_langgraph"])
 def test_agent_sample_commits_on_success_and_rolls_back_on_failure(
     framework: str, python: Path, project: Path, stack_environment: dict[str, str]
@@ -68,7 +69,7 @@ def test_agent_sample_commits_on_success_and_rolls_back_on_failure(
             env={"PATH": os.environ["PATH"]} | stack_environment | model.environment(),
             capture_output=True,
             text=True,
-            timeout=200,
+            timeout=600,
             check=False,
         )
     assert process.returncode == 0, process.stderr
@@ -110,7 +111,6 @@ run(main())
 """
 
 
-@pytest.mark.release
 def test_wrapped_tool_rollback_removes_new_note_and_keeps_existing(
     project: Path, stack_environment: dict[str, str]
 ) -> None:

@@ -43,7 +43,6 @@ class Club:
         self.members["anna"]["plan"] = "gold"
 
 
-@pytest.mark.release
 async def test_set_fields_sample(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A tool made of the sample's activities is graded exact."""
     (tmp_path / "members.py").write_text(text("tests/docs/samples/members.py.txt"))
@@ -63,7 +62,6 @@ async def test_set_fields_sample(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     assert report.require().grade is CertifiedGrade.EXACT
 
 
-@pytest.mark.release
 async def test_early_answer_sample(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, connect_app: ConnectApp
 ) -> None:
@@ -78,7 +76,7 @@ async def test_early_answer_sample(
     write, may_restore = prices.compare_and_set, threading.Event()
 
     def write_when_allowed(article, old, new) -> bool:
-        return (new.writer != "shop" or may_restore.wait(15)) and write(article, old, new)
+        return (new.writer != "shop" or may_restore.wait(120)) and write(article, old, new)
 
     monkeypatch.setattr(prices, "compare_and_set", write_when_allowed)
     tea, unknown = (prices.SetPrice(article=name, cents=200) for name in ("tea", "nothing"))

@@ -23,7 +23,6 @@ print(httpx.get(f"http://{sys.argv[1]}/metrics", trust_env=False, timeout=60).te
 """
 
 
-@pytest.mark.release
 def test_metrics_sample_serves_default_runtimes_metrics(tmp_path: Path) -> None:
     [(_, code)] = find_blocks("docs/monitoring.md", "file")
     address = f"{LOOPBACK}:{any_free()}"

@@ -47,7 +47,6 @@ run(main())
 """
 
 
-@pytest.mark.release
 @pytest.mark.usefixtures("ledger_dsn")
 async def test_checkout_sample_refunds_charge_when_nexus_operation_is_rejected(stack_environment, tmp_path):
     write_files("docs/other-services.md", tmp_path)

@@ -11,8 +11,8 @@ from activities.catalogue import CATALOGUE
 from rescind.plans import check
 from tests.docs.pages import ROOT, find_blocks, run_pytest, run_python, text, write_files
 
+TUTORIAL = "docs/tutorial.md"
 PAGES = ["README.md", *sorted(f"docs/{page.name}" for page in ROOT.glob("docs/*.md"))]
-PAGES_WITH_SCRIPTS = ("docs/tutorial.md",)
 
 RUN_LONG_SAGAS_AND_PLAN = """
 from contextlib import suppress
@@ -62,10 +62,9 @@ def test_python_blocks_are_run_or_quoted(page: str) -> None:
         assert code in text(source)
 
 
-@pytest.mark.parametrize("page", PAGES_WITH_SCRIPTS)
-def test_samples_need_no_checkout(page: str) -> None:
+def test_tutorial_needs_no_checkout() -> None:
     """The samples import only each other, Rescind, its dependencies and the standard library."""
-    blocks = find_blocks(page, "file")
+    blocks = find_blocks(TUTORIAL, "file")
     imported = {name for _, code in blocks for name in re.findall(r"(?m)^ *(?:from|import) (\w+)", code)}
     available = {"temporalio", "pydantic", "pytest", *(Path(name).stem for name, _ in blocks)}
     assert imported - available - sys.stdlib_module_names == {"rescind"}
@@ -77,26 +76,20 @@ def test_yaml_plan_is_valid() -> None:
     assert not check(yaml.safe_load(plan), CATALOGUE).problems
 
 
-@pytest.mark.release
-@pytest.mark.parametrize("page", PAGES_WITH_SCRIPTS)
-def test_sample_script_prints_documented_output(
-    page: str, project: Path, stack_environment: dict[str, str]
-) -> None:
+def test_sample_script_prints_documented_output(project: Path, stack_environment: dict[str, str]) -> None:
     """The script prints the documented output and exits with 0."""
-    write_files(page, project)
-    expected = text(page).partition("$ python run.py\n")[2].partition("```")[0]
+    write_files(TUTORIAL, project)
+    expected = text(TUTORIAL).partition("$ python run.py\n")[2].partition("```")[0]
     assert run_python(project, stack_environment, "run.py") == expected
 
 
-@pytest.mark.release
 def test_tutorial_conformance_test_passes(tmp_path: Path) -> None:
     """The tutorial's own test passes."""
-    write_files("docs/tutorial.md", tmp_path)
+    write_files(TUTORIAL, tmp_path)
     process = run_pytest(tmp_path)
     assert process.returncode == 0, process.stdout + process.stderr
 
 
-@pytest.mark.release
 def test_long_sagas_and_plan(project: Path, stack_environment: dict[str, str]) -> None:
     """The plan takes room 1, so the sagas that also want it release rooms 6 to 8."""
     for page in ("tutorial", "long-sagas", "plans"):

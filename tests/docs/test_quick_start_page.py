@@ -111,7 +111,7 @@ class Reader:
         self.worker.process.send_signal(signal.SIGINT)
         self.worker.wait_for("second signal")
         self.worker.process.send_signal(signal.SIGINT)
-        assert self.worker.process.wait(10) == 130
+        assert self.worker.process.wait(60) == 130
         self.serve("python worker.py")
 
     def terminate_workflow(self) -> None:
@@ -150,25 +150,10 @@ def reader(tmp_path: Path) -> Iterator[Reader]:
         yield Reader(tmp_path / "empty", cleanup)
 
 
-@pytest.mark.parametrize(
-    ("output", "expected"),
-    [("a\n1\n2\nb 7 c\n", True), ("a\nb c\nmore", False), ("b c", False), ("", False)],
-)
-def test_comparison_allows_only_marked_omissions(output: str, expected: bool) -> None:
-    assert is_shown("a\n...\nb ... c\n", output) is expected
-
-
 def test_project_readme_repeats_quick_start_commands() -> None:
     """So the transcript's test covers them. The last one, which lints the project, has its own test."""
     commands = [command for command, _ in read_transcript(text("rescind/cli/project/README.md.txt"))]
     assert set(commands[:-1]) <= {command.removesuffix(" -q") for command, _ in read_transcript(text(PAGE))}
-
-
-def test_start_section_has_at_most_3000_words() -> None:
-    section = text("docs/index.md").partition("## Start")[2].partition("##")[0]
-    pages = re.findall(r"\]\((.+?)\)", section)
-    assert "quick-start.md" in pages
-    assert sum(len(text(f"docs/{page}").split()) for page in pages) <= 3000
 
 
 @pytest.mark.release

@@ -19,7 +19,7 @@ from tests.support.containers import none_stays
 from tests.support.forked import kill_on_exit, read_until, run, start
 from tests.support.stack_fixture import server_binary_variables
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 PAGES = ("README.md", "docs/example.md", "docs/plans.md", "docs/agents.md")
 OTHER_STARTERS = ("docs/quick-start.md", "docs/mcp.md")
@@ -79,6 +79,7 @@ def check_exit_code(command: list[str], code: int, output: str) -> None:
     )
 
 
+@pytest.mark.release
 def test_example_page_commands_exit_with_expected_codes(tmp_path: Path) -> None:
     """A command that waits for approval ends after the decision from another terminal."""
     with make_up(tmp_path) as environment, ExitStack() as terminals:
@@ -103,6 +104,7 @@ def test_example_page_commands_exit_with_expected_codes(tmp_path: Path) -> None:
                 commands.insert(0, shlex.split(result.out.splitlines()[-1])[1:])
 
 
+@pytest.mark.release
 def test_plans_and_agents(tmp_path: Path) -> None:
     """The plan is confirmed on a terminal, and the agent loop gets the whole catalogue."""
     branch = {"id": "branch", "tool": "git.create_branch", "arguments": BRANCH | {"branch": "env/red"}}

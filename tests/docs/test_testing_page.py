@@ -52,7 +52,6 @@ def test_hand_written_sample_fails_as_shown(samples: Path, stack_environment: di
     assert_documented_output("test_manual", process.stdout)
 
 
-@pytest.mark.release
 def test_tool_sample_is_graded_exact_and_writes_report(samples: Path) -> None:
     """The tool is graded exact, and its report is written."""
     process = run_pytest(samples, "test_prices.py")

@@ -25,6 +25,11 @@ from tests.docs.errors.sockets import HANG, answering, backlogged_port, http, re
 Produce = Callable[[], BaseException]
 
 
+def choose_timeout(response: bytes | str) -> float:
+    """Return a client timeout that is short only if nothing will ever answer."""
+    return 0.5 if response in (HANG, "full") else 8
+
+
 @contextmanager
 def scripted_port(response: bytes | str) -> Generator[int]:
     """Yield a port that sends these bytes, or fails to connect: `refused`, `unresolvable` or `full`."""
@@ -48,7 +53,7 @@ def httpx_error(response: bytes | str) -> Produce:
     def produce() -> BaseException:
         with (
             scripted_port(response) as port,
-            httpx.Client(timeout=0.5, trust_env=False, verify=False) as client,
+            httpx.Client(timeout=choose_timeout(response), trust_env=False, verify=False) as client,
         ):
             with pytest.raises(httpx.HTTPError) as caught:
                 client.post(f"http://127.0.0.1:{port}/bookings", json={}).raise_for_status()
@@ -62,7 +67,7 @@ def stripe_error(response: bytes | str) -> Produce:
         with pytest.MonkeyPatch.context() as environment:
             environment.setenv("RESCIND_STRIPE_API_BASE", f"http://127.0.0.1:{port}")
             environment.setenv("RESCIND_STRIPE_API_KEY", "sk_test_x")
-            environment.setenv("RESCIND_HTTP_SECONDS", "0.5")
+            environment.setenv("RESCIND_HTTP_SECONDS", "2" if response == HANG else "8")
             async with stripe_client() as client:
                 await client.v1.customers.create_async({"name": "x"})
 
@@ -81,7 +86,10 @@ def stripe_response(status: int, kind: str, **headers: str) -> bytes:
 def aws_error(response: bytes | str) -> Produce:
     def produce() -> BaseException:
         session: Any = boto3.session.Session()
-        config = Config(retries={"total_max_attempts": 1}, connect_timeout=0.5, read_timeout=0.5, proxies={})
+        seconds = choose_timeout(response)
+        config = Config(
+            retries={"total_max_attempts": 1}, connect_timeout=seconds, read_timeout=seconds, proxies={}
+        )
         keys = {"aws_access_key_id": "x", "aws_secret_access_key": "y", "region_name": "us-east-1"}
         with scripted_port(response) as port:
             client = session.client("s3", endpoint_url=f"http://127.0.0.1:{port}", config=config, **keys)
@@ -100,7 +108,8 @@ def docker_error(response: bytes | str) -> Produce:
     def produce() -> BaseException:
         with scripted_port(response) as port, tempfile.TemporaryDirectory() as empty:
             base = f"unix://{empty}/docker.sock" if response == "refused" else f"tcp://127.0.0.1:{port}"
-            client: Any = docker.APIClient(base_url=base, version="1.43", timeout=0.5)  # type: ignore[arg-type]
+            seconds = choose_timeout(response)
+            client: Any = docker.APIClient(base_url=base, version="1.43", timeout=seconds)  # type: ignore[arg-type]
             with pytest.raises(Exception, match=r".") as caught:
                 client.remove_container("x")
             client.close()

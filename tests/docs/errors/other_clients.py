@@ -23,16 +23,16 @@ HELLO = [b"220 hello", b"250 hello", b"250 ok", b"250 ok", b"354 go on"]
 def smtp_error(replies: Sequence[bytes] | None) -> Produce:
     def produce() -> BaseException:
         with refusing_port() if replies is None else smtp_server(replies) as port:
-            return _catch_send_error(port)
+            return _catch_send_error(port, "3" if HANG in (replies or ()) else "8")
 
     return produce
 
 
-def _catch_send_error(port: int) -> BaseException:
+def _catch_send_error(port: int, seconds: str) -> BaseException:
     with pytest.MonkeyPatch.context() as environment:
         environment.setenv("RESCIND_SMTP", f"127.0.0.1:{port}")
-        environment.setenv("RESCIND_HTTP_SECONDS", "0.5")
-        environment.setenv("RESCIND_MAIL_SECONDS", "0.5")
+        environment.setenv("RESCIND_HTTP_SECONDS", seconds)
+        environment.setenv("RESCIND_MAIL_SECONDS", seconds)
         with pytest.raises(Exception, match=r".") as caught:
             asyncio.run(send_via_smtp(build_email("rsc-1", "ada@example.com", "x", "x")))
     return caught.value

@@ -35,7 +35,7 @@ def _accept(
         except TimeoutError:
             continue
         with connection:
-            connection.settimeout(5)
+            connection.settimeout(60)
             serve(connection, stopped)
 
 

@@ -145,6 +145,7 @@ def test_failed_planning_reports_reason_and_runs_nothing(
     assert "Nothing was run" in words
 
 
+@pytest.mark.release
 def test_yes_runs_plan_without_prompt_and_exit_code_reflects_outcome(
     program: Program, model: Scripted, workflow_id: str
 ) -> None:
@@ -159,6 +160,7 @@ def test_yes_runs_plan_without_prompt_and_exit_code_reflects_outcome(
     assert (undone.code, "undone: all applied steps" in undone.out) == (1, True), undone
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("answer", "code", "said", "recorded"),
     [
@@ -202,6 +204,7 @@ def fails() -> dict[str, Any]:
 REVISE = ("--continuations", "1")
 
 
+@pytest.mark.release
 def test_revised_plan_continues_after_failed_step_and_commits(
     program: Program, model: Scripted, workflow_id: str
 ) -> None:
@@ -212,6 +215,7 @@ def test_revised_plan_continues_after_failed_step_and_commits(
     assert [word for word in ("plan.go_on", "after=refused", "then=instead") if word not in done.out] == []
 
 
+@pytest.mark.release
 def test_saga_without_valid_revision_is_undone_with_both_errors(
     program: Program, model: Scripted, workflow_id: str
 ) -> None:
@@ -288,6 +292,7 @@ def call_to_make(name: str) -> Any:
     return calls(("toy-make_thing", {"world": "toy", "name": name, "padding": None}))
 
 
+@pytest.mark.release
 def test_steps_are_shown_with_their_rollbacks_and_the_escaped_summary(
     program: Program, model: Scripted, workflow_id: str
 ) -> None:
@@ -306,6 +311,7 @@ def test_steps_are_shown_with_their_rollbacks_and_the_escaped_summary(
     assert "undone" in next(line for line in shown.splitlines() if "name=other" in line)
 
 
+@pytest.mark.release
 def test_agent_that_gives_up_exits_1_with_its_reason(
     program: Program, model: Scripted, workflow_id: str
 ) -> None:

@@ -72,6 +72,7 @@ async def retry_without_workers(desk: Desk) -> set[str]:
     }
 
 
+@pytest.mark.release
 async def test_outage_is_found_previewed_and_retried_with_one_step_failing(desk: Desk, world: World) -> None:
     for thing in ("a0", "b0", "a1", "b1", "a2", "b2"):
         world.plan[f"unmake {thing}"] = ["refuse"] * (2 if thing == "a1" else 1)
@@ -145,6 +146,7 @@ async def test_outage_is_found_previewed_and_retried_with_one_step_failing(desk:
     assert decisions == [("retry", "anna", "it is back")] * 2
 
 
+@pytest.mark.release
 async def test_every_command_that_unresolved_prints_is_accepted(desk: Desk, world: World) -> None:
     """Each saga is named after the command that is run for it. A leading dash must not make that name an option."""
     tools = dict.fromkeys(("retry", "resolve", "waive"), "make_thing") | dict.fromkeys(

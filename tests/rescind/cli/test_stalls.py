@@ -22,6 +22,8 @@ from tests.rescind.toy_world import MAKE_DEDUPLICATED, MAKE_THING, TELL_WORLD
 
 __all__ = ["case", "views"]
 
+pytestmark = pytest.mark.release
+
 FOREVER = RetryPolicy(initial_interval=SECOND, maximum_interval=2 * SECOND)
 
 

@@ -20,8 +20,11 @@ from tests.rescind.encryption import vault
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import TOOLS
+from tests.support.commands import long_deadlines
 from tests.support.databases import create_database
 from tests.support.login_provider import run_login_provider
+
+__all__ = ["long_deadlines"]
 
 pytestmark = pytest.mark.ci
 

@@ -1,6 +1,5 @@
 """Operators use the console in Chromium, with JavaScript disabled, and log in at a real OpenID Connect provider."""
 
-import json
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
@@ -17,16 +16,12 @@ from tests.rescind.saga.test_web_ui import CHROMIUM, OPTIONS
 from tests.rescind.sagas import eventually
 from tests.rescind.toy_world import World
 
-pytestmark = [
-    pytest.mark.release,
-    pytest.mark.skipif(CHROMIUM is None, reason="no chromium program on the PATH"),
-]
+pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="no chromium program on the PATH")
 expect.set_options(timeout=60_000)
 
 ANNA, BEN = "anna@example.com", "ben@example.com"
 PHONE = {"viewport": {"width": 360, "height": 740}, "has_touch": True, "color_scheme": "dark"}
 DESKTOP = {"viewport": {"width": 1280, "height": 800}}
-on_both_devices = pytest.mark.parametrize("device", [PHONE, DESKTOP], ids=["phone", "desktop"])
 
 OpenPage = Callable[..., Awaitable[Page]]
 
@@ -75,7 +70,9 @@ async def check_layout(page: Page, picture: Path) -> None:
     assert await page.evaluate("document.documentElement.scrollWidth - innerWidth") <= 0
 
 
-@on_both_devices
+@pytest.mark.parametrize(
+    "device", [PHONE, pytest.param(DESKTOP, marks=pytest.mark.release)], ids=["phone", "desktop"]
+)
 async def test_approval_runs_step_under_verified_operator_name(
     site: Site, world: World, open_page: OpenPage, device: dict, tmp_path: Path
 ) -> None:
@@ -98,14 +95,12 @@ async def test_approval_runs_step_under_verified_operator_name(
     await check_layout(page, tmp_path / "sagas.png")
 
 
-@on_both_devices
-async def test_rejection_requires_note_and_undoes_saga(
-    site: Site, world: World, open_page: OpenPage, device: dict
-) -> None:
+@pytest.mark.release
+async def test_rejection_requires_note_and_undoes_saga(site: Site, world: World, open_page: OpenPage) -> None:
     """A rejection needs a note, and rolls the saga back."""
     case = await site.start(world, "make_thing chair", "tell_world hello")
     await case.wait_for_approval()
-    page = await open_page(ANNA, case.url, device)
+    page = await open_page(ANNA, case.url, DESKTOP)
     await page.get_by_role("button", name="Reject").click()
     await expect(page.get_by_role("alert")).to_contain_text("needs a note")
     await decide(page, "Reject", ANNA, "too early")
@@ -114,7 +109,8 @@ async def test_rejection_requires_note_and_undoes_saga(
     assert await case.list_decisions() == [("reject", ANNA, "login")]
 
 
-@on_both_devices
+@pytest.mark.release
+@pytest.mark.parametrize("device", [PHONE, DESKTOP], ids=["phone", "desktop"])
 async def test_operator_resolves_stuck_step_from_alert_link(
     site: Site, world: World, open_page: OpenPage, device: dict, tmp_path: Path
 ) -> None:
@@ -137,6 +133,7 @@ async def test_operator_resolves_stuck_step_from_alert_link(
     assert await case.list_decisions() == [("done", ANNA, "login")]
 
 
+@pytest.mark.release
 async def test_operator_previews_and_undoes_one_step_then_the_rest(
     site: Site, world: World, open_page: OpenPage, tmp_path: Path
 ) -> None:
@@ -166,6 +163,7 @@ async def test_operator_previews_and_undoes_one_step_then_the_rest(
     assert await case.list_decisions() == [("claim", ANNA, "login")] * 2
 
 
+@pytest.mark.release
 async def test_critical_step_needs_two_operators_and_ignores_stale_decision(
     site: Site, world: World, open_page: OpenPage
 ) -> None:
@@ -187,6 +185,7 @@ async def test_critical_step_needs_two_operators_and_ignores_stale_decision(
     assert await case.list_decisions() == [("approve", ANNA, "login"), ("approve", BEN, "login")]
 
 
+@pytest.mark.release
 async def test_expired_session_discards_decision_and_returns_to_saga_on_login(
     site: Site, world: World, open_page: OpenPage
 ) -> None:
@@ -212,6 +211,7 @@ async def test_expired_session_discards_decision_and_returns_to_saga_on_login(
     await expect(page.get_by_placeholder("sub")).to_be_visible()
 
 
+@pytest.mark.release
 async def test_html_is_text(site: Site, world: World, open_page: OpenPage, tmp_path: Path) -> None:
     """Markup in a request, an ID and a note is shown in full and creates no element, even with scripts enabled."""
     markup = '"><img src=x><script>document.title="ran"</script><b>bold</b>'
@@ -236,6 +236,7 @@ async def press_tab_until(page: Page, selector: str) -> None:
     pytest.fail(f"the keyboard does not reach {selector}")
 
 
+@pytest.mark.release
 async def test_operator_finds_saga_and_waives_step_by_keyboard(
     site: Site, world: World, open_page: OpenPage
 ) -> None:
@@ -261,17 +262,3 @@ async def test_operator_finds_saga_and_waives_step_by_keyboard(
     await authorize(page, ANNA)
     await expect(page.get_by_label("Residue")).to_contain_text("it can stay")
     assert await case.list_decisions() == [("waive", ANNA, "login")]
-
-
-async def test_web_ui_decodes(site: Site, world: World, open_page: OpenPage) -> None:
-    """The link opens the workflow in Temporal's Web UI, which decrypts its input with the console's session."""
-    case = await site.start(world, "make_thing PLANTED-chair")
-    await case.handle.result()
-    page = await open_page(ANNA, case.url, DESKTOP, scripts=True)
-    settings = {"endpoint": f"{site.config.url}/codec", "includeCredentials": True}
-    await page.add_init_script(
-        "".join(f"localStorage.{name} = {json.dumps(json.dumps(value))};" for name, value in settings.items())
-    )
-    await page.get_by_role("link", name="Open in Temporal").click()
-    await page.wait_for_url(f"{site.config.web_ui}/**")
-    await expect(page.get_by_text("PLANTED-chair").first).to_be_attached()

@@ -5,7 +5,6 @@ import base64
 import json
 import os
 import re
-import time
 from pathlib import Path
 
 import pytest
@@ -72,6 +71,7 @@ def hold_retry(monkeypatch: pytest.MonkeyPatch, reference: str) -> asyncio.Event
     return released
 
 
+@pytest.mark.release
 @pytest.mark.timeout(300 + 10 * SAGAS)
 async def test_operator_finds_an_order_and_clears_all_stuck_sagas(
     site: Site,
@@ -111,7 +111,7 @@ async def test_operator_finds_an_order_and_clears_all_stuck_sagas(
     await page.get_by_label("Note").fill("the provider is back")
     world.plan.clear()
     world.plan["unmake seat-1002"] = ["refuse"] * 1000
-    started, released = time.monotonic(), hold_retry(monkeypatch, "Order 1002")
+    released = hold_retry(monkeypatch, "Order 1002")
     # The counts vary, because the automatic retries continue.
     await page.get_by_role("button", name="Retry").click(no_wait_after=True)
     await expect(page.get_by_role("progressbar")).to_have_attribute("value", re.compile("[1-9]"))
@@ -120,7 +120,6 @@ async def test_operator_finds_an_order_and_clears_all_stuck_sagas(
     (pictures / "7-progress.png").write_bytes(base64.b64decode(shot["data"]))
     released.set()
     await expect(page.get_by_role("alert")).to_contain_text("Cleared", timeout=600_000)
-    (pictures / "seconds.txt").write_text(f"{SAGAS} retries took {time.monotonic() - started:.1f} s\n")
     await expect(page.locator(".failed")).to_contain_text("Order 1002")
     await check_layout(page, pictures / "8-one-remains.png")
 

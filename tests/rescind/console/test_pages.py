@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 import httpx
 import psycopg
 import pytest
+from temporalio.client import WorkflowExecutionStatus
 
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
 from rescind.cli import ExitCode, Stopped
@@ -31,8 +32,6 @@ from tests.rescind.encryption import vault
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_world import World
 from tests.support.databases import create_database
-
-pytestmark = pytest.mark.release
 
 ANNA, BEN = "anna@example.com", "ben@example.com"
 
@@ -171,6 +170,20 @@ async def test_release_and_retry(site: Site, world: World, web: httpx.AsyncClien
     assert await case.list_decisions() == [("force_release", ANNA, "login"), ("retry", ANNA, "unverified")]
 
 
+async def test_keep_needs_a_note_and_a_login(site: Site, world: World, web: httpx.AsyncClient) -> None:
+    case = await site.start(world, "make_thing desk", "tell_world hello")
+    await case.wait_for_approval()
+    page = await web.get(case.url)
+    assert read_notice(await submit(web, page, form=1))[0] == "warn"
+    page = await log_in(web, await submit(web, page, form=1, note="<b>ours</b>"), ANNA)
+    assert read_notice(page)[0] == "good"
+    assert "/decide" not in page.text
+    assert "&lt;b&gt;ours" in page.text
+    assert await case.list_decisions() == [("keep", ANNA, "login")]
+    assert await site.sagas.status(case.handle) is WorkflowExecutionStatus.TERMINATED
+    assert set(world.things) == {"desk"}
+
+
 async def test_keyed_saga_is_found_by_cli_names_and_unknown_name_returns_404(
     site: Site, world: World, web: httpx.AsyncClient
 ) -> None:
@@ -211,18 +224,16 @@ async def test_in_doubt_without_login(local: Site, world: World, action: str) ->
 
 async def test_no_result_in_time(local: Site, world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     """If the worker is slow or dead, the page says that the decision may still be applied."""
-    world.plan["unmake desk"] = ["conflict", "slow"]
+    world.plan["unmake desk"] = ["conflict", "held"]
     case = await local.start(world, "make_thing desk", fail=True)
     await local.sagas.failure(case.handle)
     async with open_client(local.config.url) as web:
         page = await web.get(case.url)
         with monkeypatch.context() as patch:
-            patch.setattr(
-                "rescind.console._decisions._RESULT_TIMEOUT_SECONDS", 0.9
-            )  # the undo takes a second
-            assert (
-                "may still be applied" in read_notice(await submit(web, page, action="retry", who="cleo"))[1]
-            )
+            patch.setattr("rescind.console._decisions._RESULT_TIMEOUT_SECONDS", 0.5)
+            page_without_result = await submit(web, page, action="retry", who="cleo")
+        assert "may still be applied" in read_notice(page_without_result)[1]
+        world.release("unmake desk")
         await submit(web, page, action="retry", who="cleo")  # on a busy machine, the first was not sent
     await eventually(lambda: not world.things, within=60)
 
@@ -332,10 +343,12 @@ async def test_paginated_listing_shows_each_matching_saga_once(
     )  # the test of an undecryptable case adds it
 
 
+@pytest.mark.release
 async def test_large_saga_page_is_paginated_and_shows_overall_outcome(
-    filled: tuple[httpx.AsyncClient, str],
+    filled: tuple[httpx.AsyncClient, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The page stays small, and agrees with `show` about an outcome that depends on a step it does not list."""
+    monkeypatch.setattr("rescind._core.ledger._pool._STATEMENT_TIMEOUT_SECONDS", 120)  # for 10,000 steps
     web, dsn = filled
     page = await web.get("/saga?id=one/large/run")
     async with Ledger(dsn) as ledger:

@@ -17,7 +17,10 @@ from playwright.sync_api import BrowserContext, FrameLocator, Locator, Page, exp
 from embedded import Description
 from rescind_dev.temporal import find_program
 from tests.support.application import Application
+from tests.support.commands import long_deadlines
 from tests.support.forked import read_until
+
+__all__ = ["long_deadlines"]
 
 CHROMIUM = shutil.which("chromium")
 OPTIONS = (
