@@ -6,13 +6,17 @@ _PRIVILEGES = "array(select item::text from unnest({}) as item order by 1)"
 
 _RELATIONS = "(select * from pg_class where relnamespace = 'rescind'::regnamespace) as c"
 
+_RELATION_ACL = (
+    """coalesce(relacl, acldefault((case relkind when 'S' then 's' else 'r' end)::"char", relowner))"""
+)
 _QUERIES = {
     "schema": f"""
         select nspname, row(nspowner::regrole, {_PRIVILEGES.format("nspacl")})
         from pg_namespace where nspname = 'rescind'""",
+    # pg_dump omits privileges that equal the default, which is stored as null.
     "relation": f"""
         select relname, row(relkind, relpersistence, relowner::regrole, reloptions, relrowsecurity,
-            {_PRIVILEGES.format("relacl")})
+            {_PRIVILEGES.format(_RELATION_ACL)})
         from {_RELATIONS}""",
     # The position counts, because some functions build rows without naming the columns.
     "column": f"""

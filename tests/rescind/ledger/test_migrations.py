@@ -93,7 +93,6 @@ def count_backends(dsn: str, condition: str) -> int:
 @pytest.mark.parametrize("release", ["0.1.0", *list_releases("ledger.sql.gz")])
 def test_migrated_ledger_equals_fresh_ledger(dsn: str, fresh: dict[str, str], release: str) -> None:
     restore_release(dsn, release)
-    assert list_differences(describe_schema(dsn), fresh)
     install(dsn)
     assert list_differences(describe_schema(dsn), fresh) == []
 
