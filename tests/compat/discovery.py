@@ -7,6 +7,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from temporalio import workflow
+
 import rescind
 from rescind._core.saga._patches import Marker, Patch
 
@@ -35,6 +37,20 @@ def iter_globals(*packages: str) -> Iterator[Any]:
 def is_product_class(value: object) -> bool:
     """Return True for a class that this repository defines."""
     return isinstance(value, type) and value.__module__.partition(".")[0] in PACKAGES
+
+
+@cache
+def find_product_workflows() -> dict[str, type]:
+    """Return the workflow classes of the SDK and the examples, by workflow type."""
+    trees = parse_modules("rescind", "workflows")
+    modules = [name for name, tree in trees.items() if any(map(_is_workflow_class, tree.body))]
+    classes = [value for name in modules for value in vars(importlib.import_module(name)).values()]
+    definitions = {cls: workflow._Definition.from_class(cls) for cls in filter(is_product_class, classes)}
+    return {definition.name: cls for cls, definition in definitions.items() if definition}
+
+
+def _is_workflow_class(node: ast.stmt) -> bool:
+    return isinstance(node, ast.ClassDef) and any("defn" in ast.unparse(each) for each in node.decorator_list)
 
 
 def find_strings(*nodes: ast.AST) -> set[str]:

@@ -27,6 +27,7 @@ from tests.compat.released.samples.mcp_folder import record_mcp_folder
 from tests.compat.released.samples.record_examples import record_examples
 from tests.compat.released.samples.record_gallery import record_gallery
 from tests.compat.released.samples.record_migration import record_migration
+from tests.compat.released.samples.record_workshop import record_workshop
 from tests.compat.released.stored_names import snapshot_stored_names
 from tests.compat.released.workers import (
     QUEUE,
@@ -100,10 +101,11 @@ def record_release(folder: Path) -> None:
         if not (folder / name).exists():
             (folder / name).write_text(format_json(snapshot()) + "\n")
     samples = {  # Each is named by the file that it writes last.
-        "example_histories.json.gz": record_examples,
+        "former-ports.json": record_examples,
         "mcp_folder.zip": record_mcp_folder,
         "migration.json": record_migration,
         "gallery_ledger.sql.gz": record_gallery,
+        "workshop_ledger.sql.gz": record_workshop,
     }
     for name, record in samples.items():
         if not (folder / name).exists():

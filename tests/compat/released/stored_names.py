@@ -40,6 +40,16 @@ _UNDECLARED_PAYLOADS = {
     "before-image of a deployment": "previous at",
     "before-image of a file": "file",
     "before-image of an S3 object": "etag versions marker",
+    "before-image of an MCP change": "state digests resources once",
+    "marker of a migration": "touched trial",
+    "origin of a step": "task_queue activity_id undo",
+    "facts of a step": "is_keyless was_seen undo",
+    "labels of a saga": "workflow_type reference",
+    "reason for an undo": "kind step message",
+    "conformance certificate": "tool compared laws",
+    "MCP start command": "command cwd env lock",
+    "MCP session": "project process beside twins",
+    "MCP backend": "namespace_id ledger",
 }
 """Stored models that appear in no activity or workflow signature, each identified by some of its fields."""
 
@@ -54,6 +64,7 @@ _STORED_LITERAL = re.compile(
     r"|rescind_(report|open|idle|key|marks)|look_again|elsewhere:|\$json|RS00\d|undone after the fact, |all of it"
     r"|waits for approval|not clean|needs a person|Stuck|user\.rescind\.key|refs/rescind/"
     r"|/(undo|settle-|give-up|ask|look-|word-|unwind|clean_stand|check_rest|answer)|notice-|go-on-"
+    r"|rescind\.TaskQueueMarker|rescind-markers|rescind-task-queue/|rescind/|reference/|former-ports\.json"
 )
 """Queue, header and handler names, parts of IDs, markers, and text that is parsed or hashed."""
 

@@ -10,6 +10,8 @@ from tests.compat.released.compare import find_breaks, load_snapshot
 from tests.compat.released.inventory import describe_current_api, describe_parameters
 from tests.compat.released.stored_names import describe_payload
 
+pytestmark = pytest.mark.ci
+
 
 @pytest.mark.parametrize(
     ("parameters", "is_compatible"),

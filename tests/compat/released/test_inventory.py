@@ -3,7 +3,7 @@
 If a test here fails, restore the entry or add an alias. Never edit a release's snapshot.
 """
 
-from functools import reduce
+from functools import cache, reduce
 from itertools import count
 from operator import getitem
 from typing import Any
@@ -15,6 +15,8 @@ from tests.compat.released.compare import find_breaks, list_releases, load_snaps
 from tests.compat.released.interfaces import describe_commands, snapshot_interfaces
 from tests.compat.released.inventory import describe_current_api
 from tests.compat.released.stored_names import snapshot_stored_names
+
+pytestmark = pytest.mark.ci
 
 KNOWN_CHANGES = {
     "0.1.0/api.json": [
@@ -33,6 +35,8 @@ KNOWN_CHANGES = {
     ]
 }
 """Entries that had already changed in 0.2.0. `0.1.0/api.json` has the public modules that `0.1.0.json` omits."""
+
+current_interfaces, current_stored_names = cache(snapshot_interfaces), cache(snapshot_stored_names)
 
 
 def list_snapshots(name: str) -> list[str]:
@@ -55,12 +59,12 @@ def test_python_api_is_compatible_with_release_snapshot(snapshot: str) -> None:
 
 @pytest.mark.parametrize("snapshot", list_snapshots("interfaces.json"))
 def test_non_python_interfaces_are_compatible_with_release_snapshot(snapshot: str) -> None:
-    assert_compatible(load_snapshot(snapshot), snapshot_interfaces())
+    assert_compatible(load_snapshot(snapshot), current_interfaces())
 
 
 @pytest.mark.parametrize("snapshot", list_snapshots("stored_names.json"))
 def test_stored_names_are_compatible_with_release_snapshot(snapshot: str) -> None:
-    assert_compatible(load_snapshot(snapshot), snapshot_stored_names())
+    assert_compatible(load_snapshot(snapshot), current_stored_names())
 
 
 def test_0_1_0_exports() -> None:

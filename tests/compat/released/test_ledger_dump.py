@@ -13,6 +13,8 @@ from tests.rescind.ledger.postgres import Server
 
 __all__ = ["admin_dsn", "server"]
 
+pytestmark = pytest.mark.ci
+
 
 @pytest.fixture(scope="module", params=list_releases("ledger.sql.gz"))
 def release(request: pytest.FixtureRequest) -> str:

@@ -12,6 +12,7 @@ from rescind.ledger import Ledger
 from tests.compat.discovery import ROOT
 from tests.compat.released.compare import FOLDER
 from tests.compat.released.workers import (
+    LEDGER_VERSIONS,
     QUEUE,
     Handle,
     create_environment,
@@ -77,7 +78,7 @@ async def decide_and_finish(handle: Handle, update: str, **fields: str) -> None:
     await handle.result()
 
 
-@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
+@pytest.mark.parametrize("release", LEDGER_VERSIONS)
 async def test_pending_work_survives_an_upgrade(
     release: str, server: Server, stack_environment: dict[str, str], tmp_path: Path
 ) -> None:

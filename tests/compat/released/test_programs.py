@@ -1,7 +1,7 @@
 """Released programs run unchanged and print the documented output.
 
 `readme` and `tutorial` are from the documentation of 0.1.0, and `existing_application` from that of 0.3.0. `init` is
-what `rescind init orders` of 0.3.0 generates, with a placeholder for Rescind's URL.
+what `rescind init orders` of 0.3.0 generates, with a placeholder for Rescind's URL. Later programs name their release.
 """
 
 import os
@@ -29,6 +29,10 @@ __all__ = ["project", "server"]
 pytestmark = pytest.mark.release
 
 PROGRAMS = Path(__file__).parent / "programs"
+RECORD_QUERIES = {
+    "init": "select key from records",
+    "init_0_4": "select kind || '/' || order_id from records where cancel_key is null",
+}
 
 # The frozen programs exit normally, so the Temporal SDK could crash them during interpreter shutdown.
 RUN_AND_EXIT = """
@@ -39,7 +43,7 @@ leave(0)
 """
 
 
-@pytest.mark.parametrize("program", ["readme", "tutorial", "existing_application"])
+@pytest.mark.parametrize("program", ["readme", "tutorial", "existing_application", "tutorial_0_4"])
 def test_released_program_prints_documented_output(
     program: str, project: Path, stack_environment: dict[str, str]
 ) -> None:
@@ -50,22 +54,26 @@ def test_released_program_prints_documented_output(
     assert run_python(project, stack_environment, "-c", RUN_AND_EXIT) == expected
 
 
-def test_generated_project_commits_rolls_back_and_undoes(server: Server, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("program", "query"), RECORD_QUERIES.items(), ids=RECORD_QUERIES)
+def test_generated_project_commits_rolls_back_and_undoes(
+    program: str, query: str, server: Server, tmp_path: Path
+) -> None:
     """The commands of its README. It has its own servers, because other tests use the same task queue and IDs."""
-    shutil.copytree(PROGRAMS / "init", tmp_path, dirs_exist_ok=True)
+    shutil.copytree(PROGRAMS / program, tmp_path, dirs_exist_ok=True)
     with own_temporal() as address:
-        environment = os.environ | create_environment(server, "generated_project", address)
+        environment = os.environ | create_environment(server, program, address)
         environment |= {"PYTHONPATH": str(ROOT), "PYTHONUNBUFFERED": "1"}
         install(environment["RESCIND_LEDGER_ADMIN_DSN"], workers=["worker"])
 
         def run_command(*arguments: str) -> tuple[int, list[str]]:
             """Return the exit code and the kinds of records in the shop."""
             process = start([sys.executable, *arguments], environment, cwd=tmp_path)
-            output = process.communicate(timeout=90)[0]
+            output = process.communicate(timeout=300)[0]
             assert "Traceback" not in output, output
             with closing(sqlite3.connect(tmp_path / "shop.sqlite")) as shop:
-                keys = shop.execute("select key from records order by key").fetchall()
-            return process.returncode, [key.rpartition("/")[0] for (key,) in keys]
+                return process.returncode, sorted(
+                    "/".join(row[0].split("/")[:2]) for row in shop.execute(query)
+                )
 
         with kill_on_exit(start([sys.executable, "worker.py"], environment, cwd=tmp_path)) as worker:
             read_until(worker, "orders")
@@ -75,9 +83,12 @@ def test_generated_project_commits_rolls_back_and_undoes(server: Server, tmp_pat
             assert run_command("-m", "rescind", "undo", "order-17") == (0, [])
 
 
-def test_generated_project_passes_its_own_tests(tmp_path: Path) -> None:
-    """Only the soak run includes its long test, which injects every fault into the saga."""
-    shutil.copytree(PROGRAMS / "init", tmp_path, dirs_exist_ok=True)
-    selection = [] if os.environ.get("RESCIND_SOAK") else ["-k", "test_refund_undoes_charge"]
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("program", ["init", "init_0_4", "tutorial_0_4"])
+def test_released_program_passes_its_own_tests(program: str, tmp_path: Path) -> None:
+    """The long test of 0.3.0, which injects every fault as that of 0.4.0 does, runs only with `RESCIND_SOAK`."""
+    shutil.copytree(PROGRAMS / program, tmp_path, dirs_exist_ok=True)
+    is_shortened = program == "init" and not os.environ.get("RESCIND_SOAK")
+    selection = ["-k", "test_refund_undoes_charge"] if is_shortened else []
     result = run_pytest(tmp_path, *selection, **server_binary_variables())
     assert result.returncode == 0, result.stdout + result.stderr

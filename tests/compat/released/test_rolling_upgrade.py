@@ -31,8 +31,8 @@ __all__ = ["server"]
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(400)]
 
-PREVIOUS_RELEASES = ["0.3.0", "0.2.0"] if os.environ.get("RESCIND_SOAK") else ["0.3.0"]
-"""The ledger serves 0.2.0 for as long as version 4 is the previous schema version."""
+PREVIOUS_RELEASES = list(LEDGER_VERSIONS) if os.environ.get("RESCIND_SOAK") else list(LEDGER_VERSIONS)[-1:]
+"""The latest release, or all whose workers the ledger still serves."""
 
 CALLS_BY_ENDING = {
     "commit": "pack charge pack",

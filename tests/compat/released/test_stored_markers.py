@@ -12,6 +12,8 @@ import pytest
 
 from rescind.tools.docker.service import DeployContainer, _hash_container_config
 
+pytestmark = pytest.mark.ci
+
 MARKERS = {
     "rescind.tools.files._safe_file:_KEY_XATTR": "user.rescind.key",
     "rescind.tools.stripe._client:KEY_METADATA_FIELD": "rescind_key",

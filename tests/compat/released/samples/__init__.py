@@ -8,8 +8,14 @@ the current code.
 | `example_histories.json.gz` | Every workflow run of a session with `worker.py` and `starter.py` |
 | `gallery_histories.json.gz`, `encrypted_histories.json.gz` | Every workflow run of a session with `gallery.py` |
 | `gallery_ledger.sql.gz`, `gallery_export.jsonl.gz`, `gallery_walls.json` | That session's ledger and external state |
+| `workshop_*` | The same for `workshop.py`, which uses what 0.4.0 added, and the JSON fields of commands |
+| `example_ledger.sql.gz`, `former-ports.json` | The examples' ledger with its before-images, and the stack's ports |
+| `*_views.json.gz` | What the release itself read from each ledger |
 | `migration.json` | By PostgreSQL version: a database dump with a migration's marker, and the step's receipt |
 | `mcp_folder.zip` | The per-user backend's folder, with its ledger as an SQL dump |
+| `mcp_histories.json.gz` | That backend's runs of `rescind.McpInspect` |
+
+Release 0.3.0 has no workshop, views, example ledger or MCP histories.
 """
 
 import base64
@@ -17,17 +23,22 @@ import gzip
 import json
 import re
 import subprocess
+from dataclasses import asdict, is_dataclass
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from pydantic_core import to_jsonable_python
 from temporalio.client import Client
 
+from rescind.ledger import Ledger
 from rescind_dev.postgres import binaries
 
 TEST_KEYS = " ".join(
     f"{name}:{base64.b64encode(f'public {name} key'.encode().ljust(32, b'.')).decode()}"
     for name in ("test-only", "digest")
 )
+_NEVER_RUN = ("rescind.TaskQueueMarker",)
 
 
 def write_compressed(path: Path, data: bytes) -> None:
@@ -45,9 +56,42 @@ def dump_database(dsn: str) -> bytes:
     return re.sub(rb"(?m)^(\\(un)?restrict|SET transaction_timeout).*\n", b"", dump)
 
 
+async def read_ledger(dsn: str) -> dict[str, Any]:
+    """Return every saga with its steps and journal, and the operators' lists, in the form of a snapshot."""
+    async with Ledger(dsn, connections=1, keys=TEST_KEYS) as ledger:
+        sagas = await ledger.sagas("", 100)
+        return _to_snapshot(
+            {
+                "list": sagas,
+                "sagas": {saga.id: await ledger.show(saga.id) for saga in sagas},
+                "approvals": await ledger.gates(),
+                "unresolved": await ledger.desk(),
+                "stalls": await ledger.list_stalls(),
+            }
+        )
+
+
+def _to_snapshot(value: Any) -> Any:
+    """Lists become dictionaries with their length, so that their items may gain fields but their number is fixed."""
+    if is_dataclass(value):
+        value = asdict(value)
+    if isinstance(value, list | tuple):
+        value = {**dict(enumerate(value)), "length": len(value)}
+    if isinstance(value, dict):
+        return {str(name): _to_snapshot(item) for name, item in value.items()}
+    return to_jsonable_python(value.astimezone(UTC) if isinstance(value, datetime) else value)
+
+
+async def save_ledger(dsn: str, folder: Path, session: str) -> None:
+    """Save what this code reads from a ledger, and then the ledger's dump."""
+    write_compressed(folder / f"{session}_views.json.gz", json.dumps(await read_ledger(dsn)).encode())
+    write_compressed(folder / f"{session}_ledger.sql.gz", dump_database(dsn))
+
+
 async def save_histories(client: Client, path: Path, query: str = "") -> None:
     """Save the history of each run in the namespace, by workflow type and position. Payloads are not decoded."""
-    runs = sorted([run async for run in client.list_workflows(query)], key=lambda run: run.start_time)
+    runs = [run async for run in client.list_workflows(query) if run.workflow_type not in _NEVER_RUN]
+    runs.sort(key=lambda run: run.start_time)
     histories: dict[str, Any] = {}
     for number, run in enumerate(runs):
         history = await client.get_workflow_handle(run.id, run_id=run.run_id).fetch_history()

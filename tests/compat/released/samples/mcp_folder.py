@@ -13,21 +13,21 @@ import shutil
 import sqlite3
 import subprocess
 import sys
-import tempfile
 import zipfile
 from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from mcp import StdioServerParameters
+from mcp.types import ListRootsResult, Root
 from temporalio.client import Client
 from temporalio.service import RPCError
 
 from rescind.recovery import SWEEP_ID
 from tests.compat.discovery import ROOT
 from tests.compat.released.compare import FOLDER
-from tests.compat.released.samples import TEST_KEYS, dump_database
+from tests.compat.released.samples import TEST_KEYS, dump_database, save_histories
 from tests.rescind.mcp.backend.support import stop_backend
 from tests.rescind.mcp.proxies import PATIENT, Proxy, connect, notes_command
 from tests.support.stack_fixture import server_binary_variables
@@ -49,14 +49,23 @@ with durable.DurableServers(backend, retention_seconds=3600, is_new=True) as ser
         with psycopg.connect(dsn) as connection:
             connection.execute(b"drop schema rescind cascade;" + dump.read_bytes())
 """
+_RECORDING_ROOT = Path("/tmp/rescind-sample")
+"""The same on every machine, because the encrypted reason of a forced undo names a folder in it."""
+
 _STORED_FILES = (
     "changes.json",
     "ledger.sql",
     "notes.yaml",
     "notes/*",
+    "private/locks/clock",
+    "private/saved/**/*",
     "private/upstreams/**/*",
     *(f"private/backend/{name}" for name in ("initialized", "keys", "retention", "temporal.db")),
 )
+
+
+async def _list_roots(_context: object) -> ListRootsResult:
+    return ListRootsResult(roots=[Root(uri="file:///notes")])
 
 
 @dataclass(frozen=True)
@@ -102,8 +111,13 @@ class McpUser:
         server = StdioServerParameters(
             command=sys.executable, args=arguments, env=self.variables | variables, cwd="/"
         )
-        async with connect(server) as client:
+        async with connect(server, list_roots_callback=_list_roots) as client:
             yield Proxy(client, None)
+
+    async def undo(self, *arguments: str) -> None:
+        """Run `rescind undo`, which must succeed."""
+        command = [sys.executable, "-m", "rescind", "undo", *arguments, "--yes"]
+        await asyncio.to_thread(subprocess.run, command, env=self.variables, cwd="/", check=True)
 
     def read_notes(self) -> dict[str, str]:
         return {path.name: path.read_text() for path in (self.root / "notes").glob("*.txt")}
@@ -132,19 +146,26 @@ def _edit_start_command(user: McpUser, replacements: dict[str, str]) -> None:
     path.write_text(text)
 
 
-async def _make_changes(user: McpUser) -> None:
-    (user.root / "notes/edited.txt").write_text("original")
+async def _make_changes(user: McpUser, folder: Path) -> None:
+    for name in ("edited", "forced"):
+        (user.root / f"notes/{name}.txt").write_text("original")
     async with user.run_proxy(RESCIND_MCP_RETENTION="forever") as proxy:
         changes = {"undone": await proxy.write("put", name="undone.txt", text="regretted")}
         assert await proxy.undo(changes=[changes["undone"]]) == {changes["undone"]: "undone"}
+        changes["forced"] = await proxy.write("put", name="forced.txt", text="draft")
+        (user.root / "notes/forced.txt").write_text("a later edit")
+        await user.undo(changes["forced"], "--force", "--who", "anna")
         changes["edited"] = await proxy.write("put", name="edited.txt", text="rewritten")
         await proxy.ask("checkpoint", name="before the new note")
         changes["created"] = await proxy.write("put", name="created.txt", text="new")
+    (user.root / "notes/forced.txt").unlink()
     (user.root / "changes.json").write_text(json.dumps(changes))
     endpoints = json.loads((user.private / "backend/endpoints.json").read_text())
+    client = await Client.connect(endpoints["temporal"])
+    await save_histories(client, folder / "mcp_histories.json.gz", "WorkflowType = 'rescind.McpInspect'")
     # Temporal would go through every sweep that was missed since the recording. A worker creates the schedule again.
     with suppress(RPCError):
-        await (await Client.connect(endpoints["temporal"])).get_schedule_handle(SWEEP_ID).delete()
+        await client.get_schedule_handle(SWEEP_ID).delete()
     dsn = endpoints["admin_dsn"].partition("&require_auth")[0]  # unknown before PostgreSQL 16
     (user.root / "ledger.sql").write_bytes(dump_database(dsn))
 
@@ -171,17 +192,19 @@ def _mask_local_names(path: Path, directory: str) -> None:
 
 
 def record_mcp_folder(folder: Path) -> None:
-    with tempfile.TemporaryDirectory() as directory:
-        user = McpUser(Path(directory))
+    with ExitStack() as cleanup:
+        user = McpUser(_RECORDING_ROOT)
+        user.root.mkdir(mode=0o700)
+        cleanup.callback(shutil.rmtree, user.root)
         user.create_servers(ROOT)
         (user.private / "backend/keys").write_text(f"{TEST_KEYS}\n")
         (user.root / "notes").mkdir()
         shutil.copy(ROOT / "tests/rescind/mcp/notes.yaml", user.root)
         try:
-            asyncio.run(_make_changes(user))
+            asyncio.run(_make_changes(user, folder))
         finally:
             stop_backend(user.private)
-        _mask_local_names(user.private / "backend/temporal.db", directory)
+        _mask_local_names(user.private / "backend/temporal.db", str(user.root))
         _edit_start_command(user, {value: name for name, value in user.placeholders.items()})
         with zipfile.ZipFile(folder / "mcp_folder.zip", "w", zipfile.ZIP_DEFLATED) as sample:
             for path in sorted(path for pattern in _STORED_FILES for path in user.root.glob(pattern)):

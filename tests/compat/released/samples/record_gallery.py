@@ -11,6 +11,7 @@ from datetime import timedelta
 from pathlib import Path
 
 from temporalio.client import Client, WorkflowFailureError
+from temporalio.service import RPCError
 
 from embedded.scripted_model import calls, scripted_model
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
@@ -23,7 +24,7 @@ from rescind.planner import PlanRequest, planner_worker, propose
 from rescind.plans import ExecutePlan, ExecutePlanInput
 from rescind.recovery import SWEEP_ID, Sweeping
 from rescind.testing import own_temporal
-from tests.compat.released.samples import TEST_KEYS, dump_database, save_histories, write_compressed
+from tests.compat.released.samples import TEST_KEYS, save_histories, save_ledger, write_compressed
 from tests.compat.released.samples.gallery import PAINT, QUEUE, WALLS, Exhibit, Show, run_gallery
 from tests.compat.released.workers import Handle, create_environment
 from tests.rescind.ledger.postgres import Server
@@ -75,7 +76,7 @@ class _Session:
             await _run_show(client, "stuck", Show(["paint"], "fail"))
             del WALLS["scaffold"]
             await self.run_command("retry", "stuck", "paint#1", "--who", "anna")
-            await _wait_until_idle(client)
+            await _wait_for_count(client, "ExecutionStatus = 'Running'", 0)
 
     async def run_optional_layers(self) -> None:
         """Run a proposed plan, an agent, and a chat's change with its undo."""
@@ -101,11 +102,10 @@ class _Session:
             holder = await _start_show(client, "holder", Show(["hang"], "wait", locks=["rooms/1"]))
 
             async def has_hung() -> bool:
-                return "holder hang" in WALLS
+                steps = (await holder.query("rescind_report"))["steps"] if "holder hang" in WALLS else []
+                return [step["state"] for step in steps] == ["applied"]
 
             await until(has_hung)
-            await asyncio.sleep(1)  # lets the step's result reach the history
-            await holder.query("rescind_report")
 
     async def run_encrypted_sagas(self) -> None:
         async with run_gallery(*self.servers, keys=TEST_KEYS) as client:
@@ -133,18 +133,19 @@ async def _run_show(client: Client, name: str, show: Show) -> None:
 
 
 async def _sweep_until(client: Client, query: str) -> None:
-    async with asyncio.timeout(40):
+    async with asyncio.timeout(300):
         while not (await client.count_workflows(query)).count:
             await asyncio.sleep(2)
-            await client.get_schedule_handle(SWEEP_ID).trigger()
+            with suppress(RPCError):  # The worker may not have created the schedule yet.
+                await client.get_schedule_handle(SWEEP_ID).trigger()
             await asyncio.sleep(2)
 
 
-async def _wait_until_idle(client: Client) -> None:
-    async def is_idle() -> bool:
-        return not (await client.count_workflows("ExecutionStatus = 'Running'")).count
+async def _wait_for_count(client: Client, query: str, count: int) -> None:
+    async def has_count() -> bool:
+        return (await client.count_workflows(query)).count == count
 
-    await until(is_idle)
+    await until(has_count)
 
 
 async def _run_plan_and_agent(client: Client) -> None:
@@ -172,9 +173,10 @@ async def _record_session(session: _Session, folder: Path) -> None:
     await session.run_system_workflows()
     await session.run_optional_layers()
     await session.run_sagas()
+    await _wait_for_count(client, "WorkflowId = 'holder'", 1)  # The list of workflows lags.
     await save_histories(client, folder / "gallery_histories.json.gz")
     await session.run_encrypted_sagas()
-    await asyncio.sleep(1)  # the list of workflows lags
+    await _wait_for_count(client, "WorkflowId STARTS_WITH 'encrypted' AND WorkflowType = 'Exhibit'", 4)
     await save_histories(client, folder / "encrypted_histories.json.gz", "WorkflowId STARTS_WITH 'encrypted'")
     write_compressed(folder / "gallery_export.jsonl.gz", await session.purge_and_export())
 
@@ -185,4 +187,4 @@ def record_gallery(folder: Path) -> None:
         install(environment["RESCIND_LEDGER_ADMIN_DSN"], workers=["worker"])
         asyncio.run(_record_session(_Session(environment), folder))
         (folder / "gallery_walls.json").write_text(json.dumps(WALLS, indent=1, sort_keys=True) + "\n")
-        write_compressed(folder / "gallery_ledger.sql.gz", dump_database(server.dsn("ledger")))
+        asyncio.run(save_ledger(server.dsn("ledger"), folder, "gallery"))

@@ -2,28 +2,22 @@
 
 import asyncio
 import json
-import os
-import uuid
 from collections.abc import Iterator
 
-import psycopg
 import pytest
+from typer.testing import CliRunner
 
 from rescind._core.ledger._errors import LedgerKeyUnavailable
+from rescind.cli._app import app
 from rescind.cli._find_saga import get_short_name
-from rescind.ledger import Ledger, install, verify_export
+from rescind.ledger import Ledger, verify_export
 from rescind.testing import own_temporal
 from tests.compat.released.compare import FOLDER, list_releases
 from tests.compat.released.samples import TEST_KEYS, read_compressed
+from tests.compat.released.samples.conftest import Restore
 from tests.compat.released.samples.gallery import WALLS, run_gallery
-from tests.compat.released.workers import create_environment
-from tests.rescind.ledger.conftest import admin_dsn, server
-from tests.rescind.ledger.postgres import Server
-from tests.support.forked import run
 
-__all__ = ["admin_dsn", "server"]
-
-pytestmark = pytest.mark.parametrize("release", list_releases("gallery_ledger.sql.gz"))
+pytestmark = [pytest.mark.ci, pytest.mark.parametrize("release", list_releases("gallery_ledger.sql.gz"))]
 
 OUTSTANDING = {
     **dict.fromkeys(["plan", "quick-commit", "mixed-commit", "encrypted-commit"], "committed"),
@@ -34,13 +28,8 @@ OUTSTANDING = {
 
 
 @pytest.fixture
-def environment(server: Server, admin_dsn: str, release: str) -> dict[str, str]:
-    """Restore and upgrade the dump. `admin_dsn` creates the roles that it refers to."""
-    environment = create_environment(server, uuid.uuid4().hex, address="")
-    with psycopg.connect(environment["RESCIND_LEDGER_ADMIN_DSN"]) as connection:
-        connection.execute(read_compressed(FOLDER / release / "gallery_ledger.sql.gz"))
-    install(environment["RESCIND_LEDGER_ADMIN_DSN"])
-    return environment
+def environment(restore: Restore) -> dict[str, str]:
+    return restore("gallery")
 
 
 @pytest.fixture
@@ -90,14 +79,17 @@ async def test_undo_removes_the_effects_of_all_but_the_purged_saga(
     dsn, purged_picture = environment["RESCIND_LEDGER_DSN"], walls["purged~a hang"]
     painted = [wall for wall in walls if wall.endswith("paint")]
     with own_temporal() as address:
-        variables = os.environ | environment | {"TEMPORAL_ADDRESS": address, "RESCIND_KEYS": TEST_KEYS}
+        variables = environment | {"TEMPORAL_ADDRESS": address, "RESCIND_KEYS": TEST_KEYS}
         async with run_gallery(address, dsn, keys=TEST_KEYS), Ledger(dsn, keys=TEST_KEYS) as ledger:
             sagas = [saga for saga, _ in (await find_outstanding(ledger)).values()]
             sagas.append((await ledger.find_purged("purged", key="a")).id)
             results = [
-                await asyncio.to_thread(run, ["-m", "rescind", "undo", saga], variables) for saga in sagas
+                await asyncio.to_thread(CliRunner().invoke, app, ["undo", saga, "--yes"], env=variables)
+                for saga in sagas
             ]
-            assert [result.code for result in results] == [0] * len(OUTSTANDING) + [2], results
+            assert [getattr(result.exception, "code", result.exit_code) for result in results] == [0] * len(
+                OUTSTANDING
+            ) + [2], results
             assert (await find_outstanding(ledger), await ledger.locks()) == ({}, [])
             assert (await ledger.verify()).differences == []
     assert walls == {wall: f"white {wall}" for wall in painted} | {"purged~a hang": purged_picture}

@@ -12,13 +12,10 @@ from rescind.evidence import Conflict
 from rescind.tools.postgres.migration import Migrate, Migration, find_migration, migrate_back
 from tests.compat.released.compare import list_releases, load_snapshot
 from tests.compat.released.samples.record_migration import BEFORE_MIGRATION
-from tests.rescind.ledger.conftest import server
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.tools.postgres_fixtures import run, snapshot
 
-__all__ = ["server"]
-
-pytestmark = pytest.mark.parametrize("release", list_releases("migration.json"))
+pytestmark = [pytest.mark.ci, pytest.mark.parametrize("release", list_releases("migration.json"))]
 
 
 @pytest.fixture
