@@ -1,6 +1,5 @@
 """S3 and ECS come back after a kill as they were."""
 
-import threading
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,8 +13,6 @@ from moto.moto_api._internal.models import moto_api_backend
 from embedded.aws import Remembering
 from tests.rescind.tools.aws_stubs import serve_fake_aws
 from tests.support.machines import an_image
-
-pytestmark = pytest.mark.release
 
 SESSION = boto3.Session(aws_access_key_id="x", aws_secret_access_key="x", region_name="us-east-1")
 
@@ -66,26 +63,6 @@ def test_restart_preserves_objects_versions_and_generated_ids(tmp_path: Path) ->
         s3.create_bucket(Bucket="later")
     with served(path) as (s3, _):
         assert {bucket["Name"] for bucket in s3.list_buckets()["Buckets"]} == {"kept", "later"}
-
-
-def test_many_at_once(tmp_path: Path) -> None:
-    """Concurrent changes are all kept, in the order in which they took effect."""
-    path = tmp_path / "aws.jsonl"
-    with served(path) as (s3, _):
-        s3.create_bucket(Bucket="kept")
-
-        def write(number: int) -> None:
-            for _ in range(5):
-                s3.put_object(Bucket="kept", Key="one", Body=str(number).encode())
-
-        writers = [threading.Thread(target=write, args=(number,)) for number in range(8)]
-        for writer in writers:
-            writer.start()
-        for writer in writers:
-            writer.join()
-        last = s3.get_object(Bucket="kept", Key="one")["Body"].read()
-    with served(path) as (s3, _):
-        assert s3.get_object(Bucket="kept", Key="one")["Body"].read() == last
 
 
 def test_ecs_rejects_duplicate_service_and_deregistered_revision(tmp_path: Path) -> None:

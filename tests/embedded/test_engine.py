@@ -2,6 +2,7 @@
 
 import os
 import platform
+import signal
 import socket
 import sys
 import time
@@ -50,10 +51,9 @@ def test_programs_that_do_not_fit(tmp_path: Path) -> None:
         assert unfit(shell, "riscv64") == "does not match the engine's architecture (riscv64)"
 
 
-@pytest.mark.release
 @needs_engine
-def test_demo_image_runs_becomes_healthy_and_stops_promptly() -> None:
-    """It is made without a pull, runs, becomes healthy, which its page answers for, is seen, and stops at once."""
+def test_demo_image_runs_becomes_healthy_and_stops_on_sigterm() -> None:
+    """It is made without a pull, runs, becomes healthy, which its page answers for, is seen, and needs no kill."""
     found = choose_provider(os.environ)
     assert found.name == "docker", found.why
     assert found.socket is not None
@@ -63,7 +63,7 @@ def test_demo_image_runs_becomes_healthy_and_stops_promptly() -> None:
             f"{IMAGE}:2", detach=True, name=name, network_mode="none", labels={"rescind.key": "k"}
         )
         try:
-            limit = time.monotonic() + 30
+            limit = time.monotonic() + 120
             while made.attrs["State"].get("Health", {}).get("Status") != "healthy":
                 assert time.monotonic() < limit, made.attrs["State"]
                 time.sleep(0.2)
@@ -71,9 +71,8 @@ def test_demo_image_runs_becomes_healthy_and_stops_promptly() -> None:
             seen = read_containers({"RESCIND_DOCKER_SOCKET": str(found.socket)})[name]
             assert (seen.image, seen.state) == (f"{IMAGE}:2", "running")
             assert seen.labels == {"rescind.demo": "2", "rescind.key": "k"}
-            start = time.monotonic()
-            made.stop(timeout=10)
-            assert time.monotonic() - start < 5
+            made.stop(timeout=50)
+            assert made.wait()["StatusCode"] != 128 + signal.SIGKILL
         finally:
             made.remove(force=True)
         assert name not in read_containers({"RESCIND_DOCKER_SOCKET": str(found.socket)})

@@ -20,8 +20,6 @@ from rescind_dev.postgres import remove_stale_lock
 from tests.embedded.up import up
 from tests.support.stack_fixture import server_binary_variables
 
-pytestmark = pytest.mark.release
-
 
 @contextmanager
 def taken_port() -> Generator[int]:

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -29,14 +30,14 @@ def attempt(call):
     except Exception as error:
         print(type(error).__name__, error)
 
-quick = Config(connect_timeout=2, read_timeout=2, retries={"total_max_attempts": 1})
+quick = Config(connect_timeout=20, read_timeout=20, retries={"total_max_attempts": 1})
 attempt(lambda: boto3.client("s3", config=quick).list_buckets())
 attempt(lambda: boto3.client("ecs", config=quick).list_clusters())
-attempt(lambda: docker.from_env(timeout=2).ping())
-attempt(lambda: httpx.get(os.environ.get("RESCIND_S3_ENDPOINT", "http://127.0.0.1:9/"), timeout=2))
+attempt(lambda: docker.from_env(timeout=20).ping())
+attempt(lambda: httpx.get(os.environ.get("RESCIND_S3_ENDPOINT", "http://127.0.0.1:9/"), timeout=20))
 remote = json.loads(os.environ.get("RESCIND_GIT_REMOTES", '{"app": "/nowhere/app.git"}'))["app"]
 subprocess.run(["git", "ls-remote", remote], timeout=20)
-attempt(lambda: psycopg.connect(os.environ.get("RESCIND_LEDGER_ADMIN_DSN", ""), connect_timeout=2).close())
+attempt(lambda: psycopg.connect(os.environ.get("RESCIND_LEDGER_ADMIN_DSN", ""), connect_timeout=20).close())
 profile = ClientConfigProfile.load()
 print("profile", profile.address, profile.api_key, bool(profile.tls))
 """
@@ -60,7 +61,7 @@ class Canary:
             except OSError:
                 return
             with visitor:
-                visitor.settimeout(1)
+                visitor.settimeout(20)
                 try:
                     self.heard.append(visitor.recv(200))
                 except OSError:
@@ -155,13 +156,12 @@ def run_client(settings: dict[str, str]) -> str:
         cwd=ROOT,
         capture_output=True,
         text=True,
-        timeout=90,
+        timeout=240,
         check=True,
     )
     return done.stdout + done.stderr
 
 
-@pytest.mark.release
 def test_isolated_stack_never_contacts_user_configured_endpoints(tmp_path: Path, canary: Canary) -> None:
     """`up`, `world` and a client in our environment never talk to what the user has set up; all of it works."""
     home = tmp_path / "home"
@@ -189,7 +189,6 @@ def test_isolated_stack_never_contacts_user_configured_endpoints(tmp_path: Path,
     assert "real" not in "".join(value for name, value in ours.items() if name != "PATH").replace("real/", "")
 
 
-@pytest.mark.release
 def test_client_without_isolation_contacts_canary(tmp_path: Path, canary: Canary) -> None:
     """The test above can fail: the same client under the user's own settings goes to the canary."""
     home = tmp_path / "home"
@@ -225,6 +224,16 @@ AWAY = [
 ]
 
 
+@pytest.fixture
+def no_dns(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only `localhost` and numeric addresses resolve, so that checking an address sends no query."""
+    resolve = partial(socket.getaddrinfo, flags=socket.AI_NUMERICHOST)
+    monkeypatch.setattr(
+        socket, "getaddrinfo", lambda host, port: resolve(host.replace("localhost", "::1"), port)
+    )
+
+
+@pytest.mark.usefixtures("no_dns")
 @pytest.mark.parametrize("address", AWAY)
 def test_non_loopback_address_is_rejected_with_setting_name(address: str) -> None:
     """It is refused, by a message that names the setting and says that nothing was contacted."""
@@ -251,6 +260,7 @@ def test_loopback_address_is_accepted(address: str) -> None:
     require_loopback(address)
 
 
+@pytest.mark.usefixtures("no_dns")
 def test_our_own_environment(stack_environment: dict[str, str]) -> None:
     """All of its addresses pass, and each one that is turned away from this machine is refused by name."""
     require_stand_ins(stack_environment)

@@ -20,8 +20,6 @@ from embedded.git import git
 from embedded.world import World, difference, snapshot
 from tests.embedded.up import Up, processes_of, up, wait_until_gone
 
-pytestmark = pytest.mark.release
-
 
 def kill_group(started: Up, _found: Description) -> None:
     """Everything in the group of `up`."""
@@ -53,6 +51,8 @@ async def leave_something(settings: dict[str, str]) -> None:
     hook = json.loads(settings["RESCIND_CHAT_WEBHOOKS"])["ops"]
     async with httpx.AsyncClient(trust_env=False) as browser:
         assert (await browser.post(hook, json={"text": "kept"})).text == "ok"
+        booking = {"json": {"flight": "LH123", "passenger": "Ada"}, "headers": {"Idempotency-Key": "kept"}}
+        (await browser.post(f"{settings['RESCIND_FLIGHTS_URL']}/bookings", **booking)).raise_for_status()
     with only(settings):
         s3, ecs = boto3.client("s3"), boto3.client("ecs")
         s3.create_bucket(Bucket="kept")
@@ -66,15 +66,17 @@ async def leave_something(settings: dict[str, str]) -> None:
 
 
 async def still_there(settings: dict[str, str]) -> World:
-    """The world, after a look at Temporal's history."""
+    """The world, after a look at Temporal's history and a booking."""
     client = await Client.connect(settings["TEMPORAL_ADDRESS"])
     history = await client.get_workflow_handle("waiting").fetch_history()
     assert len(history.events) >= 2
+    async with httpx.AsyncClient(trust_env=False) as browser:
+        (await browser.get(f"{settings['RESCIND_FLIGHTS_URL']}/bookings/by-key/kept")).raise_for_status()
     # Others use the machine's Docker engine meanwhile.
     return snapshot({name: each for name, each in settings.items() if name != SOCKET_VARIABLE})
 
 
-@pytest.mark.parametrize("kill", [pytest.param(kill_group, marks=pytest.mark.release), kill_everything])
+@pytest.mark.parametrize("kill", [kill_group, kill_everything])
 async def test_killed_with_sigkill(tmp_path: Path, kill: Killing) -> None:
     """No server outlives it; a new start has the same ports, history, rows, refs, objects and messages."""
     directory = tmp_path / "data"

@@ -17,8 +17,6 @@ from embedded.state import recorded
 from rescind_dev.ports import LOOPBACK, answers, choose, is_free
 from tests.embedded.up import processes_of, up, wait_until_gone
 
-pytestmark = pytest.mark.release
-
 
 async def test_every_server_in_stack_environment_responds(
     stack: Description, stack_environment: dict[str, str]

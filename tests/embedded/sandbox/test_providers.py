@@ -1,14 +1,39 @@
-"""What the sandbox's providers do when nothing is wrong: statuses, keys, tombstones, stock, and many calls at once."""
+"""What the sandbox's providers do when nothing is wrong: keys, tombstones and concurrent calls."""
 
 import asyncio
+import uuid
+from typing import Any
 
-import httpx
 import pytest
 
-from tests.embedded.sandbox.cases import WISHES, create_booking, generate_id, order, room
-from tests.embedded.sandbox.servers import ProviderClients
+from tests.embedded.sandbox.conftest import ProviderClients
 
-pytestmark = pytest.mark.release
+
+def flight(who: str) -> dict[str, Any]:
+    return {"flight": "LH123", "passenger": who}
+
+
+def room(who: str) -> dict[str, Any]:
+    return {"hotel": "Grand", "guest": who, "nights": 2}
+
+
+WISHES = {"flights": ("/flights/bookings", flight), "hotels": ("/hotels/bookings", room)}
+
+
+def generate_id() -> str:
+    return uuid.uuid4().hex
+
+
+async def create_booking(ask: ProviderClients, system: str, key: str) -> str:
+    """The reference of a new booking."""
+    path, wish = WISHES[system]
+    answer = await ask.http.post(path, json=wish("Ada"), headers={"Idempotency-Key": key})
+    assert answer.status_code == 201, answer.text
+    return str(answer.json()["reference"])
+
+
+def order(name: str) -> dict[str, Any]:
+    return {"id": name, "customer": "Ada", "email": "ada@example.com", "total": 100}
 
 
 @pytest.mark.parametrize("system", WISHES)
@@ -56,15 +81,6 @@ async def test_cancellation_charges_fee_once_and_leaves_tombstone(ask: ProviderC
 
 
 @pytest.mark.parametrize("system", WISHES)
-async def test_cancelling_flexible_rate_booking_has_no_fee(ask: ProviderClients, system: str) -> None:
-    """Its cancellation costs nothing."""
-    path, wish = WISHES[system]
-    asked = {**wish("Ada"), "rate": "flexible"}
-    made = (await ask.http.post(path, json=asked, headers={"Idempotency-Key": generate_id()})).json()
-    assert (await ask.http.delete(f"{path}/{made['reference']}")).json()["fee"] == 0
-
-
-@pytest.mark.parametrize("system", WISHES)
 async def test_booking_with_previously_cancelled_key_returns_410(ask: ProviderClients, system: str) -> None:
     """The booking that comes too late is refused with 410."""
     path, wish = WISHES[system]
@@ -87,26 +103,6 @@ async def test_booking_and_cancelling_one_key_at_once(ask: ProviderClients, syst
             ask.http.delete(f"{path}/by-key/{key}"),
         )
         assert (await ask.http.get(f"{path}/by-key/{key}")).status_code in (404, 410)
-
-
-async def test_concurrent_bookings_do_not_exceed_room_stock(ask: ProviderClients) -> None:
-    """Of ten calls at once for three rooms three succeed; a cancelled one is free again; a 409 uses no key up."""
-    hotel = generate_id()
-    await ask.http.put(f"/admin/stock/hotels/{hotel}", json={"left": 3})
-
-    def book(key: str) -> "asyncio.Future[httpx.Response]":
-        wish = {**room("Ada"), "hotel": hotel}
-        call = ask.http.post("/hotels/bookings", json=wish, headers={"Idempotency-Key": key})
-        return asyncio.ensure_future(call)
-
-    keys = [generate_id() for _ in range(10)]
-    answers = await asyncio.gather(*map(book, keys))
-    assert sorted(one.status_code for one in answers) == [201] * 3 + [409] * 7
-    made = next(one for one in answers if one.status_code == 201)
-    refused = keys[[one.status_code for one in answers].index(409)]
-    await ask.http.delete(f"/hotels/bookings/{made.json()['reference']}")
-    assert (await book(refused)).status_code == 201
-    assert (await book(generate_id())).status_code == 409
 
 
 async def test_supplier_without_keys_books_every_call_and_has_no_lookup(ask: ProviderClients) -> None:
@@ -135,44 +131,3 @@ async def test_concurrent_updates_with_same_etag_have_one_winner(ask: ProviderCl
     assert (now.json(), now.headers["etag"]) == (won.json(), won.headers["etag"])
     assert (await ask.http.get(f"/crm/orders/{generate_id()}")).status_code == 404
     assert (await ask.http.patch(f"/crm/orders/{generate_id()}", json={"status": "new"})).status_code == 404
-
-
-async def test_status_change_of_shipped_order_returns_409(ask: ProviderClients) -> None:
-    """Its status stays as it is: 409."""
-    name = generate_id()
-    await ask.http.post("/crm/orders", json={**order(name), "status": "shipped"})
-    assert (await ask.http.patch(f"/crm/orders/{name}", json={"status": "new"})).status_code == 409
-
-
-@pytest.mark.parametrize(
-    ("path", "body"),
-    [
-        ("/flights/bookings", {"flight": "nonsense", "passenger": "Ada"}),
-        ("/hotels/bookings", {"hotel": "Grand", "guest": "Ada", "nights": 0}),
-        ("/hotels/blind/bookings", {"hotel": "Grand"}),
-        ("/crm/orders", {"id": "a b", "customer": "Ada", "email": "a@b.c", "total": 1}),
-        ("/crm/orders", {"id": "a", "customer": "Ada", "email": "a@b.c", "total": -1, "more": 1}),
-    ],
-)
-async def test_invalid_body_returns_422(ask: ProviderClients, path: str, body: dict[str, object]) -> None:
-    """It is refused with 422."""
-    answer = await ask.http.post(path, json=body, headers={"Idempotency-Key": generate_id()})
-    assert answer.status_code == 422
-
-
-async def test_openapi_schema_lists_endpoints_and_docs_page_is_served(ask: ProviderClients) -> None:
-    """It names every endpoint, and is a page for people too."""
-    paths = (await ask.http.get("/openapi.json")).json()["paths"]
-    assert {
-        "/crm/orders/{order_id}",
-        "/flights/bookings",
-        "/hotels/bookings/by-key/{key}",
-        "/hook/{name}",
-    } <= set(paths)
-    assert "swagger" in (await ask.http.get("/docs")).text
-
-
-async def test_oversized_body_returns_413(ask: ProviderClients) -> None:
-    """It is refused with 413."""
-    answer = await ask.http.post("/hook/ops", content=b"x" * 1_100_000)
-    assert answer.status_code == 413

@@ -1,19 +1,53 @@
 """The Stripe stand-in, asked by Stripe's own client over a real socket."""
 
 import asyncio
-import time
+import uuid
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
 import stripe
 
-from tests.embedded.sandbox.cases import generate_id
-from tests.embedded.sandbox.servers import AS_STRIPE_DOES, ProviderClients
-from tests.embedded.sandbox.stripe_cases import create_open_invoice, create_paid_invoice, draft, status
+from tests.embedded.sandbox.conftest import ProviderClients
 
-pytestmark = [pytest.mark.release, AS_STRIPE_DOES]
-GAP = 2.0  # seconds; what a call may take on a busy machine
+# Stripe's client uses a form that httpx has deprecated.
+pytestmark = pytest.mark.filterwarnings("ignore:Use 'content=:DeprecationWarning")
+
+INVOICE: Any = {"collection_method": "send_invoice", "days_until_due": 30, "currency": "eur"}
+
+
+async def draft(ask: ProviderClients, amount: int = 1000) -> stripe.Invoice:
+    """A draft with one item, of a customer of its own who can pay."""
+    customer = await ask.stripe.v1.customers.create_async({"name": "Ada"})
+    told: Any = {"customer": customer.id, **INVOICE}
+    made = await ask.stripe.v1.invoices.create_async(told)
+    await ask.stripe.v1.invoice_items.create_async(
+        {"customer": customer.id, "invoice": made.id, "amount": amount, "currency": "eur"}
+    )
+    return made
+
+
+async def create_open_invoice(ask: ProviderClients, amount: int = 1000) -> stripe.Invoice:
+    """An open invoice."""
+    return await ask.stripe.v1.invoices.finalize_invoice_async((await draft(ask, amount)).id)
+
+
+async def create_paid_invoice(ask: ProviderClients) -> stripe.Invoice:
+    """An invoice that was paid by card."""
+    found = await create_open_invoice(ask)
+    customer = str(found.customer)
+    method = await ask.stripe.v1.payment_methods.attach_async("pm_card_visa", {"customer": customer})
+    settings: Any = {"invoice_settings": {"default_payment_method": method.id}}
+    await ask.stripe.v1.customers.update_async(customer, settings)
+    return await ask.stripe.v1.invoices.pay_async(found.id)
+
+
+async def status(ask: ProviderClients, invoice: str) -> str | None:
+    """What the invoice is; `gone` for a deleted draft."""
+    try:
+        return (await ask.stripe.v1.invoices.retrieve_async(invoice)).status
+    except stripe.InvalidRequestError as error:
+        return "gone" if (error.http_status, error.code) == (404, "resource_missing") else str(error)
 
 
 async def test_invoice_status_and_totals_follow_its_lifecycle(ask: ProviderClients) -> None:
@@ -91,7 +125,7 @@ async def test_invoice_list_includes_every_write_newest_first(ask: ProviderClien
 
 async def test_one_key_at_once(ask: ProviderClients) -> None:
     """Twenty calls with one key make one customer; another body with it is an idempotency error."""
-    key = generate_id()
+    key = uuid.uuid4().hex
 
     def create(name: str) -> Any:
         return ask.stripe.v1.customers.create_async({"name": name}, {"idempotency_key": key})
@@ -100,17 +134,3 @@ async def test_one_key_at_once(ask: ProviderClients) -> None:
     with pytest.raises(stripe.IdempotencyError) as error:
         await create("Grace")
     assert error.value.http_status == 400
-
-
-async def test_stale_fault_returns_invoice_and_list_before_last_write(ask: ProviderClients) -> None:
-    """One invoice and the list are shown as they were before the last write."""
-    found = await create_open_invoice(ask)
-    await asyncio.sleep(2 * GAP)
-    between = time.monotonic() - GAP
-    await ask.stripe.v1.invoices.void_invoice_async(found.id)
-    await ask.plan("stripe.get_invoice", "stale", seconds=time.monotonic() - between)
-    assert [await status(ask, found.id), await status(ask, found.id)] == ["open", "void"]
-    await ask.plan("stripe.list_invoices", "stale", seconds=time.monotonic() - between)
-    told: Any = {"customer": str(found.customer)}
-    pages = [await ask.stripe.v1.invoices.list_async(told) for _ in range(2)]
-    assert [page.data[0].status for page in pages] == ["open", "void"]

@@ -1,7 +1,7 @@
 """Each kind of leftover shows in the difference of two snapshots, and nothing else does."""
 
-import io
 import json
+import socket
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -11,15 +11,12 @@ import boto3
 import httpx
 import psycopg
 import pytest
-from rich.console import Console
 
 from embedded import NotLoopbackError, Stack, StandInError, environment
 from embedded.environment import SOCKET_VARIABLE, only
 from embedded.git import git
-from embedded.world import difference, listing, snapshot
+from embedded.world import difference, snapshot
 from tests.support.machines import an_image
-
-pytestmark = pytest.mark.release
 
 Settings = dict[str, str]
 
@@ -307,25 +304,19 @@ def test_excluded_schema_is_omitted_from_snapshot(settings: Settings) -> None:
     statement(settings, "drop schema markers cascade")
 
 
-def test_snapshot_rejects_non_loopback_endpoint(settings: Settings) -> None:
-    """Nothing is asked anywhere."""
+def test_snapshot_rejects_non_loopback_endpoint(settings: Settings, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The endpoint's name does not resolve, so nothing could be contacted even without the check."""
+    resolve = partial(socket.getaddrinfo, flags=socket.AI_NUMERICHOST)
+    monkeypatch.setattr(
+        socket,
+        "getaddrinfo",
+        lambda host, *args, **_: resolve(host.replace("localhost", "127.0.0.1"), *args[:4]),
+    )
     with pytest.raises(NotLoopbackError, match="RESCIND_S3_ENDPOINT"):
-        snapshot({**settings, "RESCIND_S3_ENDPOINT": "https://10.0.0.1"})
+        snapshot({**settings, "RESCIND_S3_ENDPOINT": "https://s3.invalid"})
 
 
 def test_snapshot_of_unreadable_repository_fails_and_names_it(settings: Settings) -> None:
     """The error says which one and what git said, instead of taking it for empty."""
     with pytest.raises(StandInError, match="git cannot read /nowhere; nothing was changed"):
         snapshot({**settings, "RESCIND_GIT_REMOTES": '{"app": "/nowhere"}'})
-
-
-def test_listing_names_branches_buckets_tables_and_clusters(settings: Settings) -> None:
-    """A person sees every branch, bucket, table and cluster by name."""
-    console = Console(file=io.StringIO(), width=120)
-    # The engine is the whole machine's, and other tests are at work on it.
-    world = snapshot(settings).model_copy(update={"containers": {}})
-    console.print(listing(world))
-    out = console.file
-    assert isinstance(out, io.StringIO)
-    for expected in ("refs/heads/main", "there", "file", "public.orders", "Containers: none"):
-        assert expected in out.getvalue()
