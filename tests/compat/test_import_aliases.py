@@ -13,6 +13,8 @@ from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner, SandboxR
 import activities
 from tests.compat.discovery import ROOT
 
+pytestmark = pytest.mark.ci
+
 
 def run_python(source: str) -> None:
     subprocess.run([sys.executable, "-W", "error", "-c", source], cwd=ROOT, check=True)

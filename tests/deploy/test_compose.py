@@ -183,6 +183,7 @@ def test_our_containers_have_no_rights_to_spare() -> None:
         assert service["security_opt"] == ["no-new-privileges:true"]
 
 
+@pytest.mark.release
 @pytest.mark.skipif(shutil.which("docker-compose") is None, reason="no docker-compose program on the PATH")
 @pytest.mark.parametrize("settings", ["defaults", "example.env"])
 def test_compose_itself_takes_the_file(settings: str, tmp_path: Path) -> None:

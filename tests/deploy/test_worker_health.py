@@ -2,12 +2,15 @@
 
 import asyncio
 import sys
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
 
 import pytest
 from temporalio import workflow
 from temporalio.client import Client
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
+from rescind_dev.ports import any_free
 from tests.deploy.conftest import DEPLOY
 
 pytestmark = pytest.mark.release
@@ -15,17 +18,21 @@ pytestmark = pytest.mark.release
 
 @workflow.defn
 class Wait:
-    """A workflow that is never started; a worker needs one."""
+    """A workflow whose completion shows that its worker polls."""
 
     @workflow.run
     async def run(self) -> None:
         """Returns at once."""
 
 
-def poller(client: Client, task_queue: str) -> Worker:
+@asynccontextmanager
+async def poller(client: Client, task_queue: str) -> AsyncGenerator[None]:
+    """Run a worker, whose first poll has reached Temporal on entry."""
     # The sandbox would import this file again, and with it the stand-ins, which it refuses.
     runner = UnsandboxedWorkflowRunner()
-    return Worker(client, task_queue=task_queue, workflows=[Wait], workflow_runner=runner)
+    async with Worker(client, task_queue=task_queue, workflows=[Wait], workflow_runner=runner):
+        await client.execute_workflow(Wait.run, id=task_queue, task_queue=task_queue)
+        yield
 
 
 async def health(task_queue: str, environment: dict[str, str]) -> tuple[int | None, str]:
@@ -39,13 +46,9 @@ async def health(task_queue: str, environment: dict[str, str]) -> tuple[int | No
 
 
 async def test_health_check_passes_for_polling_worker(surroundings: dict[str, str]) -> None:
-    """It is healthy within seconds of its start."""
     client = await Client.connect(surroundings["TEMPORAL_ADDRESS"])
-    code, said, tries = None, "", 0
     async with poller(client, "asked"):
-        while code != 0 and tries < 10:
-            code, said = await health("asked", surroundings)
-            tries += 1
+        code, said = await health("asked", surroundings)
     assert code == 0, said
     assert said.startswith("last poll of asked: 20")
 
@@ -59,7 +62,6 @@ async def test_health_check_ignores_worker_on_another_host(surroundings: dict[st
     """Another container's worker does not make this one healthy."""
     client = await Client.connect(surroundings["TEMPORAL_ADDRESS"], identity="1@elsewhere")
     async with poller(client, "elsewhere"):
-        await asyncio.sleep(1)
         assert (await health("elsewhere", surroundings))[0] == 1
 
 
@@ -67,7 +69,7 @@ async def test_health_check_fails_without_traceback_if_temporal_is_unreachable(
     surroundings: dict[str, str],
 ) -> None:
     """It is not healthy when Temporal does not answer, and says so without a traceback."""
-    code, said = await health("asked", surroundings | {"TEMPORAL_ADDRESS": "127.0.0.1:1"})
+    code, said = await health("asked", surroundings | {"TEMPORAL_ADDRESS": f"127.0.0.1:{any_free()}"})
     assert code == 1
     assert said.startswith("Cannot reach Temporal: ")
     assert "Traceback" not in said

@@ -1,1 +1,1 @@
-"""Installs Rescind into clean environments outside the checkout. The slow tests need the package index."""
+"""Installs Rescind into clean environments outside the checkout. The release checks need the package index."""

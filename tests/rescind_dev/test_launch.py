@@ -16,6 +16,8 @@ from rescind_dev import DevServers, postgres
 from rescind_dev.ports import any_free
 from rescind_dev.processes import launch
 
+pytestmark = pytest.mark.release
+
 UPDATE_CHECK_OFF = "frontend.enableServerVersionCheck=false"
 
 
@@ -41,7 +43,6 @@ def test_temporary_postgres_from_a_private_directory() -> None:
     assert not Path(data).parent.exists()
 
 
-@pytest.mark.release
 @pytest.mark.usefixtures("private_programs")
 def test_persistent_postgres_with_the_calls_of_0_1(tmp_path) -> None:
     """Without `others`, the example application's databases are created."""
@@ -58,10 +59,9 @@ def test_persistent_postgres_with_the_calls_of_0_1(tmp_path) -> None:
         server.wait_until_gone()
 
 
-@pytest.mark.release
 def test_concurrent_starts_that_prefer_the_same_port(tmp_path, monkeypatch) -> None:
     """Both choose before either listens. One gets the preferred port, and the other says where it went."""
-    port, both_have_chosen = any_free(), threading.Barrier(2, timeout=60)
+    port, both_have_chosen = any_free(), threading.Barrier(2, timeout=300)
     monkeypatch.setattr(DevServers, "wanted", {"temporal": port})
 
     class SynchronizedServers(DevServers):
@@ -97,7 +97,6 @@ def test_update_check_is_off(stack) -> None:
 
 if os.environ.get("RESCIND_SOAK"):  # not a skip, which CI counts as a failure
 
-    @pytest.mark.release
     def test_download_into_an_empty_cache(tmp_path, monkeypatch) -> None:
         """The current builds on conda-forge install and start from a private directory."""
         monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))

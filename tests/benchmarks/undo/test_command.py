@@ -26,7 +26,6 @@ def test_invalid_arguments_exit_with_code_2_and_reason(arguments, why, monkeypat
     assert why in capsys.readouterr().err
 
 
-@pytest.mark.release
 def test_short_run_reports_wrong_verdicts_only_for_control():
     """Rescind gets every fault right, and the control shows that the faults do harm."""
     command = [

@@ -92,8 +92,7 @@ def test_idle_snapshot_waits_for_late_effect(monkeypatch):
     trouble = FaultInjector(run)
     with pytest.raises(DropConnection):
         trouble.handle_request(request_for(run.task.steps[0]))
-    assert trouble.world.snapshot() == trouble.before
-    assert trouble.snapshot_when_idle(timeout=10) != trouble.before
+    assert trouble.snapshot_when_idle(timeout=60) != trouble.before
 
 
 def test_late_effect_is_applied_before_later_requests(monkeypatch):

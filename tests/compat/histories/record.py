@@ -30,7 +30,7 @@ from tests.rescind.approvals.conftest import People
 from tests.rescind.approvals.gated_workflows import Asking, AskPeople
 from tests.rescind.child_workflows import WORKFLOWS as FAMILY
 from tests.rescind.child_workflows import ChildSagaInput, MakeFamily, ParentSagaInput
-from tests.rescind.sagas import Handle, Sagas, eventually
+from tests.rescind.sagas import Handle, Sagas, eventually, until
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, Plan
 from tests.rescind.toy_world import TOOLS, WORLDS
 
@@ -53,10 +53,11 @@ async def undone(sagas: Sagas) -> Handle:
 async def cancelled_in_mid_unwind(sagas: Sagas) -> Handle:
     """A cancellation arrives while the second step is undone."""
     world = WORLDS["cancelled"]
-    world.plan["make c"], world.plan["unmake b"] = ["refuse"], ["slow"]
+    world.plan["make c"], world.plan["unmake b"] = ["refuse"], ["held"]
     handle = await sagas.start(MakeThings.run, Plan(world="cancelled", things=["a", "b", "c"]))
     await eventually(lambda: "unmake b" in world.log)
     await handle.cancel()
+    world.release("unmake b")
     await sagas.failure(handle)
     return handle
 
@@ -65,7 +66,11 @@ async def waiting(sagas: Sagas) -> Handle:
     """The workflow waits for a signal after its second step."""
     handle = await sagas.start(MakeThings.run, Plan(world="waiting", things=["a", "b", "c"], wait=2))
     await eventually(lambda: "make b" in WORLDS["waiting"].log)
-    await handle.query("rescind_report")
+
+    async def is_waiting() -> bool:
+        return [step["state"] for step in (await handle.query("rescind_report"))["steps"]] == ["applied"] * 2
+
+    await until(is_waiting)
     return handle
 
 
@@ -234,8 +239,6 @@ async def record() -> None:
     async with _start_environment() as sagas:
         for run in missing:
             handle = await run(sagas)
-            if run is waiting:  # Let the last workflow task reach the history.
-                await asyncio.sleep(1)
             history = (await handle.fetch_history()).to_json_dict()
             text = strip_local_paths(json.dumps(history, indent=1, sort_keys=True))
             (FOLDER / f"{run.__name__}.json").write_text(text + "\n")

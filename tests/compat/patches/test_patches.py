@@ -12,8 +12,7 @@ from rescind import RescindPlugin
 from tests.compat.discovery import (
     find_patch_calls,
     find_product_patch_ids,
-    is_product_class,
-    iter_globals,
+    find_product_workflows,
     parse_modules,
 )
 from tests.compat.patches import FOLDER, find_scenario_module
@@ -27,10 +26,7 @@ async def replay(patch: str) -> None:
     started = history["events"][0]["workflowExecutionStartedEventAttributes"]
     module = find_scenario_module(patch)
     scenario = module.SCENARIOS[patch] if module else ReachPatch
-    classes = [scenario, *filter(is_product_class, iter_globals("rescind", "workflows"))]
-    by_name = {
-        definition.name: cls for cls in classes if (definition := workflow._Definition.from_class(cls))
-    }
+    by_name = find_product_workflows() | {workflow._Definition.must_from_class(scenario).name: scenario}
     tools = {tool.name: tool for tool in [*TOOLS, *getattr(module, "TOOLS", ())]}
     plugin = RescindPlugin(list(tools.values()), ledger="dbname=never_opened")
     # debug_mode lifts the 2 s wall-clock limit per task, which a busy machine exceeds. A replayer does not retry.
@@ -50,6 +46,7 @@ async def test_recorded_history_replays_for_each_patch(patch: str) -> None:
     await replay(patch)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("patch", RECORDED)
 async def test_renaming_a_patch_fails_replay(patch: str, monkeypatch: pytest.MonkeyPatch) -> None:
     patched = workflow.patched
@@ -58,6 +55,7 @@ async def test_renaming_a_patch_fails_replay(patch: str, monkeypatch: pytest.Mon
         await replay(patch)
 
 
+@pytest.mark.ci
 def test_sdk_calls_patched_only_in_the_list_of_patches() -> None:
     callers = [name for name, tree in parse_modules("rescind").items() if find_patch_calls(tree)]
     assert callers == ["rescind._core.saga._patches"]

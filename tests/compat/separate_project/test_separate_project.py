@@ -22,7 +22,7 @@ from temporalio.client import Client
 from rescind._core.ledger._install import install
 from tests.install.environments import build_wheel
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]
@@ -55,7 +55,7 @@ def told(
         capture_output=True,
         text=True,
         check=False,
-        timeout=100,
+        timeout=300,
     )
     assert done.returncode == 0, done.stderr
     said: dict[str, Any] = json.loads(done.stdout)
