@@ -2,10 +2,7 @@
 
 import asyncio
 import sys
-import threading
-import time
 from collections import defaultdict
-from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, Literal, NoReturn
@@ -28,7 +25,6 @@ from rescind import (
     Unknown,
     remember,
 )
-from rescind._core.contract._tool import ATTEMPT_OVERHEAD
 from rescind.evidence import Conflict, NothingHappened, Refused
 
 Behaviour = Literal[
@@ -41,20 +37,15 @@ Behaviour = Literal[
     "lose_reply",
     "crash",
     "hang",
-    "deaf",
-    "late",
     "garbage",
     "huge",
     "large",
     "held",
-    "slow",
     "conflict",
     "fail",
     "scratch",
     "bug",
-    "still",
     "half_way",
-    "slowly_half_way",
     "odd",
     "exit",
     "cut_off",
@@ -65,11 +56,10 @@ Behaviour = Literal[
 """The scripted behaviour of the next call.
 
 - `held` waits before its effect until the test calls `World.release`.
-- `lose_reply` takes effect and raises; `late` takes effect a second after the client has given up.
-- `not_now` and `later` reject the call for 0.1 s and 10 s; `deaf` has no effect and outlives its attempt.
+- `lose_reply` takes effect and raises, and `hang` takes effect and never returns.
+- `not_now` and `later` reject the call for 0.1 s and 10 s.
 - `scratch` makes an undo leave residue; `several` makes it fail with several errors.
-- `still` makes the lookup find a deleted thing, like a registry that keeps cancelled entries.
-- `half_way` heartbeats its progress, logs the previous attempt's, and fails; `slowly_half_way` does so after a delay.
+- `half_way` heartbeats its progress, logs the previous attempt's, and fails.
 - `exit`, `cut_off`, `ring` and `find_nothing` take effect and raise something other than a provider error.
 """
 
@@ -107,11 +97,8 @@ class World:
         """Return whether a behaviour is scripted for this call."""
         return bool(self.plan.get(call))
 
-    def make(self, name: str, key: str, after: float = 0) -> None:
-        """Create and count a thing, now or after a delay that outlasts the client."""
-        if after:
-            threading.Timer(after, self.make, (name, key)).start()
-            return
+    def make(self, name: str, key: str) -> None:
+        """Create and count a thing."""
         self.things[name] = key
         self.makes[name] += 1
 
@@ -220,26 +207,14 @@ async def _raise_before_effect(world: World, name: str, behaviour: Behaviour) ->
         raise (ConnectionResetError if behaviour == "fail" else AttributeError)("the provider is away")
     if behaviour == "half_way":
         half_way(world, name)
-    if behaviour == "slowly_half_way":
-        activity.heartbeat(7)
-        await asyncio.sleep(5)
-        raise NothingHappened("half-way")
 
 
 async def _make(world: World, request: MakeThing, key: str, behaviour: Behaviour) -> Thing:
     await _raise_before_effect(world, request.name, behaviour)
-    if behaviour == "late":
-        world.make(request.name, key, 1)
-        await asyncio.sleep(60)
-    if behaviour in ("held", "slow"):
-        await (wait_for_release(world, f"make {request.name}") if behaviour == "held" else asyncio.sleep(2))
+    if behaviour == "held":
+        await wait_for_release(world, f"make {request.name}")
         if world.owner(request.name) == key:  # the same call has come once more meanwhile
             return Thing(name=request.name, changed=False)
-    if behaviour == "deaf":
-        with suppress(asyncio.CancelledError):
-            await asyncio.sleep(60)
-        await asyncio.sleep(ATTEMPT_OVERHEAD.total_seconds() + 0.5)
-        raise ConnectionResetError("nobody hears of it")
     world.make(request.name, key)
     raise_scripted_bug(behaviour)
     if behaviour == "lose_reply":
@@ -261,8 +236,6 @@ async def unmake_thing(receipt: Receipt[MakeThing, Thing]) -> Restoration:
     world.used(f"undo {request.name}", receipt.call.undo_key)
     if behaviour == "held":
         await wait_for_release(world, f"unmake {request.name}")
-    if behaviour == "slow":
-        await asyncio.sleep(1)
     if behaviour == "fail":
         raise ConnectionResetError("the provider is away")
     if behaviour == "several":
@@ -296,7 +269,7 @@ async def find_thing(call: Call[MakeThing]) -> Applied[Thing] | Absent | Unknown
         return Unknown(why="the register is closed")
     if behaviour == "lose_reply":
         raise ConnectionResetError("the register's reply was lost")
-    if world.owner(request.name) == call.key or (behaviour == "still" and world.was_made(request.name)):
+    if world.owner(request.name) == call.key:
         return Applied(result=Thing(name=request.name))
     return Absent()
 
@@ -392,8 +365,6 @@ def make_thing_in_thread(call: Call[MakeThing]) -> Thing:
     behaviour = world.next(f"make {call.request.name}")
     if behaviour == "held":
         asyncio.run(wait_for_release(world, f"make {call.request.name}"))
-    if behaviour == "slow":
-        time.sleep(2)
     if behaviour == "half_way":
         half_way(world, call.request.name)
     world.make(call.request.name, call.key)
@@ -507,28 +478,6 @@ MAKE_ODD = Tool(
 )
 
 
-@activity.defn(name="make_odd_blind")
-async def make_odd_blind(call: Call[MakeThing]) -> Odd:
-    """Like `make_odd`, at a provider without a lookup."""
-    return await make_odd(call)
-
-
-@activity.defn(name="unmake_odd_blind")
-async def unmake_odd_blind(receipt: Receipt[MakeThing, Odd]) -> Restoration:
-    """Delete the thing."""
-    return await unmake_odd(receipt)
-
-
-MAKE_ODD_BLIND = Tool(
-    name="toy.make_odd_blind",
-    description="The same at a provider that can't be asked what happened.",
-    forward=make_odd_blind,
-    compensate=unmake_odd_blind,
-    is_reversible=True,
-    quick=True,
-)
-
-
 @activity.defn
 async def tell_world(call: Call[MakeThing]) -> Thing:
     """Send an irreversible message."""
@@ -597,7 +546,6 @@ TOOLS = [
     MAKE_IN_THREAD,
     MAKE_DEAR,
     MAKE_ODD,
-    MAKE_ODD_BLIND,
     TELL_WORLD,
     SHOUT,
     COUNT_THINGS,

@@ -1,14 +1,12 @@
 """Shortens the engine's polling intervals and backoffs in every test, by one factor.
 
 Deadlines keep their real values, because a shorter one would fail on a busy machine. A test of a deadline sets that one
-field of `TIMINGS` itself. `RESCIND_WAIT_FACTOR=1` runs the tests at the pace of production.
+field of `TIMINGS` itself.
 """
-
-import os
 
 from rescind._core._timings import TIMINGS, Timings
 
-FACTOR = float(os.environ.get("RESCIND_WAIT_FACTOR") or 0.2)
+FACTOR = 0.2
 POLLS_AND_BACKOFFS = (
     "deploy_retry_interval",
     "failover_paused_poll_seconds",

@@ -1,6 +1,7 @@
 """Runs the one-line scripts in `rules/` against a real ledger.
 
-A script is a sequence of calls, separated by semicolons, in a namespace of its own:
+A file in `rules/` states each rule in a sentence, followed by indented scripts that show it. A further indented line
+continues a script. A script is a sequence of calls, separated by semicolons, in a namespace of its own:
 
     given applied; unwind; B begin b ttl=2 +lock -> go attempt=1 -ask
 
@@ -17,14 +18,16 @@ import inspect
 import json
 import re
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from datetime import timedelta
 from enum import EnumType
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import psycopg
+import pytest
 
 from rescind import Restoration
 from rescind._core.ledger._client import CallAddress
@@ -95,6 +98,26 @@ def expand(script: str) -> Iterator[str]:
         return
     for choice in group[1].split("|"):
         yield from expand(script[: group.start()] + choice + script[group.end() :])
+
+
+def read_rules(folder: Path) -> Iterator[Any]:
+    """Yield the scripts of each rule as a test parameter, which is named after the rule's first sentence."""
+    for file in sorted(folder.glob("*.txt")):
+        for block in file.read_text().replace("\n        ", " ").strip().split("\n\n"):
+            rule, *rows = block.split("\n    ")
+            name = "_".join(re.findall(r"\w+", rule.partition(".")[0].lower()))
+            yield pytest.param([script for row in rows for script in expand(row)], id=f"{file.stem}-{name}")
+
+
+async def check_rule(new_script: Callable[[], "Script"], scripts: list[str]) -> None:
+    """Run each of a rule's scripts in a new namespace."""
+    assert scripts
+    for script in scripts:
+        try:
+            await new_script().run(script)
+        except Exception as error:
+            error.add_note(f"in: {script}")
+            raise
 
 
 def _parse(text: str) -> Any:

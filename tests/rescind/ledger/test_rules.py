@@ -1,11 +1,6 @@
-"""The rules of each SQL file, as tables of calls and their results.
+"""The rules of each SQL file, as tables of calls and their results. `script.py` explains the notation."""
 
-A file in `rules/` states each rule in a sentence, followed by indented scripts that show it. A further indented line
-continues a script. `script.py` explains the notation.
-"""
-
-import re
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 import psycopg
@@ -13,15 +8,7 @@ import pytest
 
 from rescind.ledger import Ledger, install
 from tests.rescind.ledger.postgres import Server
-from tests.rescind.ledger.script import Script, expand
-
-
-def list_rules() -> Iterator[tuple[str, list[str]]]:
-    for file in sorted(Path(__file__).with_name("rules").glob("*.txt")):
-        for block in file.read_text().replace("\n        ", " ").strip().split("\n\n"):
-            rule, *rows = block.split("\n    ")
-            name = "_".join(re.findall(r"\w+", rule.partition(".")[0].lower()))
-            yield f"{file.stem}-{name}", [script for row in rows for script in expand(row)]
+from tests.rescind.ledger.script import Script, check_rule, read_rules
 
 
 @pytest.fixture(scope="module")
@@ -36,12 +23,6 @@ async def new_script(server: Server) -> AsyncIterator[Callable[[], Script]]:
             yield lambda: Script(ledger, admin, connection)
 
 
-@pytest.mark.parametrize("scripts", [pytest.param(scripts, id=name) for name, scripts in list_rules()])
+@pytest.mark.parametrize("scripts", [*read_rules(Path(__file__).with_name("rules"))])
 async def test_rule(new_script: Callable[[], Script], scripts: list[str]) -> None:
-    assert scripts
-    for script in scripts:
-        try:
-            await new_script().run(script)
-        except Exception as error:
-            error.add_note(f"in: {script}")
-            raise
+    await check_rule(new_script, scripts)

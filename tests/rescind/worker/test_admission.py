@@ -1,4 +1,4 @@
-"""A worker whose ledger connections are taken, or whose lookup is slow, delays steps and loses no attempt."""
+"""A worker whose ledger connections or threads are taken delays steps and loses no attempt."""
 
 import asyncio
 import math
@@ -6,10 +6,10 @@ import time
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from temporalio import activity, workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError
 from temporalio.testing import ActivityEnvironment
@@ -17,24 +17,21 @@ from temporalio.worker import (
     ActivityInboundInterceptor,
     ExecuteActivityInput,
     Interceptor,
-    UnsandboxedWorkflowRunner,
     Worker,
 )
 
-from rescind import Absent, Applied, Call, Receipt, Restoration, Retries, Saga, Tool, Unknown, time_left
 from rescind._core._timings import TIMINGS
+from rescind._core.ledger import _pool
 from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._pool import ConnectionPool
 from rescind._core.ledger._turnstile import LedgerBusy, Ticket, Turnstile, current_ticket
+from rescind._core.worker import _forward, _runtime
 from rescind._core.worker._attempt import start_activity_state
 from rescind._core.worker._backoff import correct_backoff
 from tests.rescind.sagas import Handle, Sagas, until
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, Plan
-from tests.rescind.toy_world import TOOLS, WORLDS, MakeThing, Thing, World
+from tests.rescind.toy_world import MAKE_IN_THREAD, TOOLS, World
 from tests.support.app import ConnectApp
-
-LOOKUP_SECONDS = 3.7
-"""Longer than an attempt's margin, and than a whole attempt of `HURRIED`."""
 
 
 async def queue_up(turnstile: Turnstile, *, is_new: bool) -> asyncio.Task[bool]:
@@ -139,6 +136,7 @@ async def test_steps_and_undos_that_are_turned_away_record_nothing_and_keep_thei
     assert len(await list_events(sagas, undone, "undo_begin")) == 2
 
 
+@pytest.mark.ci
 async def test_attempts_that_were_turned_away_do_not_lengthen_the_backoff(
     jam: Jam, sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -215,87 +213,20 @@ async def test_margin_starts_when_the_attempt_has_its_connection(
     await jam.take()
     handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"], tool="toy.make_blind"))
     await until(is_waiting, within=60)
-    await asyncio.sleep(3.1)
+    for module in (_pool, _forward, _runtime):
+        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + 10))
     jam.turnstile.leave()
     assert await handle.result() == ["a"]
     assert len(await list_events(sagas, handle, "begin")) == 1
 
 
-def build_tool(
-    name: str, timeout: float, *, has_check: bool = False, retry_in_flight: bool = False
-) -> Tool[Any, Any]:
-    """Return a tool whose first request is lost, and whose blocking reads are slow before a call."""
-
-    @activity.defn(name=f"make_{name}")
-    async def make(call: Call[MakeThing]) -> Thing:
-        if WORLDS[call.request.world].next(f"make {name}") == "fail":
-            raise ConnectionResetError("the request was lost")
-        return Thing(name=name, note=str(time_left()))
-
-    @activity.defn(name=f"unmake_{name}")
-    async def unmake(_: Receipt[MakeThing, Thing]) -> Restoration:
-        return Restoration.exact()
-
-    @activity.defn(name=f"find_{name}", no_thread_cancel_exception=True)
-    def find(_: Call[MakeThing]) -> Applied[Thing] | Absent | Unknown:
-        if not has_check and activity.info().activity_type == f"make_{name}":
-            time.sleep(LOOKUP_SECONDS)
-        return Absent()
-
-    @activity.defn(name=f"check_{name}", no_thread_cancel_exception=True)
-    def check(_: Call[MakeThing]) -> None:
-        time.sleep(LOOKUP_SECONDS)
-
-    return Tool(
-        name=f"slow.{name}",
-        description="Make a thing at a provider with slow reads.",
-        forward=make,
-        compensate=unmake,
-        lookup=find,
-        check=check if has_check else None,
-        is_reversible=True,
-        retry_in_flight=retry_in_flight,
-        timeout=timedelta(seconds=timeout),
-        max_provider_delay=timedelta(),
-        retries=Retries(tries=2 if has_check else 3, first_wait=timedelta(milliseconds=50)),
-    )
-
-
-PATIENT, HURRIED, CHECKED, PROMPT = SLOW_TOOLS = (
-    build_tool("patient", 60),
-    build_tool("hurried", 0.5),
-    build_tool("checked", 0.5, has_check=True),
-    build_tool("prompt", 0.5, retry_in_flight=True),
-)
-
-
-@workflow.defn
-class MakeSlowly:
-    """Runs one step, and returns the seconds that its call had."""
-
-    @workflow.run
-    async def run(self, plan: Plan) -> float:
-        async with Saga() as saga:
-            tool = next(tool for tool in SLOW_TOOLS if tool.name == plan.tool)
-            thing = await saga.step(tool, MakeThing(world=plan.world, name="a"))
-            await saga.commit()
-        return float(thing.note)
-
-
-@pytest.mark.release
-async def test_slow_read_restarts_the_margin_or_uses_up_the_attempts(
-    connect_app: ConnectApp, sagas: Sagas, world: World
-) -> None:
-    client = await connect_app(SLOW_TOOLS, operations=False)
-    world.plan |= {f"make {name}": ["fail"] for name in ("patient", "hurried", "prompt")}
-    runner = UnsandboxedWorkflowRunner()
-    async with Worker(client, task_queue=sagas.task_queue, workflows=[MakeSlowly], workflow_runner=runner):
-        patient, *failing = [
-            await sagas.start(MakeSlowly.run, Plan(world=world.name, things=[], tool=tool.name))
-            for tool in SLOW_TOOLS
-        ]
-        assert await patient.result() > PATIENT.timeout.total_seconds()
-        for handle in failing:
-            await sagas.failure(handle)
-            assert await sagas.states(handle) == ["absent"]
-    assert sorted(world.log) == ["make hurried", "make patient", "make patient", "make prompt"]
+@pytest.mark.ci
+@pytest.mark.parametrize(("tool", "call"), [("toy.make_in_thread", "make"), ("toy.count_in_thread", "count")])
+async def test_wait_for_a_thread_uses_no_attempt(connect_app, sagas, world, tool, call) -> None:
+    client = await connect_app(TOOLS, threads=1, operations=False)
+    async with Worker(client, task_queue=sagas.task_queue, workflows=WORKFLOWS):
+        async with client.config()["plugins"][0]._runtime.reserve_thread(MAKE_IN_THREAD):
+            handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"], tool=tool))
+            await wait_until_turned_away(handle, attempt=5)
+        await handle.result()
+    assert world.log == [f"{call} a"]

@@ -4,12 +4,13 @@ import asyncio
 import threading
 from dataclasses import replace
 from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
+from temporalio import activity
 from temporalio.testing import ActivityEnvironment
 
-from rescind._core._timings import TIMINGS
-from rescind._core.worker._attempt import auto_heartbeat
+from rescind._core.worker._attempt import HeartbeatRelay, auto_heartbeat, start_activity_state
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.sagas import Sagas, eventually, until
 from tests.rescind.toy_workflows import MakeThings, Plan
@@ -55,6 +56,7 @@ async def test_long_attempt_keeps_sending_heartbeats() -> None:
     await environment.run(attempt)
 
 
+@pytest.mark.ci
 async def test_worker_heartbeats_for_blocked_read_only_tool(
     sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -67,7 +69,6 @@ async def test_worker_heartbeats_for_blocked_read_only_tool(
             for pending in (await handle.describe()).raw_description.pending_activities
         )
 
-    monkeypatch.setattr(TIMINGS, "heartbeat_timeout", timedelta(seconds=6))
     monkeypatch.setattr(world, "count", release.wait)
     plan = Plan(world=world.name, things=["a"], tool="toy.count_in_thread")
     handle = await sagas.start(MakeThings.run, plan)
@@ -79,10 +80,18 @@ async def test_worker_heartbeats_for_blocked_read_only_tool(
     assert world.log == ["count a"]
 
 
-@pytest.mark.release
-async def test_heartbeats_of_the_worker_beside_them(sagas: Sagas, world: World) -> None:
-    """They say that the worker lives, and leave the tool's details as they are."""
-    world.plan["tell a"] = ["slowly_half_way", "half_way"]
-    plan = Plan(world=world.name, things=[], tell="a", approved=["toy.tell_world"])
-    await (await sagas.start(MakeThings.run, plan)).result()
-    assert "go on with a at 7" in world.log
+async def test_automatic_heartbeat_repeats_the_details_of_the_tool() -> None:
+    sent = []
+
+    async def attempt() -> None:
+        start_activity_state()
+        relay = HeartbeatRelay(
+            SimpleNamespace(info=activity.info, heartbeat=lambda *details: sent.append(details))
+        )
+        with auto_heartbeat():
+            relay.heartbeat(7)
+            relay.heartbeat()
+            await eventually(lambda: len(sent) == 2)
+
+    await ActivityEnvironment().run(attempt)
+    assert sent == [(7,), (7,)]

@@ -2,7 +2,6 @@
 
 import pytest
 
-from rescind import Outcome
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
@@ -29,15 +28,3 @@ async def test_unserializable_lookup_result_after_lost_response_is_undone(sagas:
     plan = Plan(world=world.name, things=["half an emoji"], tool="toy.make_odd")
     assert (await sagas.failure(await sagas.start(MakeThings.run, plan))).type == "SagaUndone"
     assert (world.makes, world.things) == ({"half an emoji": 1}, {})
-
-
-async def test_such_an_answer_of_a_provider_that_cannot_be_asked(sagas: Sagas, world: World) -> None:
-    """Nobody has the result that its undo needs: one effect, and a person is told at once."""
-    handle = await sagas.start(
-        MakeThings.run, Plan(world=world.name, things=["bytes"], tool="toy.make_odd_blind")
-    )
-    report = await sagas.report(handle)
-    assert (report.outcome, report.steps[0].state) == (Outcome.INCOMPLETE, "stuck")
-    assert world.makes == {"bytes": 1}
-    saga = f"{handle.id}/{handle.first_execution_run_id}"
-    await sagas.client.get_workflow_handle(f"rescind-reconcile/{saga}").terminate()

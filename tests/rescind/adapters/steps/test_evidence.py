@@ -1,4 +1,4 @@
-"""Each rule of evidence, with the provider that needs it."""
+"""The rules of evidence in whole sagas. `tests/rescind/worker/rules` has their cases, one attempt at a time."""
 
 import asyncio
 import threading
@@ -13,13 +13,11 @@ from rescind import (
     Applied,
     Grade,
     Outcome,
-    Restoration,
     Retries,
     get_saga_report,
     undoable,
     undoable_remote,
 )
-from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.ledger import Ledger
 from tests.rescind.adapters.steps.app import (
     SECOND,
@@ -87,14 +85,6 @@ async def test_membership_that_existed_before_the_call_is_not_removed(app: App, 
 
 
 @pytest.mark.ci
-async def test_undo_that_could_not_check_for_other_sagas_is_unverified(app: App) -> None:
-    group = Group()
-    group.declare(idempotent=True)
-    async with app.serve(group.add):
-        assert (await fail_after(app, add_ada), group.members) == (("Later", Grade.UNVERIFIED), set())
-
-
-@pytest.mark.ci
 async def test_declared_id_is_kept_for_a_saga_that_relies_on_it_and_can_be_created_again(app: App) -> None:
     group = Group()
     group.declare(idempotent=True, effect_id=by_user)
@@ -104,40 +94,6 @@ async def test_declared_id_is_kept_for_a_saga_that_relies_on_it_and_can_be_creat
         await app.run(in_saga(lambda: call("add", "bob")))
         await creator.signal(RunBody.resume)
         assert (await get_outcome(creator), group.members) == ("UndoIncomplete", {"bob"})
-
-
-@pytest.mark.release
-@pytest.mark.parametrize(
-    ("lags", "expected"),
-    [(False, ("Later", set(), Grade.EQUIVALENT)), (True, ("UndoIncomplete", {"ada"}, None))],
-)
-async def test_member_that_is_added_again_after_a_concurrent_undo_is_removed_or_escalated(
-    app: App, lags: bool, expected: Any
-) -> None:
-    group, has_looked, may_add = Group(), asyncio.Event(), asyncio.Event()
-
-    @activity.defn
-    async def join(user: str) -> None:
-        if group.members:
-            has_looked.set()
-            await may_add.wait()
-        group.members.add(user)
-
-    async def find(user: str) -> bool | None:
-        reads_stale_replica = lags and may_add.is_set() and activity.info().activity_type != "join.step"
-        return None if reads_stale_replica else await group.find(user)
-
-    delay = {"max_provider_delay": SECOND} if lags else {}
-    undoable(join, undo=group.remove, lookup=find, idempotent=True, effect_id=lambda *_: app.queue, **delay)
-    async with app.serve(join):
-        first = await app.start_paused(in_saga(then_pause(lambda: call(join, "ada")), fail=True))
-        second = await app.start(in_saga(lambda: call(join, "ada"), fail=True))
-        await has_looked.wait()
-        await first.signal(RunBody.resume)
-        await get_outcome(first)
-        may_add.set()
-        outcome, restoration = await get_outcome(second), (await get_saga_report(second)).steps[0].restoration
-        assert (outcome, group.members, restoration and restoration.grade) == expected
 
 
 @pytest.mark.release
@@ -198,19 +154,6 @@ async def test_saga_cannot_commit_a_member_whose_removal_is_pending(app: App) ->
         assert (outcome is None, await get_outcome(first)) == (False, "Later")
 
 
-@pytest.mark.ci
-@pytest.mark.parametrize(
-    "views",
-    [[Applied(result=True, partial=True), True], [{"seen": 1}, {"seen": 2}]],
-    ids=["completed", "altered"],
-)
-async def test_earlier_effect_that_has_changed_is_escalated(app: App, views) -> None:
-    group, remaining = Group("ada"), list(views)
-    group.declare(lookup=lambda: remaining.pop(0), idempotent=True)
-    async with app.serve(group.add):
-        assert (await fail_after(app, add_ada), group.members) == (("UndoIncomplete", None), {"ada"})
-
-
 class Payments:
     """Keeps one payment for each order and repeats its first response. A refund shows after `lag` lookups."""
 
@@ -248,58 +191,12 @@ def charge(order: str) -> Any:
     return lambda: call("charge", order)
 
 
-@pytest.mark.ci
-async def test_lookup_does_not_adopt_what_a_concurrent_equal_call_returned(app: App) -> None:
-    payments, is_sent, is_other_done = [], asyncio.Event(), asyncio.Event()
-
-    @activity.defn
-    async def pay(customer: str) -> int:
-        if not is_sent.is_set():
-            is_sent.set()
-            await is_other_done.wait()
-            raise ConnectionError("the request was lost")
-        payments.append(customer)
-        return len(payments)
-
-    undoable(
-        pay,
-        undo=payments.remove,
-        undo_args=lambda args, _: [args.customer],
-        lookup=lambda: len(payments) or None,
-    )
-    async with app.serve(pay):
-        first = await app.start(in_saga(lambda: call(pay, app.queue)))
-        await is_sent.wait()
-        await app.run(in_saga(lambda: call(pay, app.queue)))
-        is_other_done.set()
-        assert (await get_outcome(first), len(payments)) == ("UndoIncomplete", 1)
-
-
 async def test_pending_refund_is_verified_again_and_not_repeated(app: App) -> None:
     payments = Payments(lag=3)
     payments.declare(undo_retries=Retries(maximum_attempts=1))
     async with payments.serve(app):
         assert await fail_after(app, charge(app.queue)) == ("Later", Grade.EQUIVALENT)
     assert payments.refunds == [app.queue]
-
-
-@pytest.mark.release
-async def test_change_of_status_after_a_refund_is_not_a_second_payment(app: App) -> None:
-    statuses, refunds = [], []
-
-    @activity.defn
-    async def pay() -> dict[str, str]:
-        if activity.info().attempt == 1:
-            raise ConnectionError("the request was lost")
-        statuses.extend(["paid", "refund pending"])
-        return {"status": "paid"}
-
-    def find() -> dict[str, str] | None:
-        return {"status": statuses.pop(0)} if statuses else None
-
-    undoable(pay, undo=refunds.append, undo_args=lambda _, paid: [paid], lookup=find, lookup_by_key=True)
-    async with app.serve(pay):
-        assert (await fail_after(app, lambda: call(pay)), len(refunds)) == (("Later", Grade.EQUIVALENT), 1)
 
 
 @pytest.mark.release
@@ -333,18 +230,6 @@ async def test_repeat_that_is_rejected_as_a_duplicate_commits_the_first_attempt(
     )
     async with app.serve(create):
         assert (await app.run(in_saga(lambda: call(create))), users) == ("ada", ["ada"])
-
-
-@pytest.mark.release
-async def test_effect_from_before_its_id_was_declared_is_still_protected(app: App) -> None:
-    payments, order = Payments(), app.queue[-8:]
-    payments.declare(lookup=None)
-    async with payments.serve(app):
-        await app.run(in_saga(charge(order)))
-    UNDOABLE_ACTIVITIES.clear()
-    payments.declare(lookup=None, effect_id=lambda _, payment: payment)
-    async with payments.serve(app):
-        assert (await fail_after(app, charge(order)), payments.refunds) == (("UndoIncomplete", None), [])
 
 
 @pytest.mark.ci
@@ -420,46 +305,6 @@ async def test_undo_on_another_account_is_not_clean(app: App, is_declared: bool)
         restoration = (await get_saga_report(handle)).steps[0].restoration
     expected = ("UndoIncomplete", None) if is_declared else ("Later", Grade.UNVERIFIED)
     assert (outcome, restoration and restoration.grade) == expected
-
-
-@pytest.mark.release
-async def test_nothing_to_undo_is_unverified_if_the_system_was_not_recorded(app: App) -> None:
-    payments = Payments()
-    payments.declare()
-    async with payments.serve(app):
-        await (handle := await app.start(in_saga(charge(app.queue)))).result()
-    UNDOABLE_ACTIVITIES.clear()
-    undoable(Payments.charge, undo=lambda: Restoration.nothing(), system=lambda _: "test")  # noqa: PLW0108  (no `why`)
-    async with app.serve(payments.charge, operations=True):
-        assert (await app.undo(handle)).steps[0].restoration.grade is Grade.UNVERIFIED
-
-
-@pytest.mark.ci
-async def test_lost_response_is_neither_retried_nor_looked_up_on_another_account(app: App) -> None:
-    accounts = []
-
-    @activity.defn
-    async def pay() -> None:
-        accounts.append("test" if accounts else "live")
-        raise ConnectionError
-
-    undoable(
-        pay,
-        undo=lambda: None,
-        lookup=lambda: None,
-        idempotent=True,
-        system=lambda _: "test" if accounts else "live",
-    )
-    async with app.serve(pay):
-        assert (await app.run(in_saga(lambda: call(pay))), accounts) == ("UndoIncomplete", ["live"])
-
-
-@pytest.mark.ci
-async def test_call_is_not_made_if_its_system_cannot_be_named(app: App) -> None:
-    payments = Payments()
-    payments.declare(system=lambda args: args.account)
-    async with payments.serve(app):
-        assert (await app.run(in_saga(charge("1"))), payments.calls) == ("ActivityError", 0)
 
 
 @pytest.mark.ci

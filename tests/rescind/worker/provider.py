@@ -1,0 +1,170 @@
+"""A provider that gives the answers of a script, declared as a `Tool` and as an `undoable` activity.
+
+Its functions are `do`, `undo`, `find`, `check` and `system`. An answer is a key of `ERRORS`, a word that the function
+below treats specially, or else the ID of a payment, such as `p1`.
+"""
+
+import asyncio
+import functools
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Any
+
+from temporalio import activity
+from temporalio.exceptions import ApplicationError
+
+from rescind import (
+    Absent,
+    Applied,
+    Call,
+    Receipt,
+    Request,
+    Restoration,
+    Result,
+    Retries,
+    Tool,
+    Unknown,
+    idempotency_key,
+    undoable,
+)
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind.evidence import Conflict, NothingHappened, Refused
+
+ERRORS = {
+    "lost": lambda: ConnectionResetError("the request or its response was lost"),
+    "busy": lambda: NothingHappened("try again in two hours", retry_after=7200),
+    "refused": lambda: Refused("not allowed"),
+    "conflict": lambda: Conflict("changed by another writer"),
+    "final": lambda: ApplicationError("failed", type="Final", non_retryable=True),
+    "declined": lambda: PermissionError("listed in `rejected`"),
+    "throttled": lambda: BlockingIOError("listed in `refused`"),
+    "reserved": lambda: ApplicationError("has a failure type of Rescind's", type="ContractBroken"),
+    "exit": SystemExit,
+}
+
+
+@dataclass
+class Provider:
+    """What one attempt is expected to call, as `function:answer`, and what it has called."""
+
+    expected: list[str]
+    sends_key: bool
+    unexpected: list[str] = field(default_factory=list)
+    undone: list[str | None] = field(default_factory=list)
+    held: asyncio.Queue[None] = field(default_factory=asyncio.Queue)
+    released: asyncio.Queue[str] = field(default_factory=asyncio.Queue)
+
+
+current_provider = ContextVar[Provider]("provider")
+
+
+async def answer(function: str) -> str | None:
+    provider = current_provider.get()
+    if not provider.expected or not provider.expected[0].startswith(f"{function}:"):
+        provider.unexpected.append(function)  # the wrapper would catch an AssertionError
+        return None
+    word = provider.expected.pop(0).partition(":")[2]
+    if word == "held":
+        provider.held.put_nowait(None)
+        word = await provider.released.get()
+    if word in ERRORS:
+        error = ERRORS[word]()
+        raise error
+    return None if word == "none" else word
+
+
+@activity.defn
+async def scripted_charge(order: str) -> str | None:
+    if current_provider.get().sends_key:
+        idempotency_key()
+    return await answer("do")
+
+
+async def refund(payment: str | None = None) -> Restoration | None:
+    current_provider.get().undone.append(payment)
+    grade = await answer("undo")
+    return None if grade == "ok" else Restoration(grade=grade, detail="scripted")
+
+
+async def find_payment() -> Any:
+    word = await answer("find")
+    special = {"part": Applied(result="p1", partial=True), "unknown": Unknown(why="closed")}
+    return (special | {"false": False, "true": True}).get(word, word)
+
+
+class Order(Request):
+    """The request of the `Tool`."""
+
+    order: str
+    kind: str = "usual"
+
+
+class Payment(Result):
+    """Its result, with the field name that the result of an `undoable` activity has."""
+
+    value: str | None = None
+
+
+def to_payment(word: str | None) -> Any:
+    special = {"invalid": {"value": []}, "nan": {"value": float("nan")}, "no_op": Payment(changed=False)}
+    return special.get(word, Payment(value="x" * 1_500_000 if word == "huge" else word))
+
+
+@activity.defn
+async def pay(_: Call[Order]) -> Payment:
+    return to_payment(await answer("do"))
+
+
+@activity.defn
+async def repay(receipt: Receipt[Order, Payment]) -> Restoration:
+    return await refund(receipt.result.value)
+
+
+@activity.defn
+async def find(_: Call[Order]) -> Applied[Payment] | Absent | Unknown:
+    match found := await find_payment():
+        case None:
+            return Absent()
+        case str():
+            return Applied(result=to_payment(found))
+        case Applied():
+            return Applied(result=Payment(value=found.result), partial=True)
+    return found
+
+
+@activity.defn
+async def check(_: Call[Order]) -> None:
+    await answer("check")
+
+
+OPTIONS = {
+    "acts_on": ("orders/{order}",),
+    "check": check,
+    "effect_id": lambda request, result: request.order + getattr(result, "value", result),
+    "refused": [BlockingIOError],
+    "rejected": [PermissionError],
+    "stands_if": ("kind", "usual"),
+    "system": lambda _: answer("system"),
+    "upgrade": lambda _, stored: {"result": {"value": "upgraded"}},
+}
+"""The value that `+option` stands for, unless it is True."""
+
+DURATIONS = ("timeout", "undo_timeout", "max_provider_delay", "verify_within")
+
+
+@functools.cache
+def declare(kind: str, *, lookup: bool = True, by_order: bool = False, **words: Any) -> Tool[Any, Any]:
+    """Return a tool with three attempts of an hour each. `by_order` means that its undo does not get the result."""
+    options = {"retries": Retries(tries=3), "undo_retries": Retries(tries=3)} | {
+        name: timedelta(hours=value) if name in DURATIONS else OPTIONS.get(name, value)
+        for name, value in ({"timeout": 1, "undo_timeout": 1} | words).items()
+    }
+    if kind == "tool":
+        functions = {"forward": pay, "compensate": repay, "lookup": find if lookup else None}
+        return Tool(name="shop.pay", description="Pay.", is_reversible=True, **functions, **options)
+    options["undo_args"] = None if by_order else lambda _, payment: [payment]
+    if by_order and "effect_id" in options:
+        options["effect_id"] = lambda args, _: args.order
+    undoable(scripted_charge, undo=refund, lookup=find_payment if lookup else None, **options)
+    return UNDOABLE_ACTIVITIES.pop("scripted_charge").tool

@@ -1,0 +1,163 @@
+"""Extends the ledger's scripts with the three activity wrappers, which run in Temporal's `ActivityEnvironment`.
+
+    undoable +lookup_by_key; forward do:lost -> retried intended; forward find:p1 -> returned applied value=p1
+
+- `tool` and `undoable` declare the step, by default with a lookup. `provider.py` has their options and answers.
+- `forward`, `settle_step` and `compensate` run one attempt of an activity. Each lists every call that the provider must
+  receive, in order and with its answer. Their options are fields of the activity's input.
+- The attempt has `returned`, will be `retried`, has `failed` permanently, or is `held`. Its result also matches the
+  step's state in the ledger, and the grade or the failure type.
+- The answer `held` stops an attempt until `release` gives the answer. Time passes only in `wait`.
+"""
+
+import asyncio
+import copy
+import time
+from collections import Counter
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
+from typing import Any
+
+from temporalio.client import Client
+from temporalio.common import RetryPolicy
+from temporalio.contrib.pydantic import pydantic_data_converter
+from temporalio.exceptions import ApplicationError
+from temporalio.testing import ActivityEnvironment
+
+from rescind import Catalogue, Restoration
+from rescind._core.protocol._payloads import ForwardInput, SettleInput, UndoInput
+from rescind._core.worker._attempt import start_activity_state
+from rescind._core.worker._forward import create_forward_activity
+from rescind._core.worker._origin import OriginHeaders
+from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker._settle import create_generic_settle_activity, create_settle_activity
+from rescind._core.worker._undo import create_undo_activity
+from tests.rescind.ledger.script import HOUR, Script
+from tests.rescind.worker.provider import Provider, current_provider, declare
+
+
+@dataclass
+class Clock:
+    """Replaces the `time` module in the wrappers, so that a slow machine uses up no deadline."""
+
+    seconds: float = field(default_factory=time.monotonic)
+
+    def monotonic(self) -> float:
+        return self.seconds
+
+
+class WorkerScript(Script):
+    """One run of a script. `client` reaches a server that knows none of its workflows."""
+
+    def __init__(self, *ledgers: Any, runtime: WorkerRuntime, client: Client, clock: Clock) -> None:
+        super().__init__(*ledgers)
+        self.client, self.clock, self.runtime = client, clock, copy.copy(runtime)
+        self.runtime._resources = replace(runtime._resources, namespace_id=self.namespace)
+        self.attempts, self.scheduled, self.held = Counter(), {}, []
+
+    async def run(self, script: str) -> None:
+        """Run the script, and then end the attempts that are still held."""
+        try:
+            await super().run(script)
+        finally:
+            for task, provider in self.held:
+                provider.released.put_nowait("refused")
+                await asyncio.gather(task, return_exceptions=True)
+
+    async def tool(self, **options: Any) -> None:
+        self.declared, self.sends_key, self.tries = declare("tool", **options), False, None
+
+    async def undoable(self, *, sends_key: bool = False, **options: Any) -> None:
+        self.declared, self.sends_key, self.tries = declare("undoable", **options), sends_key, 3
+
+    async def move_system(self, old: str, new: str) -> None:
+        self.runtime.moved_systems = {old: new}
+
+    async def wait(self, hours: float = 2) -> None:
+        self.clock.seconds += hours * HOUR
+        await super().wait(hours)
+
+    async def reset(self) -> None:
+        """Schedule new activities, as after a workflow reset."""
+        self.attempts.clear()
+
+    async def forward(self, *calls: str, total: float = 0, **fields: Any) -> Any:
+        """`total` is the call's Schedule-To-Close timeout."""
+        defaults = {"request": {"order": self.namespace}, "tries": self.tries, "resources": ()}
+        params = self._build_input(ForwardInput, defaults | fields | {"has_total_timeout": bool(total)})
+        return await self._start(create_forward_activity(self.declared, self.runtime), params, calls, total)
+
+    async def settle_step(self, *calls: str, **fields: Any) -> Any:
+        function = create_generic_settle_activity(self.runtime.with_catalogue(Catalogue([self.declared])))
+        if self.declared.lookup:
+            function = create_settle_activity(self.declared, self.runtime)
+        return await self._start(function, self._build_input(SettleInput, fields), calls)
+
+    async def compensate(self, *calls: str, **fields: Any) -> Any:
+        function = create_undo_activity(self.declared, self.runtime)
+        return await self._start(function, self._build_input(UndoInput, fields), calls)
+
+    async def release(self, word: str, *calls: str) -> Any:
+        """Give the attempt that was held first its answer, and list its further calls."""
+        task, provider = self.held.pop(0)
+        provider.expected += calls
+        provider.released.put_nowait(word)
+        return await self._observe(task, provider)
+
+    def _build_input(self, model: Any, fields: dict[str, Any]) -> Any:
+        at = self._get_address()
+        step = {"saga": at.saga.partition("/")[2], "epoch": at.epoch, "step": self.step, "seq": at.seq}
+        return model(**step | {"tool": self.declared.name} | fields)
+
+    async def _start(self, function: Any, params: Any, calls: tuple[str, ...], total: float = 0) -> Any:
+        provider, environment = Provider([*calls], self.sends_key), ActivityEnvironment(self.client)
+        now, activity = datetime.fromtimestamp(self.clock.seconds, UTC), (params.key, type(params))
+        self.attempts[activity] += 1
+        environment.payload_converter = pydantic_data_converter.payload_converter
+        environment.info = replace(
+            environment.info,
+            attempt=self.attempts[activity],
+            scheduled_time=self.scheduled.setdefault(activity, now),
+            started_time=now,
+            start_to_close_timeout=self.declared.start_to_close,
+            schedule_to_close_timeout=timedelta(hours=total),
+            retry_policy=RetryPolicy(),
+        )
+
+        async def run() -> Any:
+            current_provider.set(provider)
+            start_activity_state()
+            if not isinstance(params, ForwardInput):
+                await OriginHeaders(self.runtime.fetch_origin).restore(params, {})
+            return await function(params)
+
+        return await self._observe(asyncio.create_task(environment.run(run)), provider)
+
+    async def _observe(self, task: asyncio.Task[Any], provider: Provider) -> Any:
+        held = asyncio.create_task(provider.held.get())
+        await asyncio.wait([task, held], return_when=asyncio.FIRST_COMPLETED)
+        held.cancel()
+        if not task.done():
+            self.held.append((task, provider))
+        fields = _describe_ending(task)
+        assert (provider.expected, provider.unexpected) == ([], []), (provider, fields)
+        recorded = await self.ledger.fetch_step(self._get_address())
+        state = recorded and recorded.state
+        assert fields.get("state") in (None, state), f"the ledger has {state}: {fields}"
+        return SimpleNamespace(**fields | {"state": state, "undone": provider.undone})
+
+
+def _describe_ending(task: asyncio.Task[Any]) -> dict[str, Any]:
+    """Return the fields of an attempt's result. A script matches `state`, `why` and `reason` without their names."""
+    if not task.done():
+        return {"why": "held"}
+    try:
+        result = task.result()
+    except ApplicationError as error:
+        delay = error.next_retry_delay and error.next_retry_delay.total_seconds()
+        ending = {"why": "failed" if error.non_retryable else "retried", "reason": error.type}
+        return dict(error.details[0]) | ending | {"delay": delay, "message": error.message}
+    if isinstance(result, Restoration):
+        return dict(result) | {"why": "returned", "reason": result.grade}
+    return dict(result) | {"why": "returned", "note": result.why, "value": (result.result or {}).get("value")}

@@ -1,0 +1,40 @@
+"""The rules of evidence, as tables of attempts on a real ledger. `script.py` explains the notation."""
+
+import sys
+from pathlib import Path
+
+import psycopg
+import pytest
+import stamina
+from temporalio.client import Client
+
+from rescind import Catalogue
+from rescind._core.worker._runtime import WorkerRuntime
+from tests.rescind.ledger.script import check_rule, read_rules
+from tests.rescind.recovery.staged import install_ledger
+from tests.rescind.worker.script import Clock, WorkerScript
+
+TIMED_MODULES = "compensation existing_activities forward lookup runtime settle threads tool_values"
+
+
+@pytest.fixture(scope="module")
+async def new_script(stack_environment):
+    """Scripts alter the journal's times, so they have a database of their own."""
+    admin_dsn, dsn = install_ledger(stack_environment)
+    client, clock = await Client.connect(stack_environment["TEMPORAL_ADDRESS"]), Clock()
+    async with WorkerRuntime(Catalogue([]), dsn, connections=1, threads=1).open_for_worker("") as runtime:
+        with (
+            psycopg.connect(admin_dsn, autocommit=True, options="-c search_path=rescind") as connection,
+            pytest.MonkeyPatch.context() as patch,
+            stamina.set_testing(testing=True, attempts=9, cap=True),
+        ):
+            for name in TIMED_MODULES.split():
+                patch.setattr(sys.modules[f"rescind._core.worker._{name}"], "time", clock)
+            yield lambda: WorkerScript(
+                runtime.ledger, None, connection, runtime=runtime, client=client, clock=clock
+            )
+
+
+@pytest.mark.parametrize("scripts", [*read_rules(Path(__file__).with_name("rules"))])
+async def test_rule(new_script, scripts):
+    await check_rule(new_script, scripts)
