@@ -13,9 +13,11 @@ import psycopg
 import pytest
 
 from rescind._core.ledger import _install as installer
+from rescind._core.ledger._connection import VERSION
 from rescind._core.ledger._install import build_install_sql, load_sql_scripts
 from rescind.ledger import EffectAddress, Ledger, install
 from tests.compat.released.compare import FOLDER, list_releases
+from tests.compat.released.workers import LEDGER_VERSIONS
 from tests.rescind.ledger import version_3
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.schema import describe_schema, list_differences
@@ -93,6 +95,8 @@ def count_backends(dsn: str, condition: str) -> int:
 @pytest.mark.parametrize("release", ["0.1.0", *list_releases("ledger.sql.gz")])
 def test_migrated_ledger_equals_fresh_ledger(dsn: str, fresh: dict[str, str], release: str) -> None:
     restore_release(dsn, release)
+    if release == "0.1.0" or LEDGER_VERSIONS[release] < VERSION:
+        assert list_differences(describe_schema(dsn), fresh)
     install(dsn)
     assert list_differences(describe_schema(dsn), fresh) == []
 
