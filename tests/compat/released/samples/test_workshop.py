@@ -1,11 +1,9 @@
 """What release 0.4.0 added to the ledger still has its effect when the current code searches and undoes the sagas."""
 
-import asyncio
 import json
 from collections.abc import Iterator
 
 import pytest
-from typer.testing import CliRunner
 
 from rescind._core.ledger._search import SagaFilter, SagaSearch
 from rescind.cli._app import app
@@ -15,13 +13,21 @@ from rescind.testing import own_temporal
 from tests.compat.released.compare import FOLDER, find_breaks, list_releases, load_snapshot
 from tests.compat.released.samples import TEST_KEYS
 from tests.compat.released.samples.conftest import Restore
-from tests.compat.released.samples.record_workshop import REPAIRED_NAMESPACE, WorkshopSession
+from tests.compat.released.samples.record_workshop import REPAIRED_NAMESPACE, WorkshopSession, promote_version
 from tests.compat.released.samples.workshop import SHELVES, run_workshop
 from tests.compat.released.workers import create_environment
 from tests.rescind.ledger.postgres import Server
+from tests.rescind.sagas import until
+from tests.support.commands import invoke_async, long_deadlines, point_at
+
+__all__ = ["long_deadlines"]
 
 pytestmark = [pytest.mark.ci, pytest.mark.parametrize("release", list_releases("workshop_ledger.sql.gz"))]
 
+PREVIEW_NEEDS_CURRENT_VERSION = pytest.mark.xfail(
+    raises=AssertionError,
+    reason="the preview goes to the saga's task queue, which only a current version serves",
+)
 MATCHES = {
     SagaFilter(reference="order #17: 50%+ off"): {"labelled"},
     SagaFilter(reference="17", workflow_type="Framing"): {"labelled"},
@@ -61,26 +67,25 @@ async def test_directory_lock_tombstone_and_progress_of_a_repair_remain(restore:
 
 @pytest.mark.release
 async def test_undo_uses_the_recorded_before_images_digests_conflicts_and_reasons(
-    release: str, restore: Restore, shelves: dict[str, str]
+    release: str, restore: Restore, shelves: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shelves.update(json.loads((FOLDER / release / "workshop_shelves.json").read_text()))
     del shelves["hold stuck"]
-    environment, before = restore("workshop"), dict(shelves)
-    dsn = environment["RESCIND_LEDGER_DSN"]
-    with own_temporal() as address:
-        variables = environment | {"TEMPORAL_ADDRESS": address, "RESCIND_KEYS": TEST_KEYS}
+    dsn, before = restore("workshop")["RESCIND_LEDGER_DSN"], dict(shelves)
+    monkeypatch.setenv("RESCIND_KEYS", TEST_KEYS)
+    with own_temporal() as address, point_at(address, "default", dsn):
         async with run_workshop(address, dsn, keys=TEST_KEYS), Ledger(dsn, keys=TEST_KEYS) as ledger:
 
-            async def undo(name: str) -> list[str]:
+            async def undo(name: str, code: int = 0) -> list[str]:
                 """Return the state of each step afterwards."""
                 (saga,) = await ledger.sagas_of(name, 1)
-                command = ["undo", saga.id, "--yes", "--note", "recalled"]
-                await asyncio.to_thread(CliRunner().invoke, app, command, env=variables)
+                result = await invoke_async(app, "undo", saga.id, "--yes", "--note", "recalled")
+                assert result.code == code, result
                 return [effect.state for effect in (await ledger.show(saga.id)).effects]
 
             # Later sagas, one of them purged, have changed each price and rely on the insurance.
-            assert await undo("before-purged") == ["stuck"]
-            assert await undo("earlier") == ["stuck"] * 3
+            assert await undo("before-purged", code=3) == ["stuck"]
+            assert await undo("earlier", code=3) == ["stuck"] * 3
             assert shelves == before
 
             for name in ("labelled", "encrypted-commit", "amended"):
@@ -90,6 +95,37 @@ async def test_undo_uses_the_recorded_before_images_digests_conflicts_and_reason
         assert shelves[f"price {name}"] == "10.00 ff"
         assert not {f"insure {name}", f"varnish {name}"} & set(shelves)
     assert shelves["reason amended"] == before["reason amended"], "`saga.undo` had undone this step"
+
+
+@pytest.mark.release
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("is_current", [True, pytest.param(False, marks=PREVIEW_NEEDS_CURRENT_VERSION)])
+async def test_pinned_step_is_undone_by_its_recorded_version(
+    release: str, restore: Restore, shelves: dict[str, str], is_current: bool
+) -> None:
+    """The new Temporal server does not know the run, so only the ledger has its task queue and version."""
+    shelves.update(json.loads((FOLDER / release / "workshop_shelves.json").read_text()))
+    dsn = restore("workshop")["RESCIND_LEDGER_DSN"]
+    with own_temporal() as address, point_at(address, "default", dsn):
+        async with run_workshop(address, dsn), Ledger(dsn) as ledger:
+            (saga,) = await ledger.sagas_of("pinned", 1)
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr("rescind.cli._connection._POLLER_RECHECKS", 0)
+                unserved = await invoke_async(app, "undo", saga.id, "--yes")
+            assert (unserved.code, "'workshop-versioned'" in unserved.err) == (4, True), unserved
+            assert shelves["price pinned"] == "12.50 fe"
+
+            async with run_workshop(address, dsn, is_versioned=True) as client:
+                if is_current:
+                    await until(lambda: promote_version(client), within=120)
+                result = await invoke_async(app, "undo", saga.id, "--yes")
+            assert result.code == 0, result
+            (effect,) = (await ledger.show(saga.id)).effects
+    assert (effect.state, effect.restoration["detail"], shelves["price pinned"]) == (
+        "undone",
+        None,
+        "10.00 ff",
+    )
 
 
 @pytest.mark.release
