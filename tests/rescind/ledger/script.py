@@ -135,12 +135,12 @@ class Script:
         self.namespace = uuid.uuid4().hex
         self.name, self.step = "A", "a"
         self.latest: dict[tuple[str, str], int] = {}
-        self.has_moved_clock = False
+        self.has_altered_rows = False
 
     async def run(self, script: str) -> None:
         """Check each expectation, and then that the journal accounts for every row."""
         await self._run_calls(script, "A", "a", {})
-        if not self.has_moved_clock:
+        if not self.has_altered_rows:
             assert (await self.ledger.verify(self.namespace)).differences == []
 
     async def _run_calls(self, script: str, name: str, step: str, extra: dict[str, Any]) -> None:
@@ -294,7 +294,7 @@ class Script:
 
     async def wait(self, hours: float = 2) -> None:
         """Move every recorded time back, as if this much time had passed."""
-        self.has_moved_clock = True
+        self.has_altered_rows = True
         within = f"between '{self.namespace}/' and '{self.namespace}0'"
         self.connection.execute(MOVE_CLOCK_SQL.format(f"interval '{hours} hours'", within).encode())
 

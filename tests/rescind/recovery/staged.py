@@ -35,6 +35,7 @@ from rescind._core.reconciliation._alerts import AlertConfig
 from rescind._core.recovery._activities import create_recovery_activities
 from rescind._core.recovery._keep import create_keep_activities
 from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker._saga_activities import create_saga_activities
 from rescind._core.worker._workflow_status import describe_workflow_or_none
 from rescind.cli._connection import fetch_namespace_id
 from rescind.evidence._classification import AttemptOutcome
@@ -253,11 +254,12 @@ class Stage:
         return (await self.client.data_converter.decode(payloads))[0]
 
     async def call(self, spec: ActivitySpec[Any, Any], params: Any, **info: Any) -> Any:
-        """Run a recovery activity in a new workflow run, as a worker on `QUEUE` would."""
+        """Run an internal activity in a new workflow run, as a worker on `QUEUE` would."""
         activities: Iterable[Any] = (
             *create_recovery_activities(self.runtime, self.alerting),
             *create_reconciliation_activities(self.runtime, self.alerting),
             *create_keep_activities(self.runtime),
+            *create_saga_activities(self.runtime),
         )
         [function] = (
             each for each in activities if activity._Definition.from_callable(each).name == spec.name

@@ -46,6 +46,18 @@ CASES = {
         [],
         ["a", "b"],
     ),
+    "in a child": (
+        [
+            saga(
+                ["child", saga(A, B, COMMIT)],
+                ["undo", "Scripted#1/add_scripted_thing#1"],
+                COMPENSATE_B,
+                COMMIT,
+            )
+        ],
+        [],
+        ["a", "b"],
+    ),
     "after the commit": (
         [saga(A, B, COMMIT), COMPENSATE_B, UNDO_A, UNDO_A, ["undo", "add_scripted_thing#2"]],
         [],
@@ -80,6 +92,12 @@ async def test_failed_compensation_fails_the_call_and_the_commit(sagas: Sagas, w
     world.plan["unmake a"] = ["refuse"] * 9
     handle = await start(sagas, world, saga(A, catch(COMPENSATE_A, ["log", "failed"]), COMMIT))
     assert (await get_outcome(handle), await sagas.states(handle)) == ("UndoIncomplete", ["stuck"])
+    assert world.log == ["make a", "unmake a", "failed"]
+
+
+async def test_call_after_a_failed_undo_is_not_skipped_as_done(sagas: Sagas, world: World) -> None:
+    world.plan["unmake a"] = ["refuse"] * 9
+    await run(sagas, world, catch(saga(A, FAIL), catch(COMPENSATE_A, ["log", "failed"])))
     assert world.log == ["make a", "unmake a", "failed"]
 
 

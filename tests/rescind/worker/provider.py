@@ -68,6 +68,12 @@ async def answer(function: str) -> str | None:
     if word == "held":
         provider.held.put_nowait(None)
         word = await provider.released.get()
+    if word == "thread":  # the function fails, and leaves a thread that runs until `release`
+        loop = asyncio.get_running_loop()
+        released = asyncio.run_coroutine_threadsafe(provider.released.get(), loop)
+        loop.run_in_executor(None, released.result)
+        provider.held.put_nowait(None)
+        word = "lost"
     if word in ERRORS:
         error = ERRORS[word]()
         raise error

@@ -13,12 +13,14 @@
 import asyncio
 import copy
 import time
+import uuid
 from collections import Counter
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 from typing import Any
 
+from temporalio.api.common.v1 import Payload
 from temporalio.client import Client
 from temporalio.common import RetryPolicy
 from temporalio.contrib.pydantic import pydantic_data_converter
@@ -29,11 +31,14 @@ from rescind import Catalogue, Restoration
 from rescind._core.protocol._payloads import ForwardInput, SettleInput, UndoInput
 from rescind._core.worker._attempt import start_activity_state
 from rescind._core.worker._forward import create_forward_activity
+from rescind._core.worker._ledger import AttemptMemory
 from rescind._core.worker._origin import OriginHeaders
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._settle import create_generic_settle_activity, create_settle_activity
 from rescind._core.worker._undo import create_undo_activity
+from rescind.ledger import LedgerUnavailable
 from tests.rescind.ledger.script import HOUR, Script
+from tests.rescind.sagas import until
 from tests.rescind.worker.provider import Provider, current_provider, declare
 
 
@@ -55,12 +60,14 @@ class WorkerScript(Script):
         self.client, self.clock, self.runtime = client, clock, copy.copy(runtime)
         self.runtime._resources = replace(runtime._resources, namespace_id=self.namespace)
         self.attempts, self.scheduled, self.held = Counter(), {}, []
+        self.memory, self.headers = AttemptMemory(), {}
 
     async def run(self, script: str) -> None:
         """Run the script, and then end the attempts that are still held."""
         try:
             await super().run(script)
         finally:
+            await self.reconnect()
             for task, provider in self.held:
                 provider.released.put_nowait("refused")
                 await asyncio.gather(task, return_exceptions=True)
@@ -77,6 +84,45 @@ class WorkerScript(Script):
     async def wait(self, hours: float = 2) -> None:
         self.clock.seconds += hours * HOUR
         await super().wait(hours)
+
+    async def send_header(self, name: str) -> None:
+        self.headers[name] = Payload(data=b"tenant")
+
+    async def forbid_pre_approval(self) -> None:
+        self.runtime.proof_verifier = SimpleNamespace(
+            policy=SimpleNamespace(allows_pre_approval=lambda _: False)
+        )
+
+    async def disconnect(self, function: str, *, after: bool = False) -> None:
+        """Lose the connection before, or `after`, each call of a SQL function."""
+        fetch_result = self.ledger._fetch_result
+
+        async def fetch(name: str, *args: Any) -> Any:
+            result = await fetch_result(name, *args) if name != function or after else None
+            if name == function:
+                raise LedgerUnavailable("the connection was lost")
+            return result
+
+        self.ledger._fetch_result = fetch
+
+    async def reconnect(self) -> None:
+        """End the outage, and wait for the writes that the worker sends again."""
+        vars(self.ledger).pop("_fetch_result", None)
+        await asyncio.gather(*self.ledger._resending._resends.values())
+
+    async def restore_from_memory(self) -> None:
+        """Lose the step's row, as a failover can, and let the worker report what it remembers."""
+        self.has_altered_rows = True
+        self.connection.execute("delete from effect where key = %s", [self._get_address().key])
+        await self.memory.report(self.ledger, self.namespace, "repair")
+
+    async def until(self, event: str) -> None:
+        """Wait until this is the saga's latest journal entry."""
+
+        async def is_recorded() -> bool:
+            return (await self.ledger.show(self._get_address().saga)).journal[-1].event == event
+
+        await until(is_recorded)
 
     async def reset(self) -> None:
         """Schedule new activities, as after a workflow reset."""
@@ -118,6 +164,7 @@ class WorkerScript(Script):
         environment.info = replace(
             environment.info,
             attempt=self.attempts[activity],
+            workflow_run_id=str(uuid.UUID(self.namespace)),
             scheduled_time=self.scheduled.setdefault(activity, now),
             started_time=now,
             start_to_close_timeout=self.declared.start_to_close,
@@ -128,8 +175,14 @@ class WorkerScript(Script):
         async def run() -> Any:
             current_provider.set(provider)
             start_activity_state()
-            if not isinstance(params, ForwardInput):
-                await OriginHeaders(self.runtime.fetch_origin).restore(params, {})
+            origins = OriginHeaders(
+                self.runtime.fetch_origin, stored_headers=["stored"], ignored_headers=["ignored"]
+            )
+            if isinstance(params, ForwardInput):
+                origins.capture(self.headers)
+                with self.memory.track(params):
+                    return await function(params)
+            await origins.restore(params, {})
             return await function(params)
 
         return await self._observe(asyncio.create_task(environment.run(run)), provider)
@@ -154,6 +207,8 @@ def _describe_ending(task: asyncio.Task[Any]) -> dict[str, Any]:
         return {"why": "held"}
     try:
         result = task.result()
+    except LedgerUnavailable:
+        return {"why": "retried", "reason": "LedgerUnavailable"}
     except ApplicationError as error:
         delay = error.next_retry_delay and error.next_retry_delay.total_seconds()
         ending = {"why": "failed" if error.non_retryable else "retried", "reason": error.type}

@@ -9,6 +9,7 @@ import stamina
 from temporalio.client import Client
 
 from rescind import Catalogue
+from rescind._core._timings import TIMINGS
 from rescind._core.worker._runtime import WorkerRuntime
 from tests.rescind.ledger.script import check_rule, read_rules
 from tests.rescind.recovery.staged import install_ledger
@@ -28,6 +29,7 @@ async def new_script(stack_environment):
             pytest.MonkeyPatch.context() as patch,
             stamina.set_testing(testing=True, attempts=9, cap=True),
         ):
+            patch.setattr(TIMINGS, "thread_lease_seconds", 3600)
             for name in TIMED_MODULES.split():
                 patch.setattr(sys.modules[f"rescind._core.worker._{name}"], "time", clock)
             yield lambda: WorkerScript(
