@@ -1,9 +1,7 @@
 """Faults that a provider can show, in one vocabulary that is the same at every provider."""
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Protocol
 
 
 class Fault(StrEnum):
@@ -51,36 +49,3 @@ class Seen:
     """Whether the provider says that the call took effect."""
     under_way: bool = True
     """Whether the call can still change anything; false once neither side waits for the other."""
-
-
-class FaultyProvider(Protocol):
-    """What git, PostgreSQL, S3, ECS, Docker and the chat all offer, so that one test can drive them all.
-
-    A provider runs in the test's event loop: blocking clients belong in a thread or in another process.
-    """
-
-    late: float
-    """Seconds between the going of a client and the effect of its call under HANG_BEFORE; default 0."""
-
-    async def plan(self, operation: str, faults: Sequence[Fault | None]) -> None:
-        """The n-th matching call from now on meets the n-th fault, None meaning none; later ones are served.
-
-        Replaces what is left of an earlier plan for this operation. An operation that the provider does
-        not have raises ValueError.
-        """
-
-    async def held(self, within: float = 30.0) -> None:
-        """Returns once a call stands at the gate; after `within` seconds raises TimeoutError with the log."""
-
-    async def release(self) -> None:
-        """Lets every call go on that stands at the gate now, and none that comes later."""
-
-    def calls(self) -> list[Seen]:
-        """Every matching call since the last `clear`, in order of arrival, with what became of it."""
-        ...
-
-    async def clear(self) -> None:
-        """Drops all plans, opens the gate, waits until no call is under way, and empties the log.
-
-        A call that does not end, such as a transaction left open, raises TimeoutError after 10 seconds.
-        """

@@ -44,12 +44,12 @@ class FileFaults:
         _listening.remove(self)
 
     async def plan(self, operation: str, faults: Sequence[Fault | None]) -> None:
-        """See FaultyProvider; the operation is a key."""
+        """See `Script`; the operation is a key."""
         with self._lock:
             self._plans[operation] = deque(faults)
 
     def calls(self) -> list[Seen]:
-        """See FaultyProvider."""
+        """See `Script`."""
         with self._lock:
             return list(self._log.values())
 

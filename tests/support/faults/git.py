@@ -25,7 +25,7 @@ _ENVIRONMENT = {
 
 
 class GitFaults(Script):
-    """A FaultyProvider before a bare repository, for pushes and reads through its own `url`.
+    """A server for a bare repository, for pushes and reads through its own `url`.
 
     A push that deletes a ref is a "delete", else one that creates a ref is a "create", else an "update"; a read of
     refs or of objects is a "fetch", which meets its fault in the server's first words and never acts.
@@ -38,15 +38,11 @@ class GitFaults(Script):
         self._repository = repository.resolve()
         self._box = Path(tempfile.mkdtemp(prefix="git-faults-"))
         self._numbers = itertools.count(1)
-        self._connections: set[asyncio.Task[None]] = set()
-        self._server: asyncio.Server | None = None
 
     @property
     def url(self) -> str:
         """The remote for clients; git://127.0.0.1:port/name."""
-        if not self._server:
-            raise RuntimeError("the git server is not started: use `async with`")
-        return f"git://127.0.0.1:{self._server.sockets[0].getsockname()[1]}/{self._repository.name}"
+        return f"git://127.0.0.1:{self._port}/{self._repository.name}"
 
     async def __aenter__(self) -> Self:
         hooks = self._box / "hooks"
@@ -54,24 +50,11 @@ class GitFaults(Script):
         for hook in _HOOKS:
             shutil.copy(_HOOK, hooks / hook)
             (hooks / hook).chmod(0o755)
-        self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
-        return self
+        return await super().__aenter__()
 
-    async def __aexit__(self, *_: object) -> None:
-        try:
-            await self.clear()
-        finally:
-            if self._server:
-                self._server.close()
-            for connection in self._connections:
-                connection.cancel()
-            await asyncio.gather(*self._connections, return_exceptions=True)
-            shutil.rmtree(self._box)
-
-    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        task = asyncio.ensure_future(self._serve(reader, writer))
-        self._connections.add(task)
-        task.add_done_callback(self._connections.discard)
+    async def _close(self) -> None:
+        await super()._close()
+        shutil.rmtree(self._box)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:

@@ -4,7 +4,6 @@ import asyncio
 import re
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass
-from typing import Self
 from urllib.parse import urlsplit
 
 import h11
@@ -31,7 +30,7 @@ class Dialect:
 
 
 class HttpFaults(Script):
-    """A FaultyProvider before any HTTP/1.1 server; what it does not name passes unchanged.
+    """A proxy for any HTTP/1.1 server; what it does not name passes unchanged.
 
     Used as an async context manager; leaving it lets held calls go on and closes every connection. Request
     bodies are held in memory. Connection upgrades are not passed on.
@@ -42,39 +41,14 @@ class HttpFaults(Script):
         super().__init__(dialect.operations)
         self._upstream = upstream
         self._dialect = dialect
-        self._port = 0
-        self._server: asyncio.Server | None = None
-        self._connections: set[asyncio.Task[None]] = set()
 
     @property
     def url(self) -> str:
         """Where clients find the provider: http://127.0.0.1:port."""
         return f"http://127.0.0.1:{self._port}"
 
-    async def __aenter__(self) -> Self:
-        self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
-        self._port = self._server.sockets[0].getsockname()[1]
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        try:
-            await self.clear()
-        finally:
-            await self._close()
-
-    async def _close(self) -> None:
-        if self._server:
-            self._server.close()
-        for connection in self._connections:
-            connection.cancel()
-        await asyncio.gather(*self._connections, return_exceptions=True)
-
-    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        task = asyncio.ensure_future(self._serve(Caller(reader, writer)))
-        self._connections.add(task)
-        task.add_done_callback(self._connections.discard)
-
-    async def _serve(self, caller: Caller) -> None:
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        caller = Caller(reader, writer)
         try:
             while request := await caller.request():
                 body = await body_of(caller)

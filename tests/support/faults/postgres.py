@@ -13,7 +13,7 @@ from tests.support.faults.script import Script
 
 
 class PostgresFaults(Script):
-    """A FaultyProvider before a PostgreSQL server, for clients that connect with `through(dsn)`.
+    """A proxy for a PostgreSQL server, for clients that connect with `through(dsn)`.
 
     A call is a transaction with a DDL statement in it that belongs to an operation; the first such statement
     names it. REFUSE, UNAVAILABLE and HOLD meet it at that statement (the event trigger raises or waits, or
@@ -27,36 +27,18 @@ class PostgresFaults(Script):
         self._operations = operations
         self._upstream = conninfo_to_dict(admin_dsn)
         self._control = PostgresControl(admin_dsn)
-        self._server: asyncio.Server | None = None
-        self._connections: set[asyncio.Task[None]] = set()
 
     def through(self, dsn: str) -> str:
         """The same database and role as `dsn`, reached through this provider."""
-        if not self._server:
-            raise RuntimeError("the proxy is not started: use `async with`")
-        port = self._server.sockets[0].getsockname()[1]
-        return make_conninfo(dsn, host="127.0.0.1", port=port)
+        return make_conninfo(dsn, host="127.0.0.1", port=self._port)
 
     async def __aenter__(self) -> Self:
         await self._control.__aenter__()
-        self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
-        return self
+        return await super().__aenter__()
 
-    async def __aexit__(self, *_: object) -> None:
-        try:
-            await self.clear()
-        finally:
-            if self._server:
-                self._server.close()
-            for connection in self._connections:
-                connection.cancel()
-            await asyncio.gather(*self._connections, return_exceptions=True)
-            await self._control.__aexit__()
-
-    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        task = asyncio.ensure_future(self._serve(reader, writer))
-        self._connections.add(task)
-        task.add_done_callback(self._connections.discard)
+    async def _close(self) -> None:
+        await super()._close()
+        await self._control.__aexit__()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:

@@ -1,19 +1,27 @@
-"""The part that every faulty provider shares: its plans, its gate and its log."""
+"""The part that every faulty provider shares: its listener, its plans, its gate and its log."""
 
 import asyncio
+from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Self
 
 from tests.support.faults import Fault, Seen
 
-_PATIENCE = 10.0  # seconds that `clear` waits for the end of calls; a provider on loopback needs far less
 
+class Script(ABC):
+    """A loopback server that injects planned faults. Use it as an async context manager.
 
-class Script:
-    """The plans, the gate and the log of one provider; a FaultyProvider as soon as something calls it."""
+    It runs in the test's event loop, so blocking clients belong in a thread or in another process.
 
-    def __init__(self, operations: Iterable[str], *, late: float = 0.0) -> None:
-        self.late = late
+    Attributes:
+        late: Seconds between a client's disconnect and the effect of its call under HANG_BEFORE.
+    """
+
+    def __init__(self, operations: Iterable[str]) -> None:
+        self.late = 0.0
+        self._port = 0
+        self._connections: set[asyncio.Task[None]] = set()
         self._plans: dict[str, deque[Fault | None]] = {operation: deque() for operation in operations}
         self._log: list[Seen] = []
         self._gate = asyncio.Event()
@@ -21,14 +29,40 @@ class Script:
         self._clearing = False
         self._changed = asyncio.Condition()
 
+    async def __aenter__(self) -> Self:
+        self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
+        self._port = self._server.sockets[0].getsockname()[1]
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        try:
+            await self.clear()
+        finally:
+            await self._close()
+
+    async def _close(self) -> None:
+        self._server.close()
+        for connection in self._connections:
+            connection.cancel()
+        await asyncio.gather(*self._connections, return_exceptions=True)
+
+    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        task = asyncio.ensure_future(self._serve(reader, writer))
+        self._connections.add(task)
+        task.add_done_callback(self._connections.discard)
+
+    @abstractmethod
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Serve one connection."""
+
     async def plan(self, operation: str, faults: Sequence[Fault | None]) -> None:
-        """See FaultyProvider."""
+        """Give the n-th matching call from now on the n-th fault. This replaces the operation's earlier plan."""
         if operation not in self._plans:
             raise ValueError(f"no operation {operation!r} here; there are: {', '.join(sorted(self._plans))}")
         self._plans[operation] = deque(faults)
 
     async def held(self, within: float = 30.0) -> None:
-        """See FaultyProvider."""
+        """Wait until a call is at the gate, or raise TimeoutError with the log."""
         try:
             async with asyncio.timeout(within), self._changed:
                 await self._changed.wait_for(lambda: self._standing > 0)
@@ -36,29 +70,34 @@ class Script:
             raise TimeoutError(f"no call came to the gate within {within:g} s; seen: {self._log}") from None
 
     async def release(self) -> None:
-        """See FaultyProvider."""
+        """Release the calls that are at the gate now, but none that arrives later."""
         self._gate.set()
         self._gate = asyncio.Event()
         await asyncio.sleep(0)
 
     def calls(self) -> list[Seen]:
-        """See FaultyProvider."""
+        """Return every matching call since the last `clear`, in order of arrival."""
         return list(self._log)
 
     async def clear(self) -> None:
-        """See FaultyProvider."""
+        """Drop all plans, open the gate, wait until no call is under way, and empty the log."""
         for faults in self._plans.values():
             faults.clear()
         self._clearing = True
         try:
             await self.release()
-            async with asyncio.timeout(_PATIENCE), self._changed:
-                await self._changed.wait_for(self._is_quiet)
-        except TimeoutError:
-            raise TimeoutError(f"calls are still under way after {_PATIENCE:g} s: {self._log}") from None
+            await self.wait_until_idle()
         finally:
             self._clearing = False
         self._log.clear()
+
+    async def wait_until_idle(self, within: float = 60.0) -> None:
+        """Wait until no call can still take effect, or raise TimeoutError with the log."""
+        try:
+            async with asyncio.timeout(within), self._changed:
+                await self._changed.wait_for(lambda: not any(seen.under_way for seen in self._log))
+        except TimeoutError:
+            raise TimeoutError(f"calls are still under way after {within:g} s: {self._log}") from None
 
     async def arrive(self, operation: str, call: str) -> Seen:
         """A matching call is logged and meets the next fault of its plan; `leave` must follow."""
@@ -93,9 +132,6 @@ class Script:
         if fault is Fault.HANG_BEFORE and not await self.stand(gone):
             await self.stand(lambda: asyncio.sleep(self.late))
         return fault not in {Fault.REFUSE, Fault.UNAVAILABLE}
-
-    def _is_quiet(self) -> bool:
-        return not any(seen.under_way for seen in self._log)
 
 
 async def first(one: Awaitable[object], other: Awaitable[object]) -> bool:

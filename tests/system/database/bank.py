@@ -31,6 +31,7 @@ from rescind.recovery import Sweeping
 from tests.rescind.namespaces import client_with_sweeper, new_namespace
 
 STEPS = [1, 2, 3]
+WAITING_FOR_STANDBY = "select 1 from pg_stat_activity where wait_event = 'SyncRep' and usename = 'worker'"
 
 
 class Charge(Request):
@@ -90,7 +91,7 @@ def _define_tool(name: str, *, has_lookup: bool) -> Tool[Charge, Charged]:
             await remember(call.request)
         bank.charges[charge_id] = call.request
         bank.calls[call.request] += 1
-        await asyncio.sleep(0.05)
+        await asyncio.sleep(0.05)  # the provider's latency
         await bank.run_hook("charged")
         return Charged(id=charge_id)
 

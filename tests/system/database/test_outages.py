@@ -5,12 +5,9 @@ from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
+from tests.rescind.sagas import until
 from tests.support.postgres_cluster import DurablePostgres, run_replicated_ledger, wait_until
-from tests.system.database.bank import STEPS, Bank, run_bank
-
-pytestmark = pytest.mark.ci
-
-WAITING_FOR_STANDBY = "select 1 from pg_stat_activity where wait_event = 'SyncRep' and usename = 'worker'"
+from tests.system.database.bank import STEPS, WAITING_FOR_STANDBY, Bank, run_bank
 
 
 @pytest.fixture(scope="module")
@@ -26,14 +23,9 @@ async def bank(stack_environment: dict[str, str], server: DurablePostgres) -> As
         yield running
 
 
-async def wait_for_retry(bank: Bank, order: str) -> None:
-    """Wait until the outage has made an activity attempt fail."""
-    async with asyncio.timeout(90):
-        while True:
-            description = await bank.client.get_workflow_handle(order).describe()
-            if any(pending.attempt > 1 for pending in description.raw_description.pending_activities):
-                return
-            await asyncio.sleep(0.2)
+async def is_retrying(bank: Bank, order: str) -> bool:
+    description = await bank.client.get_workflow_handle(order).describe()
+    return any(pending.attempt > 1 for pending in description.raw_description.pending_activities)
 
 
 @pytest.mark.release
@@ -49,7 +41,7 @@ async def test_outage_outlasts_the_attempt(bank: Bank, server: DurablePostgres, 
     bank.hooks[point] = crash
     outcome = asyncio.ensure_future(bank.place_order(point, "call_once", fails=fails))
     await crashed.wait()
-    await wait_for_retry(bank, point)
+    await until(lambda: is_retrying(bank, point), within=90)
     await asyncio.to_thread(server.start)
     assert (await outcome, bank.list_charged_steps(point)) == (
         ("SagaUndone", []) if fails else ("completed", STEPS)

@@ -6,7 +6,6 @@ Where a fault strikes depends on timing, so those modes run only with RESCIND_SO
 import asyncio
 import itertools
 import os
-import time
 from collections import Counter
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
@@ -16,7 +15,7 @@ import pytest
 from rescind.ledger import Ledger
 from rescind.recovery import SWEEP_ID
 from tests.support.postgres_cluster import DurablePostgres, run_pgbouncer, run_replicated_ledger, wait_until
-from tests.system.database.bank import STEPS, Bank, run_bank
+from tests.system.database.bank import STEPS, WAITING_FOR_STANDBY, Bank, run_bank
 
 IS_SOAK = bool(os.environ.get("RESCIND_SOAK"))
 SAGAS = int(os.environ.get("RESCIND_LOAD_SAGAS", "300" if IS_SOAK else "18"))
@@ -30,7 +29,10 @@ def run_database(mode: str) -> Generator[tuple[str, list[Callable[[], None]]]]:
 
     def fail_over() -> None:
         pair.stop_replication()
-        time.sleep(1)
+        # Wait for a write that the standby lacks. A synchronous one does not become visible.
+        journal = "select count(*) from rescind.journal"
+        entries = pair.primary.sql(journal)
+        wait_until(lambda: pair.primary.sql(journal) != entries or pair.primary.sql(WAITING_FOR_STANDBY))
         pair.fail_over(outage_seconds=20)
 
     def crash() -> None:

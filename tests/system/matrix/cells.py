@@ -17,11 +17,6 @@ class Step(StrEnum):
     CONTAINER = "container"
     NOTIFICATION = "notification"
 
-    @property
-    def number(self) -> int:
-        """Its place among the steps of a saga, from 1 on."""
-        return {"branch": 1, "bucket": 2, "schema": 3, "notification": 5}.get(self.value, 4)
-
 
 class Trouble(StrEnum):
     """What a step meets."""
@@ -40,7 +35,7 @@ class Trouble(StrEnum):
 
     @property
     def strikes_the_worker(self) -> bool:
-        """Whether the worker itself is killed or stopped, so that only cells of this trouble may be on it."""
+        """Whether the worker itself is killed or stopped."""
         return self in {Trouble.KILLED_BEFORE, Trouble.KILLED_DURING, Trouble.KILLED_AFTER, Trouble.STOPPED}
 
     @property
@@ -61,6 +56,15 @@ FAULTS: dict[Trouble, list[Fault | None]] = {
     Trouble.STOPPED: [Fault.HOLD],
     Trouble.CANCELLED: [Fault.HANG_BEFORE],
     Trouble.LATE: [Fault.HANG_BEFORE],
+}
+
+MAIN_OPERATIONS = {
+    Step.BRANCH: "create",
+    Step.BUCKET: "create bucket",
+    Step.SCHEMA: "migrate",
+    Step.SERVICE: "create service",
+    Step.CONTAINER: "create",
+    Step.NOTIFICATION: "post",
 }
 
 LATE_SECONDS = 1.5
@@ -93,12 +97,6 @@ class Cell:
         return "-".join([*words, "doomed" if self.doomed else "alone"])
 
     @property
-    def title(self) -> str:
-        """The cell in words."""
-        where = f"{self.step.value} ({self.operation})" if self.operation else self.step.value
-        return f"{where}: {self.trouble.value}{', and then the last step fails' if self.doomed else ''}"
-
-    @property
     def deployment(self) -> Step:
         """Where this saga deploys to."""
         return Step.CONTAINER if self.step is Step.CONTAINER else Step.SERVICE
@@ -107,6 +105,14 @@ class Cell:
 DOOMED_IN_SHORT = (Trouble.DROPPED, Trouble.TIMED_OUT, Trouble.LATE)
 """What these leave is also undone; with RESCIND_SOAK what every trouble leaves."""
 
+REQUIRED_OUTCOMES = {
+    # The lookup finds the first attempt's effect, so the retry that would be rejected is not needed.
+    Cell(Step.BUCKET, Trouble.REFUSED_SECOND): "COMPLETED",
+    # A worker that ran none of the earlier steps undoes them from the ledger's receipts.
+    Cell(Step.SERVICE, Trouble.KILLED_BEFORE, doomed=True): "SagaUndone",
+}
+"""Cells for which it is not enough that the outcome is reported truthfully."""
+
 
 def compact(*, engine: bool) -> list[Cell]:
     """A sample for the release checks, in which every trouble and every step occurs."""
@@ -114,7 +120,7 @@ def compact(*, engine: bool) -> list[Cell]:
         Cell(Step.SERVICE, Trouble.NONE),
         Cell(Step.CONTAINER, Trouble.NONE),
         Cell(Step.NOTIFICATION, Trouble.REFUSED),
-        Cell(Step.BUCKET, Trouble.REFUSED_SECOND),
+        *REQUIRED_OUTCOMES,
         *(Cell(step, Trouble.DROPPED, doomed=step is not Step.NOTIFICATION) for step in Step),
         Cell(Step.SERVICE, Trouble.TIMED_OUT),
         Cell(Step.BRANCH, Trouble.KILLED_BEFORE),
@@ -127,16 +133,16 @@ def compact(*, engine: bool) -> list[Cell]:
     return [cell for cell in cells if engine or cell.step is not Step.CONTAINER]
 
 
-def every(*, engine: bool, run: str = "m") -> list[Cell]:
+def every(*, engine: bool) -> list[Cell]:
     """Every trouble at every step, and what was recovered undone again; container cells only with an engine."""
-    plain = [Cell(step, trouble, run=run) for trouble in Trouble for step in _steps(trouble, engine=engine)]
-    return plain + list(_doomed(DOOMED_IN_SHORT, engine=engine, run=run))
+    plain = [Cell(step, trouble) for trouble in Trouble for step in _steps(trouble, engine=engine)]
+    return plain + list(_doomed(DOOMED_IN_SHORT, engine=engine))
 
 
 def soak(*, engine: bool) -> list[Cell]:
     """Still more: each trouble followed by an undo too, and at every other request that a step is made of."""
     cells = [cell for cell in every(engine=engine) if not cell.doomed]
-    cells += _doomed([trouble for trouble in Trouble if trouble is not Trouble.NONE], engine=engine, run="m")
+    cells += _doomed([trouble for trouble in Trouble if trouble is not Trouble.NONE], engine=engine)
     others = [(Step.BUCKET, "tag bucket"), (Step.SERVICE, "register")]
     others += [(Step.CONTAINER, "start")] if engine else []
     return cells + [
@@ -148,11 +154,11 @@ def soak(*, engine: bool) -> list[Cell]:
     ]
 
 
-def _doomed(troubles: Iterable[Trouble], *, engine: bool, run: str) -> Iterator[Cell]:
+def _doomed(troubles: Iterable[Trouble], *, engine: bool) -> Iterator[Cell]:
     for trouble in troubles:
         for step in _steps(trouble, engine=engine):
             if step is not Step.NOTIFICATION:
-                yield Cell(step, trouble, doomed=True, run=run)
+                yield Cell(step, trouble, doomed=True)
 
 
 def _steps(trouble: Trouble, *, engine: bool) -> list[Step]:

@@ -1,32 +1,27 @@
-"""Runs cells: real workers, the sagas, and what is done to them while their calls stand at the gate."""
+"""Runs one cell on its own workers and proxies, so that a fault never has to wait for another saga."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Coroutine, Iterable, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime
-from pathlib import Path
-from typing import Any, TypeAlias
+import json
+import time
+from collections.abc import AsyncGenerator
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass, field
+from typing import Any
 
-from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
+from temporalio.client import Client
 
-from tests.support.faults import Seen
+from rescind.ledger import Ledger, SagaView
+from tests.rescind.sagas import Handle, event_name
+from tests.support.faults import Fault, Seen
+from tests.support.faults.git import GitFaults
+from tests.support.faults.http_proxy import HttpFaults
+from tests.support.faults.postgres import PostgresFaults
 from tests.support.faults.process import Process
-from tests.system.matrix.cells import Cell, Trouble
-from tests.system.matrix.fault_points import Point, points_of
+from tests.support.faults.providers import CHAT, DOCKER, ECS, S3
+from tests.support.faults.script import Script
+from tests.system.harness import STALL_SECONDS, fetch_verified_saga, run_example_worker, wait_for_outcome
+from tests.system.matrix.cells import FAULTS, LATE_SECONDS, MAIN_OPERATIONS, Cell, Step, Trouble
 from tests.system.matrix.resources import Places, request_of
-
-ROOT = Path(__file__).parents[3]
-WORKFLOW = "ProvisionEnvironment"
-Starting: TypeAlias = Coroutine[Any, Any, WorkflowHandle[Any, Any]]
-STARTING = asyncio.Semaphore(2)
-"""Workers that may start at a time: a start is all computing, and calls that wait for it would time out."""
-
-EVENTS_A_STEP = 6
-"""In a saga's history: three of the activity, three of the workflow task after it; four come before the first."""
-
-SAGA_SECONDS = 400.0
-"""After this long a saga counts as one that hangs; the slowest cell takes less than half of it when idle."""
 
 
 @dataclass
@@ -34,150 +29,139 @@ class Ended:
     """How one cell's saga ended, and what its provider saw.
 
     Attributes:
-        cell: The cell.
-        closed: COMPLETED, CANCELED, or the type of the workflow's failure; RUNNING if it hangs.
-        report: The report in the failure's details, or None.
-        seen: The calls at the point where the cell met its trouble.
-        saga: The saga's id in the ledger, without the namespace's.
-        trouble: What went wrong with the test itself, empty if nothing did.
-        seconds: From the saga's start to its end.
-        missed: No call stood at the point when the worker was struck or the saga cancelled; `trouble` says why.
+        closed: The outcome, as `wait_for_outcome` names it.
+        report: The report in the failure's details, or the workflow's result.
+        seen: The calls of the operation that had the fault.
+        view: The saga in the ledger.
+        error: Why the cell could not be run as planned, or an empty string.
     """
 
     cell: Cell
     closed: str = "RUNNING"
     report: dict[str, Any] | None = None
     seen: list[Seen] = field(default_factory=list[Seen])
-    saga: str = ""
-    trouble: str = ""
-    seconds: float = 0.0
-    missed: bool = False
+    view: SagaView | None = None
+    error: str = ""
+
+
+@dataclass
+class Deployment:
+    """A cell's task queue, and an environment in which its step goes through `proxy`."""
+
+    cell: Cell
+    places: Places
+    client: Client
+    environment: dict[str, str]
+    proxy: Script
+    operation: str
+
+    def run_worker(self, **settings: str) -> AbstractAsyncContextManager[Process]:
+        log = self.places.folder / f"{self.cell.name}-{time.time_ns()}.log"
+        return run_example_worker(self.environment | settings, self.cell.name, log)
+
+    async def start_saga(self) -> Handle:
+        """Start the workflow. Do so before starting a worker, so that the test is first at the gate."""
+        name = self.cell.name
+        return await self.client.start_workflow(
+            "ProvisionEnvironment", request_of(self.cell), id=name, task_queue=name
+        )
+
+    def list_calls(self) -> list[Seen]:
+        return [seen for seen in self.proxy.calls() if seen.operation == self.operation]
+
+    async def fetch_saga(self, handle: Handle) -> SagaView | None:
+        async with Ledger(self.environment["RESCIND_LEDGER_DSN"], connections=1) as ledger:
+            return await fetch_verified_saga(ledger, self.client, handle)
+
+    async def resume(self, worker: Process) -> None:
+        """Let a suspended worker's call go on. A graceful shutdown then waits for the attempt to report."""
+        await self.proxy.release()
+        worker.resume()
+        await self.proxy.wait_until_idle()
+        worker.terminate()
+        await worker.ended(within=STALL_SECONDS)
 
 
 @asynccontextmanager
-async def worker(environment: dict[str, str], task_queue: str, log: Path) -> AsyncGenerator[Process]:
-    """A worker process that polls the task queue."""
-    command: list[str | Path] = [ROOT / "worker.py", "--task-queue", task_queue]
-    async with AsyncExitStack() as room:
-        async with STARTING:
-            process = await room.enter_async_context(Process(command, environment, log, cwd=ROOT))
-            await process.line(r"Worker: .* polls", within=120)
-        yield process
+async def deploy(cell: Cell, places: Places, client: Client) -> AsyncGenerator[Deployment]:
+    """Start the cell's proxies and plan its faults."""
+    environment = places.stack | places.aliases([cell])
+    operation = cell.operation or MAIN_OPERATIONS[cell.step]
+    async with AsyncExitStack() as stack:
+        proxy, settings = await _start_proxy(cell.step, cell.name, places, stack)
+        proxy.late = LATE_SECONDS
+        await proxy.plan(operation, FAULTS[cell.trouble])
+        environment |= settings
+        if cell.doomed:
+            chat, settings = await _start_proxy(Step.NOTIFICATION, cell.name, places, stack)
+            await chat.plan("post", [Fault.REFUSE])
+            environment |= settings
+        yield Deployment(cell, places, client, environment, proxy, operation)
 
 
-async def run_bench(cells: Sequence[Cell], places: Places, client: Client, folder: Path) -> list[Ended]:
-    """Run cells of one trouble on one worker; where that is killed or stopped, a second one goes on."""
-    queue = cells[0].name
-    log = folder / f"{queue}.log"
-    async with points_of(cells, places) as (environment, points), worker(environment, queue, log) as first:
-        if not cells[0].trouble.strikes_the_worker:
-            runs = [_run(cell, points[cell.name], client, queue) for cell in cells]
-            return list(await asyncio.gather(*runs))
-        handles = await start_together([(cell.step.number, start(cell, client, queue)) for cell in cells])
-        stopped = cells[0].trouble is Trouble.STOPPED
-        missed = await strike(first, points, stop=stopped)
-        async with worker(environment, queue, log.with_suffix(".second.log")):
-            if stopped:
-                await asyncio.gather(*map(closed, handles))
-                await wake(first, points.values())
-            ends = [
-                _ended(cell, points[cell.name], handle, missed[cell.name])
-                for cell, handle in zip(cells, handles, strict=True)
-            ]
-            done = await asyncio.gather(*ends)
-            return [replace(ended, missed=bool(ended.trouble)) for ended in done]
+async def _start_proxy(
+    step: Step, name: str, places: Places, stack: AsyncExitStack
+) -> tuple[Script, dict[str, str]]:
+    """Return a proxy for the step's provider, and the setting that makes a worker use it."""
+    start = stack.enter_async_context
+    match step:
+        case Step.BRANCH:
+            git = await start(GitFaults(places.repositories[name]))
+            return git, {"RESCIND_GIT_REMOTES": json.dumps({name: git.url})}
+        case Step.BUCKET:
+            s3 = await start(HttpFaults(places.stack["RESCIND_S3_ENDPOINT"], S3))
+            return s3, {"RESCIND_S3_ENDPOINT": s3.url}
+        case Step.SCHEMA:
+            admin_dsn, dsn = places.databases[name]
+            postgres = await start(PostgresFaults(admin_dsn, {"migrate": rf'create\s+table\s+"{name}"'}))
+            return postgres, {"RESCIND_DATABASES": json.dumps({name: postgres.through(dsn)})}
+        case Step.SERVICE:
+            ecs = await start(HttpFaults(places.stack["RESCIND_ECS_ENDPOINT"], ECS))
+            return ecs, {"RESCIND_ECS_ENDPOINT": ecs.url}
+        case Step.CONTAINER:
+            docker = await start(HttpFaults(f"unix://{places.engine}", DOCKER))
+            return docker, {"RESCIND_DOCKER_HOST": docker.url.replace("http:", "tcp:")}
+        case Step.NOTIFICATION:
+            server, _, hook = places.hooks[name].partition("/hook/")
+            chat = await start(HttpFaults(server, CHAT))
+            return chat, {"RESCIND_CHAT_WEBHOOKS": json.dumps({name: f"{chat.url}/hook/{hook}"})}
 
 
-async def strike(process: Process, points: Mapping[str, Point], *, stop: bool) -> dict[str, str]:
-    """Kill or stop the worker while a call stands at each point; by the point's name why none did, or nothing."""
-    missed = dict(zip(points, await asyncio.gather(*map(_missed, points.values())), strict=True))
-    standing = {name: missed[name] or point.why_not_standing() for name, point in points.items()}
-    if stop:
-        process.stop()
-    else:
-        await process.kill()
-    return standing
+async def run_cell(cell: Cell, places: Places, client: Client) -> Ended:
+    """Run the cell's saga. If its worker is killed or suspended, a second one takes over."""
+    async with deploy(cell, places, client) as deployment, AsyncExitStack() as workers:
+        handle = await deployment.start_saga()
+        first = await workers.enter_async_context(deployment.run_worker())
+        if cell.trouble.waits_at_the_gate:
+            await _interrupt_held_call(deployment, first, handle)
+        if cell.trouble.strikes_the_worker:
+            await workers.enter_async_context(deployment.run_worker())
+        outcome, report = await wait_for_outcome(handle)
+        if cell.trouble is Trouble.STOPPED:
+            await deployment.resume(first)
+        await deployment.proxy.wait_until_idle()
+        calls = deployment.list_calls()
+        error = "" if calls else f"the saga ended before it called {deployment.operation}"
+        return Ended(cell, outcome, report, calls, await deployment.fetch_saga(handle), error)
 
 
-async def start_together(sagas: Sequence[tuple[int, Starting]]) -> list[WorkflowHandle[Any, Any]]:
-    """Start sagas so that all come to their points at about the same time, since no client waits there for long.
-
-    The one whose point is at the latest step starts first, and each other one when that has as many steps before it.
-
-    Args:
-        sagas: The number of the step with the point, and what starts the saga.
-    """
-    last = max(number for number, _ in sagas)
-    first = next(place for place, (number, _) in enumerate(sagas) if number == last)
-    ahead = await sagas[first][1]
-
-    async def follow(number: int, starting: Starting) -> WorkflowHandle[Any, Any]:
-        wanted = EVENTS_A_STEP * (last - number) + 5
-        while (await ahead.describe()).history_length < wanted:  # noqa: ASYNC110 - the server tells nobody
-            await asyncio.sleep(0.25)
-        return await starting
-
-    others = iter(
-        await asyncio.gather(*(follow(*saga) for place, saga in enumerate(sagas) if place != first))
-    )
-    return [ahead if place == first else next(others) for place in range(len(sagas))]
+async def _interrupt_held_call(deployment: Deployment, worker: Process, handle: Handle) -> None:
+    """A signal is sent without yielding to the event loop, so the call cannot leave the gate before it."""
+    await deployment.proxy.held(STALL_SECONDS)
+    match deployment.cell.trouble:
+        case Trouble.CANCELLED:
+            await asyncio.wait_for(_deliver_cancellation(handle), STALL_SECONDS)
+            await deployment.proxy.release()
+        case Trouble.STOPPED:
+            worker.stop()
+        case _:
+            await worker.kill()
 
 
-async def _missed(point: Point) -> str:
-    """Why no call came to the point, empty if one did."""
-    try:
-        await point.reached()
-    except TimeoutError as error:
-        return str(error)
-    return ""
-
-
-async def _run(cell: Cell, point: Point, client: Client, queue: str) -> Ended:
-    handle = await start(cell, client, queue)
-    if cell.trouble is Trouble.CANCELLED:
-        if reason := await _missed(point):
-            return replace(await _ended(cell, point, handle, reason), missed=True)
-        await handle.cancel()
-        await asyncio.sleep(0.5)
-        await point.provider.release()
-    return await _ended(cell, point, handle)
-
-
-async def start(cell: Cell, client: Client, queue: str) -> WorkflowHandle[Any, Any]:
-    """Start the cell's saga."""
-    return await client.start_workflow(WORKFLOW, request_of(cell), id=cell.name, task_queue=queue)
-
-
-async def wake(process: Process, points: Iterable[Point]) -> None:
-    """The woken worker reports what its calls did, and ends when it is told to."""
-    process.resume()
-    for point in points:
-        await point.provider.release()
-    await asyncio.sleep(2)
-    process.terminate()
-    await process.ended(within=90)
-
-
-async def closed(handle: WorkflowHandle[Any, Any]) -> tuple[str, dict[str, Any] | None]:
-    """How the saga ended, and the report in its failure."""
-    try:
-        async with asyncio.timeout(SAGA_SECONDS):
-            await handle.result()
-    except TimeoutError:
-        return "RUNNING", None
-    except WorkflowFailureError as failure:
-        kind = getattr(failure.cause, "type", None) or "CANCELED"
-        details = getattr(failure.cause, "details", None) or [None]
-        return str(kind), details[0]
-    return "COMPLETED", None
-
-
-async def _ended(cell: Cell, point: Point, handle: WorkflowHandle[Any, Any], trouble: str = "") -> Ended:
-    end, report = await closed(handle)
-    if cell.trouble is Trouble.LATE:
-        await point.quiet()
-    await point.provider.release()
-    saga = f"{handle.id}/{handle.first_execution_run_id}"
-    described = await handle.describe()
-    took = (described.close_time or datetime.now(UTC)) - described.start_time
-    return Ended(cell, end, report, point.calls(), saga, trouble, took.total_seconds())
+async def _deliver_cancellation(handle: Handle) -> None:
+    await handle.cancel()
+    is_requested = False
+    async for event in handle.fetch_history_events(wait_new_event=True):
+        is_requested |= event_name(event) == "workflow_execution_cancel_requested"
+        if is_requested and event_name(event) == "workflow_task_completed":
+            return

@@ -1,17 +1,13 @@
 """The outside world of the matrix: for each cell a repository, a database and a chat hook of its own."""
 
 import json
-import shutil
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import psycopg
-from psycopg import sql
-from psycopg.conninfo import make_conninfo
-
 from tests.support.faults.servers import AWS
+from tests.system.harness import copy_repositories, create_app_database
 from tests.system.matrix.cells import Cell, Step
 
 IMAGE = "rescind-demo:1"
@@ -27,18 +23,18 @@ class Places:
     Attributes:
         stack: The environment of a worker that uses the stand-ins.
         repositories: Bare repositories.
-        databases: Connection strings of the application's role.
-        owners: Connection strings of the superuser, for the event trigger.
+        databases: The superuser's and the application's DSN.
         hooks: Webhook URLs.
         engine: The socket of a Docker engine, or None.
+        folder: Receives the workers' logs.
     """
 
     stack: dict[str, str]
     repositories: dict[str, Path]
-    databases: dict[str, str]
-    owners: dict[str, str]
+    databases: dict[str, tuple[str, str]]
     hooks: dict[str, str]
     engine: Path | None
+    folder: Path
 
     @property
     def environment(self) -> dict[str, str]:
@@ -51,40 +47,21 @@ class Places:
         names = list(self.repositories) if cells is None else [cell.name for cell in cells]
         return {
             "RESCIND_GIT_REMOTES": json.dumps({name: str(self.repositories[name]) for name in names}),
-            "RESCIND_DATABASES": json.dumps({name: self.databases[name] for name in names}),
+            "RESCIND_DATABASES": json.dumps({name: self.databases[name][1] for name in names}),
             "RESCIND_CHAT_WEBHOOKS": json.dumps({name: self.hooks[name] for name in names}),
         }
 
 
 def places_of(cells: Iterable[Cell], stack: Mapping[str, str], folder: Path, engine: Path | None) -> Places:
-    """Fresh places for these cells in running stand-ins.
-
-    The databases are left to the end of the stand-ins: each that is dropped waits for all files to be on the disk.
-    """
+    """Create the resources of these cells."""
     names = [cell.name for cell in cells]
     plain = {name: value for name, value in stack.items() if name not in LEFT_OUT}
-    template = Path(json.loads(stack["RESCIND_GIT_REMOTES"])["app"])
     (hook,) = json.loads(stack["RESCIND_CHAT_WEBHOOKS"]).values()
-    repositories = {name: folder / "git" / f"{name}.git" for name in names}
-    for place in repositories.values():
-        shutil.copytree(template, place)
+    repositories = copy_repositories(stack, names, folder)
     AWS.client("ecs", endpoint_url=stack["RESCIND_ECS_ENDPOINT"]).create_cluster(clusterName=CLUSTER)
-    databases, owners = _databases(names, stack)
+    databases = {name: create_app_database(stack, name) for name in names}
     hooks = {name: f"{hook.rpartition('/')[0]}/{name}" for name in names}
-    return Places(plain, repositories, databases, owners, hooks, engine)
-
-
-def _databases(names: list[str], stack: Mapping[str, str]) -> tuple[dict[str, str], dict[str, str]]:
-    admin = make_conninfo(stack["RESCIND_LEDGER_ADMIN_DSN"], dbname="postgres")
-    application = json.loads(stack["RESCIND_DATABASES"])["app"]
-    with psycopg.connect(admin, autocommit=True) as connection:
-        for name in names:
-            create = sql.SQL("CREATE DATABASE {} OWNER app TEMPLATE template0")
-            connection.execute(create.format(sql.Identifier(name)))
-    return (
-        {name: make_conninfo(application, dbname=name) for name in names},
-        {name: make_conninfo(admin, dbname=name) for name in names},
-    )
+    return Places(plain, repositories, databases, hooks, engine, folder)
 
 
 def request_of(cell: Cell) -> dict[str, Any]:

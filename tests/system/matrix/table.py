@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from tests.system.matrix.cells import Step, Trouble
-from tests.system.matrix.run import Outcome
+from tests.system.matrix.judgement import Judgement
 from tests.system.matrix.verdict import Verdict, unused_revision
 
 _HEAD = """# Failure matrix
@@ -28,16 +28,12 @@ A worker that is suspended while it registers an ECS task definition can leave a
 """
 
 
-def summary(outcome: Outcome) -> str:
+def summary(outcome: Judgement[Verdict]) -> str:
     """Return the totals in one line."""
-    wrong = [verdict for verdict in outcome.verdicts if verdict.problems]
-    return (
-        f"{len(outcome.verdicts)} sagas: {outcome.false_clean} falsely reported clean, "
-        f"{outcome.doubles} duplicate effects, {len(wrong)} failed checks, {len(outcome.strays)} unattributed changes"
-    )
+    return f"{len(outcome.verdicts)} sagas: {outcome.format_totals()}"
 
 
-def page(outcome: Outcome, *, without_engine: str) -> str:
+def page(outcome: Judgement[Verdict]) -> str:
     """Return the report in Markdown."""
     more = _REOPENED if any(verdict.reopened for verdict in outcome.verdicts) else ""
     more += _UNUSED if any(unused_revision(verdict.cell) for verdict in outcome.verdicts) else ""
@@ -47,8 +43,6 @@ def page(outcome: Outcome, *, without_engine: str) -> str:
         if chosen:
             title = "One fault, then the last step is rejected" if doomed else "One fault"
             parts.append(f"## {title}\n\n{table(chosen)}\n\n")
-    if without_engine:
-        parts.append(f"The Docker container cases were skipped: {without_engine}.\n\n")
     parts.append(f"{summary(outcome)}.\n")
     return "".join(parts)
 

@@ -7,16 +7,12 @@ from pathlib import Path
 import httpx
 import psycopg
 import pytest
-from temporalio.client import Client
-from temporalio.contrib.pydantic import pydantic_data_converter
 
 from embedded.world import snapshot
-from rescind.ledger import install
 from tests.support.faults.servers import AWS
 from tests.system.matrix.cells import Cell, Step, Trouble
-from tests.system.matrix.harness import run_bench
 from tests.system.matrix.resources import Places, places_of
-from tests.system.matrix.run import judge_all
+from tests.system.matrix.run import judge_all, run_cells
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -32,7 +28,7 @@ def _bucket(places: Places, cell: Cell) -> None:
 
 
 def _column(places: Places, cell: Cell) -> None:
-    with psycopg.connect(places.databases[cell.name]) as connection:
+    with psycopg.connect(places.databases[cell.name][1]) as connection:
         connection.execute("CREATE TABLE left_over ()")
 
 
@@ -57,19 +53,15 @@ LEFT: dict[Step, Callable[[Places, Cell], None]] = {
 
 async def test_one_leftover_is_seen(stack_environment: dict[str, str], tmp_path: Path) -> None:
     """An undone saga beside which one thing was left is judged a false clean, whatever the thing is."""
-    install(stack_environment["RESCIND_LEDGER_ADMIN_DSN"], workers=["rescind_ledger_worker"])
-    client = await Client.connect(
-        stack_environment["TEMPORAL_ADDRESS"], data_converter=pydantic_data_converter
-    )
     refused = [Cell(Step.BRANCH, Trouble.REFUSED, run=f"left{step}") for step in LEFT]
     reference = Cell(Step.SERVICE, Trouble.NONE, run="left")
     places = places_of([*refused, reference], stack_environment, tmp_path, None)
     before = snapshot(places.environment)
-    ended = await run_bench([*refused, reference], places, client, tmp_path)
-    clean = await judge_all(ended, before, snapshot(places.environment), client, stack_environment)
+    ended = await run_cells([*refused, reference], places)
+    clean = judge_all(ended, before, snapshot(places.environment))
     for (_, leave), cell in zip(LEFT.items(), refused, strict=True):
         leave(places, cell)
-    spoilt = await judge_all(ended, before, snapshot(places.environment), client, stack_environment)
+    spoilt = judge_all(ended, before, snapshot(places.environment))
     assert [verdict.problems for verdict in clean.verdicts] == [()] * len(ended)
     assert [verdict.world for verdict in spoilt.verdicts] == [f"left: {step}" for step in LEFT] + ["as after"]
     assert spoilt.false_clean == len(LEFT)

@@ -37,7 +37,7 @@ def test_reopened_saga_passes_only_for_woken_workers_own_step(
     cell: Cell, tool: str, state: SagaState, changes: list[str], right: bool
 ) -> None:
     """By a worker that woke, for its own step."""
-    verdict = judge(Ended(cell, "SagaUndone"), changes, [], view(tool, state))
+    verdict = judge(Ended(cell, "SagaUndone", view=view(tool, state)), changes, [])
     assert (not verdict.problems) is right
 
 
@@ -52,5 +52,5 @@ def test_reopened_saga_passes_only_for_woken_workers_own_step(
 def test_completed_saga_may_reopen_only_for_a_duplicate_of_the_stopped_step(tool, is_duplicate, right):
     effect = replace(row(RecordState.APPLIED), tool=tool, dirty=is_duplicate)
     reopened = replace(view(tool, SagaState.UNWINDING), effects=(effect,))
-    verdict = judge(Ended(replace(WOKEN, doomed=False), "COMPLETED"), [BUCKET], [BUCKET], reopened)
+    verdict = judge(Ended(replace(WOKEN, doomed=False), "COMPLETED", view=reopened), [BUCKET], [BUCKET])
     assert (not verdict.problems) is right

@@ -66,27 +66,21 @@ class Verdict:
         """The cell."""
         return self.ended.cell
 
-    @property
-    def only_missed(self) -> bool:
-        """Whether the cell is as it should be, but for the trouble that it did not meet."""
-        return self.ended.missed and self.problems == (self.ended.trouble,) and not self.double
 
-
-def judge(ended: Ended, changes: Sequence[str], whole: Sequence[str], view: SagaView | None) -> Verdict:
+def judge(ended: Ended, changes: Sequence[str], whole: Sequence[str]) -> Verdict:
     """Judge one cell.
 
     Args:
         ended: How its saga ended.
         changes: Every line by which its part of the world differs from before.
         whole: The normalised lines by which it differs after a saga that met no trouble.
-        view: What the ledger has of it.
     """
-    seen = normalised(changes, ended.cell)
+    view, seen = ended.view, normalised(changes, ended.cell)
     if unused_revision(ended.cell):
         seen = sorted(set(seen))
     world = "as before" if not seen else "as after" if seen == whole else _left(seen)
     double = _twice(ended) or len([line for line in seen if "messages / N / hook" in line]) > 1
-    problems = [ended.trouble] if ended.trouble else []
+    problems = [ended.error] if ended.error else []
     problems += _problems(ended, world, view, seen)
     if double:
         problems.append(f"an effect happened twice: {ended.seen}")

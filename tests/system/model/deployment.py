@@ -9,13 +9,11 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
 from temporalio.client import Client, WorkflowFailureError
 from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.service import RetryConfig
 
 from embedded import Description
-from rescind._core.protocol._system_workflows import UNDO_SAGA_WORKFLOW
 from rescind.ledger import Ledger, LedgerUnavailable, SagaView
 from rescind.recovery import Sweeping
 from rescind_dev.stack import DevServers
@@ -24,6 +22,7 @@ from tests.rescind.recovery.conftest import look_once
 from tests.rescind.sagas import until
 from tests.support.faults.process import Process
 from tests.support.postgres_cluster import ReplicatedLedger, run_replicated_ledger
+from tests.system.harness import fetch_namespace_id
 from tests.system.model.driver import STALL_SECONDS, Driver
 from tests.system.model.provider import serve_providers
 from tests.system.model.scenarios import Outage, Scenario
@@ -117,10 +116,7 @@ class _Deployment:
         self._running: set[Driver] = set()
 
     async def run(self, scenarios: Sequence[Scenario], processes: int) -> list[Driver]:
-        request = DescribeNamespaceRequest(namespace=self._client.namespace)
-        self._namespace_id = (
-            await self._client.workflow_service.describe_namespace(request)
-        ).namespace_info.id
+        self._namespace_id = await fetch_namespace_id(self._client)
         drivers = {each.name: Driver(self._client, each, self) for each in scenarios}
         providers = {name: driver.provider for name, driver in drivers.items()}
         async with (
@@ -135,7 +131,7 @@ class _Deployment:
                 await self._sweep_during([group.create_task(self._play(each)) for each in drivers.values()])
             # A scenario that looks correct could still be damaged by a recovery that has not run yet.
             async with self._outage_lock:
-                await until(self._is_recovery_idle, within=STALL_SECONDS)
+                await until(lambda: self._is_recovery_idle(list(drivers.values())), within=STALL_SECONDS)
             async with asyncio.TaskGroup() as group:
                 await self._sweep_during(
                     [group.create_task(each.wait_for_recovery()) for each in drivers.values()]
@@ -180,12 +176,10 @@ class _Deployment:
                 last = time.monotonic()
                 pause = min(2 * (last - started), _IDLE_SWEEP_SECONDS)  # leaves a busy machine to the sagas
 
-    async def _is_recovery_idle(self) -> bool:
-        await asyncio.sleep(1)
+    async def _is_recovery_idle(self, drivers: Sequence[Driver]) -> bool:
         with suppress(WorkflowFailureError):
             swept = await look_once(self._client, "model", Sweeping())
-            query = f"WorkflowType = '{UNDO_SAGA_WORKFLOW}' and ExecutionStatus = 'Running'"
-            return not swept.undoing and not (await self._client.count_workflows(query)).count
+            return not swept.undoing and not any([await driver.has_running_undo() for driver in drivers])
         return False
 
     async def _start_worker(self, number: int) -> Process:
@@ -234,9 +228,10 @@ class _Deployment:
             self._database.kill()
         if outage != "database crash":
             assert self._servers, "the shared Temporal server must not be killed"
-            temporal = self._servers.description.services["temporal"].process.process()
-            assert temporal is not None
-            temporal.kill()
+            temporal = self._servers.description.services["temporal"]
+            process = temporal.process.process()
+            assert process, f"Temporal exited by itself: {temporal.log.read_text()[-2000:]}"
+            process.kill()
             self._servers.stop()
             self._servers.start()
         if outage != "temporal crash":

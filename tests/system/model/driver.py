@@ -4,8 +4,7 @@ import asyncio
 import time
 import uuid
 from collections import Counter
-from collections.abc import Generator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from typing import Protocol
 
 from temporalio.api.common.v1 import WorkflowExecution
@@ -18,11 +17,13 @@ from temporalio.client import (
     WorkflowUpdateRPCTimeoutOrCancelledError,
 )
 from temporalio.exceptions import CancelledError, TerminatedError
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.service import RPCError
 
+from rescind._core.protocol._system_workflows import undo_id
 from rescind.ledger import SagaView
 from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.sagas import Handle, event_name
+from tests.system.harness import ignore_closed_workflow
 from tests.system.model.history import histories
 from tests.system.model.oracle import Observation, Rule, Violation, find_violations
 from tests.system.model.provider import Provider
@@ -113,6 +114,14 @@ class Driver:
                 return
             await asyncio.sleep(0.5)
             self._has_stalled = time.monotonic() > deadline
+
+    async def has_running_undo(self) -> bool:
+        """Ask for each saga's undo workflow by its ID, because a list of workflows can lag."""
+        for saga_id in self._saga_ids.values():
+            with ignore_closed_workflow():
+                if not (await self._client.get_workflow_handle(undo_id(saga_id)).describe()).close_time:
+                    return True
+        return False
 
     async def audit_ledger(self) -> None:
         """Compare the ledger with the provider, the outcomes and Temporal's histories. Call it after recovery."""
@@ -250,7 +259,7 @@ class Driver:
     async def _send_message(self, handle: Handle, program: Program, number: int) -> None:
         while True:
             try:
-                with _ignore_closed_workflow(), suppress(WorkflowUpdateFailedError):
+                with ignore_closed_workflow(), suppress(WorkflowUpdateFailedError):
                     if program.shape == "signal handlers":
                         await handle.signal("start_saga", number)
                     else:
@@ -335,7 +344,7 @@ class Driver:
     async def _interrupt(self) -> None:
         async with self._interrupting:
             if self.scenario.interruption and not self._has_first_closed:
-                with _ignore_closed_workflow():
+                with ignore_closed_workflow():
                     await self._interrupt_workflow()
                     self._note_disruption(self.scenario.interruption)
         await self._cause_outage()
@@ -376,12 +385,3 @@ class Driver:
         self._was_reset = True
         response = await self._client.workflow_service.reset_workflow_execution(request, retry=True)
         self._runs.append(self._client.get_workflow_handle(self._first.id, run_id=response.run_id))
-
-
-@contextmanager
-def _ignore_closed_workflow() -> Generator[None]:
-    try:
-        yield
-    except RPCError as error:
-        if error.status is not RPCStatusCode.NOT_FOUND:
-            raise

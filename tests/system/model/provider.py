@@ -5,7 +5,7 @@ import json
 import time
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -257,9 +257,8 @@ class Provider:
         return True
 
 
-@asynccontextmanager
-async def serve_providers(providers: Mapping[str, Provider]) -> AsyncGenerator[int]:
-    """Serve one line of JSON per connection, and yield the port."""
+def serve_providers(providers: Mapping[str, Provider]) -> AbstractAsyncContextManager[int]:
+    """Serve the providers of all scenarios on one port."""
 
     async def dispatch(message: dict[str, Any]) -> str:
         if "action" in message:
@@ -267,6 +266,13 @@ async def serve_providers(providers: Mapping[str, Provider]) -> AsyncGenerator[i
         if message["saga"]:
             providers[get_scenario_name(message["saga"])].receive_alert(Alert(**message))
         return "ok"
+
+    return serve_messages(dispatch)
+
+
+@asynccontextmanager
+async def serve_messages(dispatch: Callable[[dict[str, Any]], Awaitable[str]]) -> AsyncGenerator[int]:
+    """Serve one line of JSON per connection, and yield the port."""
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(ConnectionError):

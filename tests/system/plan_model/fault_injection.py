@@ -6,11 +6,12 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 from rescind._core.protocol._keys import provider_key, provider_undo_key
 from tests.rescind.tools.fake_providers import FakeProviders
-from tests.support.faults import Fault, FaultyProvider
+from tests.support.faults import Fault
 from tests.support.faults.git import GitFaults
 from tests.support.faults.http_proxy import Dialect, HttpFaults
 from tests.support.faults.postgres import PostgresFaults
 from tests.support.faults.providers import DOCKER, EC2, ECS, S3
+from tests.support.faults.script import Script
 from tests.support.keys import effect_key
 from tests.system.plan_model.generated import Alternative, InjectedFault, Step
 from tests.system.plan_model.requests import DATABASE
@@ -27,11 +28,11 @@ VARIABLES = {"s3": "RESCIND_S3_ENDPOINT", "ecs": "RESCIND_ECS_ENDPOINT", "ec2": 
 @asynccontextmanager
 async def proxies(
     tries: Sequence[Alternative], places: RunResources
-) -> AsyncGenerator[tuple[dict[str, str], list[FaultyProvider]]]:
+) -> AsyncGenerator[tuple[dict[str, str], list[Script]]]:
     """The environment of a worker whose git, AWS, Docker and database misbehave, and what makes them."""
     environment = dict(places.environment)
     async with AsyncExitStack() as room:
-        made: list[FaultyProvider] = [
+        made: list[Script] = [
             await _http(room, name, tries, environment)
             for name in DIALECTS
             if name != "docker" or "RESCIND_DOCKER_SOCKET" in environment
@@ -91,7 +92,7 @@ def _operations(tries: Sequence[Alternative], provider: str) -> dict[str, str]:
     }
 
 
-async def _plan(proxy: FaultyProvider, tries: Sequence[Alternative], provider: str) -> None:
+async def _plan(proxy: Script, tries: Sequence[Alternative], provider: str) -> None:
     for each in tries:
         for trouble, _ in each.met(provider):
             await proxy.plan(f"{trouble.side} {each.token}", _faults(trouble))

@@ -2,18 +2,17 @@
 
 import asyncio
 import json
-import shutil
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
 import psycopg
 from psycopg import sql
-from psycopg.conninfo import make_conninfo
 
 from tests.rescind.tools.fake_providers import FakeProviders
 from tests.support.faults.servers import AWS
 from tests.support.machines import an_image
+from tests.system.harness import copy_repositories, create_app_database
 from tests.system.plan_model.generated import Alternative, GeneratedPlan
 from tests.system.plan_model.requests import CLUSTER, CUSTOMER, DATABASE, IMAGE
 
@@ -47,11 +46,13 @@ async def create_resources(plans: list[GeneratedPlan], sandbox: FakeProviders, f
     """Make all places."""
     tries = [each for plan in plans for each in plan.tries()]
     stack = sandbox.environment
-    owner, database = _database(stack, f"plans_{folder.name}".replace("-", "_"))
+    owner, database = create_app_database(stack, f"plans_{folder.name}".replace("-", "_"))
     with psycopg.connect(database, autocommit=True) as connection:
         for table in _tables(tries):
             connection.execute(sql.SQL("CREATE TABLE {} (id int)").format(sql.Identifier(table)))
-    repositories = _repositories(tries, Path(json.loads(stack["RESCIND_GIT_REMOTES"])["app"]), folder)
+    repositories = copy_repositories(
+        stack, {each.token for each in tries if each.tool.startswith("git.")}, folder
+    )
     (folder / "files").mkdir()
     for each in tries:
         if each.tool == "files.write" and each.there:
@@ -69,30 +70,12 @@ async def create_resources(plans: list[GeneratedPlan], sandbox: FakeProviders, f
     return RunResources(stack | aliases, owner, repositories)
 
 
-def _database(stack: Mapping[str, str], name: str) -> tuple[str, str]:
-    """A fresh database: the superuser's connection string, and the application's."""
-    admin = make_conninfo(stack["RESCIND_LEDGER_ADMIN_DSN"], dbname="postgres")
-    with psycopg.connect(admin, autocommit=True) as connection:
-        create = sql.SQL("CREATE DATABASE {} OWNER app TEMPLATE template0")
-        connection.execute(create.format(sql.Identifier(name)))
-    application = json.loads(stack["RESCIND_DATABASES"])["app"]
-    return make_conninfo(admin, dbname=name), make_conninfo(application, dbname=name)
-
-
 def _tables(tries: list[Alternative]) -> Iterator[str]:
     for each in tries:
         if each.tool == "postgres.rename_table":
             yield f"old {each.token}"
         if each.tool == "postgres.add_column":
             yield f"of {each.token}"
-
-
-def _repositories(tries: list[Alternative], template: Path, folder: Path) -> dict[str, Path]:
-    names = [each.token for each in tries if each.tool.startswith("git.")]
-    found = {name: folder / "git" / f"{name}.git" for name in names}
-    for place in found.values():
-        shutil.copytree(template, place)
-    return found
 
 
 def _cloud(tries: list[Alternative], stack: Mapping[str, str]) -> None:

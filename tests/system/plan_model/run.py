@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
+from temporalio.client import Client, WorkflowHandle
 from temporalio.service import RPCError
 from temporalio.worker import Worker
 
@@ -18,21 +18,18 @@ from embedded.environment import only
 from embedded.world import World, snapshot
 from rescind import RescindPlugin
 from rescind._core.reconciliation._payloads import ReconciliationStatus
-from rescind.ledger import Ledger, SagaView, install
+from rescind.ledger import Ledger, SagaView
 from rescind.plans import ExecutePlan
 from rescind.plans._payloads import EXECUTE_PLAN_WORKFLOW
 from rescind.reconciliation import reconciliation_id
 from tests.rescind.tools.fake_providers import FakeProviders, connect_fake_providers
 from tests.support.containers import none_stays
-from tests.support.faults import FaultyProvider
-from tests.system.matrix.run import saga_view
+from tests.support.faults.script import Script
+from tests.system.harness import connect, fetch_namespace_id, wait_for_outcome, wait_until_idle
 from tests.system.plan_model.fault_injection import inject_faults, proxies
 from tests.system.plan_model.generated import GeneratedPlan
 from tests.system.plan_model.resources import RunResources, constants, create_resources
 from tests.system.plan_model.state_diff import Change, changes, count_effects
-
-PATIENCE = 400.0
-"""Seconds after which a plan counts as hanging."""
 
 SHARED = "containers / "
 """What others on this machine change, too."""
@@ -65,7 +62,7 @@ class PlanOutcome:
 
     Attributes:
         started: The plan.
-        closed: COMPLETED, or the type of the workflow's failure, or `hanging`.
+        closed: COMPLETED, or the type of the workflow's failure, or RUNNING.
         answer: The workflow's result, or the first of its failure's details.
         view: What the ledger has of it.
         differences: Where the ledger's rows are not as their journal says.
@@ -95,7 +92,6 @@ class Batch:
 
 async def run_plans(plans: Sequence[GeneratedPlan], stack: dict[str, str], folder: Path) -> Batch:
     """Run plans on one worker in stand-ins that nobody else uses meanwhile."""
-    install(stack["RESCIND_LEDGER_ADMIN_DSN"], workers=["rescind_ledger_worker"])
     run = secrets.token_hex(3)
     async with connect_fake_providers(stack) as sandbox:
         known = await constants(sandbox)
@@ -112,12 +108,12 @@ async def _run(
     named: Sequence[GeneratedPlan],
     sandbox: FakeProviders,
     places: RunResources,
-    providers: Sequence[FaultyProvider],
+    providers: Sequence[Script],
     before: World,
 ) -> Batch:
     stack = sandbox.environment
     plugin = RescindPlugin(CATALOGUE, ledger=stack["RESCIND_LEDGER_DSN"], sweeping=None, quick_steps=True)
-    client = await Client.connect(stack["TEMPORAL_ADDRESS"], plugins=[plugin])
+    client = await connect(stack, plugin)
     queue = f"plans-{secrets.token_hex(4)}"
     started = [await _start(client, queue, drawn) for drawn in named]
     for each in started:
@@ -126,7 +122,7 @@ async def _run(
         Worker(client, task_queue=queue, workflows=[ExecutePlan], max_cached_workflows=0),
         Ledger(stack["RESCIND_LEDGER_DSN"], connections=2) as ledger,
     ):
-        closed = await asyncio.gather(*(_closed(each.handle) for each in started))
+        closed = await asyncio.gather(*(wait_for_outcome(each.handle) for each in started))
         met = await _quiet(sandbox, providers)
         after = await asyncio.to_thread(snapshot, places.environment, without_schemas=NOT_COMPARED)
         ever = await asyncio.to_thread(count_effects, places.environment)
@@ -147,26 +143,13 @@ async def _start(client: Client, queue: str, drawn: GeneratedPlan) -> StartedPla
     return StartedPlan(drawn, handle)
 
 
-async def _closed(handle: WorkflowHandle[Any, Any]) -> tuple[str, Any]:
-    try:
-        async with asyncio.timeout(PATIENCE):
-            return "COMPLETED", await handle.result()
-    except TimeoutError:
-        return "hanging", None
-    except WorkflowFailureError as failure:
-        details = getattr(failure.cause, "details", None) or [None]
-        return str(getattr(failure.cause, "type", None)), details[0]
-
-
-async def _quiet(sandbox: FakeProviders, providers: Sequence[FaultyProvider]) -> Counter[str]:
+async def _quiet(sandbox: FakeProviders, providers: Sequence[Script]) -> Counter[str]:
     """No call is under way any more, and none goes wrong from now on; how often calls have met which fault."""
     met: Counter[str] = Counter()
     for each in await sandbox.get("/admin/faults"):
         met[each["fault"]] += each["used"]
     await sandbox.clear_faults()
-    async with asyncio.timeout(30):
-        while any(each["under_way"] for each in await sandbox.get("/admin/calls")):  # noqa: ASYNC110 - it tells nobody
-            await asyncio.sleep(0.2)
+    await wait_until_idle(sandbox)
     for provider in providers:
         met.update(seen.fault.value.replace(" ", "_") for seen in provider.calls() if seen.fault)
         await provider.clear()
@@ -182,7 +165,7 @@ async def _ended(
     changed: dict[str, list[Change]],
     ever: Counter[str],
 ) -> PlanOutcome:
-    view = await saga_view(ledger, client, started.saga)
+    view = await ledger.show(f"{await fetch_namespace_id(client)}/{started.saga}")
     found = await ledger.verify(view.id) if view else None
     tokens = {each.token for each in started.drawn.tries()}
     return PlanOutcome(

@@ -131,7 +131,7 @@ def list_cells() -> list[Cell]:
         Cell(declared, neighbour, *situation.split("/"))
         for declared in DECLARATIONS
         for name, by_neighbour in _SITUATIONS.items()
-        if declared.is_supported and _is_in_class(declared, name)
+        if _is_in_class(declared, name)
         for neighbour, situations in by_neighbour.items()
         for situation in situations.split()
     )

@@ -1,7 +1,4 @@
-"""The truthful declarations for each provider, and the activities and tools that they describe.
-
-Only public API is used, so that the matrix also runs on 0.3.0, without the declarations that it cannot express.
-"""
+"""The truthful declarations for each provider, and the activities and tools that they describe."""
 
 from dataclasses import dataclass
 from datetime import timedelta
@@ -35,7 +32,6 @@ TIMEOUT = timedelta(seconds=240)
 
 RETRIES = Retries(maximum_attempts=2, initial_interval=timedelta(milliseconds=50))
 
-_IS_CURRENT_RELEASE = "effect_id" in Tool.model_fields
 _LIMITS: dict[str, Any] = {
     "undo_timeout": TIMEOUT,
     "undo_retries": Retries(maximum_attempts=5, initial_interval=timedelta(seconds=LAG_SECONDS / 10)),
@@ -86,11 +82,6 @@ class Declaration:
     def has_lookup(self) -> bool:
         """Whether it has a lookup, as every `Tool` here does."""
         return any(word in self for word in ("by_key", "by_arguments", "tool"))
-
-    @property
-    def is_supported(self) -> bool:
-        """Whether the installed release has its options."""
-        return _IS_CURRENT_RELEASE or not {"effect_id", "unshared", "system", "partial"} & {*self.words}
 
 
 def _declare(provider: type[Provider], *others: str, recommended: tuple[str, ...]) -> list[Declaration]:
@@ -177,8 +168,7 @@ def _build_options(declared: Declaration) -> dict[str, Any]:
         "not_idempotent": {"idempotent": False},
         "unsure": {"undo_if_unsure": True},
     }
-    can_verify = declared.has_lookup and _IS_CURRENT_RELEASE
-    limits = _LIMITS | ({"verify_within": timedelta(seconds=2 * LAG_SECONDS)} if can_verify else {})
+    limits = _LIMITS | ({"verify_within": timedelta(seconds=2 * LAG_SECONDS)} if declared.has_lookup else {})
     return limits | {name: value for word in declared.words for name, value in by_word.get(word, {}).items()}
 
 
@@ -237,8 +227,7 @@ def declare_activities(declared: Declaration) -> list[Any]:
         options["refused"] = ["Declined"]
     if declared.has_lookup:
         options["lookup"] = _build_lookup(declared)
-        states_kind = declared.is_recommended and _IS_CURRENT_RELEASE
-        options |= {"lookup_by_key": "by_key" in declared} if states_kind else {}
+        options |= {"lookup_by_key": "by_key" in declared} if declared.is_recommended else {}
     undo = undo_result if takes_result else undo_order
     undoable(write, undo=undo, **options)
     return [write, undo]

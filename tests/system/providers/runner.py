@@ -8,9 +8,8 @@ from datetime import timedelta
 from typing import Any
 
 from temporalio import activity, workflow
-from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
-from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
-from temporalio.exceptions import ApplicationError, TerminatedError
+from temporalio.client import Client
+from temporalio.exceptions import ApplicationError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from rescind import Grade, RecordState, RescindPlugin, Saga, SagaState
@@ -19,8 +18,10 @@ from rescind.reconciliation import Pace
 from rescind.recovery import Sweeping
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.recovery.conftest import look_once
+from tests.rescind.sagas import Handle, until
 from tests.support.application import LEDGER_LOGIN
 from tests.support.databases import create_database
+from tests.system.harness import fetch_namespace_id, get_saga_id, wait_for_outcome
 from tests.system.providers import fakes, judge
 from tests.system.providers.cells import Cell, Ending
 from tests.system.providers.declarations import (
@@ -38,19 +39,16 @@ from tests.system.providers.judge import Claim, Kind
 _QUEUE = "providers"
 _CONCURRENT_CELLS = 40
 _STALL_SECONDS = 300
-_EXCLUDED_SECONDS = 3
-"""How long a saga waits for a neighbour that the engine should in turn make wait for the saga."""
-
 _UNCHECKED = (Grade.UNVERIFIED, Grade.RESIDUE)
 _UNRESOLVED = (RecordState.STUCK, RecordState.IN_DOUBT)
 _DUPLICATE_NOTE = "may have taken effect twice"
 
-_TOOLS = {each.name: build_tool(each) for each in DECLARATIONS if each.is_supported and "tool" in each}
+_TOOLS = {each.name: build_tool(each) for each in DECLARATIONS if "tool" in each}
 
 
 @functools.cache
 def _declare_activities() -> list[Any]:
-    declared = (each for each in DECLARATIONS if each.is_supported and "tool" not in each)
+    declared = (each for each in DECLARATIONS if "tool" not in each)
     return [function for each in declared for function in declare_activities(each)]
 
 
@@ -116,9 +114,6 @@ async def run_cells(cells: Sequence[Cell], environment: dict[str, str]) -> list[
     )
     namespace = await new_namespace(address, "providers")
     client = await Client.connect(address, namespace=namespace, plugins=[plugin])
-    described = await client.workflow_service.describe_namespace(
-        DescribeNamespaceRequest(namespace=namespace)
-    )
     worker = Worker(
         client,
         task_queue=_QUEUE,
@@ -128,7 +123,7 @@ async def run_cells(cells: Sequence[Cell], environment: dict[str, str]) -> list[
     )
     slots = asyncio.Semaphore(_CONCURRENT_CELLS)
     async with worker, Ledger(dsn, connections=2) as ledger:
-        reader = _Reader(client, ledger, described.namespace_info.id)
+        reader = _Reader(client, ledger, await fetch_namespace_id(client))
 
         async def play(cell: Cell) -> Run:
             async with slots:
@@ -146,16 +141,12 @@ class _Reader:
         self._client, self._ledger, self._namespace_id = client, ledger, namespace_id
         self._sweep: asyncio.Task[None] | None = None
 
-    async def wait_for_claim(self, handle: WorkflowHandle[Any, Any]) -> tuple[Claim, str]:
+    async def wait_for_claim(self, handle: Handle) -> tuple[Claim, str]:
         """Return the claim, and the steps in words. A terminated saga is swept until it is undone or escalated."""
-        failure: BaseException | None = None
-        try:
-            await handle.result()
-        except WorkflowFailureError as error:
-            failure = error.cause
+        outcome, _ = await wait_for_outcome(handle, within=None)
         view = await self._fetch_saga(handle)
-        is_escalated = getattr(failure, "type", None) == "UndoIncomplete"
-        while isinstance(failure, TerminatedError) and not (is_escalated or view.state is SagaState.CLOSED):
+        is_escalated = outcome == "UndoIncomplete"
+        while outcome == "TERMINATED" and not (is_escalated or view.state is SagaState.CLOSED):
             if self._sweep is None or self._sweep.done():
                 self._sweep = asyncio.create_task(self._sweep_once())
             await asyncio.shield(self._sweep)
@@ -163,22 +154,33 @@ class _Reader:
             is_escalated = any(row.state in _UNRESOLVED for row in view.effects)
         grades = [row.restoration["grade"] for row in view.effects if isinstance(row.restoration, dict)]
         claim = Claim(
-            is_committed=failure is None,
+            is_committed=outcome == "COMPLETED",
             is_escalated=is_escalated,
             is_unverified=any(grade in _UNCHECKED for grade in grades),
-            may_be_duplicate=failure is None
+            may_be_duplicate=outcome == "COMPLETED"
             and any(_DUPLICATE_NOTE in (row.error or "") for row in view.effects),
         )
         return claim, str([(row.state.value, row.restoration, row.error) for row in view.effects])
 
-    async def _fetch_saga(self, handle: WorkflowHandle[Any, Any]) -> SagaView:
-        view = await self._ledger.show(f"{self._namespace_id}/{handle.id}/{handle.first_execution_run_id}")
+    async def is_blocked_or_closed(self, handle: Handle) -> bool:
+        """Return whether the saga waits for a lock or for another saga's call, or has ended."""
+        description = await handle.describe()
+        failures = [pending.last_failure for pending in description.raw_description.pending_activities]
+        if description.close_time or any(
+            each.application_failure_info.type == "WaitingForSaga" for each in failures
+        ):
+            return True
+        waiters = [lock.saga for lock in await self._ledger.locks() if lock.state == "waiting"]
+        return f"{self._namespace_id}/{get_saga_id(handle)}" in waiters
+
+    async def _fetch_saga(self, handle: Handle) -> SagaView:
+        view = await self._ledger.show(f"{self._namespace_id}/{get_saga_id(handle)}")
         assert view is not None
         return view
 
     async def _sweep_once(self) -> None:
         await look_once(self._client, "providers", Sweeping())
-        await asyncio.sleep(2)
+        await asyncio.sleep(2)  # the polling interval
 
 
 class _Player:
@@ -218,11 +220,15 @@ class _Player:
             provider.hooks["after step"] = self._continue_after_step
 
     async def _run_neighbour(self) -> None:
-        self._neighbour = asyncio.create_task(self._run_saga("neighbour", "commit"))
+        """Hold the own saga until the neighbour has ended, or until the engine makes it wait for the own saga."""
+        handle = await self._start_saga("neighbour", "commit")
+        self._neighbour = asyncio.create_task(self._record_claim("neighbour", handle))
         declared = self._cell.declared
         names_resource = "tool" in declared and declared.provider.is_shared
-        is_excluded = "lock" in declared or (names_resource and self._cell.neighbour == "during_undo")
-        await asyncio.wait([self._neighbour], timeout=_EXCLUDED_SECONDS if is_excluded else None)
+        if "lock" in declared or (names_resource and self._cell.neighbour == "during_undo"):
+            await until(lambda: self._reader.is_blocked_or_closed(handle), within=_STALL_SECONDS)
+        else:
+            await asyncio.wait([self._neighbour])
 
     async def _continue_after_step(self) -> None:
         if self._cell.neighbour == "during":
@@ -239,13 +245,18 @@ class _Player:
             self._provider.account = "second"
 
     async def _run_saga(self, party: Party, ending: Ending) -> None:
+        await self._record_claim(party, await self._start_saga(party, ending))
+
+    async def _start_saga(self, party: Party, ending: Ending) -> Handle:
         pauses = party == "own" and "after step" in self._provider.hooks
-        handle = await self._client.start_workflow(
+        return await self._client.start_workflow(
             ProcessOrder.run,
             args=[self._cell.declared.name, self._order, ending, pauses],
             id=f"{self._order}/{party}",
             task_queue=_QUEUE,
         )
+
+    async def _record_claim(self, party: Party, handle: Handle) -> None:
         claim, detail = await self._reader.wait_for_claim(handle)
         self._run.claims[party] = claim
         self._run.details.append(f"{party}: {claim} {detail}")

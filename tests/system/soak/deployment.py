@@ -10,13 +10,13 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
-from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
-from temporalio.exceptions import CancelledError, TerminatedError
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.client import Client
 
 from rescind.ledger import Ledger
 from tests.support.faults.process import Process
 from tests.support.postgres_cluster import ReplicatedLedger
+from tests.system.harness import ignore_closed_workflow, wait_for_outcome
+from tests.system.model.provider import serve_messages
 from tests.system.soak import memory
 from tests.system.soak.provider import Message, Provider
 from tests.system.soak.steps import Order, Step
@@ -34,11 +34,11 @@ _MAX_OPEN_SAGAS = 20
 _ACCOUNTS = [f"account-{number}" for number in range(8)]
 _ENDINGS = {"commit": 60, "refusal": 10, "error": 10, "terminate": 15, "cancel": 5}
 _ALLOWED_OUTCOMES = {
-    "commit": {"completed"},
+    "commit": {"COMPLETED"},
     "refusal": {"SagaUndone"},
     "error": {"SagaUndone"},
-    "terminate": {"terminated", "completed"},
-    "cancel": {"cancelled", "completed"},
+    "terminate": {"TERMINATED", "COMPLETED"},
+    "cancel": {"CANCELED", "COMPLETED"},
 }
 
 
@@ -87,7 +87,7 @@ class Soak:
 
     async def run(self, seconds: float, rate: float, seed: int) -> None:
         """Start `rate` sagas per second for `seconds`, wait for recovery, and judge the result."""
-        async with self._provider.serve() as port, self._processes:
+        async with serve_messages(self._provider.respond) as port, self._processes:
             self._environment["SOAK_PROVIDER_PORT"] = str(port)
             await asyncio.gather(*map(self._start_worker, range(WORKERS)))
             async with asyncio.TaskGroup() as group:
@@ -140,13 +140,13 @@ class Soak:
             return
         self.slowest_seconds = max(self.slowest_seconds, time.monotonic() - started)
         self.counts[outcome] += 1
-        self._is_committed[name] = outcome == "completed"
+        self._is_committed[name] = outcome == "COMPLETED"
         if outcome not in _ALLOWED_OUTCOMES[order.ending]:
             if outcome == "SagaUndone" and await self._was_retry_stopped(name):
                 self._count("undone by the repair")
             else:
                 self._report(f"wrong outcome: {outcome} for {order!r}")
-        if outcome != "terminated":  # the result must be true already, and not only after recovery
+        if outcome != "TERMINATED":  # the result must be true already, and not only after recovery
             self._report(*self._judge_saga(name))
 
     async def _was_retry_stopped(self, name: str) -> bool:
@@ -160,20 +160,10 @@ class Soak:
         handle = await self._client.start_workflow(RunOrder.run, order, id=order.name, task_queue=TASK_QUEUE)
         if order.name in self._interruptions:
             await self._interruptions[order.name].wait()
-            await self._interrupt(handle, order.ending)
-        try:
-            await handle.result()
-        except WorkflowFailureError as failure:
-            names = {TerminatedError: "terminated", CancelledError: "cancelled"}
-            return names.get(type(failure.cause)) or str(getattr(failure.cause, "type", failure.cause))
-        return "completed"
-
-    async def _interrupt(self, handle: WorkflowHandle[RunOrder, None], ending: str) -> None:
-        try:
-            await (handle.terminate() if ending == "terminate" else handle.cancel())
-        except RPCError as error:
-            if error.status is not RPCStatusCode.NOT_FOUND:  # the workflow has completed first
-                raise
+            with ignore_closed_workflow():
+                await (handle.terminate() if order.ending == "terminate" else handle.cancel())
+        outcome, _ = await wait_for_outcome(handle, within=None)
+        return outcome
 
     async def _start_worker(self, number: int) -> None:
         environment = self._environment | ({} if number else {"SOAK_SAMPLES_MEMORY": "1"})

@@ -6,10 +6,9 @@ The provider protects nothing: it deduplicates only calls with a key, and overwr
 import asyncio
 import itertools
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager, closing, suppress
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from typing import Literal
+from typing import Any, Literal
 
 from pydantic import BaseModel
 
@@ -70,22 +69,14 @@ class Provider:
             self.accounts[call.account] = call.value
         return "ok"
 
-    @asynccontextmanager
-    async def serve(self) -> AsyncGenerator[int]:
-        """Serve one line of JSON per connection, and yield the port."""
-
-        async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            with closing(writer), suppress(ConnectionError):
-                if line := await reader.readline():
-                    call = Message.model_validate_json(line)
-                    response = self.handle(call)
-                    if self._observe and call.action in ("apply", "undo"):
-                        await self._observe(call)
-                    await asyncio.sleep(LATENCY_SECONDS)
-                    writer.write(response.encode())
-
-        async with await asyncio.start_server(respond, "127.0.0.1", 0, backlog=1000) as server:
-            yield server.sockets[0].getsockname()[1]
+    async def respond(self, message: dict[str, Any]) -> str:
+        """Handle a worker's message, and delay the response."""
+        call = Message(**message)
+        response = self.handle(call)
+        if self._observe and call.action in ("apply", "undo"):
+            await self._observe(call)
+        await asyncio.sleep(LATENCY_SECONDS)
+        return response
 
     def judge_saga(self, saga: str, committed_steps: int) -> list[str]:
         """Return the violations of a saga that has ended. `committed_steps` is zero if it was undone."""

@@ -43,7 +43,7 @@ if os.environ.get("RESCIND_SOAK"):  # not a skip, which CI counts as a failure
         with capsys.disabled():
             sys.stdout.write("\n".join(lines) + "\n")
         assert soak.violations == []
-        events = {"completed", "SagaUndone", "terminated", "cancelled", "kills", "restarts", "switchovers"}
+        events = {"COMPLETED", "SagaUndone", "TERMINATED", "CANCELED", "kills", "restarts", "switchovers"}
         assert events <= soak.counts.keys()
 
 

@@ -10,15 +10,12 @@ from pathlib import Path
 from typing import Any
 
 import psycopg
-from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
-from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
-from temporalio.contrib.pydantic import pydantic_data_converter
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.client import Client, WorkflowHandle
 
 from rescind import RecordState, SagaReport
-from rescind.ledger import Ledger, Verified, install
+from rescind.ledger import Ledger, Verified
 from tests.rescind.tools.fake_providers import FakeProviders, connect_fake_providers
-from tests.support.forked import ROOT
+from tests.system.harness import connect, fetch_namespace_id, wait_for_report
 from tests.system.storm.random_faults import PLANS, break_out
 from tests.system.storm.workers import PLACES, Workers
 from workflows.fulfil_order import CustomerOrder, FulfilOrder
@@ -27,7 +24,6 @@ BEFORE = "on_hold"
 CALM_FROM = 0.6
 """The share of orders at whose end the providers are back."""
 
-BUSY = (RPCStatusCode.DEADLINE_EXCEEDED, RPCStatusCode.RESOURCE_EXHAUSTED, RPCStatusCode.UNAVAILABLE)
 STARTING = 50
 """Requests to start a saga that are on their way at a time."""
 
@@ -131,15 +127,14 @@ class Storm:
 
 async def storm(number: int, stack: dict[str, str], folder: Path) -> Storm:
     """Fulfil so many orders at once, in running stand-ins, which nobody else uses meanwhile."""
-    install(stack["RESCIND_LEDGER_ADMIN_DSN"], workers=["rescind_ledger_worker"])
-    client = await Client.connect(stack["TEMPORAL_ADDRESS"], data_converter=pydantic_data_converter)
+    client = await connect(stack)
     run = f"storm-{uuid.uuid4().hex[:8]}"
-    command: list[str | Path] = [ROOT / "worker.py", "--task-queue", run]
-    workers = Workers(command, stack | {"RESCIND_HTTP_SECONDS": "1.5"}, folder)
+    workers = Workers(run, stack | {"RESCIND_HTTP_SECONDS": "1.5"}, folder)
     async with connect_fake_providers(stack) as sandbox:
         orders = await _entered(number, run, sandbox)
         seen = max((each["number"] for each in await sandbox.get("/admin/calls")), default=0)
-        async with workers.at_work():
+        async with workers:
+            await asyncio.gather(*map(workers.start, PLACES))
             began = time.monotonic()
             await break_out(sandbox)
             ends = _all_at_once(client, orders, run)
@@ -149,7 +144,8 @@ async def storm(number: int, stack: dict[str, str], folder: Path) -> Storm:
             await _reconciled(stack, run)
         fates = await _fates(orders, closed, sandbox)
     hit = sum(each["fault"] is not None for each in calls)
-    verified = await _verified(client, stack, run)
+    async with Ledger(stack["RESCIND_LEDGER_DSN"], connections=1) as ledger:
+        verified = await ledger.verify(f"{await fetch_namespace_id(client)}/{run}-")
     return Storm(fates, _ledger(stack, run), verified, len(calls), hit, workers.killed, seconds)
 
 
@@ -204,25 +200,9 @@ def _all_at_once(
             handle: WorkflowHandle[Any, Any] = await client.start_workflow(
                 FulfilOrder.run, order, id=order.order, task_queue=queue
             )
-        return await _closed(handle)
+        return await wait_for_report(handle)
 
     return [asyncio.ensure_future(one(order)) for order in orders]
-
-
-async def _closed(handle: WorkflowHandle[Any, Any]) -> tuple[str, SagaReport | None]:
-    """How it ended; a server with a thousand who wait gives up some of them, and they ask again."""
-    while True:
-        try:
-            await handle.result()
-        except WorkflowFailureError as failure:
-            details = getattr(failure.cause, "details", None) or [None]
-            report = SagaReport.model_validate(details[0]) if details[0] else None
-            return str(getattr(failure.cause, "type", failure.cause)), report
-        except RPCError as error:
-            if error.status not in BUSY:
-                raise
-        else:
-            return "COMPLETED", None
 
 
 async def _fates(
@@ -256,14 +236,6 @@ async def _reconciled(stack: dict[str, str], run: str) -> None:
     async with asyncio.timeout(RECONCILED_IN):
         while "stuck" in {state for _, state, _ in await asyncio.to_thread(_ledger, stack, run)}:  # noqa: ASYNC110  (the ledger's, not this loop's)
             await asyncio.sleep(2)
-
-
-async def _verified(client: Client, stack: dict[str, str], run: str) -> Verified:
-    described = await client.workflow_service.describe_namespace(
-        DescribeNamespaceRequest(namespace=client.namespace)
-    )
-    async with Ledger(stack["RESCIND_LEDGER_DSN"], connections=1) as ledger:
-        return await ledger.verify(f"{described.namespace_info.id}/{run}-")
 
 
 def _ledger(stack: dict[str, str], run: str) -> dict[tuple[str, str, str], int]:

@@ -2,66 +2,38 @@
 
 import asyncio
 import itertools
-from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, field
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 from tests.support.faults.process import Process
-from tests.support.forked import ROOT
+from tests.system.harness import run_example_worker
 
 PLACES = (0, 1)
 """Of the two workers; they are killed in turn."""
 
 KILL_SECONDS = 4.0
-"""The pause where nothing else is said."""
+"""From the restart of one worker to the kill of the other."""
 
 
-@dataclass
-class Workers:
-    """Two worker processes, one of which is killed and replaced every few seconds.
+class Workers(AsyncExitStack):
+    """Worker processes on one task queue, which end when the block exits."""
 
-    Attributes:
-        command: What starts one; it says that it polls.
-        environment: Their whole environment.
-        folder: Where their logs are.
-        pause: Seconds from the restart of one worker to the death of the other.
-    """
+    def __init__(self, queue: str, environment: dict[str, str], logs: Path) -> None:
+        super().__init__()
+        self.killed = 0
+        self._queue, self._environment, self._logs = queue, environment, logs
+        self._processes: dict[int, Process] = {}
 
-    command: Sequence[str | Path]
-    environment: dict[str, str]
-    folder: Path
-    pause: Callable[[], float] = lambda: KILL_SECONDS
-    killed: int = 0
-    _processes: list[Process] = field(default_factory=list[Process])
-    _rooms: AsyncExitStack = field(default_factory=AsyncExitStack)
-    _numbers: "itertools.count[int]" = field(default_factory=itertools.count)
-
-    async def start(self) -> Process:
-        """A worker that polls."""
-        log = self.folder / f"worker-{next(self._numbers)}.log"
-        process = await self._rooms.enter_async_context(
-            Process(self.command, self.environment, log, cwd=ROOT)
-        )
-        await process.line(r"Worker: .* polls", within=120)
-        return process
+    async def start(self, place: int) -> None:
+        """Start a worker and wait until it polls."""
+        log = self._logs / f"worker-{place}-{self.killed}.log"
+        worker = run_example_worker(self._environment, self._queue, log)
+        self._processes[place] = await self.enter_async_context(worker)
 
     async def kill_for_ever(self) -> None:
-        """Kill them in turn, until it is cancelled; they can't be used any more then."""
-        while True:
-            await self.kill_next()
-
-    async def kill_next(self) -> None:
-        """After a pause kill the one whose turn it is; returns when another one polls in its place."""
-        await asyncio.sleep(self.pause())
-        turn = self.killed % len(PLACES)
-        await self._processes[turn].kill()
-        self.killed += 1
-        self._processes[turn] = await self.start()
-
-    @asynccontextmanager
-    async def at_work(self) -> AsyncGenerator[None]:
-        """Both are at work; all are gone after the block."""
-        async with self._rooms:
-            self._processes = list(await asyncio.gather(*(self.start() for _ in PLACES)))
-            yield
+        """Kill and replace the workers in turn, until cancelled."""
+        for place in itertools.cycle(PLACES):
+            await asyncio.sleep(KILL_SECONDS)
+            await self._processes[place].kill()
+            self.killed += 1
+            await self.start(place)

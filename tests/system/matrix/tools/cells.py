@@ -31,6 +31,11 @@ class Trouble:
     lasting: bool = False
 
     @property
+    def stalls(self) -> bool:
+        """Whether the request ends only when the client times out."""
+        return self.fault in (Fault.HANG, Fault.HANG_AFTER, Fault.LATE)
+
+    @property
     def words(self) -> str:
         """The trouble as a row of the table has it."""
         fault = self.fault.value.replace("_", " ") if self.fault else "no fault"
@@ -65,11 +70,6 @@ class Cell:
         return f"{self.run}-{tool}-{self.call.word}-{self.undo.word}-end"
 
     @property
-    def title(self) -> str:
-        """The cell in words."""
-        return f"{self.tool.value}: {self.call.words} in the call, {self.undo.words} in the undo"
-
-    @property
     def alone(self) -> bool:
         """Whether no other mail may be on its way meanwhile."""
         return bool({self.call.at, self.undo.at} & set(ONE_AT_A_TIME))
@@ -91,32 +91,32 @@ def tools(*, engine: bool) -> list[Subject]:
     return [tool for tool in Subject if engine or tool is not Subject.CONTAINER]
 
 
-def ordinary(*, engine: bool, run: str = "b") -> list[Cell]:
+def ordinary(*, engine: bool) -> list[Cell]:
     """Pairwise: every fault on each side of every tool."""
-    return list(dict.fromkeys(cell for tool in tools(engine=engine) for cell in _pairs(tool, run)))
+    return list(dict.fromkeys(cell for tool in tools(engine=engine) for cell in _pairs(tool)))
 
 
-def documented(*, engine: bool, run: str = "b") -> list[Cell]:
+def documented(*, engine: bool) -> list[Cell]:
     """The same, and the faults that last until the call is given up, as far as that is soon."""
     lasting = [
-        Cell(tool, call, NOTHING, run)
+        Cell(tool, call, NOTHING)
         for tool in tools(engine=engine)
         for call in _lasting(tool, Side.CALL)
         if call.fault in lasting_in_short(tool)
     ]
-    return [*ordinary(engine=engine, run=run), *lasting]
+    return [*ordinary(engine=engine), *lasting]
 
 
-def soak(*, engine: bool, run: str = "b") -> list[Cell]:
+def soak(*, engine: bool) -> list[Cell]:
     """All with all, and undos that fail until their budget is used up."""
     possible = tools(engine=engine)
     cells = [
-        Cell(tool, call, undo, run)
+        Cell(tool, call, undo)
         for tool in possible
         for call in (*troubles(tool, Side.CALL), *_lasting(tool, Side.CALL))
         for undo in troubles(tool, Side.UNDO)
     ]
-    cells += [Cell(tool, NOTHING, undo, run) for tool in possible for undo in _lasting(tool, Side.UNDO)]
+    cells += [Cell(tool, NOTHING, undo) for tool in possible for undo in _lasting(tool, Side.UNDO)]
     return list(dict.fromkeys(cells))
 
 
@@ -144,7 +144,7 @@ def leaves_an_effect(cell_call: Trouble, tool: Subject) -> bool:
     return True
 
 
-def _pairs(tool: Subject, run: str) -> Iterator[Cell]:
+def _pairs(tool: Subject) -> Iterator[Cell]:
     """Each undo's fault after a call that takes effect; then the calls that are left."""
     calls, undos = troubles(tool, Side.CALL), troubles(tool, Side.UNDO)
     effective = [call for call in calls if leaves_an_effect(call, tool)]
@@ -153,12 +153,12 @@ def _pairs(tool: Subject, run: str) -> Iterator[Cell]:
         for lone in (True, False):
             some = [each for each in effective if (each.at in ONE_AT_A_TIME) is lone]
             for number, undo in enumerate(each for each in undos if (each.at in ONE_AT_A_TIME) is lone):
-                yield Cell(tool, some[number % len(some)], undo, run)
+                yield Cell(tool, some[number % len(some)], undo)
     else:
         for number in range(max(len(effective), len(undos))):
             # Out of step, so that a fault does not meet itself.
-            yield Cell(tool, effective[number % len(effective)], undos[(number + 3) % len(undos)], run)
-    yield from (Cell(tool, call, NOTHING, run) for call in others)
+            yield Cell(tool, effective[number % len(effective)], undos[(number + 3) % len(undos)])
+    yield from (Cell(tool, call, NOTHING) for call in others)
 
 
 def _lasting(tool: Subject, side: Side) -> list[Trouble]:

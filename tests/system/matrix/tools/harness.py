@@ -1,40 +1,42 @@
 """Runs the cells: all at once on one worker, each with its own faults at the one sandbox; lone mails one by one."""
 
 import asyncio
-import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 from pydantic import JsonValue
 from temporalio import activity
-from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
+from temporalio.client import Client
 from temporalio.worker import Worker
 
 from embedded.environment import only
+from embedded.sandbox.faults import Fault
 from embedded.world import World, snapshot
 from rescind import RescindPlugin, SagaReport
-from rescind.ledger import Ledger, SagaView, install
+from rescind.ledger import Ledger, SagaView
 from rescind.reconciliation import Pace
-from tests.rescind.tools.fake_providers import FakeProviders, connect_fake_providers
-from tests.system.matrix.run import saga_view
-from tests.system.matrix.tools.cells import Cell
+from rescind.tools import _settings
+from tests.rescind.sagas import eventually
+from tests.rescind.tools.fake_providers import connect_fake_providers
+from tests.system.harness import connect, fetch_verified_saga, get_saga_id, wait_for_report, wait_until_idle
+from tests.system.matrix.tools.cells import NOTHING, Cell
 from tests.system.matrix.tools.faults import Faults, Over
 from tests.system.matrix.tools.history import History, history
 from tests.system.matrix.tools.providers import Case, Keys, keys_of, prepared
-from tests.system.matrix.tools.resources import Places, places_of
-from tests.system.matrix.tools.saga import TOOLS, OneStep, TakeAndGiveBack
+from tests.system.matrix.tools.resources import places_of
+from tests.system.matrix.tools.saga import STALLED_ATTEMPT_SECONDS, TOOLS, OneStep, TakeAndGiveBack
 from tests.system.matrix.tools.subjects import Side, Subject
 
-AT_A_TIME = 40
+AT_A_TIME = 24
 """Sagas that are under way at a time."""
 
 _LATER = Pace(retries=())
 """What is judged is how a saga ended, so no reconciliation tries an undo again by itself meanwhile."""
 
-PATIENCE = {"RESCIND_HTTP_SECONDS": "2", "RESCIND_MAIL_SECONDS": "6"}
-QUIET_SECONDS = 30.0
+_get_settings_loader = _settings._get_loader
 
 
 @dataclass(frozen=True)
@@ -47,7 +49,6 @@ class Ended:
         closed: The type of the workflow's failure.
         report: The report in it.
         met: The sides whose fault was met.
-        seconds: From the start to the end.
         view: What is on record of it; None where nothing is.
         result: What the step answered; None if it failed.
     """
@@ -57,7 +58,6 @@ class Ended:
     closed: str
     report: SagaReport | None
     met: frozenset[Side]
-    seconds: float
     view: SagaView | None
     result: JsonValue
 
@@ -70,31 +70,31 @@ class Batch:
     before: World
     after: World
     history: History
-    seconds: float
 
 
-async def run_cells(cells: Sequence[Cell], stack: dict[str, str], engine: Path | None = None) -> Batch:
+async def run_cells(
+    cells: Sequence[Cell], stack: dict[str, str], folder: Path, engine: Path | None = None
+) -> Batch:
     """Run the cells in running stand-ins, which nobody else uses meanwhile, and on this Docker engine."""
-    began = time.monotonic()
-    install(stack["RESCIND_LEDGER_ADMIN_DSN"], workers=["rescind_ledger_worker"])
     dsn = stack["RESCIND_LEDGER_DSN"]
     plugin = RescindPlugin(TOOLS, ledger=dsn, sweeping=None, pace=_LATER, quick_steps=True)
-    async with places_of(cells, stack, engine) as places, connect_fake_providers(stack) as sandbox:
+    async with places_of(cells, stack, folder, engine) as places, connect_fake_providers(stack) as sandbox:
         cases = await prepared(cells, sandbox, places)
         before = await asyncio.to_thread(snapshot, places.outside)
-        with only(places.worker | PATIENCE):
-            client = await Client.connect(stack["TEMPORAL_ADDRESS"], plugins=[plugin])
-            async with Ledger(stack["RESCIND_LEDGER_DSN"], connections=2) as ledger:
+        with only(places.worker):
+            client = await connect(stack, plugin)
+            async with Ledger(dsn, connections=2) as ledger:
                 bench = Bench(client, Faults(sandbox, places), ledger)
-                told = [bench.before_the_call, bench.before_the_undo]
-                async with Worker(
-                    client, task_queue=bench.queue, workflows=[TakeAndGiveBack], activities=told
-                ):
-                    ended = await bench.run(cases)
-        await _quiet(sandbox, places)
+                hooks = [bench.before_the_call, bench.before_the_undo]
+                worker = Worker(client, task_queue=bench.queue, workflows=[TakeAndGiveBack], activities=hooks)
+                with patch.object(_settings, "_get_loader", bench.get_settings_loader):
+                    async with worker:
+                        ended = await bench.run(cases)
+        await wait_until_idle(sandbox)
+        await eventually(lambda: not any(seen.under_way for seen in places.seen()))
         after = await asyncio.to_thread(snapshot, places.outside)
         had = await history(sandbox, places)
-    return Batch(ended, before, after, had, time.monotonic() - began)
+    return Batch(ended, before, after, had)
 
 
 class Bench:
@@ -123,21 +123,35 @@ class Bench:
 
     async def _one(self, case: Case) -> Ended:
         async with self._limit:
-            began = time.monotonic()
             cell = case.cell
             self._running[cell.name] = Running(case)
-            given = OneStep(tool=cell.tool.value, request=case.request())
-            handle: WorkflowHandle[Any, Any] = await self._client.start_workflow(
+            timeout = STALLED_ATTEMPT_SECONDS.get(cell.tool) if cell.call.stalls else None
+            given = OneStep(tool=cell.tool.value, request=case.request(), timeout=timeout)
+            handle = await self._client.start_workflow(
                 TakeAndGiveBack.run, given, id=cell.name, task_queue=self.queue
             )
-            closed, report = await _closed(handle)
+            closed, report = await wait_for_report(handle)
             running = self._running.pop(cell.name)
             await self._end(running)
-            saga = f"{handle.id}/{handle.first_execution_run_id}"
-            view = await saga_view(self._ledger, self._client, saga)
-            assert view is None or (await self._ledger.verify(view.id)).differences == []
-            met, seconds = frozenset(running.met), time.monotonic() - began
-            return Ended(case, keys_of(cell.tool, saga), closed, report, met, seconds, view, running.result)
+            view = await fetch_verified_saga(self._ledger, self._client, handle)
+            keys = keys_of(cell.tool, get_saga_id(handle))
+            return Ended(case, keys, closed, report, frozenset(running.met), view, running.result)
+
+    def get_settings_loader(self, environment: frozenset[tuple[str, str]]) -> Callable[[Any], Any]:
+        """Give short client timeouts only to an attempt whose fault needs them.
+
+        Any other call that timed out on a busy machine could leave nothing to undo, so that the undo would miss its
+        fault. The environment cannot express this, because all cells share it.
+        """
+        info = activity.info() if activity.in_activity() else None
+        running = self._running.get(info.workflow_id) if info else None
+        trouble = running.case.cell.trouble(running.plan[0]) if running and running.plan else NOTHING
+        is_due = trouble.lasting or (info and info.attempt == 1)
+        timeouts = {
+            "http_seconds": 2 if is_due and (trouble.stalls or trouble.fault is Fault.SLOW) else 60,
+            "mail_seconds": 6 if trouble.stalls and trouble.at == "end" else 60,
+        }
+        return lambda model: _get_settings_loader(environment)(model).model_copy(update=timeouts)
 
     @activity.defn
     async def before_the_call(self, result: JsonValue) -> None:
@@ -176,25 +190,3 @@ class Running:
     plan: tuple[Side, Over] | None = None
     met: set[Side] = field(default_factory=set[Side])
     result: JsonValue = None
-
-
-async def _closed(handle: WorkflowHandle[Any, Any]) -> tuple[str, SagaReport | None]:
-    try:
-        await handle.result()
-    except WorkflowFailureError as failure:
-        details = getattr(failure.cause, "details", None) or [None]
-        report = SagaReport.model_validate(details[0]) if details[0] else None
-        return str(getattr(failure.cause, "type", "")), report
-    return "COMPLETED", None
-
-
-async def _quiet(sandbox: FakeProviders, places: Places) -> None:
-    """Nothing is under way at any provider."""
-    async with asyncio.timeout(QUIET_SECONDS):
-        while await _under_way(sandbox, places):  # noqa: ASYNC110 - they tell nobody
-            await asyncio.sleep(0.2)
-
-
-async def _under_way(sandbox: FakeProviders, places: Places) -> bool:
-    calls = await sandbox.get("/admin/calls")
-    return any(each.under_way for each in places.seen()) or any(each["under_way"] for each in calls)

@@ -21,7 +21,8 @@ from embedded.sandbox.misbehave import Answer, Misbehaving, Named, Problem
 from embedded.sandbox.plans import Plans
 from embedded.sandbox.storage import Storage, is_stale
 from embedded.stack import SANDBOX_LOGIN
-from rescind_dev.ports import LOOPBACK, any_free
+from rescind_dev.ports import LOOPBACK, answers, any_free
+from tests.rescind.sagas import eventually
 from tests.support.faults.http_proxy import Dialect
 from tests.support.faults.providers import DOCKER, EC2, ECS, S3
 
@@ -60,8 +61,7 @@ async def fronts(stack: dict[str, str], engine: Path | None) -> AsyncGenerator[d
         }
         serving = asyncio.create_task(wire.serve(gates, LOOPBACK, stopped))
         try:
-            for port in gates:
-                await _answers(port)
+            await eventually(lambda: all(map(answers, gates)))
             yield {variable: _address(variable, port) for variable, port in ports.items()}
         finally:
             stopped.set()
@@ -135,16 +135,3 @@ def _problem(dialect: Dialect) -> Problem:
         return Answer(words.status, headers, words.body)
 
     return answer
-
-
-async def _answers(port: int) -> None:
-    async with asyncio.timeout(10):
-        while True:
-            try:
-                _, writer = await asyncio.open_connection(LOOPBACK, port)
-            except OSError:
-                await asyncio.sleep(0.02)
-            else:
-                writer.close()
-                await writer.wait_closed()
-                return

@@ -1,24 +1,22 @@
 """Where the cells' things are: beside the stand-ins a database, a folder and a bucket, and faults in front of them."""
 
-import asyncio
 import json
-import shutil
-import tempfile
 import uuid
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Protocol
+from typing import TypeAlias
 
 import psycopg
 from psycopg import sql
-from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from tests.support.faults import Fault, Seen
+from tests.support.faults import Seen
 from tests.support.faults.files import FileFaults
 from tests.support.faults.git import GitFaults
 from tests.support.faults.postgres import PostgresFaults
+from tests.support.faults.script import Script
+from tests.system.harness import copy_repositories, create_app_database
 from tests.system.matrix.tools.cells import Cell
 from tests.system.matrix.tools.proxies import fronts
 from tests.system.matrix.tools.subjects import DATABASE, GIT, Side, Subject
@@ -38,15 +36,7 @@ CREATE TABLE rescind_marks.rescind_effects (
 """Made beforehand, as for a role that may not: cells that stand in its creation would hold up all others."""
 
 
-class Scripted(Protocol):
-    """A provider whose faults the test itself holds."""
-
-    async def plan(self, operation: str, faults: Sequence[Fault | None]) -> None:
-        """See FaultyProvider."""
-
-    def calls(self) -> list[Seen]:
-        """See FaultyProvider."""
-        ...
+Scripted: TypeAlias = Script | FileFaults
 
 
 @dataclass(frozen=True)
@@ -80,15 +70,14 @@ class Places:
 
 @asynccontextmanager
 async def places_of(
-    cells: Sequence[Cell], stack: Mapping[str, str], engine: Path | None
+    cells: Sequence[Cell], stack: Mapping[str, str], folder: Path, engine: Path | None
 ) -> AsyncGenerator[Places]:
     """Fresh places in running stand-ins; of Docker's engines only this one is looked at."""
     async with AsyncExitStack() as room:
-        folder = Path(room.enter_context(tempfile.TemporaryDirectory(prefix="steps-")))
         (folder / "files").mkdir()
-        admin = make_conninfo(stack["RESCIND_LEDGER_ADMIN_DSN"], dbname=f"{ALIAS}_{uuid.uuid4().hex}")
-        database = await asyncio.to_thread(_database, admin, stack, cells)
-        repositories = await asyncio.to_thread(_repositories, folder / "git", stack, cells)
+        admin, database = create_app_database(stack, f"{ALIAS}_{uuid.uuid4().hex}")
+        _create_tables(database, cells)
+        repositories = copy_repositories(stack, [cell.name for cell in cells if cell.tool in GIT], folder)
         outside = {name: value for name, value in stack.items() if name != "RESCIND_DOCKER_SOCKET"} | {
             "RESCIND_FILE_ROOTS": json.dumps({ALIAS: str(folder / "files")}),
             "RESCIND_DATABASES": json.dumps({ALIAS: database}),
@@ -137,25 +126,9 @@ _PATTERNS = {
 }
 
 
-def _repositories(folder: Path, stack: Mapping[str, str], cells: Sequence[Cell]) -> dict[str, Path]:
-    """A copy of the application's repository for each cell that has to do with git, by the cell's name."""
-    template = json.loads(stack["RESCIND_GIT_REMOTES"])["app"]
-    found = {cell.name: folder / f"{cell.name}.git" for cell in cells if cell.tool in GIT}
-    for place in found.values():
-        shutil.copytree(template, place)
-    return found
-
-
-def _database(admin: str, stack: Mapping[str, str], cells: Sequence[Cell]) -> str:
-    """A database of the application's with the marks and a table for each cell; left to the end of the stand-ins."""
-    name = conninfo_to_dict(admin)["dbname"]
-    with psycopg.connect(stack["RESCIND_LEDGER_ADMIN_DSN"], autocommit=True) as connection:
-        create = sql.SQL("CREATE DATABASE {} OWNER app TEMPLATE template0")
-        connection.execute(create.format(sql.Identifier(str(name))))
-    made = make_conninfo(json.loads(stack["RESCIND_DATABASES"])["app"], dbname=name)
-    with psycopg.connect(made) as connection:
+def _create_tables(dsn: str, cells: Sequence[Cell]) -> None:
+    with psycopg.connect(dsn) as connection:
         connection.execute(_MARKS)
         for table in [sql.Identifier("public", cell.name) for cell in cells if cell.tool in DATABASE]:
             connection.execute(sql.SQL("CREATE TABLE {} (id int PRIMARY KEY)").format(table))
             connection.execute(sql.SQL("INSERT INTO {} VALUES (1), (2)").format(table))
-    return made

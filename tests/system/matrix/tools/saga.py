@@ -12,37 +12,34 @@ from rescind import Retries, Saga, StepFailed, Tool
 
 with workflow.unsafe.imports_passed_through():
     from activities.catalogue import CATALOGUE
-    from tests.system.matrix.tools.subjects import DATABASE, FOR_GOOD, Subject
+    from rescind._core.contract._tool import MAX_QUICK_TIMEOUT
+    from tests.system.matrix.tools.subjects import FOR_GOOD, Subject
 
-_SECONDS = dict.fromkeys(DATABASE, 5) | {
-    **dict.fromkeys(
-        (Subject.CRM, Subject.FLIGHT, Subject.ROOM, Subject.SMS, Subject.TRANSFER, Subject.EVENT), 6
-    ),
-    **dict.fromkeys((Subject.BRANCH, Subject.READ_BRANCH, Subject.NOTICE), 6),
+STALLED_ATTEMPT_SECONDS = {
+    **dict.fromkeys((Subject.TABLE, Subject.COLUMN), 5),
+    **dict.fromkeys((Subject.BRANCH, Subject.READ_BRANCH), 6),
     Subject.FILE: 3,
-    Subject.INVOICE: 8,
-    Subject.OBJECT: 9,
-    Subject.BUCKET: 9,
     Subject.SCHEMA: 10,
-    **dict.fromkeys((Subject.MACHINE, Subject.NEW_BUCKET), 12),
-    Subject.SERVICE: 18,
-    Subject.CONTAINER: 25,
 }
-"""What an attempt may take: as long as a client that hangs waits, and a few requests more."""
+"""For the tools whose client has no timeout of its own, so that only the attempt's deadline ends a stalled request."""
+
+_AMPLE_TIMEOUT = timedelta(seconds=30)
+"""For every attempt that is not meant to reach its deadline."""
 
 _TRIES = 8
 """How often a call is tried at most, as most tools have it; a deployment on ECS would be tried thirty times."""
 
 
-def _impatient(tool: Tool[Any, Any]) -> Tool[Any, Any]:
-    """The same tool with shorter waits, where its own would only make a cell last longer."""
-    if (seconds := _SECONDS.get(Subject(tool.name))) is None:
+def _set_limits(tool: Tool[Any, Any]) -> Tool[Any, Any]:
+    """Return the tool with ample timeouts, and with shorter waits where its own would only prolong a cell."""
+    if tool.name == Subject.EMAIL:
         return tool
-    limit = timedelta(seconds=seconds)
+    seconds = STALLED_ATTEMPT_SECONDS.get(Subject(tool.name))
+    ample = MAX_QUICK_TIMEOUT if tool.quick else _AMPLE_TIMEOUT
     return tool.model_copy(
         update={
-            "timeout": limit,
-            "undo_timeout": limit,
+            "timeout": ample,
+            "undo_timeout": timedelta(seconds=seconds) if seconds else ample,
             "late_for": min(tool.late_for, timedelta(seconds=3)),
             "retries": tool.retries.model_copy(update={"tries": min(tool.retries.tries, _TRIES)}),
             "undo_retries": Retries(tries=6, longest_wait=timedelta(seconds=5)),
@@ -50,7 +47,7 @@ def _impatient(tool: Tool[Any, Any]) -> Tool[Any, Any]:
     )
 
 
-TOOLS: list[Tool[Any, Any]] = [_impatient(CATALOGUE[tool]) for tool in Subject]
+TOOLS: list[Tool[Any, Any]] = [_set_limits(CATALOGUE[tool]) for tool in Subject]
 
 
 class OneStep(BaseModel):
@@ -58,6 +55,7 @@ class OneStep(BaseModel):
 
     tool: str
     request: JsonValue
+    timeout: timedelta | None
 
 
 @workflow.defn
@@ -68,6 +66,7 @@ class TakeAndGiveBack:
     async def run(self, given: OneStep) -> None:
         """Take the step; then fail, whatever became of it."""
         (tool,) = [tool for tool in TOOLS if tool.name == given.tool]
+        tool = tool.model_copy(update={"timeout": given.timeout or tool.timeout})
         await _bench("before_the_call", None)
         async with Saga(approved=FOR_GOOD) as saga:
             try:

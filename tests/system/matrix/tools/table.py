@@ -2,9 +2,10 @@
 
 from collections.abc import Iterable, Sequence
 
+from tests.system.matrix.judgement import Judgement
 from tests.system.matrix.tools.cells import Trouble
 from tests.system.matrix.tools.subjects import GROUPS, Side, Subject, faults
-from tests.system.matrix.tools.verdict import Judgement, Verdict
+from tests.system.matrix.tools.verdict import Verdict
 
 _HEAD = """# Failure matrix by tool
 
@@ -36,19 +37,17 @@ tests the tools of `ProvisionEnvironment` with killed workers.
 _TITLES = {Side.CALL: "fault in the call", Side.UNDO: "fault in the undo, after a call that took effect"}
 
 
-def summary(judged: Judgement) -> str:
+def summary(judged: Judgement[Verdict]) -> str:
     """Return the totals in one line."""
     met = sum(len(verdict.ended.met) for verdict in judged.verdicts)
-    wrong = sum(bool(verdict.problems) for verdict in judged.verdicts)
     repeats = sum(verdict.repeats for verdict in judged.verdicts)
     return (
-        f"{len(judged.verdicts)} sagas, {met} injected faults: {judged.false_clean} falsely reported clean, "
-        f"{judged.doubles} duplicate effects, {wrong} failed checks, {len(judged.strays)} unattributed changes; "
+        f"{len(judged.verdicts)} sagas, {met} injected faults: {judged.format_totals()}; "
         f"{repeats} emails were redelivered with the same Message-ID"
     )
 
 
-def page(judged: Judgement) -> str:
+def page(judged: Judgement[Verdict]) -> str:
     """Return the report in Markdown."""
     return f"{_HEAD}{tables(judged.verdicts)}\n\n{summary(judged)}.\n"
 
@@ -68,7 +67,7 @@ def table(verdicts: Iterable[Verdict], side: Side, tools: Sequence[Subject]) -> 
     """Tabulate one side's faults by tool, omitting faults that were planned but never triggered."""
     ends: dict[Trouble, dict[Subject, set[str]]] = {}
     for verdict in verdicts:
-        cell = verdict.ended.case.cell
+        cell = verdict.cell
         trouble = cell.trouble(side)
         if cell.tool in tools and (trouble.fault is None or side in verdict.ended.met):
             end = "**WRONG**" if verdict.problems else verdict.end

@@ -7,6 +7,7 @@ import smtplib
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from email.message import EmailMessage
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
@@ -123,13 +124,13 @@ LEFT: dict[Subject, Callable[[FakeProviders, Case], Awaitable[None]]] = {
 name, as an object's is."""
 
 
-async def test_one_leftover_is_seen(stack_environment: dict[str, str]) -> None:
+async def test_one_leftover_is_seen(stack_environment: dict[str, str], tmp_path: Path) -> None:
     """A saga that was clean is judged a false clean once one thing of it stands, whatever the thing is."""
     cells = [
         Cell(tool, Trouble(Fault.REFUSE, "rcpt" if tool is Subject.EMAIL else ""), NOTHING, run="left")
         for tool in LEFT
     ]
-    batch = await run_cells(cells, stack_environment)
+    batch = await run_cells(cells, stack_environment, tmp_path)
     clean = judge_all(batch)
     cases = {ended.case.cell.tool: ended.case for ended in batch.ended}
     async with connect_fake_providers(stack_environment) as sandbox:
@@ -147,11 +148,11 @@ async def test_one_leftover_is_seen(stack_environment: dict[str, str]) -> None:
 
 
 async def test_duplicate_booking_is_detected_even_if_both_were_cancelled(
-    stack_environment: dict[str, str],
+    stack_environment: dict[str, str], tmp_path: Path
 ) -> None:
     """A room that was booked twice is a double effect, also when both were cancelled."""
     cell = Cell(Subject.BLIND, NOTHING, NOTHING, run="twice")
-    batch = await run_cells([cell], stack_environment)
+    batch = await run_cells([cell], stack_environment, tmp_path)
     (ended,) = batch.ended
     booked = batch.history.bookings[Subject.BLIND]
     again = [each for each in booked if each["guest"] == ended.case.cell.name]

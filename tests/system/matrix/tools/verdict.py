@@ -3,10 +3,13 @@
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
+from pathlib import Path
 
 from embedded.world import World, difference
 from rescind import RecordState, SagaState
-from tests.system.matrix.tools.harness import Batch, Ended
+from tests.system.matrix.judgement import Judgement
+from tests.system.matrix.tools.cells import Cell
+from tests.system.matrix.tools.harness import Batch, Ended, run_cells
 from tests.system.matrix.tools.history import History
 from tests.system.matrix.tools.providers import Case
 from tests.system.matrix.tools.subjects import FOR_GOOD, READS, Subject
@@ -24,7 +27,6 @@ class Verdict:
     Attributes:
         ended: Its end.
         end: The end in a word or two.
-        left: What is in the world of it that was not there before.
         problems: Why it is not as it should be; empty if it is.
         false_clean: It was called clean, and is not.
         double: Its call took effect twice.
@@ -33,42 +35,24 @@ class Verdict:
 
     ended: Ended
     end: str
-    left: tuple[str, ...]
     problems: tuple[str, ...]
     false_clean: bool
     double: bool
     repeats: int
 
-
-@dataclass(frozen=True)
-class Judgement:
-    """All verdicts, and what differs in the world without belonging to any cell."""
-
-    verdicts: list[Verdict]
-    strays: list[str]
-    seconds: float
-
     @property
-    def false_clean(self) -> int:
-        """Cells that were called clean and are not."""
-        return sum(verdict.false_clean for verdict in self.verdicts)
-
-    @property
-    def doubles(self) -> int:
-        """Cells whose call took effect twice."""
-        return sum(verdict.double for verdict in self.verdicts)
-
-    @property
-    def problems(self) -> list[str]:
-        """Everything that is not as it should be."""
-        return [
-            f"{verdict.ended.case.cell.title}: {problem}"
-            for verdict in self.verdicts
-            for problem in verdict.problems
-        ] + [f"unattributed change: {stray}" for stray in self.strays]
+    def cell(self) -> Cell:
+        return self.ended.case.cell
 
 
-def judge_all(batch: Batch) -> Judgement:
+async def run_matrix(
+    cells: Sequence[Cell], stack: dict[str, str], folder: Path, engine: Path | None
+) -> Judgement[Verdict]:
+    """Run and judge these cells."""
+    return judge_all(await run_cells(cells, stack, folder, engine))
+
+
+def judge_all(batch: Batch) -> Judgement[Verdict]:
     """Share the differences out among the cells, and judge each."""
     cases = [ended.case for ended in batch.ended]
     keys = {ended.keys.call: ended.case.cell.name for ended in batch.ended}
@@ -78,7 +62,7 @@ def judge_all(batch: Batch) -> Judgement:
     ]
     shares = _shared_out(lines, batch.after, cases)
     verdicts = [_judge(ended, shares[ended.case.cell.name], batch.history) for ended in batch.ended]
-    return Judgement(verdicts, shares[""], batch.seconds)
+    return Judgement(verdicts, shares[""])
 
 
 def _shared_out(lines: Sequence[str], world: World, cases: Sequence[Case]) -> dict[str, list[str]]:
@@ -127,15 +111,8 @@ def _judge(ended: Ended, left: Sequence[str], had: History) -> Verdict:
     if case.cell.tool in READS and report is not None:
         return _judge_read(ended, left)
     if report is None or len(report.steps) != 1:
-        return Verdict(
-            ended,
-            "WRONG",
-            tuple(left),
-            (f"it is {ended.closed}, with the report {report}",),
-            ended.closed == "COMPLETED",
-            effects > 1,
-            repeats,
-        )
+        problem = f"it is {ended.closed}, with the report {report}"
+        return Verdict(ended, "WRONG", (problem,), ended.closed == "COMPLETED", effects > 1, repeats)
     step = report.steps[0]
     told = {each["message_id"] for each in mails if _local_part(each["message_id"]) in _words(ended)}
     untold = [each["message_id"] for each in mails if each["message_id"] not in told]
@@ -163,7 +140,7 @@ def _judge(ended: Ended, left: Sequence[str], had: History) -> Verdict:
     grade = step.restoration.grade.value if step.restoration else ""
     ends = _FOR_GOOD_ENDS if case.cell.tool in FOR_GOOD else _ENDS
     end = f"undone: {grade}" if grade else ends.get(step.state, step.state.value.replace("_", " "))
-    return Verdict(ended, end, tuple(left), problems, clean and stands, effects > 1, repeats)
+    return Verdict(ended, end, problems, clean and stands, effects > 1, repeats)
 
 
 def _judge_read(ended: Ended, left: Sequence[str]) -> Verdict:
@@ -177,13 +154,7 @@ def _judge_read(ended: Ended, left: Sequence[str]) -> Verdict:
     ]
     problems = tuple(words for holds, words in wanted if not holds)
     return Verdict(
-        ended,
-        "read" if ended.result else "not read",
-        tuple(left),
-        problems,
-        bool(left),
-        double=False,
-        repeats=0,
+        ended, "read" if ended.result else "not read", problems, bool(left), double=False, repeats=0
     )
 
 
