@@ -2,7 +2,7 @@
 
 import secrets
 import uuid
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -14,7 +14,7 @@ from activities.flights import BOOK_FLIGHT, BookFlight
 from activities.hotels import BOOK_ROOM, BOOK_ROOM_BLIND, BookRoom
 from rescind import Absent, Applied, Call, Grade, Receipt, Repeat, Tool
 from rescind.evidence import REFUSED, UNKNOWN, Conflict, NothingHappened, classify_error
-from tests.docs.errors.sockets import answering, http
+from tests.docs.errors.sockets import answering, get_refused_address, http
 from tests.rescind.tools.fake_providers import FakeProviders, make_call, timeouts_for
 
 
@@ -25,11 +25,6 @@ class Kind:
     system: str
     tool: Tool[Any, Any]
     request: Callable[..., Any]
-
-    def run(self, role: str) -> Callable[[Any], Awaitable[Any]]:
-        """The activity of a role."""
-        activity: Callable[[Any], Awaitable[Any]] = getattr(self.tool, role)
-        return activity
 
 
 def flight(who: str, **more: Any) -> BookFlight:
@@ -59,18 +54,18 @@ def receipt(call: Call[Any], result: Any) -> Any:
 async def test_book_look_up_cancel(sandbox: FakeProviders, kind: Kind, who: str) -> None:
     """One booking for one key; cancelled with its fee as residue, once, and no late call books with the key again."""
     call = make_call(kind.request(who))
-    made = await kind.run("forward")(call)
-    assert await kind.run("forward")(call) == made
+    made = await kind.tool.forward(call)
+    assert await kind.tool.forward(call) == made
     assert len(await sandbox.list_active_bookings(kind.system, who)) == 1
-    assert await kind.run("lookup")(call) == Applied(result=made)
+    assert await kind.tool.lookup(call) == Applied(result=made)
     for _ in range(2):
-        undone = await kind.run("compensate")(receipt(call, made))
+        undone = await kind.tool.compensate(receipt(call, made))
         assert undone.grade is Grade.RESIDUE
         assert "cancellation fee" in undone.detail
         assert undone.detail.endswith(" EUR")
         assert await sandbox.list_active_bookings(kind.system, who) == []
-    assert await kind.run("lookup")(call) == Absent()
-    await kind.run("forward")(call)
+    assert await kind.tool.lookup(call) == Absent()
+    await kind.tool.forward(call)
     assert await sandbox.list_active_bookings(kind.system, who) == []
 
 
@@ -80,16 +75,16 @@ async def test_undo_of_flexible_rate_booking_is_graded_equivalent(
 ) -> None:
     """Cancelled at no cost, only the cancelled booking is kept."""
     call = make_call(kind.request(who, rate="flexible"))
-    made = await kind.run("forward")(call)
-    assert (await kind.run("compensate")(receipt(call, made))).grade is Grade.EQUIVALENT
+    made = await kind.tool.forward(call)
+    assert (await kind.tool.compensate(receipt(call, made))).grade is Grade.EQUIVALENT
 
 
 @by_key
 async def test_twice_with_two_keys(sandbox: FakeProviders, kind: Kind, who: str) -> None:
     """The same request under two keys is two bookings, and undoing one leaves the other."""
     calls = [make_call(kind.request(who)) for _ in range(2)]
-    made = [await kind.run("forward")(call) for call in calls]
-    await kind.run("compensate")(receipt(calls[0], made[0]))
+    made = [await kind.tool.forward(call) for call in calls]
+    await kind.tool.compensate(receipt(calls[0], made[0]))
     (left,) = await sandbox.list_active_bookings(kind.system, who)
     assert left["reference"] == made[1].booking
 
@@ -103,11 +98,11 @@ async def test_lookup_and_retry_after_lost_response_return_same_booking(
     call = make_call(kind.request(who))
     await sandbox.inject_fault(f"{kind.system}.book", fault)
     with timeouts_for(fault), pytest.raises((httpx.HTTPError, Unreadable)) as lost:
-        await kind.run("forward")(call)
+        await kind.tool.forward(call)
     assert not classify_error(lost.value, kind.tool.proves).nothing_happened
-    found = await kind.run("lookup")(call)
+    found = await kind.tool.lookup(call)
     assert isinstance(found, Applied)
-    assert await kind.run("forward")(call) == found.result
+    assert await kind.tool.forward(call) == found.result
     assert len(await sandbox.list_active_bookings(kind.system, who)) == 1
 
 
@@ -118,11 +113,11 @@ async def test_nothing_was_booked(sandbox: FakeProviders, kind: Kind, who: str, 
     call = make_call(kind.request(who))
     await sandbox.inject_fault(f"{kind.system}.book", fault)
     with timeouts_for(fault), pytest.raises(httpx.HTTPError) as refused:
-        await kind.run("forward")(call)
+        await kind.tool.forward(call)
     proven = classify_error(refused.value, kind.tool.proves)
     assert proven.nothing_happened == (fault in ("refuse", "throttled"))
     assert (proven.retry_after == 1) == (fault in ("unavailable", "throttled"))
-    assert await kind.run("lookup")(call) == Absent()
+    assert await kind.tool.lookup(call) == Absent()
 
 
 @by_key
@@ -131,24 +126,20 @@ async def test_booking_with_huge_response_returns_small_result(
 ) -> None:
     """It says what was booked all the same, and the result is small."""
     await sandbox.inject_fault(f"{kind.system}.book", "huge")
-    made = await kind.run("forward")(make_call(kind.request(who)))
+    made = await kind.tool.forward(make_call(kind.request(who)))
     assert len(made.model_dump_json()) < 300
 
 
 @by_key
-async def test_it_acts_late(sandbox: FakeProviders, kind: Kind, who: str) -> None:
-    """A booking that comes after its key was cancelled is not made."""
+async def test_booking_that_arrives_after_its_undo_is_rejected(
+    sandbox: FakeProviders, kind: Kind, who: str
+) -> None:
     call = make_call(kind.request(who))
-    await sandbox.inject_fault(f"{kind.system}.book", "late", seconds=0.5)
-    with timeouts_for("late"), pytest.raises(httpx.HTTPError):
-        await kind.run("forward")(call)
     nothing = kind.tool.result_type(booking="x", price=1, currency="eur", **{kind.system[:-1]: "x"})
     with pytest.raises(Conflict):  # the receipt names a booking that the provider does not have
-        await kind.run("compensate")(receipt(call, nothing))
-    for _ in range(60):
-        (seen,) = await sandbox.calls(f"{kind.system}.book", key=call.key)
-        if not seen["under_way"]:
-            break
+        await kind.tool.compensate(receipt(call, nothing))
+    with pytest.raises(httpx.HTTPStatusError, match="410"):
+        await kind.tool.forward(call)
     assert await sandbox.list_active_bookings(kind.system, who) == []
 
 
@@ -158,12 +149,12 @@ async def test_undo_with_stale_read_still_cancels_booking(
 ) -> None:
     """A read that does not find the booking is not believed: it is cancelled."""
     call = make_call(kind.request(who))
-    made = await kind.run("forward")(call)
+    made = await kind.tool.forward(call)
     await sandbox.inject_fault(f"{kind.system}.find", "stale", seconds=600)
     try:
-        await kind.run("compensate")(receipt(call, made))
+        await kind.tool.compensate(receipt(call, made))
     except Unreadable:
-        await kind.run("compensate")(receipt(call, made))
+        await kind.tool.compensate(receipt(call, made))
     assert await sandbox.list_active_bookings(kind.system, who) == []
 
 
@@ -173,11 +164,11 @@ async def test_undo_retry_after_lost_response_succeeds_with_residue(
 ) -> None:
     """The second try is success, with the same fee."""
     call = make_call(kind.request(who))
-    made = await kind.run("forward")(call)
+    made = await kind.tool.forward(call)
     await sandbox.inject_fault(f"{kind.system}.cancel_key", "drop_after")
     with pytest.raises(httpx.HTTPError):
-        await kind.run("compensate")(receipt(call, made))
-    assert (await kind.run("compensate")(receipt(call, made))).grade is Grade.RESIDUE
+        await kind.tool.compensate(receipt(call, made))
+    assert (await kind.tool.compensate(receipt(call, made))).grade is Grade.RESIDUE
 
 
 async def test_undo_of_modified_booking_raises_conflict(sandbox: FakeProviders, who: str) -> None:
@@ -186,7 +177,7 @@ async def test_undo_of_modified_booking_raises_conflict(sandbox: FakeProviders, 
     made = await BOOK_ROOM.forward(call)
     changed = call.model_copy(update={"request": room(who, nights=3)})
     with pytest.raises(Conflict, match="nights is 2 instead of 3"):
-        await KINDS[1].run("compensate")(receipt(changed, made))
+        await BOOK_ROOM.compensate(receipt(changed, made))
     assert len(await sandbox.list_active_bookings("hotels", who)) == 1
 
 
@@ -199,7 +190,7 @@ async def test_sold_out_booking_is_classified_as_rejected(
     await sandbox.mark_sold_out(kind.system, name)
     call = make_call(kind.request(who, **{"flight" if kind.system == "flights" else "hotel": name}))
     with pytest.raises(httpx.HTTPStatusError, match="is sold out") as refused:
-        await kind.run("forward")(call)
+        await kind.tool.forward(call)
     assert classify_error(refused.value, kind.tool.proves) == REFUSED
     assert await sandbox.list_active_bookings(kind.system, who) == []
 
@@ -223,7 +214,7 @@ async def test_unrecognized_409_is_classified_as_unknown(
     with answering(http(409, body)) as port:
         monkeypatch.setenv(f"RESCIND_{kind.system.upper()}_URL", f"http://127.0.0.1:{port}")
         with pytest.raises(httpx.HTTPStatusError) as refused:
-            await kind.run("forward")(make_call(kind.request(who)))
+            await kind.tool.forward(make_call(kind.request(who)))
     assert classify_error(refused.value, kind.tool.proves) == UNKNOWN
 
 
@@ -231,7 +222,7 @@ async def test_supplier_connection_failure_is_classified_as_no_effect(
     sandbox: FakeProviders, who: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nothing happened, and it may later."""
-    monkeypatch.setenv("RESCIND_HOTELS_URL", "http://127.0.0.1:1")
+    monkeypatch.setenv("RESCIND_HOTELS_URL", f"http://{get_refused_address()}")
     with pytest.raises(httpx.ConnectError) as refused:
         await BOOK_ROOM.forward(make_call(room(who)))
     assert classify_error(refused.value, BOOK_ROOM.proves).outcome == NothingHappened("x").evidence.outcome
@@ -246,9 +237,8 @@ async def test_booking_without_lookup_is_never_retried_and_cancels_once(
     call = make_call(room(who))
     made = await BOOK_ROOM_BLIND.forward(call)
     assert len(await sandbox.list_active_bookings("blind", who)) == 1
-    compensate = Kind("blind", BOOK_ROOM_BLIND, room).run("compensate")
     for _ in range(2):
-        assert (await compensate(receipt(call, made))).grade is Grade.RESIDUE
+        assert (await BOOK_ROOM_BLIND.compensate(receipt(call, made))).grade is Grade.RESIDUE
     assert await sandbox.list_active_bookings("blind", who) == []
 
 
@@ -257,7 +247,7 @@ async def test_booking_that_the_provider_never_had_is_a_conflict(
     sandbox: FakeProviders, kind: Kind, who: str
 ) -> None:
     """Providers keep cancelled bookings, so it was made with another provider."""
-    made = await kind.run("forward")(make_call(kind.request(who)))
+    made = await kind.tool.forward(make_call(kind.request(who)))
     elsewhere = made.model_copy(update={"booking": "ELSEWHERE"})
     with pytest.raises(Conflict):
-        await kind.run("compensate")(receipt(make_call(kind.request(who)), elsewhere))
+        await kind.tool.compensate(receipt(make_call(kind.request(who)), elsewhere))

@@ -4,11 +4,14 @@ import json
 import time
 from email.utils import formatdate
 
+import httpx
 import pytest
 
 from activities.chat import NOTIFY, Notification, Notify, notify
 from rescind import Call
 from rescind.evidence import NothingHappened, Refused, Unproven, classify_error
+from tests.docs.errors.http_clients import scripted_port
+from tests.rescind.sagas import eventually
 from tests.rescind.tools.webhook import webhook
 
 CALL: Call[Notify] = Call(
@@ -89,23 +92,25 @@ async def test_oversized_response_raises_unproven(monkeypatch: pytest.MonkeyPatc
 
 async def test_response_timeout_reports_message_may_have_been_posted(monkeypatch: pytest.MonkeyPatch) -> None:
     """After the attempt's time the message may have been posted, and that is what the error says."""
-    monkeypatch.setattr("rescind.tools.webhook._client.time_left", lambda: 0.3)
+    monkeypatch.setattr("rescind.tools.webhook._client.time_left", lambda: httpx.Timeout(60, read=0.3))
     async with webhook() as hook:
         know(monkeypatch, hook.port)
         hook.hang = 1
         with pytest.raises(Unproven, match="may have been posted"):
             await notify(CALL)
+        await eventually(lambda: hook.bodies)
         assert len(hook.bodies) == 1
 
 
-@pytest.mark.parametrize("host", ["127.0.0.1:1", "no-such-host.invalid"])
+@pytest.mark.parametrize("failure", ["refused", "unresolvable"])
 async def test_connection_failure_reports_no_effect_without_url(
-    monkeypatch: pytest.MonkeyPatch, host: str
+    monkeypatch: pytest.MonkeyPatch, failure: str
 ) -> None:
     """Nothing happened, and another attempt makes sense."""
-    monkeypatch.setenv("RESCIND_CHAT_WEBHOOKS", json.dumps({"ops": f"http://{host}/hush"}))
-    with pytest.raises(NothingHappened) as caught:
-        await notify(CALL)
+    with scripted_port(failure) as port:
+        monkeypatch.setenv("RESCIND_CHAT_WEBHOOKS", json.dumps({"ops": f"http://localhost:{port}/hush"}))
+        with pytest.raises(NothingHappened) as caught:
+            await notify(CALL)
     assert "ush" not in str(caught.value)
 
 

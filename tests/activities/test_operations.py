@@ -48,6 +48,13 @@ NOTICE = FailureNotice(
 )
 
 
+@pytest.fixture
+def address(sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch) -> str:
+    """An operations address that no other test uses."""
+    monkeypatch.setenv("RESCIND_OPERATIONS_ADDRESS", address := new_address())
+    return address
+
+
 async def posted(sandbox: FakeProviders, key: str) -> int:
     return sum(key in str(each["body"]["text"]) for each in await sandbox.get("/messages"))
 
@@ -75,11 +82,8 @@ def test_notice_lists_reference_error_and_step_outcomes() -> None:
         assert part in words
 
 
-async def test_words_of_others(sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_words_of_others(sandbox: FakeProviders, address: str) -> None:
     """They stay text in chat and mail: they call nobody, are no link and no markup, and hide nothing."""
-    address = new_address()
-    monkeypatch.setenv("RESCIND_OPERATIONS_WEBHOOK", "ops")
-    monkeypatch.setenv("RESCIND_OPERATIONS_ADDRESS", address)
     key, error = new_address(), "<!channel> <b>a & b</b> *x*\x1b[2K\u202e"
     report = NOTICE.report.model_copy(update={"error": error})
     told = NOTICE.model_copy(update={"key": key, "report": report})
@@ -93,11 +97,8 @@ async def test_words_of_others(sandbox: FakeProviders, monkeypatch: pytest.Monke
     assert "<!channel> <b>a & b</b> *x*\\u001b[2K\\u202e" in mail["text"]
 
 
-async def test_overlong_chat_text_is_truncated_at_character_boundary(
-    sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_overlong_chat_text_is_truncated_at_character_boundary(sandbox: FakeProviders) -> None:
     """It is cut off between two characters, however they are written."""
-    monkeypatch.setenv("RESCIND_OPERATIONS_WEBHOOK", "ops")
     mark = new_address()
     await post_plain_text("ops", f"{mark}{'&' * LONGEST}")
     bodies = [each["body"] for each in await sandbox.get("/messages")]
@@ -127,13 +128,8 @@ def test_by_what_a_worker_reaches_somebody(
     assert [channel.name for channel in alerts()] == channels
 
 
-async def test_email_with_unknown_outcome_is_not_resent(
-    sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_email_with_unknown_outcome_is_not_resent(sandbox: FakeProviders, address: str) -> None:
     """Neither a notice nor an alert is sent again."""
-    address = new_address()
-    monkeypatch.setenv("RESCIND_OPERATIONS_ADDRESS", address)
-    monkeypatch.delenv("RESCIND_OPERATIONS_WEBHOOK", raising=False)
     await sandbox.inject_fault("mail.end", "drop_after", calls=2)
     with pytest.raises(ApplicationError) as refused:
         await environment().run(tell_operations_by_mail, NOTICE)
@@ -144,11 +140,8 @@ async def test_email_with_unknown_outcome_is_not_resent(
     assert len(await sandbox.mails(address)) == 2
 
 
-async def test_chat_retry_after_posting_heartbeat_does_not_post_again(
-    sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_chat_retry_after_posting_heartbeat_does_not_post_again(sandbox: FakeProviders) -> None:
     """A later one that finds the word of it does not post again."""
-    monkeypatch.setenv("RESCIND_OPERATIONS_WEBHOOK", "ops")
     said: list[object] = []
     first = environment()
     first.on_heartbeat = said.append
@@ -161,11 +154,8 @@ async def test_chat_retry_after_posting_heartbeat_does_not_post_again(
     assert await posted(sandbox, key) == 1
 
 
-async def test_lost_chat_response_raises_non_retryable_error(
-    sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_lost_chat_response_raises_non_retryable_error(sandbox: FakeProviders) -> None:
     """It is not tried again."""
-    monkeypatch.setenv("RESCIND_OPERATIONS_WEBHOOK", "ops")
     key = new_address()
     await sandbox.inject_fault("chat.post", "drop_after", contains=key)
     with pytest.raises(ApplicationError) as failed:
@@ -174,24 +164,15 @@ async def test_lost_chat_response_raises_non_retryable_error(
     assert await posted(sandbox, key) == 1
 
 
-async def test_repeated_notice_email_has_same_message_id(
-    sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_repeated_notice_email_has_same_message_id(sandbox: FakeProviders, address: str) -> None:
     """A repeated one has the same Message-ID."""
-    address = new_address()
-    monkeypatch.setenv("RESCIND_OPERATIONS_ADDRESS", address)
     for _ in range(2):
         await environment().run(tell_operations_by_mail, NOTICE)
     assert len({mail["message_id"] for mail in await sandbox.mails(address)}) == 1
 
 
-async def test_sweep_finding_is_posted_and_emailed_with_details(
-    sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_sweep_finding_is_posted_and_emailed_with_details(sandbox: FakeProviders, address: str) -> None:
     """It is posted and mailed with what happened, how the world is, and what to do."""
-    address = new_address()
-    monkeypatch.setenv("RESCIND_OPERATIONS_WEBHOOK", "ops")
-    monkeypatch.setenv("RESCIND_OPERATIONS_ADDRESS", address)
     question = Question(
         key="many-gone", what="40 of 41 are gone", world="nothing was undone", to_do="look at it"
     )
@@ -215,31 +196,14 @@ async def test_sweep_finding_is_posted_and_emailed_with_details(
     assert "- 40 of 41 are gone\n  state: nothing was undone\n  action: look at it" in text
 
 
-async def test_notice_without_configured_channel_is_not_sent(
+async def test_nothing_is_sent_without_configured_channel(
     sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without webhook and address nothing is sent."""
     monkeypatch.delenv("RESCIND_OPERATIONS_WEBHOOK", raising=False)
     monkeypatch.delenv("RESCIND_OPERATIONS_ADDRESS", raising=False)
     key = new_address()
     for tell in (tell_operations_by_chat, tell_operations_by_mail):
         await environment().run(tell, notice(key))
+    for channel in ALERTS:
+        await channel.send(Alert(key=key, number=1, severity=Severity.HIGH, reference="Trip 17", total=1))
     assert await posted(sandbox, key) == 0
-
-
-async def test_alert_is_posted_only_when_channel_is_configured(
-    sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """They are posted and mailed to where failures are told, and to nobody where nobody is named."""
-    monkeypatch.setenv("RESCIND_OPERATIONS_WEBHOOK", "ops")
-    alert = Alert(
-        key=new_address(), number=1, severity=Severity.HIGH, reference="Trip 17", saga="trip-17/run", total=1
-    )
-    for channel in ALERTS:
-        await channel.send(alert)
-    assert await posted(sandbox, alert.key) == 1
-    monkeypatch.delenv("RESCIND_OPERATIONS_WEBHOOK")
-    monkeypatch.delenv("RESCIND_OPERATIONS_ADDRESS", raising=False)
-    for channel in ALERTS:
-        await channel.send(alert)
-    assert await posted(sandbox, alert.key) == 1

@@ -1,10 +1,11 @@
 """The demo passes on its own and fails if external state differs after a rollback."""
 
 import os
+import signal
 import subprocess
 import sys
-from collections.abc import Generator, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 import httpx
@@ -17,25 +18,18 @@ from embedded.world import snapshot
 from embedded.world._aws import s3_client
 from tests.docs.pages import text
 from tests.support.containers import none_stays
-from tests.support.forked import ROOT, kill_on_exit, read_until
+from tests.support.forked import kill_on_exit, read_until, start
 from tests.support.stack_fixture import fresh_stack
 
 pytestmark = pytest.mark.timeout(600)
 
 
-@contextmanager
-def demo(directory: Path, *args: str, **settings: str) -> Generator[subprocess.Popen[str]]:
+def demo(directory: Path, *args: str, **settings: str) -> AbstractContextManager[subprocess.Popen[str]]:
     """The demo as a process; killed at the end if it still runs."""
-    process = subprocess.Popen(
-        [sys.executable, "-m", "demo", "--directory", str(directory), *args],
-        cwd=ROOT,
-        env=isolated(os.environ, directory) | {"COLUMNS": "80", "PYTHONUNBUFFERED": "1"} | settings,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
+    variables = isolated(os.environ, directory) | {"COLUMNS": "80", "PYTHONUNBUFFERED": "1"} | settings
+    return kill_on_exit(
+        start([sys.executable, "-m", "demo", "--directory", str(directory), *args], variables)
     )
-    with kill_on_exit(process):
-        yield process
 
 
 @pytest.fixture(autouse=True)
@@ -78,9 +72,12 @@ def test_demo_runs_every_scenario_and_exits_0(tmp_path: Path) -> None:
 def test_demo_reports_injected_leftover_and_exits_3(tmp_path: Path) -> None:
     """A bucket that somebody makes by hand while a run fails is called left behind, and the code is not 0."""
     with fresh_stack(tmp_path) as stack, demo(tmp_path, "--runs", "1") as process:
-        read_until(process, "provision-demo-")
         with only(settings := environment(stack.description)):
-            s3_client(settings["RESCIND_S3_ENDPOINT"]).create_bucket(Bucket="planted-by-hand")
+            s3 = s3_client(settings["RESCIND_S3_ENDPOINT"])
+        read_until(process, "provision-demo-")
+        process.send_signal(signal.SIGSTOP)  # so that it takes its second snapshot after the bucket exists
+        s3.create_bucket(Bucket="planted-by-hand")
+        process.send_signal(signal.SIGCONT)
         output, _ = process.communicate()
         assert process.returncode == 3, output
     assert "\nDIFFERENT " in output
@@ -103,7 +100,7 @@ def test_demo_up_restarts_killed_worker_and_exits_0_on_sigterm(tmp_path: Path) -
         console = (
             next(line for line in output.splitlines() if "Rescind console" in line).split("│")[2].strip()
         )
-        assert "Nothing needs an operator" in httpx.get(console, trust_env=False).text
+        assert "Nothing needs an operator" in httpx.get(console, trust_env=False, timeout=60).text
         for program in ("Rescind console", " worker "):
             pid = next(line for line in output.splitlines() if program in line).split("│")[3]
             assert psutil.Process(int(pid)).environ()["RESCIND_OPERATORS"] == str(policy)

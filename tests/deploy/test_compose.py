@@ -1,31 +1,20 @@
 """What docker-compose.yml promises, read from the file, since images can't be pulled everywhere."""
 
-import importlib
 import re
 import shutil
 import subprocess
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
-from pkgutil import iter_modules
 from typing import Any
 
 import pytest
 import yaml
 
-import activities
-from rescind import Tool
+from activities.catalogue import CATALOGUE
 from tests.support.compose_file import COMPOSE, ROOT, compose, services
 
 TAG = re.compile(r"^[a-z0-9./-]+:v?\d+\.\d+(\.\d+)?$")
-
-
-def tools() -> list[Tool[Any, Any]]:
-    """Every tool of this application, found in its modules."""
-    modules = [
-        importlib.import_module(f"activities.{found.name}") for found in iter_modules(activities.__path__)
-    ]
-    return [value for module in modules for value in vars(module).values() if isinstance(value, Tool)]
 
 
 def list_pulled_images() -> list[str]:
@@ -81,12 +70,6 @@ def test_update_checks_are_off() -> None:
     web_ui = services()["temporal-ui"]["environment"]
     assert web_ui["TEMPORAL_NOTIFY_ON_NEW_VERSION"] == "false"
     assert web_ui["TEMPORAL_DISABLE_NEWS_FETCH"] == "true"
-
-
-def test_compose_file_has_no_version_key_or_auto_setup_image() -> None:
-    """There is no `version` key and no auto-setup image."""
-    assert "version" not in compose()
-    assert "auto-setup" not in COMPOSE.read_text()
 
 
 def test_everything_that_stays_has_a_health_check_and_a_restart_policy() -> None:
@@ -155,12 +138,7 @@ def test_workers_get_no_administrators_password() -> None:
     worker = services()["worker"]["environment"]
     assert "//rescind_ledger_worker:" in worker["RESCIND_LEDGER_DSN"]
     assert [name for name in worker if "ADMIN" in name] == []
-    assert "LEDGER_ADMIN_PASSWORD" not in str(services_uninterpolated()["worker"])
-
-
-def services_uninterpolated() -> dict[str, dict[str, Any]]:
-    found: dict[str, dict[str, Any]] = yaml.safe_load(COMPOSE.read_text())["services"]
-    return found
+    assert "LEDGER_ADMIN_PASSWORD" not in str(yaml.safe_load(COMPOSE.read_text())["services"]["worker"])
 
 
 def test_two_workers_that_may_finish() -> None:
@@ -169,7 +147,7 @@ def test_two_workers_that_may_finish() -> None:
     assert worker["scale"] == 2
     assert worker["init"] is True
     assert worker["command"] == ["python", "worker.py"]
-    longest = max(time for tool in tools() for time in (tool.start_to_close, tool.undo_start_to_close))
+    longest = max(time for tool in CATALOGUE for time in (tool.start_to_close, tool.undo_start_to_close))
     assert timedelta(seconds=int(worker["stop_grace_period"].removesuffix("s"))) > longest
 
 

@@ -176,12 +176,12 @@ def test_provisioning_saga_commits_or_is_undone_when_migration_fails(
         "git", "ls-remote", "--heads", json.loads(variables["RESCIND_GIT_REMOTES"])["app"], cwd=tmp_path
     )
     assert branches.split()[1::2] == ["refs/heads/env/kept", "refs/heads/main"]
-    buckets = httpx.get(variables["RESCIND_S3_ENDPOINT"], trust_env=False).text
+    buckets = httpx.get(variables["RESCIND_S3_ENDPOINT"], trust_env=False, timeout=60).text
     assert re.findall("<Name>(.*?)</Name>", buckets) == ["env-kept"]
     with psycopg.connect(json.loads(variables["RESCIND_DATABASES"])["app"]) as database:
         tables = database.execute("select tablename from pg_tables where schemaname = 'public'").fetchall()
     assert tables == [("kept_settings",)]
-    page = httpx.get(f"{variables['RESCIND_CONSOLE_URL']}/sagas", trust_env=False).text
+    page = httpx.get(f"{variables['RESCIND_CONSOLE_URL']}/sagas", trust_env=False, timeout=60).text
     assert re.findall(r">(provision-\w+)</a>", page) == ["provision-undone", "provision-kept"]
 
 

@@ -1,11 +1,10 @@
 """What the services of docker-compose.yml are told, against what reads it."""
 
-import ast
-
 import pytest
 from temporalio.envconfig import ClientConfigProfile
 
-from activities.settings import Settings, settings
+from activities.settings import settings
+from tests.docs.test_configuration_page import find_variables_in_source
 from tests.support.compose_file import COMPOSE, INTERPOLATED, ROOT, services
 
 
@@ -32,23 +31,6 @@ def test_each_compose_variable_has_one_default() -> None:
     assert {name: values for name, values in defaults.items() if len(values) > 1} == {}
 
 
-def names_in_our_code() -> set[str]:
-    """Names of variables in the settings, or standing alone as a string in what workers and jobs run."""
-    fields = {f"RESCIND_{field.upper()}" for field in Settings.model_fields}
-    folders = ("rescind", "activities", "embedded", "command_line")
-    sources = [source for folder in folders for source in (ROOT / folder).rglob("*.py")] + [
-        ROOT / "worker.py"
-    ]
-    trees = (ast.parse(source.read_text()) for source in sources)
-    strings = {
-        node.value
-        for tree in trees
-        for node in ast.walk(tree)
-        if isinstance(node, ast.Constant) and isinstance(node.value, str)
-    }
-    return fields | strings
-
-
 def test_our_services_get_only_variables_that_are_read() -> None:
     """Each RESCIND_ variable of a service of ours is read by our code, each TEMPORAL_ one by the SDK."""
     given = {
@@ -59,7 +41,7 @@ def test_our_services_get_only_variables_that_are_read() -> None:
     }
     ours = {name for name in given if name.startswith("RESCIND_")}
     assert ours
-    assert ours - names_in_our_code() == set()
+    assert ours - find_variables_in_source() == set()
     temporal = {name: value for name, value in given.items() if name.startswith("TEMPORAL_")}
     profile = ClientConfigProfile.load(disable_file=True, override_env_vars=temporal)
     assert {profile.address, profile.namespace} == set(temporal.values())
@@ -76,13 +58,6 @@ def test_worker_settings_load_and_empty_endpoint_means_aws(monkeypatch: pytest.M
     assert found.s3_endpoint == "http://s3:7070"
     assert set(found.databases) == set(found.git_remotes) == {"app"}
     assert set(found.chat_webhooks) == {"ops"}
-
-
-def test_operations_are_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of a failed saga the workers tell a webhook that they have, and an address by the mail server that they have."""
-    for name, value in services()["worker"]["environment"].items():
-        monkeypatch.setenv(name, value)
-    found = settings()
     assert found.operations_webhook is not None
     assert found.chat_webhooks[found.operations_webhook].get_secret_value().startswith("http://sandbox:")
     assert found.operations_address is not None

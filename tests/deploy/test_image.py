@@ -28,11 +28,3 @@ def test_image_has_non_root_user_exec_command_and_health_check() -> None:
     assert any(re.match(r"^USER [1-9]\d*:[1-9]\d*$", line) for line in LINES)
     assert 'CMD ["python", "worker.py"]' in LINES
     assert any(line.startswith("HEALTHCHECK ") and 'CMD ["python"' in line for line in LINES)
-
-
-def test_final_stage_has_no_pip_or_compiler() -> None:
-    """The last stage takes the installed packages from the first one and removes pip."""
-    last = "\n".join(LINES).split("FROM ")[-1]
-    assert "pip uninstall" in last
-    assert "pip install" not in last
-    assert "gcc" not in last

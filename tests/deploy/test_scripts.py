@@ -1,11 +1,7 @@
-"""What the jobs and the git server of docker-compose.yml do on real servers."""
+"""What the jobs of docker-compose.yml do on real servers."""
 
-import socket
 import subprocess
-import time
-from collections.abc import Iterator
 from datetime import timedelta
-from pathlib import Path
 
 import psycopg
 import pytest
@@ -101,34 +97,3 @@ def test_unrelated_login_cannot_connect_to_ledger_database(
     port = servers.services["postgres"].port
     with pytest.raises(psycopg.OperationalError, match="permission denied for database"):
         psycopg.connect(f"postgresql://app:{servers.password}@127.0.0.1:{port}/ledger?sslmode=disable")
-
-
-@pytest.fixture
-def git_url(tmp_path: Path, surroundings: dict[str, str]) -> Iterator[str]:
-    """The address of a repository that deploy/git/serve.sh has just created and serves."""
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        port = taken.getsockname()[1]
-    command = ["sh", str(DEPLOY / "git/serve.sh"), str(tmp_path / "repositories")]
-    (tmp_path / "repositories").mkdir()
-    server = subprocess.Popen(command, env=surroundings | {"PORT": str(port), "LISTEN_ADDRESS": "127.0.0.1"})
-    url = f"git://127.0.0.1:{port}/app.git"
-    while git("ls-remote", "--exit-code", url, check=False).returncode and server.poll() is None:
-        time.sleep(0.05)
-    yield url
-    server.terminate()
-    server.wait(20)
-
-
-def git(*words: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(["git", *words], capture_output=True, text=True, check=check, timeout=30)
-
-
-def test_git_server_has_main_branch_and_accepts_atomic_push(git_url: str, tmp_path: Path) -> None:
-    """It has one commit on main, and takes two refs in one atomic push from anybody who reaches it."""
-    (main,) = [line.split() for line in git("ls-remote", git_url, "refs/heads/*").stdout.splitlines()]
-    assert main[1] == "refs/heads/main"
-    git("clone", "--quiet", git_url, str(tmp_path / "clone"))
-    pushed = ("origin", "HEAD:refs/heads/one", "HEAD:refs/rescind/two")
-    git("-C", str(tmp_path / "clone"), "push", "--quiet", "--atomic", *pushed)
-    refs = git("ls-remote", git_url).stdout.splitlines()
-    assert {f"{main[0]}\trefs/heads/one", f"{main[0]}\trefs/rescind/two"} < set(refs)

@@ -1,22 +1,21 @@
-"""What Docker is told about a worker."""
+"""When a worker is reported as unhealthy. test_compose_services.py waits for healthy ones."""
 
 import asyncio
 import sys
-from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
 
 import pytest
 from temporalio import workflow
 from temporalio.client import Client
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
+from temporalio.worker import Worker
 
-from rescind_dev.ports import any_free
 from tests.deploy.conftest import DEPLOY
+from tests.docs.errors.sockets import get_refused_address
+from tests.support.forked import run
 
 pytestmark = pytest.mark.release
 
 
-@workflow.defn
+@workflow.defn(sandboxed=False)
 class Wait:
     """A workflow whose completion shows that its worker polls."""
 
@@ -25,32 +24,11 @@ class Wait:
         """Returns at once."""
 
 
-@asynccontextmanager
-async def poller(client: Client, task_queue: str) -> AsyncGenerator[None]:
-    """Run a worker, whose first poll has reached Temporal on entry."""
-    # The sandbox would import this file again, and with it the stand-ins, which it refuses.
-    runner = UnsandboxedWorkflowRunner()
-    async with Worker(client, task_queue=task_queue, workflows=[Wait], workflow_runner=runner):
-        await client.execute_workflow(Wait.run, id=task_queue, task_queue=task_queue)
-        yield
-
-
-async def health(task_queue: str, environment: dict[str, str]) -> tuple[int | None, str]:
+async def health(task_queue: str, environment: dict[str, str]) -> tuple[int, str]:
     """The exit code of the check and what it printed."""
-    command = (sys.executable, str(DEPLOY / "worker_health.py"), task_queue)
-    process = await asyncio.create_subprocess_exec(
-        *command, env=environment, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
-    )
-    output, _ = await process.communicate()
-    return process.returncode, output.decode()
-
-
-async def test_health_check_passes_for_polling_worker(surroundings: dict[str, str]) -> None:
-    client = await Client.connect(surroundings["TEMPORAL_ADDRESS"])
-    async with poller(client, "asked"):
-        code, said = await health("asked", surroundings)
-    assert code == 0, said
-    assert said.startswith("last poll of asked: 20")
+    command = [sys.executable, str(DEPLOY / "worker_health.py"), task_queue]
+    result = await asyncio.to_thread(run, command, environment)
+    return result.code, result.out + result.err
 
 
 async def test_no_worker_on_the_task_queue(surroundings: dict[str, str]) -> None:
@@ -61,7 +39,8 @@ async def test_no_worker_on_the_task_queue(surroundings: dict[str, str]) -> None
 async def test_health_check_ignores_worker_on_another_host(surroundings: dict[str, str]) -> None:
     """Another container's worker does not make this one healthy."""
     client = await Client.connect(surroundings["TEMPORAL_ADDRESS"], identity="1@elsewhere")
-    async with poller(client, "elsewhere"):
+    async with Worker(client, task_queue="elsewhere", workflows=[Wait]):
+        await client.execute_workflow(Wait.run, id="elsewhere", task_queue="elsewhere")
         assert (await health("elsewhere", surroundings))[0] == 1
 
 
@@ -69,7 +48,7 @@ async def test_health_check_fails_without_traceback_if_temporal_is_unreachable(
     surroundings: dict[str, str],
 ) -> None:
     """It is not healthy when Temporal does not answer, and says so without a traceback."""
-    code, said = await health("asked", surroundings | {"TEMPORAL_ADDRESS": f"127.0.0.1:{any_free()}"})
+    code, said = await health("asked", surroundings | {"TEMPORAL_ADDRESS": get_refused_address()})
     assert code == 1
     assert said.startswith("Cannot reach Temporal: ")
     assert "Traceback" not in said

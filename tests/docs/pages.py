@@ -11,7 +11,7 @@ import sys
 from collections import defaultdict
 from pathlib import Path
 
-ROOT = Path(__file__).parents[2]
+from tests.install.environments import ROOT, run_command
 
 
 def text(page: str) -> str:
@@ -55,17 +55,7 @@ def use_recipe(project: Path, module: str, do: str, undo: str) -> None:
 
 def run_python(folder: Path, environment: dict[str, str], *arguments: str) -> str:
     """Run Python in a folder, require exit code 0, and return its output."""
-    process = subprocess.run(
-        [sys.executable, *arguments],
-        cwd=folder,
-        env=environment | {"PYTHONPATH": str(ROOT)},
-        capture_output=True,
-        text=True,
-        timeout=240,
-        check=False,
-    )
-    assert process.returncode == 0, process.stderr
-    return process.stdout
+    return run_command(sys.executable, *arguments, cwd=folder, env=environment | {"PYTHONPATH": str(ROOT)})
 
 
 def run_pytest(folder: Path, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
@@ -74,5 +64,5 @@ def run_pytest(folder: Path, *arguments: str, **variables: str) -> subprocess.Co
     kept["RESCIND_MCP_DIRECTORY"] = os.environ["RESCIND_MCP_DIRECTORY"]  # a temporary folder
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *arguments]
     return subprocess.run(
-        command, cwd=folder, env=kept | variables, capture_output=True, text=True, timeout=240, check=False
+        command, cwd=folder, env=kept | variables, capture_output=True, text=True, check=False
     )

@@ -1,14 +1,15 @@
 """The agent samples run against a scripted model in a project that has only the installed package."""
 
 import os
-import subprocess
 from pathlib import Path
 
 import pytest
 
 from embedded.scripted_model import Http, calls, scripted_model
-from tests.compat.separate_project.test_separate_project import environment_with, wheel
+from tests.compat.separate_project.test_separate_project import environment_with
 from tests.docs.pages import run_python, write_files
+from tests.install.conftest import wheel
+from tests.install.environments import run_command
 from tests.rescind.agents.scenarios import report_outcome
 
 __all__ = ["wheel"]
@@ -63,20 +64,10 @@ def test_agent_sample_commits_on_success_and_rolls_back_on_failure(
             calls(("hotel-reserve_room", {"hotel": "Ritz", "room": 102})),
             Http(400),
         ]
-        process = subprocess.run(
-            [str(python), "run.py", framework],
-            cwd=project,
-            env={"PATH": os.environ["PATH"]} | stack_environment | model.environment(),
-            capture_output=True,
-            text=True,
-            timeout=600,
-            check=False,
-        )
-    assert process.returncode == 0, process.stderr
-    printed = [
-        line for line in process.stdout.splitlines() if not line.startswith("\x1b")
-    ]  # not SDK Core's log
-    assert printed == ["Room 101 is yours.", "SagaUndone", "SagaUndone", "[(101,)]"], process.stderr
+        environment = {"PATH": os.environ["PATH"]} | stack_environment | model.environment()
+        output = run_command(python, "run.py", framework, cwd=project, env=environment)
+    printed = [line for line in output.splitlines() if not line.startswith("\x1b")]  # not SDK Core's log
+    assert printed == ["Room 101 is yours.", "SagaUndone", "SagaUndone", "[(101,)]"]
     assert model.heard() == ['{"room":102}']
 
 

@@ -19,13 +19,16 @@ def read_documented_settings() -> set[str]:
     return set(re.findall(r"`([\w.]+)`", " ".join(cells)))
 
 
-def test_documented_rescind_variables_match_source() -> None:
-    """No variable is missing, and none is listed that the source no longer has."""
+def find_variables_in_source() -> set[str]:
     paths = [*ROOT.glob("*.py"), *(path for package in PACKAGES for path in (ROOT / package).rglob("*.py"))]
     source = "\n".join(path.read_text(encoding="utf-8") for path in paths)
     variables = set(re.findall(r"\bRESCIND_[A-Z0-9_]+", source))
-    variables |= {f"RESCIND_{field.upper()}" for field in Settings.model_fields}
-    assert {name for name in read_documented_settings() if name.startswith("RESCIND_")} == variables
+    return variables | {f"RESCIND_{field.upper()}" for field in Settings.model_fields}
+
+
+def test_documented_rescind_variables_match_source() -> None:
+    documented = {name for name in read_documented_settings() if name.startswith("RESCIND_")}
+    assert documented == find_variables_in_source()
 
 
 def test_documented_plugin_options_match_source() -> None:

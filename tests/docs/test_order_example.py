@@ -41,9 +41,9 @@ class PaymentsApi(BaseHTTPRequestHandler):
                 body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
                 if body["item"] == "late" and not shop.payments.find(key=key):
                     if key in IN_PROGRESS:
-                        return self.reply(409, "a request with this key is in progress")
+                        self.reply(409, "a request with this key is in progress")
+                        return shop.payments.create(**body, key=key)  # only now does the first request end
                     IN_PROGRESS.add(key)
-                    threading.Timer(3, lambda: shop.payments.create(**body, key=key)).start()
                     return self.reply(502, "bad gateway")
                 self.reply(201, {"id": shop.payments.create(**body, key=key)})
             else:

@@ -6,7 +6,7 @@ import os
 import re
 import signal
 import subprocess
-import time
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -19,7 +19,9 @@ from rescind.recovery import SWEEP_ID
 from rescind_dev.found import NAMED_BY, here
 from tests.docs.pages import text
 from tests.install.environments import build_wheel
+from tests.support.forked import kill_on_exit
 from tests.support.minimum_versions import read_minimum_versions
+from tests.support.postgres_cluster import wait_until
 
 PAGE = "docs/quick-start.md"
 ENVIRONMENT = {name: value for name, value in os.environ.items() if name not in (*NAMED_BY, "PYTHONPATH")} | {
@@ -46,13 +48,6 @@ def is_shown(shown: str, output: str) -> bool:
     return re.fullmatch(pattern, normalize(output)) is not None
 
 
-def wait_until(condition: Callable[[], object], explain: Callable[[], str] = str) -> None:
-    limit = time.monotonic() + 150
-    while not condition():
-        assert time.monotonic() < limit, explain()
-        time.sleep(0.1)
-
-
 class Terminal:
     """A running command, with the virtual environment activated."""
 
@@ -68,14 +63,14 @@ class Terminal:
                 stdout=out,
                 stderr=out,
             )
-        cleanup.callback(self.process.wait)
-        cleanup.callback(self.process.kill)
+        cleanup.callback(lambda: sys.stdout.write(f"$ {command}\n{self.read()}"))  # shown on a failure
+        cleanup.enter_context(kill_on_exit(self.process))
 
     def read(self) -> str:
         return re.sub(r"(?m)^(\[notice\]|WARNING: Location).*", "", self.log.read_text())  # pip's remarks
 
     def wait_for(self, expected: str) -> None:
-        wait_until(lambda: expected in self.read() or self.process.poll() is not None, self.read)
+        wait_until(lambda: expected in self.read() or self.process.poll() is not None, 150)
         assert expected in self.read()
 
 
@@ -121,7 +116,7 @@ class Reader:
     def wait_for_sweeper(self) -> None:
         """Trigger the schedule, which saves waiting for the full minute."""
         self.call_temporal(lambda client: client.get_schedule_handle(SWEEP_ID).trigger())
-        wait_until(lambda: re.search("order-20.*reserve#1 is undone", self.worker.read()), self.worker.read)
+        wait_until(lambda: re.search("order-20.*reserve#1 is undone", self.worker.read()), 150)
         self.wait_for_output("rescind show order-20", "undone: all")
 
     def wait_for_output(self, command: str, expected: str) -> None:
@@ -130,7 +125,7 @@ class Reader:
             terminal.process.wait(60)
             return expected in terminal.read()
 
-        wait_until(is_printed)
+        wait_until(is_printed, 150)
 
     def resolve_in_console(self) -> None:
         (url,) = re.findall(r"Console +(\S+)", self.servers["rescind dev"].read())

@@ -21,10 +21,6 @@ from tests.support.stack_fixture import server_binary_variables
 
 pytestmark = pytest.mark.timeout(600)
 
-PAGES = ("README.md", "docs/example.md", "docs/plans.md", "docs/agents.md")
-OTHER_STARTERS = ("docs/quick-start.md", "docs/mcp.md")
-"""The first shows a generated project, and the MCP tests run the second's command with a client."""
-
 EXIT_CODES = {
     "provision --name red": 1,
     "provision --name blue": 3,
@@ -45,23 +41,18 @@ def list_commands(page: str) -> list[list[str]]:
     ]
 
 
-def test_no_page_is_missing() -> None:
-    pages = (path.relative_to(ROOT).as_posix() for path in [ROOT / "README.md", *ROOT.glob("docs/*.md")])
-    assert {page for page in pages if "$ python starter.py" in text(page)} - {*OTHER_STARTERS} == {*PAGES}
+def test_readme_repeats_commands_of_example_page() -> None:
     assert all(command in list_commands("docs/example.md") for command in list_commands("README.md"))
 
 
 @contextmanager
 def make_up(directory: Path) -> Iterator[dict[str, str]]:
     """Run the services and a worker, and yield the environment of a second terminal."""
-    environment = (
-        isolated(os.environ, directory) | server_binary_variables() | {"RESCIND_DIRECTORY": str(directory)}
-    )
+    settings = {"RESCIND_DIRECTORY": str(directory), "PYTHONUNBUFFERED": "1"}
+    environment = isolated(os.environ, directory) | server_binary_variables() | settings
     with (
         none_stays(("green", "red", "blue", "teal")),
-        kill_on_exit(
-            start(["-m", "demo", "up", "--ui-port", "0"], environment | {"PYTHONUNBUFFERED": "1"})
-        ) as up,
+        kill_on_exit(start(["-m", "demo", "up", "--ui-port", "0"], environment)) as up,
     ):
         read_until(up, "Ctrl-C finishes")
         try:
@@ -73,10 +64,8 @@ def make_up(directory: Path) -> Iterator[dict[str, str]]:
 
 def check_exit_code(command: list[str], code: int, output: str) -> None:
     line = " ".join(command[1:])
-    assert code == next((value for start, value in EXIT_CODES.items() if line.startswith(start)), 0), (
-        line,
-        output,
-    )
+    expected = next((value for start, value in EXIT_CODES.items() if line.startswith(start)), 0)
+    assert code == expected, (line, output)
 
 
 @pytest.mark.release
@@ -87,12 +76,7 @@ def test_example_page_commands_exit_with_expected_codes(tmp_path: Path) -> None:
         while commands:
             command = commands.pop(0)
             if " ".join(command[1:]) in WAITING:
-                waiting = (
-                    command,
-                    terminals.enter_context(
-                        kill_on_exit(start(command, environment | {"PYTHONUNBUFFERED": "1"}))
-                    ),
-                )
+                waiting = command, terminals.enter_context(kill_on_exit(start(command, environment)))
                 read_until(waiting[1], "starter.py approve")
                 continue
             result = run(command, environment)

@@ -5,7 +5,7 @@ import platform
 import signal
 import socket
 import sys
-import time
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -13,6 +13,8 @@ import pytest
 from embedded.demo_image import IMAGE, connected, find_busybox, unfit
 from embedded.engine import choose_provider, sockets
 from embedded.world._docker import read_containers
+from tests.docs.errors.sockets import get_refused_address
+from tests.support.postgres_cluster import wait_until
 
 ENGINES = sockets(os.environ)
 needs_engine = pytest.mark.skipif(not ENGINES, reason="no Docker engine has a socket here")
@@ -20,24 +22,23 @@ needs_engine = pytest.mark.skipif(not ENGINES, reason="no Docker engine has a so
 
 def test_no_engine_on_a_socket(tmp_path: Path) -> None:
     """ECS is used; DOCKER_HOST and contexts are not looked at."""
-    settings = {"HOME": str(tmp_path), "DOCKER_HOST": "tcp://127.0.0.1:1", "DOCKER_CONTEXT": "real"}
+    settings = {
+        "HOME": str(tmp_path),
+        "DOCKER_HOST": f"tcp://{get_refused_address()}",
+        "DOCKER_CONTEXT": "real",
+    }
     found = choose_provider(settings, system=tmp_path / "docker.sock")
     assert (found.name, found.why) == ("ecs", "no local Docker socket found")
 
 
 def test_unresponsive_docker_socket_falls_back_to_ecs_with_reason(tmp_path: Path) -> None:
     """ECS is used, and the reason names the socket; one in the user's runtime folder is found."""
-    folder = Path("/tmp") / f"r{os.getpid()}"  # the path of a socket has to be short
-    folder.mkdir()
-    try:
-        with socket.socket(socket.AF_UNIX) as listener:
-            listener.bind(str(folder / "docker.sock"))
-            found = choose_provider({"XDG_RUNTIME_DIR": str(folder)}, system=tmp_path / "docker.sock")
-        assert found.name == "ecs"
-        assert found.why.startswith(f"{folder}/docker.sock: ")
-    finally:
-        (folder / "docker.sock").unlink()
-        folder.rmdir()
+    # The path of a socket has to be short.
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder, socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(f"{folder}/docker.sock")
+        found = choose_provider({"XDG_RUNTIME_DIR": folder}, system=tmp_path / "docker.sock")
+    assert found.name == "ecs"
+    assert found.why.startswith(f"{folder}/docker.sock: ")
 
 
 def test_programs_that_do_not_fit(tmp_path: Path) -> None:
@@ -63,11 +64,7 @@ def test_demo_image_runs_becomes_healthy_and_stops_on_sigterm() -> None:
             f"{IMAGE}:2", detach=True, name=name, network_mode="none", labels={"rescind.key": "k"}
         )
         try:
-            limit = time.monotonic() + 120
-            while made.attrs["State"].get("Health", {}).get("Status") != "healthy":
-                assert time.monotonic() < limit, made.attrs["State"]
-                time.sleep(0.2)
-                made.reload()
+            wait_until(lambda: client.containers.get(name).health == "healthy", 120)
             seen = read_containers({"RESCIND_DOCKER_SOCKET": str(found.socket)})[name]
             assert (seen.image, seen.state) == (f"{IMAGE}:2", "running")
             assert seen.labels == {"rescind.demo": "2", "rescind.key": "k"}

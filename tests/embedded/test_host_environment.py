@@ -5,7 +5,6 @@ import shutil
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
@@ -18,6 +17,7 @@ from embedded import Stack, StandInError, environment
 from rescind_dev.ports import choose, is_free
 from rescind_dev.postgres import remove_stale_lock
 from tests.embedded.up import up
+from tests.support.postgres_cluster import wait_until
 from tests.support.stack_fixture import server_binary_variables
 
 
@@ -98,8 +98,7 @@ def test_postmaster_file_of_zombie_process_is_removed(tmp_path: Path) -> None:
     with subprocess.Popen(["sleep", "60"]) as killed:
         lock.write_text(f"{killed.pid}\n/somewhere\n")
         killed.kill()
-        while psutil.Process(killed.pid).status() != psutil.STATUS_ZOMBIE:
-            time.sleep(0.01)
+        wait_until(lambda: psutil.Process(killed.pid).status() == psutil.STATUS_ZOMBIE)
         remove_stale_lock(tmp_path)
     assert not lock.exists()
 

@@ -3,18 +3,21 @@
 import json
 import os
 import socket
-import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
 from embedded import NotLoopbackError, environment, require_loopback, require_stand_ins
 from embedded.environment import ADDRESSES
+from tests.docs.errors.sockets import listening
 from tests.embedded.up import ROOT, up
+from tests.install.environments import run_command
 from tests.support.stack_fixture import server_binary_variables
 
 # What an unsuspecting client does: no endpoint, no address, only what the environment says.
@@ -34,7 +37,7 @@ quick = Config(connect_timeout=20, read_timeout=20, retries={"total_max_attempts
 attempt(lambda: boto3.client("s3", config=quick).list_buckets())
 attempt(lambda: boto3.client("ecs", config=quick).list_clusters())
 attempt(lambda: docker.from_env(timeout=20).ping())
-attempt(lambda: httpx.get(os.environ.get("RESCIND_S3_ENDPOINT", "http://127.0.0.1:9/"), timeout=20))
+attempt(lambda: httpx.get(os.environ.get("RESCIND_S3_ENDPOINT") or os.environ["HTTP_PROXY"], timeout=20))
 remote = json.loads(os.environ.get("RESCIND_GIT_REMOTES", '{"app": "/nowhere/app.git"}'))["app"]
 subprocess.run(["git", "ls-remote", remote], timeout=20)
 attempt(lambda: psycopg.connect(os.environ.get("RESCIND_LEDGER_ADMIN_DSN", ""), connect_timeout=20).close())
@@ -43,39 +46,24 @@ print("profile", profile.address, profile.api_key, bool(profile.tls))
 """
 
 
-class Canary:
-    """A server on loopback that stands for everything real; it counts who comes."""
+class Canary(NamedTuple):
+    """A server on loopback that stands for everything real, and the first bytes from each of its clients."""
 
-    def __init__(self) -> None:
-        self.listener = socket.create_server(("127.0.0.1", 0))
-        self.port: int = self.listener.getsockname()[1]
-        self.heard: list[bytes] = []
-        self.thread = threading.Thread(target=self.listen, daemon=True)
-        self.thread.start()
-
-    def listen(self) -> None:
-        """Notes the first bytes of each visitor and hangs up."""
-        while True:
-            try:
-                visitor, _ = self.listener.accept()
-            except OSError:
-                return
-            with visitor:
-                visitor.settimeout(20)
-                try:
-                    self.heard.append(visitor.recv(200))
-                except OSError:
-                    self.heard.append(b"")
+    port: int
+    heard: list[bytes]
 
 
 @pytest.fixture
 def canary() -> Iterator[Canary]:
-    """One for each test."""
-    made = Canary()
-    yield made
-    made.listener.shutdown(socket.SHUT_RDWR)
-    made.listener.close()
-    made.thread.join()
+    heard: list[bytes] = []
+
+    def record(connection: socket.socket, _stopped: threading.Event) -> None:
+        heard.append(b"")
+        with suppress(OSError):
+            heard[-1] = connection.recv(200)
+
+    with listening(record) as port:
+        yield Canary(port, heard)
 
 
 def hostile_home(home: Path, port: int) -> None:
@@ -150,16 +138,7 @@ def hostile_environment(home: Path, port: int) -> dict[str, str]:
 
 def run_client(settings: dict[str, str]) -> str:
     """What the unsuspecting client prints under these settings."""
-    done = subprocess.run(
-        [sys.executable, "-c", CLIENT],
-        env=settings,
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        timeout=240,
-        check=True,
-    )
-    return done.stdout + done.stderr
+    return run_command(sys.executable, "-c", CLIENT, cwd=ROOT, env=settings)
 
 
 def test_isolated_stack_never_contacts_user_configured_endpoints(tmp_path: Path, canary: Canary) -> None:
@@ -169,20 +148,13 @@ def test_isolated_stack_never_contacts_user_configured_endpoints(tmp_path: Path,
     settings = hostile_environment(home, canary.port)
     with up(tmp_path / "data", environment=settings | server_binary_variables()) as started:
         found = started.ready()
-        listed = subprocess.run(
-            [sys.executable, "-m", "embedded", "world", "--directory", str(tmp_path / "data")],
-            env=settings,
-            cwd=ROOT,
-            capture_output=True,
-            text=True,
-            check=False,
-        )
+        command = (sys.executable, "-m", "embedded", "world", "--directory", tmp_path / "data")
+        listed = run_command(*command, cwd=ROOT, env=settings)
         ours = environment(found, settings)
         said = run_client(ours)
-    assert listed.returncode == 0, listed.stderr
     assert ours["RESCIND_STRIPE_API_KEY"] == "sk_test_stand_in"
     assert not {name for name in ours if name.startswith(("STRIPE_", "SMTP_"))}
-    assert "refs/heads/main" in listed.stdout
+    assert "refs/heads/main" in listed
     assert f"profile {found.services['temporal'].address} None False" in said
     assert "refs/heads/main" in said
     assert canary.heard == []

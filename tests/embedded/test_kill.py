@@ -49,7 +49,7 @@ async def leave_something(settings: dict[str, str]) -> None:
     repository = Path(json.loads(settings["RESCIND_GIT_REMOTES"])["app"])
     git(repository, settings, "branch", "kept", "main")
     hook = json.loads(settings["RESCIND_CHAT_WEBHOOKS"])["ops"]
-    async with httpx.AsyncClient(trust_env=False) as browser:
+    async with httpx.AsyncClient(trust_env=False, timeout=60) as browser:
         assert (await browser.post(hook, json={"text": "kept"})).text == "ok"
         booking = {"json": {"flight": "LH123", "passenger": "Ada"}, "headers": {"Idempotency-Key": "kept"}}
         (await browser.post(f"{settings['RESCIND_FLIGHTS_URL']}/bookings", **booking)).raise_for_status()
@@ -70,7 +70,7 @@ async def still_there(settings: dict[str, str]) -> World:
     client = await Client.connect(settings["TEMPORAL_ADDRESS"])
     history = await client.get_workflow_handle("waiting").fetch_history()
     assert len(history.events) >= 2
-    async with httpx.AsyncClient(trust_env=False) as browser:
+    async with httpx.AsyncClient(trust_env=False, timeout=60) as browser:
         (await browser.get(f"{settings['RESCIND_FLIGHTS_URL']}/bookings/by-key/kept")).raise_for_status()
     # Others use the machine's Docker engine meanwhile.
     return snapshot({name: each for name, each in settings.items() if name != SOCKET_VARIABLE})

@@ -4,7 +4,6 @@ import json
 import signal
 import socket
 import threading
-import time
 from pathlib import Path
 
 import httpx
@@ -16,6 +15,7 @@ from embedded import AlreadyRunningError, Description, Stack, StandInError, Stan
 from embedded.state import recorded
 from rescind_dev.ports import LOOPBACK, answers, choose, is_free
 from tests.embedded.up import processes_of, up, wait_until_gone
+from tests.support.postgres_cluster import wait_until
 
 
 async def test_every_server_in_stack_environment_responds(
@@ -24,7 +24,7 @@ async def test_every_server_in_stack_environment_responds(
     """Each address of the environment is a server that works."""
     client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"], namespace="default")
     assert await client.service_client.check_health()
-    async with httpx.AsyncClient(trust_env=False, follow_redirects=True) as browser:
+    async with httpx.AsyncClient(trust_env=False, timeout=60, follow_redirects=True) as browser:
         page = await browser.get(stack.web_ui)
         behind = await browser.get(f"{stack.web_ui}/api/v1/namespaces/default")
     assert "<!doctype html>" in page.text
@@ -46,7 +46,10 @@ def test_history_is_kept_for_a_month(stack: Description) -> None:
     """The namespace's retention is 30 days, not the dev server's one day."""
     ports = json.loads((stack.directory / "ports.json").read_text())
     url = f"http://127.0.0.1:{ports['temporal-http']}/api/v1/namespaces/default"
-    assert httpx.get(url, trust_env=False).json()["config"]["workflowExecutionRetentionTtl"] == "2592000s"
+    assert (
+        httpx.get(url, trust_env=False, timeout=60).json()["config"]["workflowExecutionRetentionTtl"]
+        == "2592000s"
+    )
 
 
 def test_secrets_are_readable_by_their_owner_only(stack: Description) -> None:
@@ -88,9 +91,7 @@ def test_stopped_by_a_signal(tmp_path: Path, number: signal.Signals) -> None:
 def test_stopped_while_it_starts(tmp_path: Path) -> None:
     """SIGTERM before anything is ready ends it cleanly, and the next start works on the same folder."""
     with up(tmp_path / "data") as started:
-        while not (tmp_path / "data" / "log").exists():
-            assert started.process.poll() is None
-            time.sleep(0.01)
+        wait_until((tmp_path / "data" / "log").exists)
         assert started.end(signal.SIGTERM) == 0
     with up(tmp_path / "data") as again:
         again.ready()
@@ -117,8 +118,7 @@ def test_server_is_restarted_if_its_port_is_taken_during_startup(
     log = tmp_path / "log" / "temporal.log"
 
     def release(holder: socket.socket) -> None:
-        while not (log.exists() and "address already in use" in log.read_text()):
-            time.sleep(0.01)
+        wait_until(lambda: log.exists() and "address already in use" in log.read_text())
         holder.close()
 
     def taken(*arguments) -> dict[str, int]:

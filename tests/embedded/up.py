@@ -4,7 +4,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -12,6 +11,7 @@ from pathlib import Path
 import psutil
 
 from embedded import Description, running
+from tests.support.postgres_cluster import wait_until
 
 ROOT = Path(__file__).parents[2]
 LIMIT = 90.0  # seconds
@@ -42,13 +42,9 @@ class Up:
 
     def ready(self) -> Description:
         """Waits until all stand-ins run."""
-        limit = time.monotonic() + LIMIT
-        while time.monotonic() < limit:
-            assert self.process.poll() is None, self.said()
-            if found := running(self.directory):
-                return found
-            time.sleep(0.1)
-        raise AssertionError(self.said())
+        wait_until(lambda: running(self.directory) or self.process.poll() is not None, LIMIT)
+        assert self.process.poll() is None, self.said()
+        return running(self.directory)
 
     def end(self, number: signal.Signals) -> int:
         """Sends the signal and returns the exit code."""
@@ -90,8 +86,4 @@ def processes_of(found: Description) -> list[psutil.Process]:
 
 
 def wait_until_gone(found: Description) -> None:
-    """Returns when nothing of these stand-ins runs any more; fails after 30 seconds."""
-    limit = time.monotonic() + 30
-    while left := processes_of(found):
-        assert time.monotonic() < limit, left
-        time.sleep(0.05)
+    wait_until(lambda: not processes_of(found))

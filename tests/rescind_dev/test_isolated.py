@@ -1,16 +1,15 @@
 """Local mode removes the addresses and credentials of real systems, and keeps every other setting."""
 
-import re
 from pathlib import Path
 
 import pytest
 
-from activities.settings import Settings
 from demo.scenario import DemoContext
 from embedded import Description, addresses, environment
 from rescind.cli import ExitCode, Stopped
 from rescind_dev.isolated import isolated
-from tests.support.forked import ROOT, run
+from tests.docs.test_configuration_page import find_variables_in_source
+from tests.support.forked import run
 
 KEPT = """
     AWS_SHOWN_WITHIN CODEC CONDA_MIRROR CONSOLE_CLIENT_SECRET CONSOLE_SESSION_KEY DIRECTORY ENCRYPT HTTP_SECONDS KEYS
@@ -24,15 +23,11 @@ REMOVED = """
     STRIPE_API_KEY TEMPORAL_ADDRESS TEST_LEDGER_DSN TEST_TEMPORAL_ADDRESS WEBHOOKS WEB_UI_URL
 """
 SETTINGS, CONNECTIONS = ({f"RESCIND_{name}" for name in names.split()} for names in (KEPT, REMOVED))
-PACKAGES = ("rescind", "rescind_dev", "activities", "workflows", "command_line", "embedded", "demo", "deploy")
 
 
 def test_every_variable_in_the_source_is_classified() -> None:
     """Add a new variable to KEPT or REMOVED. The next test checks that `isolated` agrees."""
-    paths = [*ROOT.glob("*.py"), *(path for package in PACKAGES for path in (ROOT / package).rglob("*.py"))]
-    variables = {name for path in paths for name in re.findall(r"\bRESCIND_\w+", path.read_text("utf-8"))}
-    variables |= {f"RESCIND_{field.upper()}" for field in Settings.model_fields}
-    assert variables == SETTINGS | CONNECTIONS
+    assert find_variables_in_source() == SETTINGS | CONNECTIONS
 
 
 @pytest.mark.parametrize("spell", [str.upper, str.lower])  # the tools read either spelling

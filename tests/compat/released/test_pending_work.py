@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import uuid
 from pathlib import Path
 
 import psycopg
@@ -24,6 +25,7 @@ from tests.compat.released.workers import (
 from tests.rescind.ledger.conftest import server
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.namespaces import new_namespace
+from tests.rescind.sagas import until
 
 __all__ = ["server"]
 
@@ -36,6 +38,19 @@ FAILS_VALIDATION = [
 ]
 MANY_ITEMS = [f"item-{number}" for number in range(31)]
 """One more than an approval request lists, so that "and 1 more" is part of its digest."""
+
+
+@pytest.fixture
+async def client(stack_environment: dict[str, str]) -> Client:
+    address = stack_environment["TEMPORAL_ADDRESS"]
+    return await Client.connect(address, namespace=await new_namespace(address, "upgrade"))
+
+
+@pytest.fixture
+def environment(client: Client, server: Server, stack_environment: dict[str, str]) -> dict[str, str]:
+    return create_environment(
+        server, uuid.uuid4().hex, stack_environment["TEMPORAL_ADDRESS"], client.namespace
+    )
 
 
 def saga_id(handle: Handle) -> str:
@@ -80,13 +95,9 @@ async def decide_and_finish(handle: Handle, update: str, **fields: str) -> None:
 
 @pytest.mark.parametrize("release", LEDGER_VERSIONS)
 async def test_pending_work_survives_an_upgrade(
-    release: str, server: Server, stack_environment: dict[str, str], tmp_path: Path
+    release: str, client: Client, environment: dict[str, str], tmp_path: Path
 ) -> None:
     """A step, replans, and a full and a partial undo are approved by their old digests; a stuck undo is retried."""
-    address = stack_environment["TEMPORAL_ADDRESS"]
-    client = await Client.connect(address, namespace=await new_namespace(address, "upgrade"))
-    environment = create_environment(server, f"pending_work_{release}", address, client.namespace)
-
     async with run_worker("warehouse.py", QUEUE, environment, FOLDER / f"rescind-{release}.zip", tmp_path):
         large = await start_saga(client, "large", *MANY_ITEMS)
         replan = await start_plan(client, FAILS_IN_ACTIVITY, "replanned")
@@ -137,3 +148,26 @@ async def test_pending_work_survives_an_upgrade(
 
 def list_items(folder: Path) -> set[str]:
     return {path.name for path in folder.iterdir() if not path.suffix}
+
+
+async def test_workflow_only_worker_completes_pending_step_and_undo(client, environment, tmp_path):
+    """A worker without activities no longer polls its task queue, but still runs what 0.2.0 scheduled there."""
+
+    async def are_pending():
+        runs = [(await handle.describe()).raw_description for handle in (saga, undo)]
+        pending = [item for run in runs for item in run.pending_activities]
+        return sum(item.HasField("next_attempt_schedule_time") for item in pending) == 2
+
+    async with run_worker("workflow_only.py", QUEUE, environment, FOLDER / "rescind-0.2.0.zip", tmp_path):
+        committed = await start_saga(client, "committed", "old")
+        await committed.result()
+        (tmp_path / "paused").touch()
+        saga, undo = await start_saga(client, "pending", "a", "b"), await request_undo(client, committed)
+        await until(are_pending)
+    (tmp_path / "paused").unlink()
+
+    async with run_worker("workflow_only.py", QUEUE, environment, ROOT, tmp_path):
+        await saga.result()
+        await undo.execute_update("approve", {"who": "ben", "digest": await wait_for_approval_request(undo)})
+        await undo.result()
+    assert {path.name for path in tmp_path.iterdir()} == {"a", "b", "old.removed"}

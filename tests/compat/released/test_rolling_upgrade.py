@@ -70,7 +70,6 @@ class Depot:
         handle = await self.client.start_workflow("Deliver", options, id=name, task_queue=QUEUE)
 
         async def is_waiting() -> bool:
-            await asyncio.sleep(0.3)
             events = (await handle.fetch_history()).events
             failures = [event.workflow_task_failed_event_attributes.failure.message for event in events]
             assert not any(failures), failures

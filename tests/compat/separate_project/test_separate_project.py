@@ -19,8 +19,10 @@ from google.protobuf.json_format import MessageToDict
 from pydantic import JsonValue
 from temporalio.client import Client
 
-from rescind._core.ledger._install import install
-from tests.install.environments import build_wheel
+from tests.install.conftest import wheel
+from tests.install.environments import run_command
+
+__all__ = ["wheel"]
 
 pytestmark = pytest.mark.ci
 
@@ -32,34 +34,17 @@ ENCRYPTED = "YmluYXJ5L2VuY3J5cHRlZA=="
 
 
 @pytest.fixture(scope="session")
-def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The wheel, built from this checkout."""
-    return build_wheel(tmp_path_factory.mktemp("wheel"))
-
-
-@pytest.fixture(scope="session")
 def told(
-    wheel: Path, stack_environment: dict[str, str], tmp_path_factory: pytest.TempPathFactory
+    wheel: Path, stack_environment: dict[str, str], ledger_dsn: str, tmp_path_factory: pytest.TempPathFactory
 ) -> dict[str, Any]:
     """What the shop says after it has run in an environment of its own, with the wheel."""
     folder = tmp_path_factory.mktemp("shop")
     python = environment_with(wheel, folder / "venv")
     shutil.copytree(HERE / "shop", folder / "shop", ignore=shutil.ignore_patterns("__pycache__"))
     (folder / "shelf").mkdir()
-    install(stack_environment["RESCIND_LEDGER_ADMIN_DSN"], workers=["rescind_ledger_worker"])
-    address, ledger = stack_environment["TEMPORAL_ADDRESS"], stack_environment["RESCIND_LEDGER_DSN"]
-    done = subprocess.run(
-        [str(python), "-m", "shop.run", address, ledger, str(OLD_HISTORY)],
-        cwd=folder,
-        env={"PATH": os.environ["PATH"], "SHOP_SHELF": str(folder / "shelf")},
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=300,
-    )
-    assert done.returncode == 0, done.stderr
-    said: dict[str, Any] = json.loads(done.stdout)
-    return said | {"venv": str(folder / "venv")}
+    command = (python, "-m", "shop.run", stack_environment["TEMPORAL_ADDRESS"], ledger_dsn, OLD_HISTORY)
+    environment = {"PATH": os.environ["PATH"], "SHOP_SHELF": str(folder / "shelf")}
+    return json.loads(run_command(*command, cwd=folder, env=environment)) | {"venv": str(folder / "venv")}
 
 
 def environment_with(wheel: Path, folder: Path) -> Path:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import atexit
+import functools
 import socket
 import threading
 from collections.abc import Callable, Generator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 HANG = b"\x00hang"
 """A response that makes the server stay silent until the test ends."""
@@ -111,3 +113,11 @@ def backlogged_port() -> Generator[int]:
         finally:
             for client in waiting:
                 client.close()
+
+
+@functools.cache
+def get_refused_address() -> str:
+    """Return a `HOST:PORT` that refuses connections, and that this process reserves until it exits."""
+    reservation = ExitStack()
+    atexit.register(reservation.close)
+    return f"127.0.0.1:{reservation.enter_context(refusing_port())}"

@@ -81,18 +81,6 @@ async def test_cancellation_charges_fee_once_and_leaves_tombstone(ask: ProviderC
 
 
 @pytest.mark.parametrize("system", WISHES)
-async def test_booking_with_previously_cancelled_key_returns_410(ask: ProviderClients, system: str) -> None:
-    """The booking that comes too late is refused with 410."""
-    path, wish = WISHES[system]
-    key = generate_id()
-    for _ in range(2):
-        assert (await ask.http.delete(f"{path}/by-key/{key}")).json() == {"status": "never", "fee": 0}
-    late = await ask.http.post(path, json=wish("Ada"), headers={"Idempotency-Key": key})
-    assert (late.status_code, late.json()["detail"]["code"]) == (410, "cancelled_key")
-    assert (await ask.http.get(f"{path}/by-key/{key}")).status_code == 404
-
-
-@pytest.mark.parametrize("system", WISHES)
 async def test_booking_and_cancelling_one_key_at_once(ask: ProviderClients, system: str) -> None:
     """Whichever comes first, nothing stands in the end."""
     path, wish = WISHES[system]

@@ -29,7 +29,7 @@ def settings(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Settings]:
         made.pop(SOCKET_VARIABLE, None)  # others use the machine's Docker engine meanwhile
         statement(made, "create table orders (id int primary key, note text default 'none')")
         statement(made, "insert into orders values (1), (2)")
-        s3, ecs = clients(made)
+        s3, ecs = connect(made, "s3"), connect(made, "ecs")
         s3.create_bucket(Bucket="there")
         s3.put_object(Bucket="there", Key="file", Body=b"before")
         ecs.create_cluster(clusterName="there")
@@ -42,10 +42,9 @@ def statement(settings: Settings, words: str) -> None:
         connection.execute(words.encode())
 
 
-def clients(settings: Settings) -> tuple[Any, Any]:
-    """S3 and ECS."""
+def connect(settings: Settings, service: str) -> Any:
     with only(settings):
-        return boto3.client("s3"), boto3.client("ecs")
+        return boto3.client(service)
 
 
 def ref(settings: Settings, words: str) -> None:
@@ -66,19 +65,8 @@ def refs(plant: str, remove: str) -> tuple[Change, Change]:
     return partial(ref, words=plant), partial(ref, words=remove)
 
 
-def call(settings: Settings, client: int, name: str, what: dict[str, Any]) -> None:
-    """Calls S3 (0) or ECS (1)."""
-    getattr(clients(settings)[client], name)(**what)
-
-
-def s3(plant: str, remove: str, *, then: dict[str, Any], **what: Any) -> tuple[Change, Change]:
-    """A leftover in S3 and its removal."""
-    return partial(call, client=0, name=plant, what=what), partial(call, client=0, name=remove, what=then)
-
-
-def ecs(plant: str, remove: str, *, then: dict[str, Any], **what: Any) -> tuple[Change, Change]:
-    """A leftover in ECS and its removal."""
-    return partial(call, client=1, name=plant, what=what), partial(call, client=1, name=remove, what=then)
+def aws(service: str, operation: str, **arguments: Any) -> Change:
+    return lambda settings: getattr(connect(settings, service), operation)(**arguments)
 
 
 def file(settings: Settings, text: str | None) -> None:
@@ -87,22 +75,16 @@ def file(settings: Settings, text: str | None) -> None:
     place.unlink() if text is None else place.write_text(text)
 
 
-def machines(settings: Settings) -> Any:
-    """EC2."""
-    with only(settings):
-        return boto3.client("ec2")
-
-
 def launch(settings: Settings) -> None:
     """Launches a machine."""
-    ec2 = machines(settings)
+    ec2 = connect(settings, "ec2")
     image = an_image(ec2)
     ec2.run_instances(ImageId=image, MinCount=1, MaxCount=1)
 
 
 def terminate(settings: Settings) -> None:
     """Terminates every machine."""
-    ec2 = machines(settings)
+    ec2 = connect(settings, "ec2")
     found = [
         one["InstanceId"] for each in ec2.describe_instances()["Reservations"] for one in each["Instances"]
     ]
@@ -125,36 +107,30 @@ LEFTOVERS: dict[str, tuple[Change, Change, str]] = {
         "gone: git / app / HEAD = 'ref: refs/heads/main'",
     ),
     "bucket": (
-        *s3("create_bucket", "delete_bucket", then={"Bucket": "left"}, Bucket="left"),
+        aws("s3", "create_bucket", Bucket="left"),
+        aws("s3", "delete_bucket", Bucket="left"),
         "new: buckets / left / versioning = ",
     ),
     "bucket's tag": (
-        *s3(
-            "put_bucket_tagging",
-            "delete_bucket_tagging",
-            then={"Bucket": "there"},
-            Bucket="there",
-            Tagging={"TagSet": [{"Key": "owner", "Value": "me"}]},
+        aws(
+            "s3", "put_bucket_tagging", Bucket="there", Tagging={"TagSet": [{"Key": "owner", "Value": "me"}]}
         ),
+        aws("s3", "delete_bucket_tagging", Bucket="there"),
         "new: buckets / there / tags / owner = 'me'",
     ),
     "object": (
-        *s3(
-            "put_object",
-            "delete_object",
-            then={"Bucket": "there", "Key": "left"},
-            Bucket="there",
-            Key="left",
-            Body=b"x",
-        ),
+        aws("s3", "put_object", Bucket="there", Key="left", Body=b"x"),
+        aws("s3", "delete_object", Bucket="there", Key="left"),
         "new: buckets / there / objects / left / sha256 = ",
     ),
     "object's content of the same size": (
-        *s3("put_object", "put_object", then=BEFORE, **{**BEFORE, "Body": b"behind"}),
+        aws("s3", "put_object", **{**BEFORE, "Body": b"behind"}),
+        aws("s3", "put_object", **BEFORE),
         "changed: buckets / there / objects / file / sha256: ",
     ),
     "object's metadata": (
-        *s3("put_object", "put_object", then=BEFORE, **BEFORE, Metadata={"by": "me"}),
+        aws("s3", "put_object", **BEFORE, Metadata={"by": "me"}),
+        aws("s3", "put_object", **BEFORE),
         "new: buckets / there / objects / file / metadata / by = 'me'",
     ),
     "file": (
@@ -219,17 +195,13 @@ LEFTOVERS: dict[str, tuple[Change, Change, str]] = {
         """gone: databases / app / relations / public.orders / rows / {"id": 2, "note": "none"} = 1""",
     ),
     "cluster": (
-        *ecs("create_cluster", "delete_cluster", then={"cluster": "left"}, clusterName="left"),
+        aws("ecs", "create_cluster", clusterName="left"),
+        aws("ecs", "delete_cluster", cluster="left"),
         "new: clusters / left / status = 'ACTIVE'",
     ),
     "task definition": (
-        *ecs(
-            "register_task_definition",
-            "deregister_task_definition",
-            then={"taskDefinition": "left:1"},
-            family="left",
-            containerDefinitions=[CONTAINER],
-        ),
+        aws("ecs", "register_task_definition", family="left", containerDefinitions=[CONTAINER]),
+        aws("ecs", "deregister_task_definition", taskDefinition="left:1"),
         "new: task_definitions / left:1 / web = 'web:1'",
     ),
 }
@@ -253,7 +225,7 @@ def test_leftover_appears_in_difference_until_removed(settings: Settings, kind: 
 def test_empty_bucket_appears_in_difference_alongside_other_changes(settings: Settings) -> None:
     """A bucket with nothing in it and no tags is told, whatever else differs."""
     before = snapshot(settings)
-    s3, _ = clients(settings)
+    s3 = connect(settings, "s3")
     s3.create_bucket(Bucket="empty")
     s3.create_bucket(Bucket="tagged")
     s3.put_bucket_tagging(Bucket="tagged", Tagging={"TagSet": [{"Key": "k", "Value": "v"}]})
@@ -267,7 +239,7 @@ def test_empty_bucket_appears_in_difference_alongside_other_changes(settings: Se
 
 def test_difference_shows_service_count_and_task_definition_changes(settings: Settings) -> None:
     """A service, its wanted count and its task definition are told apart."""
-    _, client = clients(settings)
+    client = connect(settings, "ecs")
     client.register_task_definition(family="served", containerDefinitions=[CONTAINER])
     client.register_task_definition(family="served", containerDefinitions=[{**CONTAINER, "image": "web:2"}])
     before = snapshot(settings)
@@ -290,7 +262,7 @@ def test_chat_message_appears_in_difference(settings: Settings) -> None:
     """What was said stays said: a message can't be taken back, and shows."""
     before = snapshot(settings)
     hook = json.loads(settings["RESCIND_CHAT_WEBHOOKS"])["ops"]
-    httpx.post(hook, json={"text": "hello"}, trust_env=False)
+    httpx.post(hook, json={"text": "hello"}, trust_env=False, timeout=60)
     lines = difference(before, snapshot(settings))
     assert "new: messages / 000001 / body / text = 'hello'" in lines
 

@@ -5,7 +5,6 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -23,6 +22,7 @@ from tests.rescind.cli.toy_program import app
 from tests.rescind.planner.conftest import make
 from tests.support.commands import invoke
 from tests.support.forked import CommandResult
+from tests.support.postgres_cluster import wait_until
 
 
 @pytest.fixture
@@ -45,9 +45,8 @@ def start(program: Program, model: Scripted, workflow_id: str, *words: str) -> A
 
 
 def wait_for_requests(model: Scripted, count: int, process: subprocess.Popen[str]) -> None:
-    while len(model.asked) < count:
-        assert process.poll() is None, process.communicate()
-        time.sleep(0.05)
+    wait_until(lambda: len(model.asked) >= count or process.poll() is not None)
+    assert len(model.asked) >= count, process.communicate()
 
 
 def stopped(ran: CommandResult, code: ExitCode) -> str:
@@ -235,9 +234,9 @@ def test_revised_plan_is_listed_in_approvals_and_commits_once_approved(
     words = ("agent", "make things", *program.options(workflow_id), *REVISE)
     with only(program.environment | model.environment()), ThreadPoolExecutor(1) as beside:
         following = beside.submit(invoke, app, *words, stdin="y\n", is_terminal=True)
-        while workflow_id not in (waiting := invoke(app, "approvals").out):
-            assert not following.done(), following.result()
-            time.sleep(0.2)
+        wait_until(lambda: following.done() or workflow_id in invoke(app, "approvals").out, 120)
+        assert not following.done(), following.result()
+        waiting = invoke(app, "approvals").out
         assert invoke(app, "approve", workflow_id, "--note", "fine").code == 0
         done = following.result()
     assert (done.code, "done: committed" in done.out) == (0, True), done

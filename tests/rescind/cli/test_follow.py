@@ -10,6 +10,7 @@ from temporalio.client import Client, WorkflowExecutionStatus
 from rescind import RecordState, StepReport
 from rescind.cli._connection import find_unpolled_task_types, recheck_unpolled_task_types
 from rescind.cli._watch import sort_by_last_event
+from tests.docs.errors.sockets import get_refused_address
 from tests.rescind.cli.program import Program
 from tests.rescind.conftest import NewWorker
 from tests.support.forked import read_until
@@ -40,12 +41,11 @@ def test_incomplete_undo_shows_remaining_step_and_exits_3(program: Program, work
     assert "theirs is somebody else's now" in ran.out
 
 
-@pytest.mark.parametrize(
-    ("name", "value"), [("TEMPORAL_ADDRESS", "127.0.0.1:1"), ("TEMPORAL_NAMESPACE", "nowhere")]
-)
+@pytest.mark.parametrize("name", ["TEMPORAL_ADDRESS", "TEMPORAL_NAMESPACE"])
 def test_unreachable_server_or_namespace_is_named_and_exits_4(
-    unattended: Program, workflow_id: str, name: str, value: str
+    unattended: Program, workflow_id: str, name: str
 ) -> None:
+    value = get_refused_address() if name == "TEMPORAL_ADDRESS" else "nowhere"
     ran = unattended.with_settings(**{name: value}).make("a", workflow_id=workflow_id)
     assert (ran.code, value in ran.err, "Nothing was started" in ran.err) == (4, True, True), ran
 

@@ -1,6 +1,5 @@
 """`rescind init` writes a sound project, and overwrites nothing."""
 
-import subprocess
 import sys
 from pathlib import Path
 
@@ -8,6 +7,7 @@ import pytest
 
 from rescind.cli import ExitCode
 from rescind.cli._app import app
+from tests.install.environments import run_command
 from tests.support.commands import invoke
 
 
@@ -17,10 +17,7 @@ def test_project_passes_ruff_and_mypy(tmp_path: Path) -> None:
     project = tmp_path / "orders"
     assert invoke(app, "init", str(project)).code == 0
     for tool in (["ruff", "check"], ["ruff", "format", "--check"], ["mypy", "--strict"]):
-        done = subprocess.run(
-            [sys.executable, "-m", *tool, "."], cwd=project, capture_output=True, text=True, check=False
-        )
-        assert done.returncode == 0, done.stdout + done.stderr
+        run_command(sys.executable, "-m", *tool, ".", cwd=project)
 
 
 def test_second_init_writes_nothing(tmp_path: Path) -> None:

@@ -11,7 +11,6 @@ import pytest
 from temporalio.client import Client
 from temporalio.worker import Worker
 
-from rescind import RescindPlugin
 from rescind._core.protocol._states import OperatorAction, UndoOutcome
 from rescind.cli import ExitCode, Server, Stopped, _bulk_retry
 from rescind.cli._app import app
@@ -23,6 +22,7 @@ from tests.rescind.ledger.steps import applied, undoing
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import TOOLS, World
+from tests.support.app import ConnectApp
 from tests.support.commands import invoke_async, point_at
 from tests.support.databases import create_database
 
@@ -49,16 +49,12 @@ class Desk:
 
 
 @pytest.fixture(scope="module")
-async def desk(stack_environment: dict[str, str]) -> AsyncIterator[Desk]:
+async def desk(stack_environment: dict[str, str], connect_app: ConnectApp) -> AsyncIterator[Desk]:
     admin_dsn, dsn = create_database(stack_environment)
     install(admin_dsn, workers=["rescind_ledger_worker"])
-    address = stack_environment["TEMPORAL_ADDRESS"]
-    namespace = await new_namespace(address, "many")
-    client = await Client.connect(
-        address, namespace=namespace, plugins=[RescindPlugin(TOOLS, ledger=dsn, sweeping=None)]
-    )
+    client = await connect_app(TOOLS, own_namespace="many", ledger=dsn)
     async with Ledger(dsn) as ledger, Worker(client, task_queue="many", workflows=[RunSteps]):
-        with point_at(address, namespace, dsn):
+        with point_at(stack_environment["TEMPORAL_ADDRESS"], client.namespace, dsn):
             yield Desk(Sagas(client, ledger, "many"))
 
 

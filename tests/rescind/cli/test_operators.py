@@ -5,6 +5,7 @@ import json
 import pytest
 
 from rescind import Outcome, SagaReport
+from tests.docs.errors.sockets import get_refused_address
 from tests.rescind.cli.program import Program
 
 
@@ -35,7 +36,7 @@ def test_show_for_programs(program: Program, undone: str) -> None:
 
 def test_show_without_temporal(program: Program, undone: str) -> None:
     """The ledger answers while Temporal is away."""
-    ran = program.run("show", undone, TEMPORAL_ADDRESS="127.0.0.1:1")
+    ran = program.run("show", undone, TEMPORAL_ADDRESS=get_refused_address())
     assert ran.code == 0, ran
     assert "undone: exact" in ran.out
 
@@ -43,7 +44,7 @@ def test_show_without_temporal(program: Program, undone: str) -> None:
 @pytest.mark.release
 def test_show_without_a_ledger(program: Program) -> None:
     """A ledger that does not answer, and none at all, end with 4."""
-    away = program.run("show", "any", RESCIND_LEDGER_DSN="postgresql://nobody@127.0.0.1:1/none")
+    away = program.run("show", "any", RESCIND_LEDGER_DSN=f"postgresql://nobody@{get_refused_address()}/none")
     unknown = program.run("show", "any", RESCIND_LEDGER_DSN="")
     assert (away.code, unknown.code) == (4, 4), (away, unknown)
     assert "RESCIND_LEDGER_DSN" in unknown.err

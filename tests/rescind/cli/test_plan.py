@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from rescind.cli import ExitCode
+from tests.docs.errors.sockets import get_refused_address
 from tests.rescind.cli.program import Program
 from tests.rescind.cli.toy_program import app
 from tests.rescind.planner.conftest import make
@@ -16,7 +17,9 @@ from tests.support.forked import CommandResult
 
 def run(*words: str) -> CommandResult:
     """Run the command without a server, which a rejected plan and a dry run do not need."""
-    return invoke(app, "plan", *words, environment={"COLUMNS": "160", "TEMPORAL_ADDRESS": "127.0.0.1:1"})
+    return invoke(
+        app, "plan", *words, environment={"COLUMNS": "160", "TEMPORAL_ADDRESS": get_refused_address()}
+    )
 
 
 def refusal(ran: CommandResult) -> str:

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.docs.errors.sockets import get_refused_address
 from tests.rescind.cli.program import Program
 
 
@@ -88,7 +89,9 @@ def test_invalid_decision_exits_2_and_unreachable_server_exits_4(program: Progra
     unknown = program.run("retry", conflict, "make_thing#9")
     nowhere = program.run("retry", f"nowhere-{uuid.uuid4()}", "make_thing#1")
     blank = program.run("waive", conflict, "make_thing#1", "--note", " ")
-    away = program.run("waive", conflict, "make_thing#1", "--note", "x", TEMPORAL_ADDRESS="127.0.0.1:1")
+    away = program.run(
+        "waive", conflict, "make_thing#1", "--note", "x", TEMPORAL_ADDRESS=get_refused_address()
+    )
     assert [each.code for each in (unfit, unknown, nowhere, blank, away)] == [2, 2, 2, 2, 4]
     assert ": retry, resolve, waive" in unfit.err
     assert "Unresolved: make_thing#1" in unknown.err

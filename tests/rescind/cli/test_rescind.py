@@ -5,7 +5,6 @@ import re
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Generator
 from contextlib import chdir, contextmanager
 from pathlib import Path
@@ -16,11 +15,14 @@ from rescind.cli._app import app
 from rescind_dev import ports
 from rescind_dev.found import NAMED_BY, here
 from rescind_dev.isolated import isolated
+from tests.docs.errors.sockets import get_refused_address
 from tests.support.commands import invoke
+from tests.support.forked import start
+from tests.support.postgres_cluster import wait_until
 
 pytestmark = pytest.mark.release
 
-COMMAND = [sys.executable, "-m", "rescind"]
+COMMAND = [sys.executable, "-m", "rescind", "dev", "--ui-port", "0"]
 
 
 @pytest.fixture(scope="module")
@@ -40,20 +42,10 @@ def run_dev(folder: Path, environment: dict[str, str]) -> Generator[subprocess.P
     """Run `rescind dev` until it has printed its addresses to `dev.log`."""
     log = folder / "dev.log"
     with log.open("w") as out:
-        process = subprocess.Popen(
-            [*COMMAND, "dev", "--ui-port", "0"],
-            cwd=folder,
-            env=environment,
-            stdout=out,
-            stderr=out,
-            text=True,
-        )
+        process = start(COMMAND, environment, out=out, cwd=folder)
     try:
-        limit = time.monotonic() + 120
-        while "Ctrl-C" not in log.read_text():
-            assert process.poll() is None, log.read_text()
-            assert time.monotonic() < limit, log.read_text()
-            time.sleep(0.1)
+        wait_until(lambda: "Ctrl-C" in log.read_text() or process.poll() is not None, 120)
+        assert process.poll() is None, log.read_text()
         yield process
     finally:
         process.terminate()
@@ -126,7 +118,7 @@ def test_doctor_without_servers_reports_temporal_and_ledger_failures(
     folder: Path, nothing_named: dict[str, str]
 ) -> None:
     """The doctor says so of both, and what to do."""
-    code, said = run(folder, nothing_named | {"TEMPORAL_ADDRESS": "127.0.0.1:1"}, "doctor")
+    code, said = run(folder, nothing_named | {"TEMPORAL_ADDRESS": get_refused_address()}, "doctor")
     assert code == 3
     assert "Cannot reach the Temporal server" in said
     assert "RESCIND_LEDGER_DSN" in said

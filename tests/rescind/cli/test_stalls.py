@@ -52,9 +52,8 @@ async def wait_for_failure(case: Case, key: str = "") -> None:
 
 
 async def sweep(case: Case) -> None:
-    """Sweep once whatever waits now has waited for longer than the sweeper's limit."""
-    await asyncio.sleep(2)
-    await case.views.sweep(no_progress_after=2 * SECOND)
+    """Sweep with a limit that every wait has already exceeded."""
+    await case.views.sweep(no_progress_after=SECOND / 1000)
 
 
 async def is_listed_as_stalled(case: Case) -> bool:
@@ -75,6 +74,7 @@ async def start_keyed(case: Case, work: Any) -> Handle:
         await asyncio.gather(run("healthy"), run("sick"))
 
     case.handle = await case.views.app.start(body)
+    await case.handle.execute_update(RunBody.wait_until_paused)
     await wait_for_failure(case, "sick")
     await sweep(case)
     assert (await show(case, "sick"))["status"] == SagaStatus.STALLED

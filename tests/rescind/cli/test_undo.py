@@ -8,6 +8,7 @@ import pytest
 from rescind import Outcome, Repeat, SagaReport
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Go, Ledger
+from tests.docs.errors.sockets import get_refused_address
 from tests.rescind.cli.program import Program
 
 
@@ -119,7 +120,7 @@ def test_undo_of_unknown_or_omitted_saga_exits_2(program: Program, words: tuple[
 
 def test_undo_without_temporal_exits_4(program: Program) -> None:
     """Without Temporal nothing is undone: 4."""
-    ran = program.run("undo", "any", TEMPORAL_ADDRESS="127.0.0.1:1")
+    ran = program.run("undo", "any", TEMPORAL_ADDRESS=get_refused_address())
     assert ran.code == 4, ran
 
 

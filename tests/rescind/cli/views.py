@@ -31,10 +31,11 @@ from rescind.ledger import Ledger, SagaStatus, install
 from rescind.recovery import Sweeping
 from rescind.saga import QUERY
 from tests.rescind.adapters.steps.app import App, Body, get_outcome
-from tests.rescind.console.site import Inbox, connect_to, open_client, run_console
+from tests.rescind.console.site import connect_to, open_client, run_console
 from tests.rescind.namespaces import new_namespace
+from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.recovery.conftest import look_once
-from tests.rescind.sagas import Handle, until
+from tests.rescind.sagas import Handle, eventually, until
 from tests.rescind.toy_world import (
     MAKE_BLIND,
     MAKE_DEDUPLICATED,
@@ -89,7 +90,7 @@ class Views:
     app: App
     ledger: Ledger
     web: httpx.AsyncClient
-    inbox: Inbox
+    inbox: Pager
 
     async def run(self, *words: str) -> CommandResult:
         return await invoke_async(rescind, *words)
@@ -187,12 +188,10 @@ class Case:
         assert note == report.note == HISTORICAL_NOTE
 
     async def expect_alert(self, status: SagaStatus) -> None:
-        async def has_alert() -> bool:
-            return any(
-                self.handle.id in alert.text and alert.status is status for alert in self.views.inbox.alerts
-            )
-
-        await until(has_alert)
+        alerts = self.views.inbox.alerts
+        await eventually(
+            lambda: any(self.handle.id in each.text and each.status is status for each in alerts)
+        )
 
     async def get_stuck(self) -> None:
         self.world.plan["unmake a"] = ["conflict"]
@@ -210,7 +209,7 @@ async def views(stack_environment: dict[str, str], quick_steps: bool) -> AsyncIt
     """It has its own ledger, so that lists and sweeps see only this module's sagas."""
     admin_dsn, dsn = create_database(stack_environment)
     install(admin_dsn, workers=[LEDGER_LOGIN])
-    address, inbox = stack_environment["TEMPORAL_ADDRESS"], Inbox()
+    address, inbox = stack_environment["TEMPORAL_ADDRESS"], Pager()
     app = App(address, await new_namespace(address, "views"), dsn)
     activities, tools = (
         [poll_provider, hold_seat, free_seat],

@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -14,10 +15,12 @@ from rescind.console._backend import Backend
 from rescind.console._server import listen
 from rescind.identity import OperatorPolicy
 from rescind.ledger import Ledger, install
-from tests.rescind.console.site import Inbox, Site, connect_to, run_console
+from rescind.reconciliation import Pace
+from tests.rescind.console.site import Site, connect_to, run_console
 from tests.rescind.console.workflows import RunSteps
 from tests.rescind.encryption import vault
 from tests.rescind.namespaces import new_namespace
+from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import TOOLS
 from tests.support.commands import long_deadlines
@@ -64,7 +67,7 @@ async def site(
     """It has its own ledger, because the list of open cases shows all namespaces."""
     admin_dsn, dsn = create_database(stack_environment)
     install(admin_dsn, workers=["rescind_ledger_worker"])
-    address, listener, inbox = stack_environment["TEMPORAL_ADDRESS"], listen("127.0.0.1", 0), Inbox()
+    address, listener, inbox = stack_environment["TEMPORAL_ADDRESS"], listen("127.0.0.1", 0), Pager()
     plugin = RescindPlugin(
         [*TOOLS, vault.DEPOSIT],
         ledger=dsn,
@@ -72,6 +75,7 @@ async def site(
         keys=KEYS,
         operators=policy_file,
         alerts=[inbox],
+        pace=Pace(retries=(timedelta(days=1),)),  # only operators retry
         console_url=f"http://127.0.0.1:{listener.getsockname()[1]}/",
     )
     client = await Client.connect(

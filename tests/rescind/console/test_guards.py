@@ -14,6 +14,7 @@ from rescind.console._backend import Backend
 from rescind.console._config import ConsoleConfig
 from rescind.console._cookies import SESSION_COOKIE, Session
 from rescind.identity import OperatorPolicy
+from tests.docs.errors.sockets import get_refused_address
 from tests.rescind.console.conftest import KEYS, POLICY
 
 LOCAL, PUBLIC, WEB_UI = "http://127.0.0.1:8234", "https://rescind.example.com", "https://temporal.example.com"
@@ -24,7 +25,7 @@ PAYLOADS = {"payloads": [{"metadata": {"encoding": "anNvbi9wbGFpbg=="}, "data": 
 @pytest.fixture(autouse=True)
 def policy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> OperatorPolicy | None:
     monkeypatch.chdir(tmp_path)
-    Path("operators.toml").write_text(POLICY.format(issuer="http://localhost:1"))
+    Path("operators.toml").write_text(POLICY.format(issuer=f"http://{get_refused_address()}"))
     Path("keys-only.toml").write_text("[people.anna]")
     return OperatorPolicy.load("operators.toml")
 

@@ -112,7 +112,6 @@ async def test_operator_finds_an_order_and_clears_all_stuck_sagas(
     world.plan.clear()
     world.plan["unmake seat-1002"] = ["refuse"] * 1000
     released = hold_retry(monkeypatch, "Order 1002")
-    # The counts vary, because the automatic retries continue.
     await page.get_by_role("button", name="Retry").click(no_wait_after=True)
     await expect(page.get_by_role("progressbar")).to_have_attribute("value", re.compile("[1-9]"))
     # Playwright's own screenshot would wait for the end of the page.

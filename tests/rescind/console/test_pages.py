@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 import httpx
 import psycopg
 import pytest
+from psycopg.conninfo import make_conninfo
 from temporalio.client import WorkflowExecutionStatus
 
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
@@ -304,6 +305,7 @@ select index_saga(s) from saga as s;
 async def filled(stack_environment: dict[str, str]) -> AsyncIterator[tuple[httpx.AsyncClient, str]]:
     """A console that started before its ledger was installed, and whose Temporal server is down."""
     admin_dsn, dsn = create_database(stack_environment)
+    dsn = make_conninfo(dsn, options="-c statement_timeout=120s")  # for the saga of 10,000 steps
     async with (
         run_console(Backend(refuse_connection, dsn, "default")) as config,
         open_client(config.url) as web,
@@ -345,10 +347,9 @@ async def test_paginated_listing_shows_each_matching_saga_once(
 
 @pytest.mark.release
 async def test_large_saga_page_is_paginated_and_shows_overall_outcome(
-    filled: tuple[httpx.AsyncClient, str], monkeypatch: pytest.MonkeyPatch
+    filled: tuple[httpx.AsyncClient, str],
 ) -> None:
     """The page stays small, and agrees with `show` about an outcome that depends on a step it does not list."""
-    monkeypatch.setattr("rescind._core.ledger._pool._STATEMENT_TIMEOUT_SECONDS", 120)  # for 10,000 steps
     web, dsn = filled
     page = await web.get("/saga?id=one/large/run")
     async with Ledger(dsn) as ledger:

@@ -9,6 +9,7 @@ import psutil
 import psycopg
 import pytest
 
+from rescind._core._timings import TIMINGS
 from rescind._core.ledger._install import build_install_sql, load_sql_scripts
 from rescind.cli._doctor import _check_ledger
 from rescind.ledger import EffectAddress, Go, Ledger, LedgerNotInstalled, LedgerUnavailable, install
@@ -44,23 +45,24 @@ async def test_transaction_pooling_leaves_no_session_state(database: DurablePost
 
 
 async def test_silent_first_host(database: DurablePostgres, address: At) -> None:
-    """The second host is used."""
+    """The second host is used. The timeout is long because it applies to that host too."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        hosts = f"host=127.0.0.1,127.0.0.1 port={silent.getsockname()[1]},{database.port} connect_timeout=2"
+        hosts = f"host=127.0.0.1,127.0.0.1 port={silent.getsockname()[1]},{database.port} connect_timeout=20"
         async with Ledger(f"{database.dsn('worker')} {hosts}") as ledger:
             assert isinstance(await begin(ledger, address()), Go)
 
 
-async def test_server_stops_responding(database: DurablePostgres, address: At) -> None:
+async def test_server_stops_responding(database: DurablePostgres, address: At, monkeypatch) -> None:
     """The user's timeout also applies on the client. The outcome is unknown, and the next call reconnects."""
-    dsn = f"{database.dsn('worker')} application_name=frozen options='-c statement_timeout=2s'"
+    dsn = f"{database.dsn('worker')} application_name=frozen options='-c statement_timeout=20s'"
     async with Ledger(dsn, connections=1) as ledger:
         [(pid,)] = database.sql("select pid from pg_stat_activity where application_name = 'frozen'")
         psutil.Process(pid).suspend()
         try:
-            with pytest.raises(LedgerUnavailable, match="3 seconds") as failure:
+            with pytest.raises(LedgerUnavailable, match="21 seconds") as failure:
                 await begin(ledger, address())
             assert failure.value.ran is None
+            monkeypatch.setattr(TIMINGS, "ledger_acquire_seconds", 60)
             assert isinstance(await begin(ledger, address("b")), Go)
         finally:
             psutil.Process(pid).resume()
@@ -80,7 +82,7 @@ async def test_stricter_default_isolation(database: DurablePostgres, address: At
 
 
 async def test_password_callback_supplies_current_password_per_connection(
-    database: DurablePostgres, address: At
+    database: DurablePostgres, address: At, monkeypatch
 ) -> None:
     """Each new connection uses the current password, and a rejected login is reported as the cause."""
     database.sql("create role rotating login password 'one' in role rescind_worker")
@@ -101,6 +103,7 @@ async def test_password_callback_supplies_current_password_per_connection(
             await begin(ledger, address())
         assert failure.value.ran is False
         password = "two"
+        monkeypatch.setattr(TIMINGS, "ledger_acquire_seconds", 60)
         assert isinstance(await begin(ledger, address()), Go)
 
 

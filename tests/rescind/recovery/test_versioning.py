@@ -198,7 +198,8 @@ class UpgradingChild:
 
     @workflow.run
     async def run(self, order: str) -> None:
-        await workflow.sleep(0.1)  # the next workflow task goes to the current version
+        while workflow.info().get_current_deployment_version().build_id != "v2":
+            await workflow.sleep(0.1)  # only a new workflow task can move to the current version
         await get_current_saga().step(SHIP, Parcel(order=order))
 
 
