@@ -1,7 +1,6 @@
 """No command of the starter crashes at interpreter exit: every exit code is right, every time."""
 
 import os
-import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -10,7 +9,6 @@ from functools import partial
 import pytest
 
 from tests.support.application import Application
-from tests.support.forked import ROOT, CommandResult
 
 pytestmark = pytest.mark.release
 
@@ -61,16 +59,7 @@ def test_repeated_commands_exit_with_expected_code_without_crashing(
 def tried(application: Application, command: Command) -> str:
     """What was wrong with one run; empty if nothing was."""
     # Not forked: an interpreter that has started by itself is what may crash at its end.
-    done = subprocess.run(
-        [sys.executable, "starter.py", *command.words],
-        env=application.environment,
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        timeout=100,
-        check=False,
-    )
-    ran = CommandResult(done.returncode, done.stdout, done.stderr)
+    ran = application.run(sys.executable, "starter.py", *command.words)
     if ran.code != command.code:
         return f"{command.words} ended with {ran.code}, not {command.code}: {ran.err}"
     expected = ran.err.startswith(command.error) if command.error else ran.err == ""

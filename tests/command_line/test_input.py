@@ -10,6 +10,7 @@ import pytest
 from rescind.cli import ExitCode
 from rescind.tools.money import with_currency
 from starter import app
+from tests.docs.errors.sockets import get_refused_address
 from tests.support.commands import invoke
 from workflows.fulfil_order import CustomerOrder
 
@@ -29,7 +30,7 @@ OPTIONS = ("--order", "n-1", "--customer", "cus_1", "--email", "ada@example.com"
 @pytest.fixture(autouse=True)
 def nowhere(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """There is no server: what is taken ends with code 4, and what is refused with 2."""
-    monkeypatch.setenv("TEMPORAL_ADDRESS", "127.0.0.1:1")
+    monkeypatch.setenv("TEMPORAL_ADDRESS", get_refused_address())
     monkeypatch.chdir(tmp_path)
 
 

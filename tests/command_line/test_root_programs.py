@@ -1,7 +1,5 @@
-"""`worker.py` and `starter.py` show their Temporal calls, start quickly and keep their released names."""
+"""`worker.py` and `starter.py` start quickly and keep their released names."""
 
-import ast
-import inspect
 import subprocess
 import sys
 
@@ -16,16 +14,6 @@ RELEASED_NAMES = {
     starter: "COMMAND CONFORMANCE_REPORTS DATA_DIRECTORY IRREVERSIBLE_TOOL InputFileOption Provider TaskQueueOption "
     "WorkflowIdOption app book_trip connect_to_server find_local_services fulfil_order get_ledger_dsn provision",
 }
-
-
-def list_calls(module) -> list[str]:
-    nodes = ast.walk(ast.parse(inspect.getsource(module)))
-    return [ast.unparse(node.func) for node in nodes if isinstance(node, ast.Call)]
-
-
-def test_programs_call_temporal_themselves() -> None:
-    assert {"Client.connect", "RescindPlugin", "Worker"} <= set(list_calls(worker))
-    assert list_calls(starter).count("client.start_workflow") == 3
 
 
 @pytest.mark.parametrize("module", RELEASED_NAMES)

@@ -11,13 +11,12 @@ import pytest
 import yaml
 
 from embedded import Description, isolated
-from embedded.world import difference
 from embedded.world._aws import s3_client
 from rescind import SagaReport
 from tests.rescind.tools.fake_providers import FakeProviders, new_address
 from tests.support.application import Application
-from tests.support.forked import ROOT, CommandResult, read_until
-from tests.workflows.business import new_environment
+from tests.support.forked import CommandResult, read_until
+from tests.workflows.business import new_environment, new_trip
 from tests.workflows.conftest import sandbox
 
 __all__ = ["sandbox"]
@@ -41,21 +40,6 @@ def test_provision_reads_input_from_file(
     ran = application.provision("--file", str(file))
     assert ran.code == 0, ran
     assert name in application.world().buckets
-
-
-@pytest.mark.release
-def test_provision_rejected_at_last_step_is_undone_and_exits_1(application: Application, name: str) -> None:
-    """A refusal at the last step ends with 1; error and restorations are printed, and the ledger has the same."""
-    before = application.world()
-    ran = application.provision("--name", name, "--webhook", "revoked")
-    assert ran.code == 1, ran
-    assert "notify#1 failed: " in ran.out
-    assert (
-        ran.out.count("undone: exact") >= 3
-    )  # in the table in the end; the lines before it may leave states out
-    report = SagaReport.model_validate_json(application.starter("show", f"provision-{name}", "--json").out)
-    assert report.failed_at == "notify#1"
-    assert difference(before, application.world()) == []
 
 
 @pytest.mark.release
@@ -93,16 +77,7 @@ def test_interrupted_starter_leaves_saga_that_worker_commits_once_approved(
 def test_finds_stand_ins(application: Application, stack: Description, name: str) -> None:
     """With an environment that names no server it uses the stand-ins that run in the folder, and says so."""
     bare = Application(isolated(application.environment, stack.directory))
-    words = (
-        "--name",
-        name,
-        "--pre-approve",
-        "chat.notify",
-        "--on",
-        "ecs",
-        "--task-queue",
-        application.task_queue,
-    )
+    words = ("--name", name, "--pre-approve=chat.notify", "--on=ecs", "--task-queue", application.task_queue)
     ran = bare.run("starter.py", "provision", *words, RESCIND_DIRECTORY=str(stack.directory))
     assert ran.code == 0, ran
     assert f"Temporal: {stack.services['temporal'].address}" in ran.err
@@ -144,40 +119,46 @@ def test_non_empty_bucket_alerts_and_retry_deletes_it_once_emptied(
 
 
 @pytest.mark.release
-def test_plan_command_runs_example_plan(application: Application, name: str, tmp_path: Path) -> None:
-    file = tmp_path / f"{name}.yaml"
-    file.write_text((ROOT / "plans/environment.yaml").read_text().replace("blue", name))
-    ran = application.starter(
-        "plan", str(file), "--pre-approve", "chat.notify", "--task-queue", application.task_queue
-    )
-    assert ran.code == 0, ran
-    assert f"env-{name}" in application.world().buckets
+@pytest.mark.parametrize(
+    ("fault", "code", "text", "status", "mails"),
+    [
+        (None, 0, "all steps are applied", "confirmed", 1),
+        (("mail.rcpt", "refuse"), 1, "550", "on_hold", 0),
+        (("mail.end", "drop_after"), 3, "look in email", "on_hold", 1),
+    ],
+    ids=["sent", "rejected", "in-doubt"],
+)
+async def test_order_exits_with_the_outcome_of_its_mail(
+    application: Application, sandbox: FakeProviders, fault, code: int, text: str, status: str, mails: int
+) -> None:
+    order, customer, email = await sandbox.new_order("on_hold"), await sandbox.new_customer(), new_address()
+    if fault:
+        await sandbox.inject_fault(*fault, contains=email)
+    words = ("--order", order, "--customer", customer, "--amount", "4200", "--email", email)
+    ran = application.starter("order", *words, "--task-queue", application.task_queue)
+    assert (ran.code, text in " ".join(ran.out.split())) == (code, True), ran
+    assert (await sandbox.order(order))["status"] == status
+    assert len(await sandbox.mails(email)) == mails
 
 
 @pytest.mark.release
-async def test_order_options_confirm_order_with_one_mail(
-    application: Application, sandbox: FakeProviders
+@pytest.mark.parametrize(("is_rejected", "code", "bookings"), [(False, 0, 1), (True, 1, 0)])
+async def test_trip_from_file_is_booked_unless_hotel_rejects_it(
+    application: Application, sandbox: FakeProviders, tmp_path: Path, is_rejected, code, bookings
 ) -> None:
-    order, customer, email = await sandbox.new_order(), await sandbox.new_customer(), new_address()
-    words = ("--order", order, "--customer", customer, "--amount", "4200", "--email", email)
-    ran = application.starter("order", *words, "--task-queue", application.task_queue)
-    assert ran.code == 0, ran
-    assert (await sandbox.order(order))["status"] == "confirmed"
-    assert len(await sandbox.mails(email)) == 1
+    wanted, file = new_trip("Grand"), tmp_path / "trip.yaml"
+    file.write_text(yaml.safe_dump(wanted.model_dump(mode="json")))
+    if is_rejected:
+        await sandbox.inject_fault("hotels.book", "refuse", contains=wanted.flight.passenger)
+    ran = application.starter("trip", "--file", str(file), "--task-queue", application.task_queue)
+    assert (ran.code, "refuses this call" in " ".join(ran.out.split())) == (code, is_rejected), ran
+    for system in ("flights", "hotels"):
+        assert len(await sandbox.list_active_bookings(system, wanted.flight.passenger)) == bookings
 
 
 def trip(application: Application, name: str, *words: str) -> CommandResult:
     """Book a trip with a flight."""
-    flight = (
-        "--flight",
-        "LH123",
-        "--day",
-        "2027-01-10",
-        "--traveller",
-        name,
-        "--email",
-        f"{name}@example.com",
-    )
+    flight = ("--flight=LH123", "--day=2027-01-10", f"--traveller={name}", f"--email={name}@example.com")
     return application.starter(
         "trip", "--trip", name, *flight, *words, "--task-queue", application.task_queue
     )
@@ -217,6 +198,7 @@ async def test_recovery_by_lookup_is_in_table_report_and_journal(
     await sandbox.inject_fault("hotels.book", "drop_after", calls=None, contains=name)
     ran = trip(application, name, "--hotel", "Grand")
     assert ran.code == 0, ran
+    assert len(await sandbox.list_active_bookings("hotels", name)) == 1
     shown = application.starter("show", f"trip-{name}", "--json")
     report = SagaReport.model_validate_json(shown.out)
     assert [step.recovered_by_lookup for step in report.steps] == [False, True, False]

@@ -3,7 +3,6 @@
 import json
 import signal
 import subprocess
-import time
 import uuid
 from pathlib import Path
 
@@ -11,8 +10,10 @@ import psycopg
 import pytest
 
 from embedded import Description, isolated, running
+from tests.docs.errors.sockets import get_refused_address
 from tests.support.application import Application
 from tests.support.forked import read_until
+from tests.support.postgres_cluster import wait_until
 
 pytestmark = pytest.mark.release
 
@@ -30,24 +31,14 @@ def test_sigterm_finishes_the_step(idle_application: Application) -> None:
     """SIGTERM in mid-step lets the step finish: one attempt, exit code 0, and the next worker goes on after it."""
     one, name = Application(idle_application.environment), f"w-{uuid.uuid4().hex[:8]}"
     held = ("--up", f'CREATE TABLE "{name}" AS SELECT wait_at_gate()', "--down", f'DROP TABLE "{name}"')
-    words = (
-        "--name",
-        name,
-        *held,
-        "--pre-approve",
-        "chat.notify",
-        "--on",
-        "ecs",
-        "--task-queue",
-        one.task_queue,
-    )
+    words = ("--name", name, *held, "--pre-approve=chat.notify", "--on=ecs", "--task-queue", one.task_queue)
     with psycopg.connect(json.loads(one.environment["RESCIND_DATABASES"])["app"], autocommit=True) as gate:
         gate.execute(WAIT_AT_GATE)
         gate.execute("select pg_advisory_lock(17)")
         with one.worker() as worker, one.started("starter.py", "provision", *words) as starter:
-            while not gate.execute("select from pg_stat_activity where wait_event = 'PgSleep'").rowcount:
-                assert starter.poll() is None, starter.communicate()
-                time.sleep(0.05)
+            at_gate = "select from pg_stat_activity where wait_event = 'PgSleep'"
+            wait_until(lambda: gate.execute(at_gate).rowcount or starter.poll() is not None, 120)
+            assert starter.poll() is None, starter.communicate()
             worker.send_signal(signal.SIGTERM)
             read_until(worker, "Finishing the running steps")
             gate.execute("select pg_advisory_unlock(17)")
@@ -83,15 +74,17 @@ def test_second_worker_finds_the_stand_ins(idle_application: Application, stack:
 
 def test_worker_without_server_exits_4_and_names_address(idle_application: Application) -> None:
     """Without a server it ends with 4 and names the address that it tried."""
-    ran = idle_application.run("worker.py", TEMPORAL_ADDRESS="127.0.0.1:1")
+    ran = idle_application.run("worker.py", TEMPORAL_ADDRESS=get_refused_address())
     assert ran.code == 4, ran
-    assert "127.0.0.1:1" in ran.err
+    assert get_refused_address() in ran.err
 
 
 def test_worker_without_usable_ledger_exits_4_with_cause(idle_application: Application) -> None:
     """Without a ledger, with one that is away, and with a database that has none, it ends with 4 and says which."""
     unset = idle_application.run("worker.py", RESCIND_LEDGER_DSN="")
-    away = idle_application.run("worker.py", RESCIND_LEDGER_DSN="postgresql://nobody@127.0.0.1:1/none")
+    away = idle_application.run(
+        "worker.py", RESCIND_LEDGER_DSN=f"postgresql://nobody@{get_refused_address()}/none"
+    )
     admin = idle_application.environment["RESCIND_LEDGER_ADMIN_DSN"]
     empty = idle_application.run("worker.py", RESCIND_LEDGER_DSN=admin.replace("/ledger", "/postgres"))
     assert (unset.code, away.code, empty.code) == (4, 4, 4), (unset, away, empty)
@@ -105,7 +98,7 @@ def test_embedded_worker_starts_and_stops_its_own_services(
 ) -> None:
     """With --embedded it brings up the stand-ins, ignores an environment that names others, and ends them with it."""
     words = ("--embedded", "--directory", str(tmp_path), "--ui-port", "0")
-    elsewhere = {"TEMPORAL_ADDRESS": "temporal.example.com:7233"}
+    elsewhere = {"TEMPORAL_ADDRESS": get_refused_address()}
     with idle_application.started("worker.py", *words, **elsewhere) as worker:
         said = read_until(worker, "polls the task queue")
         assert str(tmp_path.resolve()) in said

@@ -19,18 +19,6 @@ async def test_hotel_timeout_after_booking_completes_with_one_booking(business: 
     assert await business.count_bookings(wanted) == {"flights": 1, "hotels": 1, "blind": 0}
 
 
-async def test_hotel_booking_is_recovered_by_lookup_after_all_attempts_fail(business: Business) -> None:
-    """All tries used up, the lookup says that it took effect: the trip completes, and the report shows how."""
-    wanted = new_trip("Grand")
-    guest = wanted.hotels[0].guest
-    await business.sandbox.inject_fault("hotels.book", "drop_after", calls=None, contains=guest)
-    handle = await business.start(BookTrip.run, wanted)
-    await handle.result()
-    assert await business.count_bookings(wanted) == {"flights": 1, "hotels": 1, "blind": 0}
-    report = await handle.query("rescind_report")
-    assert [step["recovered_by_lookup"] for step in report["steps"]] == [False, True, False]
-
-
 async def test_hotel_timeout_without_booking_cancels_flight(business: Business) -> None:
     """Flight given back, no mail, and operations know which hotel it was."""
     wanted = new_trip("Grand")
