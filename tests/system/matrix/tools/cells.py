@@ -8,6 +8,7 @@ from tests.system.matrix.tools.subjects import (
     AT_MOST_ONCE,
     OPERATIONS,
     STALE_READS,
+    STALLED_ATTEMPT_SECONDS,
     Side,
     Subject,
     faults,
@@ -157,7 +158,11 @@ def _pairs(tool: Subject) -> Iterator[Cell]:
     else:
         for number in range(max(len(effective), len(undos))):
             # Out of step, so that a fault does not meet itself.
-            yield Cell(tool, effective[number % len(effective)], undos[(number + 3) % len(undos)])
+            call, undo = effective[number % len(effective)], undos[(number + 3) % len(undos)]
+            yield Cell(tool, call, undo)
+            if call.stalls and tool in STALLED_ATTEMPT_SECONDS:
+                # Every attempt of that call has a short deadline, so it may leave nothing to undo.
+                yield Cell(tool, NOTHING, undo)
     yield from (Cell(tool, call, NOTHING) for call in others)
 
 

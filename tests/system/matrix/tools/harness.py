@@ -1,6 +1,7 @@
 """Runs the cells: all at once on one worker, each with its own faults at the one sandbox; lone mails one by one."""
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -30,8 +31,13 @@ from tests.system.matrix.tools.resources import places_of
 from tests.system.matrix.tools.saga import STALLED_ATTEMPT_SECONDS, TOOLS, OneStep, TakeAndGiveBack
 from tests.system.matrix.tools.subjects import Side, Subject
 
-AT_A_TIME = 24
-"""Sagas that are under way at a time."""
+_GROUPS = {
+    Subject.EMAIL: "mails",
+    Subject.TABLE: "tables",
+    Subject.COLUMN: "tables",
+    Subject.SCHEMA: "migrations",
+}
+_CONCURRENT_CELLS = {"mails": 4, "lone mails": 1, "tables": 6, "migrations": 4, "others": 18}
 
 _LATER = Pace(retries=())
 """What is judged is how a saga ended, so no reconciliation tries an undo again by itself meanwhile."""
@@ -102,27 +108,33 @@ class Bench:
 
     def __init__(self, client: Client, faults: Faults, ledger: Ledger) -> None:
         self._client, self._faults, self._ledger = client, faults, ledger
-        self._limit = asyncio.Semaphore(AT_A_TIME)
         self._running: dict[str, Running] = {}
         self.queue = "tools-matrix"
 
     async def run(self, cases: Sequence[Case]) -> list[Ended]:
-        """Run all; mails that may not meet another one come one by one, after the others.
+        """Run each case once, in two concurrent sequences of groups.
 
-        Migrations come last. They read the whole schema, so a table that another cell keeps locked would fail them.
+        A mail whose fault would match any other mail runs alone. Migrations read the whole schema, so they run after
+        the cells that keep a table locked. Both have short deadlines, which a worker busy with the others would miss.
         """
-        mails = [case for case in cases if case.cell.tool is Subject.EMAIL]
-        migrations = [case for case in cases if case.cell.tool is Subject.SCHEMA]
-        others = [case for case in cases if case.cell.tool not in (Subject.EMAIL, Subject.SCHEMA)]
-        lone, together = await asyncio.gather(self._mails(mails), asyncio.gather(*map(self._one, others)))
-        return [*lone, *together, *await asyncio.gather(*map(self._one, migrations))]
+        groups: dict[str, list[Case]] = defaultdict(list)
+        for case in sorted(cases, key=lambda case: not case.cell.call.lasting):  # the longest first
+            groups["lone mails" if case.cell.alone else _GROUPS.get(case.cell.tool, "others")].append(case)
 
-    async def _mails(self, cases: Sequence[Case]) -> list[Ended]:
-        together = await asyncio.gather(*(self._one(case) for case in cases if not case.cell.alone))
-        return [*together, *[await self._one(case) for case in cases if case.cell.alone]]
+        async def run_groups(*names: str) -> list[Ended]:
+            ended: list[Ended] = []
+            for name in names:
+                slots = asyncio.Semaphore(_CONCURRENT_CELLS[name])
+                ended += await asyncio.gather(*(self._one(case, slots) for case in groups[name]))
+            return ended
 
-    async def _one(self, case: Case) -> Ended:
-        async with self._limit:
+        sequences = await asyncio.gather(
+            run_groups("mails", "lone mails"), run_groups("others", "tables", "migrations")
+        )
+        return [ended for sequence in sequences for ended in sequence]
+
+    async def _one(self, case: Case, slots: asyncio.Semaphore) -> Ended:
+        async with slots:
             cell = case.cell
             self._running[cell.name] = Running(case)
             timeout = STALLED_ATTEMPT_SECONDS.get(cell.tool) if cell.call.stalls else None
@@ -166,20 +178,24 @@ class Bench:
     async def _begin(self, side: Side, result: JsonValue) -> None:
         info = activity.info()
         running = self._running[str(info.workflow_id)]
-        await self._end(running)
         keys = keys_of(running.case.cell.tool, f"{info.workflow_id}/{info.workflow_run_id}")
-        running.result = result
-        if over := await self._faults.begin(running.case, side, keys, result):
-            running.plan = side, over
+        async with running.planning:
+            if side in running.planned:  # by an attempt whose completion was lost
+                return
+            await self._end(running)
+            running.result = result
+            if over := await self._faults.begin(running.case, side, keys, result):
+                running.plan = side, over
+            running.planned.add(side)
 
     async def _end(self, running: "Running") -> None:
         """The plan of the side that was on is gone; whether it was met is kept."""
         if running.plan is None:
             return
         side, over = running.plan
-        running.plan = None
         if await over():
             running.met.add(side)
+        running.plan = None
 
 
 @dataclass
@@ -188,5 +204,7 @@ class Running:
 
     case: Case
     plan: tuple[Side, Over] | None = None
+    planning: asyncio.Lock = field(default_factory=asyncio.Lock)
+    planned: set[Side] = field(default_factory=set[Side])
     met: set[Side] = field(default_factory=set[Side])
     result: JsonValue = None

@@ -13,15 +13,7 @@ from rescind import Retries, Saga, StepFailed, Tool
 with workflow.unsafe.imports_passed_through():
     from activities.catalogue import CATALOGUE
     from rescind._core.contract._tool import MAX_QUICK_TIMEOUT
-    from tests.system.matrix.tools.subjects import FOR_GOOD, Subject
-
-STALLED_ATTEMPT_SECONDS = {
-    **dict.fromkeys((Subject.TABLE, Subject.COLUMN), 5),
-    **dict.fromkeys((Subject.BRANCH, Subject.READ_BRANCH), 6),
-    Subject.FILE: 3,
-    Subject.SCHEMA: 10,
-}
-"""For the tools whose client has no timeout of its own, so that only the attempt's deadline ends a stalled request."""
+    from tests.system.matrix.tools.subjects import FOR_GOOD, STALLED_ATTEMPT_SECONDS, Subject
 
 _AMPLE_TIMEOUT = timedelta(seconds=30)
 """For every attempt that is not meant to reach its deadline."""
@@ -79,9 +71,10 @@ class TakeAndGiveBack:
 
 
 async def _bench(moment: str, result: JsonValue) -> None:
+    """The timeout only causes a retry, in case an overloaded server loses the task."""
     await workflow.execute_activity(
         moment,
         result,
-        start_to_close_timeout=timedelta(minutes=5),  # a busy machine is none of the faults
-        retry_policy=RetryPolicy(maximum_attempts=1),
+        start_to_close_timeout=timedelta(seconds=30),
+        retry_policy=RetryPolicy(maximum_attempts=10),
     )

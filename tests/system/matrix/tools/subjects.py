@@ -60,6 +60,14 @@ GIT = (Subject.BRANCH, Subject.READ_BRANCH)
 AT_MOST_ONCE = (Subject.BLIND, Subject.EVENT, Subject.NOTICE)
 """What is never sent again where the first attempt may have taken effect."""
 
+STALLED_ATTEMPT_SECONDS = {
+    **dict.fromkeys((Subject.TABLE, Subject.COLUMN), 5),
+    **dict.fromkeys((Subject.BRANCH, Subject.READ_BRANCH), 6),
+    Subject.FILE: 3,
+    Subject.SCHEMA: 10,
+}
+"""For the tools whose client has no timeout of its own, so that only the attempt's deadline ends a stalled request."""
+
 OPERATIONS: dict[tuple[Subject, Side], str] = {
     (Subject.CRM, Side.CALL): "crm.change",
     (Subject.CRM, Side.UNDO): "crm.change",

@@ -44,8 +44,8 @@ def test_every_fault_is_met(
     socket, why_none = engine
     if tool is Subject.CONTAINER and socket is None:
         pytest.skip(why_none)
-    met = {
-        one.cell.trouble(side) for one in judged.verdicts if one.cell.tool is tool and side in one.ended.met
-    }
-    planned = [trouble for trouble in troubles(tool, side) if trouble.fault]
-    assert [trouble.words for trouble in planned if trouble not in met] == []
+    verdicts = [one for one in judged.verdicts if one.cell.tool is tool]
+    met = {one.cell.trouble(side) for one in verdicts if side in one.ended.met}
+    missed = [trouble for trouble in troubles(tool, side) if trouble.fault and trouble not in met]
+    ends = [one.ended for one in verdicts if one.cell.trouble(side) in missed]
+    assert missed == [], "\n".join(f"{end.case.cell.name}: {end.closed} {end.report}" for end in ends)
