@@ -1,5 +1,6 @@
 """Fixtures for every test."""
 
+import gc
 import os
 import shutil
 import tempfile
@@ -15,7 +16,12 @@ from tests.support.app import connect_app, ledger_dsn
 from tests.support.application import application, empty_operations_queue, idle_application
 from tests.support.leftovers import nothing_left_open, pytest_collection_finish
 from tests.support.stack_fixture import stack, stack_environment
-from tests.support.tiers import pytest_addoption, pytest_collect_directory, pytest_collection_modifyitems
+from tests.support.tiers import (
+    pytest_addoption,
+    pytest_collect_directory,
+    pytest_collection_modifyitems,
+    pytest_ignore_collect,
+)
 from tests.support.timings import shorten_waits
 
 __all__ = [
@@ -29,10 +35,12 @@ __all__ = [
     "pytest_collect_directory",
     "pytest_collection_finish",
     "pytest_collection_modifyitems",
+    "pytest_ignore_collect",
     "stack",
     "stack_environment",
 ]
 
+gc.set_threshold(20_000)  # the default collects after every 700 allocations
 read_once()
 shorten_waits()
 settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])

@@ -5,16 +5,18 @@ module, or a folder as the `pytestmark` of its `conftest.py`. If several apply, 
 """
 
 import importlib
+import re
 from collections.abc import Generator
 from pathlib import Path
 
 import pytest
 
 TIERS = ("fast", "ci", "release")
+_MODULE_MARKER = re.compile(r"^pytestmark = [\[\s]*pytest\.mark\.(ci|release)\b", re.MULTILINE)
 
 
-def get_tier(node: pytest.Item | pytest.Collector) -> str:
-    """Return the tier of a test, or the earliest tier that the tests of a folder can have."""
+def get_tier(node: pytest.Item) -> str:
+    """Return the tier of a test."""
     return max(("fast", *(mark.name for mark in node.iter_markers() if mark.name in TIERS)), key=TIERS.index)
 
 
@@ -26,11 +28,19 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tier", action="append", choices=TIERS, help="Run only this tier. May be repeated.")
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Save the import of a module or folder whose `pytestmark` puts all of its tests in a later tier."""
+    source = collection_path / "conftest.py" if collection_path.is_dir() else collection_path
+    marker = source.suffix == ".py" and source.exists() and _MODULE_MARKER.search(source.read_text("utf-8"))
+    latest = max(map(TIERS.index, _get_selected_tiers(config)))
+    return True if marker and TIERS.index(marker[1]) > latest else None
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collect_directory(
     path: Path, parent: pytest.Collector
 ) -> Generator[None, pytest.Collector | None, pytest.Collector | None]:
-    """Apply a folder's marker, and do not import the modules of a folder that has no test of a selected tier."""
+    """Apply a folder's marker."""
     folder = yield
     if not isinstance(folder, pytest.Package) or not (path / "conftest.py").exists():
         return folder
@@ -39,9 +49,7 @@ def pytest_collect_directory(
     )
     if marker := getattr(conftest, "pytestmark", None):
         folder.add_marker(marker)
-    latest = max(map(TIERS.index, _get_selected_tiers(parent.config)))
-    is_named = parent.session.isinitpath(path, with_parents=True)  # pytest would report it as not found
-    return folder if is_named or TIERS.index(get_tier(folder)) <= latest else None
+    return folder
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
