@@ -48,15 +48,15 @@ def find_failing_test(mutant: Mutant | None, arguments: Sequence[str]) -> str | 
         raise NoVerdict(f"pytest {' '.join(arguments)} gave no verdict:\n{result.stdout}{result.stderr}")
 
 
-def check_mutants(mutants: Sequence[Mutant], *, has_baseline: bool, is_hint_only: bool) -> bool:
+def check_mutants(mutants: Sequence[Mutant]) -> bool:
     """Print a verdict for each fault, and return whether all were found."""
     hints = sorted({mutant.found_by for mutant in mutants})
-    if has_baseline and (test := find_failing_test(None, [*WHOLE_TIER, *(hints if all(hints) else ())])):
+    if test := find_failing_test(None, [*WHOLE_TIER, *(hints if all(hints) else ())]):
         raise NoVerdict(f"{test} fails without a fault. Fix it first.")
     survivors = 0
     for mutant in mutants:
         test = mutant.found_by and find_failing_test(mutant, [mutant.found_by])
-        if not test and not is_hint_only:
+        if not test:
             test = find_failing_test(mutant, WHOLE_TIER)
         survivors += not test
         verdict = f"found by {test}" if test else f"SURVIVED. {mutant.consequence}"
@@ -71,10 +71,6 @@ def main() -> int:
     parser.add_argument(
         "--file", type=Path, action="append", default=[], help="read the faults from this file"
     )
-    parser.add_argument(
-        "--no-baseline", action="store_true", help="do not first run the tests without a fault"
-    )
-    parser.add_argument("--hint-only", action="store_true", help="run only `found_by`, never the whole tier")
     options = parser.parse_args()
     mutants = {mutant.name: mutant for mutant in load_mutants(*options.file)}
     if unknown := set(options.names) - mutants.keys():
@@ -83,11 +79,7 @@ def main() -> int:
     try:
         for mutant in chosen:
             mutant.mutate()
-        return (
-            0
-            if check_mutants(chosen, has_baseline=not options.no_baseline, is_hint_only=options.hint_only)
-            else 1
-        )
+        return 0 if check_mutants(chosen) else 1
     except (NoVerdict, ValueError) as error:
         parser.exit(2, f"{error}\n")
 

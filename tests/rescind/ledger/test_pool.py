@@ -149,17 +149,18 @@ async def test_no_connection_within_the_time(
     assert refused.value.ran is False
 
 
-async def troubled_way(server: Server, words: bytes, *, ends: bool) -> asyncio.Server:
-    """A way to the server that ends, or holds back for two seconds, when a client sends these words."""
+async def start_faulty_proxy(server: Server, reached: asyncio.Event, *, ends: bool) -> asyncio.Server:
+    """Start a proxy that closes a connection, or stops forwarding it, when the client configures its session."""
 
     async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         back, out = await asyncio.open_connection("127.0.0.1", server.port)
         answers = asyncio.ensure_future(copy(back, writer))
         while sent := await reader.read(65536):
-            if words in sent:
-                if ends:
-                    break
-                await asyncio.sleep(2)
+            if b"statement_timeout" in sent:
+                reached.set()
+                if not ends:
+                    await reader.read()
+                break
             out.write(sent)
         answers.cancel()
         for each in (out, writer):
@@ -180,9 +181,15 @@ async def test_connection_that_is_given_up_while_it_is_set_up(
 ) -> None:
     """Nothing of it is left: an open connection that is forgotten warns, and a warning fails the test."""
     assert admin_dsn
-    async with await troubled_way(server, b"statement_timeout", ends=ends) as way:
-        port = way.sockets[0].getsockname()[1]
-        with pytest.raises(TimeoutError):
-            async with asyncio.timeout(1):
-                await Ledger(f"postgresql://worker@127.0.0.1:{port}/ledger").__aenter__()
+    async with await start_faulty_proxy(server, reached := asyncio.Event(), ends=ends) as proxy:
+        port = proxy.sockets[0].getsockname()[1]
+        opening = asyncio.create_task(Ledger(f"postgresql://worker@127.0.0.1:{port}/ledger").__aenter__())
+        await reached.wait()
+        if ends:  # a second connection shows that the client has noticed the end of the first
+            reached.clear()
+            await reached.wait()
+        opening.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await opening
+        del opening
         gc.collect()

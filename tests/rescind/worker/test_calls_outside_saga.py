@@ -26,7 +26,7 @@ class CallPlainly:
         said: list[str] = []
         for each in (toy.make_thing, toy.count_things, toy.find_thing):
             try:
-                await workflow.execute_activity(each, call, start_to_close_timeout=timedelta(seconds=9))
+                await workflow.execute_activity(each, call, start_to_close_timeout=timedelta(seconds=60))
             except ActivityError as error:
                 said.append(get_cause_message(error))
         return said

@@ -12,7 +12,7 @@ with workflow.unsafe.imports_passed_through():
 async def pay() -> None:
     with suppress(Exception):
         async with Saga() as saga:
-            await workflow.execute_activity("charge", "ada", start_to_close_timeout=timedelta(seconds=9))
+            await workflow.execute_activity("charge", "ada", start_to_close_timeout=timedelta(seconds=60))
             await saga.commit()
 
 

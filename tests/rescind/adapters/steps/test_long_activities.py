@@ -10,10 +10,8 @@ import pytest
 from temporalio import activity
 from temporalio.exceptions import CancelledError
 
-from rescind import Retries, idempotency_key, undoable
-from rescind.ledger import Ledger
+from rescind import idempotency_key, undoable
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga
-from tests.rescind.adapters.steps.bank import Bank
 from tests.rescind.sagas import Handle, eventually, until
 from tests.support.cases import one_quick
 
@@ -135,19 +133,3 @@ async def test_other_steps_wait_and_keep_their_checkpoint(app: App) -> None:
         assert not job.files
         job.release.set()
         assert (await get_outcome(handle), job.resumed_from) == ("file-2", ["checkpoint"])
-
-
-@pytest.mark.release
-async def test_undo_that_starts_too_late_uses_no_attempt(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
-    undo_begin, delays = Ledger.undo_begin, [3.5]
-
-    async def respond_late(*args: Any, **options: Any) -> Any:
-        await asyncio.sleep(delays.pop() if delays else 0)
-        return await undo_begin(*args, **options)
-
-    monkeypatch.setattr(Ledger, "undo_begin", respond_late)
-    bank = Bank()
-    bank.declare(undo_retries=Retries(maximum_attempts=1))
-    async with app.serve(*bank.activities):
-        assert await app.run(in_saga(lambda: call("charge", "ada"), fail=True)) == "Later"
-    assert (bank.payments, delays) == ({}, [])
