@@ -12,6 +12,9 @@ from rescind._core.worker._attempt import AttemptContext, set_current_attempt
 InputT = TypeVar("InputT")
 ResultT = TypeVar("ResultT")
 
+ATTEMPT_SECONDS = 120.0
+"""Longer than any healthy call takes on a busy machine."""
+
 
 class AttemptRunner:
     """The part of the ledger that keeps one call's first before-image."""
@@ -25,7 +28,7 @@ class AttemptRunner:
         return self.image
 
     async def run(
-        self, activity: Callable[[InputT], ResultT], given: InputT, *, seconds: float = 15.0
+        self, activity: Callable[[InputT], ResultT], given: InputT, *, seconds: float = ATTEMPT_SECONDS
     ) -> ResultT:
         """Run a blocking activity in a thread, as one attempt that has so many seconds."""
 
@@ -37,7 +40,11 @@ class AttemptRunner:
         return await asyncio.to_thread(attempt)
 
     async def run_async(
-        self, activity: Callable[[InputT], Awaitable[ResultT]], given: InputT, *, seconds: float = 15.0
+        self,
+        activity: Callable[[InputT], Awaitable[ResultT]],
+        given: InputT,
+        *,
+        seconds: float = ATTEMPT_SECONDS,
     ) -> ResultT:
         """Run an activity on the event loop, as one attempt that has so many seconds."""
         loop = asyncio.get_running_loop()

@@ -2,8 +2,8 @@
 
 import threading
 import time
-from collections.abc import Callable, Generator, Iterable
-from contextlib import contextmanager
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from email.utils import formatdate
 from types import SimpleNamespace
 from typing import Any
@@ -12,6 +12,9 @@ from moto.moto_server.werkzeug_app import MotoRequestHandler
 from werkzeug.serving import make_server
 
 from rescind.tools._aws import ec2_client, ecs_client, s3_client
+from tests.rescind.sagas import eventually
+from tests.support.faults import Fault
+from tests.support.faults.http_proxy import HttpFaults
 
 
 @contextmanager
@@ -56,14 +59,31 @@ def stub_aws_response(
     def add(parsed: dict[str, Any], **_: Any) -> None:
         parsed.update(more)
 
-    made: list[Any] = [make() for make in (s3_client, ecs_client, ec2_client)]
-    clients = [client for client in made if operation in client.meta.service_model.operation_names]
-    for client in clients:
-        client.meta.events.register(f"before-call.*.{operation}", refuse)
-        client.meta.events.register(f"after-call.*.{operation}", add)
-    try:
+    with (
+        handle_aws_event(f"before-call.*.{operation}", refuse),
+        handle_aws_event(f"after-call.*.{operation}", add),
+    ):
         yield
-    finally:
-        for client in clients:
-            client.meta.events.unregister(f"before-call.*.{operation}", refuse)
-            client.meta.events.unregister(f"after-call.*.{operation}", add)
+
+
+@contextmanager
+def handle_aws_event(event: str, handler: Callable[..., Any]) -> Generator[None]:
+    """Register a botocore event handler with the tools' clients during the block."""
+    with ExitStack() as stack:
+        for client in (s3_client(), ecs_client(), ec2_client()):
+            client.meta.events.register(event, handler)
+            stack.callback(client.meta.events.unregister, event, handler)
+        yield
+
+
+@asynccontextmanager
+async def time_out_if_held(proxy: HttpFaults, operation: str, fault: Fault) -> AsyncGenerator[None]:
+    """If the fault is a hang, give only this operation a short timeout. Leave once the proxy has finished the call."""
+
+    def shorten(context: dict[str, Any], **_: Any) -> None:
+        if fault is Fault.HANG_AFTER:
+            context["read_timeout"] = 0.2
+
+    with handle_aws_event(f"before-call.*.{operation}", shorten):
+        yield
+    await eventually(lambda: any(call.fault is fault and not call.under_way for call in proxy.calls()))

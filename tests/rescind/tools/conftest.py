@@ -1,6 +1,7 @@
 """An S3 server for the tests of the tools."""
 
 import os
+import socket
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,7 +11,9 @@ import boto3
 import pytest
 from botocore.config import Config
 
+from rescind import time_left
 from rescind_dev.isolated import isolated
+from tests.rescind.tools.attempts import ATTEMPT_SECONDS
 from tests.rescind.tools.docker_fixtures import client, docker_host
 from tests.rescind.tools.fake_providers import FakeProviders
 from tests.rescind.tools.fake_providers import sandbox as impatient_sandbox
@@ -33,6 +36,21 @@ def sandbox(impatient_sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch) -
     return impatient_sandbox
 
 
+@pytest.fixture(autouse=True)
+def long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lift the limits of a few seconds on an AWS request, and on a tool that is called outside an attempt."""
+    monkeypatch.setattr("rescind.tools._aws.READ_TIMEOUT_SECONDS", ATTEMPT_SECONDS)
+    monkeypatch.setattr(time_left, "__defaults__", (ATTEMPT_SECONDS,))
+
+
+@pytest.fixture(scope="session")
+def closed_address() -> Iterator[str]:
+    """A host and port that refuse connections, and that no other program can take."""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{reserved.getsockname()[1]}"
+
+
 @pytest.fixture(scope="session")
 def moto_url() -> Iterator[str]:
     """An AWS that shows every change at once, as the stand-ins' own does not."""
@@ -41,7 +59,7 @@ def moto_url() -> Iterator[str]:
 
 
 @pytest.fixture
-def aws(moto_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def aws(moto_url: str, closed_address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The worker's environment points at the server."""
     for name in ("AWS_PROFILE", "AWS_SESSION_TOKEN", "AWS_ENDPOINT_URL"):
         monkeypatch.delenv(name, raising=False)
@@ -51,7 +69,7 @@ def aws(moto_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
         "AWS_REGION": "us-east-1",
         "AWS_DEFAULT_REGION": "us-east-1",
         "RESCIND_S3_ENDPOINT": moto_url,
-        "HTTP_PROXY": "http://127.0.0.1:1",
+        "HTTP_PROXY": f"http://{closed_address}",
     }.items():
         monkeypatch.setenv(name, value)
 

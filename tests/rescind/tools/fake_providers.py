@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import threading
+import time
 import uuid
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any, TypeVar
-from urllib.parse import urlsplit
+from urllib.parse import urljoin, urlsplit
 
 import httpx
 import pytest
@@ -15,6 +19,7 @@ import stripe
 
 from rescind import Call
 from rescind._core.contract._models import RequestT
+from tests.rescind.tools.clocks import pause_loop_clock
 
 ResultT = TypeVar("ResultT")
 
@@ -131,12 +136,38 @@ async def connect_fake_providers(stack_environment: dict[str, str]) -> AsyncGene
 
 
 @contextmanager
+def pause_timeouts_until(fault: str) -> Generator[None]:
+    """Let no client time out until a call has met the fault. Leave once the provider has finished that call."""
+    url, has_left = urljoin(os.environ["RESCIND_CRM_URL"], "/admin/calls"), threading.Event()
+
+    def list_calls() -> list[dict[str, Any]]:
+        calls = httpx.get(url, trust_env=False, verify=False, timeout=60).json()
+        return [call for call in calls if call["fault"] == fault]
+
+    def wait_for_call() -> None:
+        while not (has_left.wait(0.05) or list_calls()[earlier:]):
+            pass
+
+    earlier = len(list_calls())
+    with pause_loop_clock() as resume, ThreadPoolExecutor() as watcher:
+        watcher.submit(wait_for_call).add_done_callback(lambda _: resume())
+        try:
+            yield
+        finally:
+            has_left.set()
+    while any(call["under_way"] for call in list_calls()[earlier:]):
+        time.sleep(0.05)
+
+
+@contextmanager
 def timeouts_for(fault: str) -> Generator[None]:
-    """Shorten the clients' timeouts during the block, if the fault lasts until the client gives up."""
-    with pytest.MonkeyPatch.context() as patch:
-        if fault in ("hang", "hang_after", "late"):
-            patch.setenv("RESCIND_HTTP_SECONDS", "1.5")
-            patch.setenv("RESCIND_MAIL_SECONDS", "3")
+    """If the fault lasts until the client gives up, make it give up soon after the call has arrived."""
+    if fault not in ("hang", "hang_after"):
+        yield
+        return
+    with pytest.MonkeyPatch.context() as patch, pause_timeouts_until(fault):
+        patch.setenv("RESCIND_HTTP_SECONDS", "0.2")
+        patch.setenv("RESCIND_MAIL_SECONDS", "0.2")
         yield
 
 

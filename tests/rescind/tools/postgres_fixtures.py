@@ -81,9 +81,9 @@ async def wait_for_sessions(address: str, event: str, count: int = 1) -> None:
 
 def snapshot(address: str) -> dict[str, list[tuple[Any, ...]]]:
     """All schemas, tables, columns, constraints, indexes, types and rows of the database."""
-    world = {part: run(address, query) for part, query in _SNAPSHOT.items()}
-    for schema, table in sorted({(row[0], row[1]) for row in world["columns"]}):
-        world[f"rows of {schema}.{table}"] = run(
-            address, f'SELECT t::text FROM "{schema}"."{table}" t ORDER BY 1'
-        )
+    with psycopg.connect(address, autocommit=True) as connection:
+        world = {part: connection.execute(query.encode()).fetchall() for part, query in _SNAPSHOT.items()}
+        for schema, table in sorted({(row[0], row[1]) for row in world["columns"]}):
+            query = sql.SQL("SELECT t::text FROM {} t ORDER BY 1").format(sql.Identifier(schema, table))
+            world[f"rows of {schema}.{table}"] = connection.execute(query).fetchall()
     return world

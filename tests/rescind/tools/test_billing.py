@@ -327,11 +327,11 @@ async def test_stripe_error_is_classified_by_http_status(
 
 
 async def test_stripe_connection_failure_is_classified_as_no_effect(
-    sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch
+    sandbox: FakeProviders, closed_address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nothing happened."""
     call = await for_new_customer(sandbox)
-    monkeypatch.setenv("RESCIND_STRIPE_API_BASE", "http://127.0.0.1:1")
+    monkeypatch.setenv("RESCIND_STRIPE_API_BASE", f"http://{closed_address}")
     with pytest.raises(stripe.APIConnectionError) as failed:
         await create_invoice(call)
     assert classify_error(failed.value, CREATE_INVOICE.proves).nothing_happened

@@ -25,11 +25,11 @@ def build_app(answer: Callable[[str], Response]) -> Callable[..., Iterable[bytes
 
 @pytest.mark.parametrize("identify", [lambda: identify_ecs("default", "shop"), lambda: identify_ec2(None)])
 def test_name_follows_account_and_region_but_not_credentials(
-    moto_url: str, identify: Callable[[], str], monkeypatch: pytest.MonkeyPatch
+    moto_url: str, identify: Callable[[], str], closed_address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for service in ("ECS", "EC2"):
         monkeypatch.setenv(f"RESCIND_{service}_ENDPOINT", moto_url)
-    monkeypatch.setenv("AWS_ENDPOINT_URL_STS", "http://127.0.0.1:1")
+    monkeypatch.setenv("AWS_ENDPOINT_URL_STS", f"http://{closed_address}")
     session, options = (
         boto3.session.Session(),
         dict[str, Any](endpoint_url=moto_url, config=Config(proxies={})),
@@ -59,10 +59,12 @@ def test_ec2_endpoint_without_sts_is_named_by_its_address(monkeypatch: pytest.Mo
         assert identify_ec2(None) == f"EC2 at localhost:{url.rpartition(':')[2]}, region us-east-1"
 
 
-def test_ec2_on_aws_takes_the_account_from_an_instance(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ec2_on_aws_takes_the_account_from_an_instance(
+    closed_address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The response is supplied inside the client, so no request is sent."""
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", uuid.uuid4().hex)  # gives this test a client of its own
-    monkeypatch.setenv("AWS_ENDPOINT_URL_STS", "http://127.0.0.1:1")
+    monkeypatch.setenv("AWS_ENDPOINT_URL_STS", f"http://{closed_address}")
 
     def answer(**_: Any) -> Any:
         return SimpleNamespace(status_code=200), {"Reservations": [{"OwnerId": "111111111111"}]}

@@ -3,12 +3,14 @@
 import asyncio
 import contextlib
 import json
+import time
 from pathlib import Path
 from typing import Any
 
 import docker
 import pytest
 import requests
+from docker.models.containers import Container
 
 from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
 from rescind.evidence import Conflict, NothingHappened, Refused
@@ -57,32 +59,32 @@ def never_made(call: Call[DeployContainer]) -> Receipt[DeployContainer, Deployed
 async def test_first_revision_deploys_once_and_undo_leaves_nothing(client: docker.DockerClient) -> None:
     """It runs, is found, is deployed once for two calls, and its undo leaves nothing."""
     before, attempts = snapshot(client), AttemptRunner()
-    result = await attempts.run(deploy_container, wanted(), seconds=60)
+    result = await attempts.run(deploy_container, wanted())
     after = snapshot(client)
     assert client.containers.get(result.id).status == "running"
-    assert await attempts.run(deploy_container, wanted(), seconds=60) == result
+    assert await attempts.run(deploy_container, wanted()) == result
     assert snapshot(client) == after
-    found = await attempts.run(find_container, wanted(), seconds=60)
+    found = await attempts.run(find_container, wanted())
     assert found == Applied[DeployedContainer](result=result)
-    assert (await attempts.run(restore_container, receipt(wanted(), result), seconds=60)).grade is Grade.EXACT
+    assert (await attempts.run(restore_container, receipt(wanted(), result))).grade is Grade.EXACT
     assert snapshot(client) == before
-    undone = await attempts.run(restore_container, receipt(wanted(), result), seconds=60)
+    undone = await attempts.run(restore_container, receipt(wanted(), result))
     assert undone.grade is Grade.NOTHING
-    assert await attempts.run(find_container, wanted(), seconds=60) == Absent()
+    assert await attempts.run(find_container, wanted()) == Absent()
     assert snapshot(client) == before
 
 
 async def test_undo_of_second_revision_restarts_first_container(client: docker.DockerClient) -> None:
     """It replaces the first, and its undo lets the very same first container run again."""
-    await AttemptRunner().run(deploy_container, wanted(), seconds=60)
+    await AttemptRunner().run(deploy_container, wanted())
     before, attempts, call = snapshot(client), AttemptRunner(), wanted("2", "rsc-2")
-    result = await attempts.run(deploy_container, call, seconds=60)
+    result = await attempts.run(deploy_container, call)
     assert [each.id for each in client.containers.list()] == [result.id]
-    assert await attempts.run(find_container, call, seconds=60) == Applied[DeployedContainer](result=result)
-    undone = await attempts.run(restore_container, receipt(call, result), seconds=60)
+    assert await attempts.run(find_container, call) == Applied[DeployedContainer](result=result)
+    undone = await attempts.run(restore_container, receipt(call, result))
     assert undone.grade is Grade.EQUIVALENT
     assert snapshot(client) == before
-    await attempts.run(restore_container, receipt(call, result), seconds=60)
+    await attempts.run(restore_container, receipt(call, result))
     assert snapshot(client) == before
 
 
@@ -90,7 +92,7 @@ async def test_undo_of_second_revision_restarts_first_container(client: docker.D
     ("changes", "why"),
     [
         (
-            {"command": ["/bin/busybox", "sh", "-c", "/bin/busybox echo no luck; exit 3"]},
+            {"command": ["/bin/busybox", "sh", "-c", "/bin/busybox echo no luck; exit 3"], "stays_up": 10.0},
             "exit code 3.*no luck",
         ),
         ({"command": ["/no/such/program"]}, "no such file"),
@@ -103,13 +105,13 @@ async def test_revision_that_fails_to_start_leaves_previous_running(
     client: docker.DockerClient, changes: dict[str, object], why: str
 ) -> None:
     """It is refused or fails with nothing left, and what ran before still runs."""
-    await AttemptRunner().run(deploy_container, wanted(), seconds=60)
+    await AttemptRunner().run(deploy_container, wanted())
     before, attempts, call = snapshot(client), AttemptRunner(), wanted("2", "rsc-2", **changes)
     with pytest.raises((Refused, NothingHappened), match=f"(?s){why}"):
-        await attempts.run(deploy_container, call, seconds=60)
+        await attempts.run(deploy_container, call)
     assert snapshot(client) == before
-    assert await attempts.run(find_container, call, seconds=60) == Absent()
-    await attempts.run(restore_container, never_made(call), seconds=60)
+    assert await attempts.run(find_container, call) == Absent()
+    await attempts.run(restore_container, never_made(call))
     assert snapshot(client) == before
 
 
@@ -117,43 +119,50 @@ async def test_revision_restarted_by_engine_is_rejected_with_exit_code(
     client: docker.DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The engine has started it anew before anybody looked: it has failed all the same, and the code is known."""
-    monkeypatch.setattr(_engine, "_POLL_SECONDS", 1.5)
+    is_healthy = _engine._is_healthy
+
+    def check_after_restart(instance: Container, stays_up: float) -> bool:
+        while not client.api.inspect_container(instance.id)["RestartCount"]:
+            time.sleep(0.1)
+        return is_healthy(instance, stays_up)
+
+    monkeypatch.setattr(_engine, "_is_healthy", check_after_restart)
     failing = ["/bin/busybox", "sh", "-c", "/bin/busybox sleep 0.5; exit 3"]
-    before, call = snapshot(client), wanted(command=failing, stays_up=5.0)
+    before, call = snapshot(client), wanted(command=failing)
     with pytest.raises(Refused, match="exit code 3"):
-        await AttemptRunner().run(deploy_container, call, seconds=60)
+        await AttemptRunner().run(deploy_container, call)
     assert snapshot(client) == before
 
 
 async def test_redeploy_of_same_revision_and_its_undo_change_nothing(client: docker.DockerClient) -> None:
     """Another call changes nothing and says so, and its undo changes nothing."""
-    first = await AttemptRunner().run(deploy_container, wanted(), seconds=60)
+    first = await AttemptRunner().run(deploy_container, wanted())
     before, attempts, call = snapshot(client), AttemptRunner(), wanted(key="rsc-2")
-    result = await attempts.run(deploy_container, call, seconds=60)
+    result = await attempts.run(deploy_container, call)
     assert (result.changed, result.id) == (False, first.id)
-    assert (await attempts.run(restore_container, receipt(call, result), seconds=60)).grade is Grade.NOTHING
+    assert (await attempts.run(restore_container, receipt(call, result))).grade is Grade.NOTHING
     assert snapshot(client) == before
 
 
 async def test_undo_after_later_deployment_raises_conflict(client: docker.DockerClient) -> None:
     """The undo is a conflict, and theirs goes on running."""
-    await AttemptRunner().run(deploy_container, wanted(), seconds=60)
+    await AttemptRunner().run(deploy_container, wanted())
     attempts, call = AttemptRunner(), wanted("2", "rsc-2")
-    result = await attempts.run(deploy_container, call, seconds=60)
-    await AttemptRunner().run(deploy_container, wanted("3", "rsc-3"), seconds=60)
+    result = await attempts.run(deploy_container, call)
+    await AttemptRunner().run(deploy_container, wanted("3", "rsc-3"))
     after = snapshot(client)
-    assert isinstance(await attempts.run(find_container, call, seconds=60), Unknown)
+    assert isinstance(await attempts.run(find_container, call), Unknown)
     with pytest.raises(Conflict, match="has been redeployed"):
-        await attempts.run(restore_container, receipt(call, result), seconds=60)
+        await attempts.run(restore_container, receipt(call, result))
     assert snapshot(client) == after
 
 
 async def test_lookup_keeps_a_stopped_container(client: docker.DockerClient) -> None:
     attempts = AttemptRunner()
-    result = await attempts.run(deploy_container, wanted(), seconds=60)
+    result = await attempts.run(deploy_container, wanted())
     client.containers.get(result.id).stop(timeout=2)
     after = snapshot(client)
-    found = await attempts.run(find_container, wanted(), seconds=60)
+    found = await attempts.run(find_container, wanted())
     assert isinstance(found, Applied)
     assert found.partial
     assert snapshot(client).keys() == after.keys()
@@ -161,39 +170,39 @@ async def test_lookup_keeps_a_stopped_container(client: docker.DockerClient) -> 
 
 async def test_undo_after_previous_container_removal_raises_conflict(client: docker.DockerClient) -> None:
     """The undo is a conflict, and the new revision goes on running."""
-    first = await AttemptRunner().run(deploy_container, wanted(), seconds=60)
+    first = await AttemptRunner().run(deploy_container, wanted())
     attempts, call = AttemptRunner(), wanted("2", "rsc-2")
-    result = await attempts.run(deploy_container, call, seconds=60)
+    result = await attempts.run(deploy_container, call)
     client.containers.get(first.id).remove()
     after = snapshot(client)
     with pytest.raises(Conflict, match="has been removed"):
-        await attempts.run(restore_container, receipt(call, result), seconds=60)
+        await attempts.run(restore_container, receipt(call, result))
     assert snapshot(client) == after
 
 
 async def test_undo_of_renamed_container_raises_conflict(client: docker.DockerClient) -> None:
     """The undo is a conflict, and the container stays."""
     attempts = AttemptRunner()
-    result = await attempts.run(deploy_container, wanted(), seconds=60)
+    result = await attempts.run(deploy_container, wanted())
     client.containers.get(result.id).rename("mine-now")
     after = snapshot(client)
     with pytest.raises(Conflict, match="mine-now"):
-        await attempts.run(restore_container, receipt(wanted(), result), seconds=60)
+        await attempts.run(restore_container, receipt(wanted(), result))
     assert snapshot(client) == after
 
 
 async def test_undo_after_manual_container_removal_restores_prior_state(client: docker.DockerClient) -> None:
     """With nothing before it there is nothing to undo; with a previous revision, that runs again."""
     attempts = AttemptRunner()
-    first = await attempts.run(deploy_container, wanted(), seconds=60)
+    first = await attempts.run(deploy_container, wanted())
     before, second, call = snapshot(client), AttemptRunner(), wanted("2", "rsc-2")
-    result = await second.run(deploy_container, call, seconds=60)
+    result = await second.run(deploy_container, call)
     client.containers.get(result.id).remove(force=True)
-    assert isinstance(await second.run(find_container, call, seconds=60), Unknown)
-    await second.run(restore_container, receipt(call, result), seconds=60)
+    assert isinstance(await second.run(find_container, call), Unknown)
+    await second.run(restore_container, receipt(call, result))
     assert snapshot(client) == before
     client.containers.get(first.id).remove(force=True)
-    undone = await attempts.run(restore_container, receipt(wanted(), first), seconds=60)
+    undone = await attempts.run(restore_container, receipt(wanted(), first))
     assert undone.grade is Grade.NOTHING
 
 
@@ -203,7 +212,7 @@ async def test_interrupted_deployment_can_be_found_completed_and_undone(
     client: docker.DockerClient, point: str, activity: object
 ) -> None:
     """A lookup finds it partial or complete; another attempt completes it; both undo to what was before."""
-    first = await AttemptRunner().run(deploy_container, wanted(), seconds=60)
+    first = await AttemptRunner().run(deploy_container, wanted())
     before, attempts, call = snapshot(client), AttemptRunner(), wanted("2", "rsc-2")
     attempts.image = DeploymentBeforeImage(previous=first.id).model_dump()
     labels = {"rescind.service": "web", "rescind.key": "rsc-2", "rescind.revision": "x"}
@@ -214,15 +223,15 @@ async def test_interrupted_deployment_can_be_found_completed_and_undone(
         client.containers.get(first.id).stop(timeout=2)
     if activity is find_container:
         containers = snapshot(client).keys()
-        found = await attempts.run(find_container, call, seconds=60)
+        found = await attempts.run(find_container, call)
         assert isinstance(found, Applied)
         assert (found.partial, snapshot(client).keys()) == (point != "previous stopped", containers)
-        await attempts.run(restore_container, receipt(call, found.result), seconds=60)
+        await attempts.run(restore_container, receipt(call, found.result))
         assert snapshot(client) == before
         return
-    result = await attempts.run(deploy_container, call, seconds=60)
+    result = await attempts.run(deploy_container, call)
     assert [each.id for each in client.containers.list()] == [result.id]
-    await attempts.run(restore_container, receipt(call, result), seconds=60)
+    await attempts.run(restore_container, receipt(call, result))
     assert snapshot(client) == before
 
 
@@ -234,7 +243,7 @@ async def test_two_containers_of_one_service(client: docker.DockerClient) -> Non
         )
     before = snapshot(client)
     with pytest.raises(Refused, match="more than one container"):
-        await AttemptRunner().run(deploy_container, wanted(), seconds=60)
+        await AttemptRunner().run(deploy_container, wanted())
     assert snapshot(client) == before
 
 
@@ -249,7 +258,7 @@ async def test_deploy_over_container_with_unsupported_options_is_rejected(
     client.containers.run(IMAGE, SLEEP, name="one", labels=labels, network_mode="host", detach=True, **more)
     before = snapshot(client)
     with pytest.raises(Refused, match=called):
-        await AttemptRunner().run(deploy_container, wanted(), seconds=60)
+        await AttemptRunner().run(deploy_container, wanted())
     assert snapshot(client) == before
 
 
@@ -265,10 +274,10 @@ async def test_container_with_its_image_volume_is_not_replaced(
     client: docker.DockerClient, image_with_volume: str
 ) -> None:
     before, call = snapshot(client), wanted(image=image_with_volume)
-    result = await AttemptRunner().run(deploy_container, call, seconds=60)
+    result = await AttemptRunner().run(deploy_container, call)
     after = snapshot(client)
     with pytest.raises(Refused, match="volumes at /data"):
-        await AttemptRunner().run(deploy_container, wanted("2", "rsc-2", image=image_with_volume), seconds=60)
+        await AttemptRunner().run(deploy_container, wanted("2", "rsc-2", image=image_with_volume))
     assert not (
         await AttemptRunner().run(deploy_container, wanted(key="rsc-3", image=image_with_volume))
     ).changed
@@ -281,7 +290,7 @@ async def test_volume_that_another_container_uses_is_residue(
     client: docker.DockerClient, image_with_volume: str
 ) -> None:
     call = wanted(image=image_with_volume)
-    result = await AttemptRunner().run(deploy_container, call, seconds=60)
+    result = await AttemptRunner().run(deploy_container, call)
     (mount,) = client.containers.get(result.id).attrs["Mounts"]
     backup = client.containers.create(IMAGE, SLEEP, volumes=[f"{mount['Name']}:/backup"])
     assert (await AttemptRunner().run(restore_container, receipt(call, result))).grade is Grade.RESIDUE
@@ -293,12 +302,12 @@ async def test_undo_after_the_tag_moved_runs_the_old_image(
     client: docker.DockerClient, image_with_volume: str
 ) -> None:
     client.images.get(IMAGE).tag("web", "latest")
-    await AttemptRunner().run(deploy_container, wanted(image="web:latest"), seconds=60)
+    await AttemptRunner().run(deploy_container, wanted(image="web:latest"))
     client.images.get(image_with_volume).tag("web", "latest")
     attempts, call = AttemptRunner(), wanted(key="rsc-2", image="web:latest")
-    result = await attempts.run(deploy_container, call, seconds=60)
+    result = await attempts.run(deploy_container, call)
     undo = receipt(call, result).model_copy(update={"before": attempts.image})
-    assert (await attempts.run(restore_container, undo, seconds=60)).grade is Grade.EQUIVALENT
+    assert (await attempts.run(restore_container, undo)).grade is Grade.EQUIVALENT
     assert [each.attrs["Image"] for each in client.containers.list()] == [client.images.get(IMAGE).id]
 
 
@@ -316,7 +325,7 @@ async def test_missing_docker_engine_reports_no_effect(monkeypatch: pytest.Monke
     """Nothing happened, another attempt makes sense, and the error says where none was found."""
     monkeypatch.setenv("RESCIND_DOCKER_HOST", "unix:///no/such/docker")
     with pytest.raises(NothingHappened, match="docker: No such file"):
-        await AttemptRunner().run(deploy_container, wanted(), seconds=5)
+        await AttemptRunner().run(deploy_container, wanted())
 
 
 async def test_engine_disconnect_after_request_leaves_outcome_unknown(tmp_path: Path) -> None:

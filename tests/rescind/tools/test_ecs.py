@@ -1,6 +1,5 @@
 """The ECS tool against a server that speaks ECS's API: a complete deployment, or everything as it was."""
 
-import socket
 import time
 import uuid
 from collections.abc import Iterator
@@ -15,7 +14,6 @@ from botocore.config import Config
 from embedded.aws import Remembering as RememberingAws
 from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
 from rescind.evidence import Conflict, NothingHappened, Refused
-from rescind.tools._aws import ecs_client
 from rescind.tools._deployment import DeploymentBeforeImage
 from rescind.tools.ecs import (
     DeployedService,
@@ -25,8 +23,8 @@ from rescind.tools.ecs import (
     restore_service,
 )
 from rescind.tools.ecs._read import StillRollingOut
-from tests.rescind.tools.attempts import AttemptRunner
-from tests.rescind.tools.aws_stubs import serve_fake_aws, stub_aws_response
+from tests.rescind.tools.attempts import ATTEMPT_SECONDS, AttemptRunner
+from tests.rescind.tools.aws_stubs import handle_aws_event, serve_fake_aws, stub_aws_response
 from tests.support.faults import servers
 
 if TYPE_CHECKING:
@@ -89,31 +87,31 @@ def snapshot(ecs: "ECSClient", service: str) -> dict[str, Any]:
 async def test_new_service_deploys_once_and_undo_deletes_it(ecs: "ECSClient", service: str) -> None:
     """It runs the image, is found, is deployed once for two calls, and its undo deletes it."""
     before, attempts, call = snapshot(ecs, service), AttemptRunner(), wanted(service)
-    result = await attempts.run(deploy_service, call, seconds=30)
+    result = await attempts.run(deploy_service, call)
     after = snapshot(ecs, service)
     assert after["services"][0]["taskDefinition"] == result.task_definition
-    assert await attempts.run(deploy_service, call, seconds=30) == result
+    assert await attempts.run(deploy_service, call) == result
     assert snapshot(ecs, service) == after
-    assert await attempts.run(find_service, call, seconds=30) == Applied[DeployedService](result=result)
-    undone = await attempts.run(restore_service, receipt(call, result), seconds=30)
+    assert await attempts.run(find_service, call) == Applied[DeployedService](result=result)
+    undone = await attempts.run(restore_service, receipt(call, result))
     assert (undone.grade, undone.detail) == (Grade.EQUIVALENT, f"{service}:1 stays listed as INACTIVE")
     assert snapshot(ecs, service) == before
-    assert (await attempts.run(restore_service, receipt(call, result), seconds=30)).grade is Grade.NOTHING
-    assert await attempts.run(find_service, call, seconds=30) == Absent()
+    assert (await attempts.run(restore_service, receipt(call, result))).grade is Grade.NOTHING
+    assert await attempts.run(find_service, call) == Absent()
 
 
 async def test_undo_of_new_revision_restores_previous_revision(ecs: "ECSClient", service: str) -> None:
     """It replaces the first in the same service, and its undo lets the service run the first again."""
-    await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
+    await AttemptRunner().run(deploy_service, wanted(service))
     before, attempts, call = snapshot(ecs, service), AttemptRunner(), wanted(service, "2")
-    result = await attempts.run(deploy_service, call, seconds=30)
+    result = await attempts.run(deploy_service, call)
     assert snapshot(ecs, service)["services"][0]["taskDefinition"] == result.task_definition
-    assert await attempts.run(deploy_service, call, seconds=30) == result
-    assert await attempts.run(find_service, call, seconds=30) == Applied[DeployedService](result=result)
+    assert await attempts.run(deploy_service, call) == result
+    assert await attempts.run(find_service, call) == Applied[DeployedService](result=result)
     undo = receipt(call, result).model_copy(update={"before": attempts.image})
-    assert (await attempts.run(restore_service, undo, seconds=30)).grade is Grade.EQUIVALENT
+    assert (await attempts.run(restore_service, undo)).grade is Grade.EQUIVALENT
     assert snapshot(ecs, service) == before
-    assert (await attempts.run(restore_service, undo, seconds=30)).grade is Grade.NOTHING
+    assert (await attempts.run(restore_service, undo)).grade is Grade.NOTHING
     assert snapshot(ecs, service) == before
 
 
@@ -128,16 +126,16 @@ def lagging(aws: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Itera
 async def test_ecs_shows_what_was_there_before(lagging: "ECSClient", service: str) -> None:
     """Old answers neither fail a deployment nor let its undo, or a lookup, believe that there is none."""
     before, attempts, call = snapshot(lagging, service), AttemptRunner(), wanted(service)
-    result = await attempts.run(deploy_service, call, seconds=30)
+    result = await attempts.run(deploy_service, call)
     newer, second = AttemptRunner(), wanted(service, "2")
-    changed = await newer.run(deploy_service, second, seconds=30)
+    changed = await newer.run(deploy_service, second)
     assert snapshot(lagging, service)["services"][0]["taskDefinition"] == changed.task_definition
-    assert await newer.run(find_service, second, seconds=30) == Applied[DeployedService](result=changed)
+    assert await newer.run(find_service, second) == Applied[DeployedService](result=changed)
     undo = receipt(second, changed).model_copy(update={"before": newer.image})
-    assert (await newer.run(restore_service, undo, seconds=30)).grade is Grade.EQUIVALENT
+    assert (await newer.run(restore_service, undo)).grade is Grade.EQUIVALENT
     assert snapshot(lagging, service)["services"][0]["taskDefinition"] == result.task_definition
     undo = receipt(call, result).model_copy(update={"before": attempts.image})
-    assert (await attempts.run(restore_service, undo, seconds=30)).grade is Grade.EQUIVALENT
+    assert (await attempts.run(restore_service, undo)).grade is Grade.EQUIVALENT
     assert snapshot(lagging, service) == before
 
 
@@ -146,37 +144,33 @@ async def test_undo_with_delayed_stale_response_restores_previous_revision(
 ) -> None:
     """It tells of when it was asked for; by then ECS could still show what was there before."""
     monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "1")
-    first = await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
+    first = await AttemptRunner().run(deploy_service, wanted(service))
     attempts, call = AttemptRunner(), wanted(service, "2")
-    changed = await attempts.run(deploy_service, call, seconds=30)
-    events, asked = ecs_client().meta.events, list[str]()
+    changed = await attempts.run(deploy_service, call)
+    asked = list[str]()
 
     def late(model: Any, **_: Any) -> None:
         asked.append(model.name)
         if asked[-2:] == ["UpdateService", "DescribeServices"]:
             time.sleep(1.1)
 
-    events.register("after-call.ecs", late)
-    try:
-        await attempts.run(restore_service, receipt(call, changed), seconds=30)
-    finally:
-        events.unregister("after-call.ecs", late)
+    with handle_aws_event("after-call.ecs", late):
+        await attempts.run(restore_service, receipt(call, changed))
     assert snapshot(lagging, service)["services"][0]["taskDefinition"] == first.task_definition
 
 
 @pytest.fixture
 def disagreeing(lagging: "ECSClient") -> Iterator[list[str]]:
     """Every second answer of ECS to the tools shows no service; the list is of all requests."""
-    events, asked = ecs_client().meta.events, list[str]()
+    asked = list[str]()
 
     def old(model: Any, parsed: dict[str, Any], **_: Any) -> None:
         asked.append(model.name)
         if model.name == "DescribeServices" and asked.count(model.name) % 2 == 0:
             parsed["services"] = []
 
-    events.register("after-call.ecs", old)
-    yield asked
-    events.unregister("after-call.ecs", old)
+    with handle_aws_event("after-call.ecs", old):
+        yield asked
 
 
 async def test_undo_deletes_service_missing_from_one_response(
@@ -184,10 +178,10 @@ async def test_undo_deletes_service_missing_from_one_response(
 ) -> None:
     """The undo has seen it, so it is deleted, whatever the next answer is."""
     before, attempts, call = snapshot(lagging, service), AttemptRunner(), wanted(service)
-    result = await attempts.run(deploy_service, call, seconds=30)
+    result = await attempts.run(deploy_service, call)
     disagreeing.clear()
     undo = receipt(call, result).model_copy(update={"before": attempts.image})
-    assert (await attempts.run(restore_service, undo, seconds=30)).grade is Grade.EQUIVALENT
+    assert (await attempts.run(restore_service, undo)).grade is Grade.EQUIVALENT
     assert snapshot(lagging, service) == before
 
 
@@ -195,36 +189,35 @@ async def test_unhealthy_service_missing_from_one_response_is_rolled_back(
     lagging: "ECSClient", disagreeing: list[str], service: str
 ) -> None:
     """It is taken back all the same, as the error says."""
-    before, events = snapshot(lagging, service), ecs_client().meta.events
+    before = snapshot(lagging, service)
 
     def failed(parsed: dict[str, Any], **_: Any) -> None:
         for each in parsed["services"]:
             each["deployments"][0]["rolloutState"] = "FAILED"
 
-    events.register("after-call.ecs.DescribeServices", failed)
-    try:
-        with pytest.raises(Refused, match="previous state was restored"):
-            await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
-    finally:
-        events.unregister("after-call.ecs.DescribeServices", failed)
+    with (
+        handle_aws_event("after-call.ecs.DescribeServices", failed),
+        pytest.raises(Refused, match="previous state was restored"),
+    ):
+        await AttemptRunner().run(deploy_service, wanted(service))
     assert snapshot(lagging, service) == before
 
 
 async def test_ecs_has_too_many_questions(ecs: "ECSClient", service: str) -> None:
     """A question that is refused during a deployment says nothing of it: it goes on, and another attempt watches."""
-    await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
+    await AttemptRunner().run(deploy_service, wanted(service))
     attempts, call = AttemptRunner(), wanted(service, "2")
 
     def throttled(**_: Any) -> None:
         room.enter_context(stub_aws_response("DescribeServices", 400, "ThrottlingException"))
 
-    events = ecs_client().meta.events
-    with ExitStack() as room:
-        events.register("after-call.ecs.UpdateService", throttled)
-        room.callback(events.unregister, "after-call.ecs.UpdateService", throttled)
-        with pytest.raises(StillRollingOut, match="status could not be read"):
-            await attempts.run(deploy_service, call, seconds=30)
-    found = await attempts.run(find_service, call, seconds=30)
+    with (
+        ExitStack() as room,
+        handle_aws_event("after-call.ecs.UpdateService", throttled),
+        pytest.raises(StillRollingOut, match="status could not be read"),
+    ):
+        await attempts.run(deploy_service, call)
+    found = await attempts.run(find_service, call)
     assert isinstance(found, Applied)
     assert snapshot(ecs, service)["services"][0]["taskDefinition"] == found.result.task_definition
 
@@ -233,27 +226,23 @@ async def test_deployment_without_rollout_state_completes_by_task_count(
     ecs: "ECSClient", service: str
 ) -> None:
     """Behind a Classic Load Balancer ECS gives none; then the number of tasks tells."""
-    events = ecs_client().meta.events
 
     def without(parsed: dict[str, Any], **_: Any) -> None:
         for each in parsed["services"]:
             for deployment in each["deployments"]:
                 deployment.pop("rolloutState", None)
 
-    events.register("after-call.ecs.DescribeServices", without)
-    try:
-        assert (await AttemptRunner().run(deploy_service, wanted(service), seconds=30)).changed
-    finally:
-        events.unregister("after-call.ecs.DescribeServices", without)
+    with handle_aws_event("after-call.ecs.DescribeServices", without):
+        assert (await AttemptRunner().run(deploy_service, wanted(service))).changed
 
 
 async def test_deploy_over_deregistered_revision_is_rejected(ecs: "ECSClient", service: str) -> None:
     """It could not be deployed again, so the step is refused before anything is done."""
-    first = await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
+    first = await AttemptRunner().run(deploy_service, wanted(service))
     ecs.deregister_task_definition(taskDefinition=first.task_definition)
     before = snapshot(ecs, service)
     with pytest.raises(Refused, match="an undo could not redeploy it"):
-        await AttemptRunner().run(deploy_service, wanted(service, "2"), seconds=30)
+        await AttemptRunner().run(deploy_service, wanted(service, "2"))
     assert snapshot(ecs, service) == before
 
 
@@ -293,7 +282,7 @@ def furnished(ecs: "ECSClient", service: str, *containers: str) -> None:
 async def test_another_image_for_a_furnished_service(ecs: "ECSClient", service: str) -> None:
     """Ports, secrets, log, roles and size stay; a variable of the request is set beside those that are there."""
     furnished(ecs, service, "proxy", service)
-    result = await AttemptRunner().run(deploy_service, wanted(service, "2", memory=4096), seconds=30)
+    result = await AttemptRunner().run(deploy_service, wanted(service, "2", memory=4096))
     now: Any = ecs.describe_task_definition(taskDefinition=result.task_definition)["taskDefinition"]
     assert {name: now[name] for name in FURNISHED} == FURNISHED | {"memory": "4096"}
     proxy, main = now["containerDefinitions"]
@@ -313,7 +302,7 @@ async def test_it_is_not_clear_which_container_is_meant(ecs: "ECSClient", servic
     furnished(ecs, service, "one", "two")
     before = snapshot(ecs, service)
     with pytest.raises(Refused, match="cannot choose a container"):
-        await AttemptRunner().run(deploy_service, wanted(service, "2"), seconds=30)
+        await AttemptRunner().run(deploy_service, wanted(service, "2"))
     assert snapshot(ecs, service) == before
 
 
@@ -329,75 +318,68 @@ async def test_incomplete_deployment_is_rolled_back_after_its_time_limit(
 async def never_complete(ecs: "ECSClient", service: str) -> None:
     before, attempts = snapshot(ecs, service), AttemptRunner()
     with pytest.raises(Refused, match="was not healthy after"):
-        await attempts.run(deploy_service, wanted(service, healthy_within=0.2), seconds=30)
+        await attempts.run(deploy_service, wanted(service, healthy_within=0.2))
     assert snapshot(ecs, service) == before
     slow = AttemptRunner()
     with pytest.MonkeyPatch.context() as patch:
-        # The attempt stops polling after two seconds, but has time for its writes.
-        patch.setattr("rescind.tools.ecs._rollout._REQUEST_RESERVE_SECONDS", 58)
+        # The attempt stops polling at once, but has time for its writes.
+        patch.setattr("rescind.tools.ecs._rollout._REQUEST_RESERVE_SECONDS", ATTEMPT_SECONDS)
         with pytest.raises(Exception, match="not complete yet"):
-            await slow.run(deploy_service, wanted(service, "2"), seconds=60)
-    assert len(snapshot(ecs, service)["services"]) == 1
-    found = await slow.run(find_service, wanted(service, "2"), seconds=8)
+            await slow.run(deploy_service, wanted(service, "2"))
+        assert len(snapshot(ecs, service)["services"]) == 1
+        found = await slow.run(find_service, wanted(service, "2"))
     assert isinstance(found, Applied)
     assert found.partial
-    await slow.run(restore_service, receipt(wanted(service, "2"), found.result), seconds=30)
+    await slow.run(restore_service, receipt(wanted(service, "2"), found.result))
     assert snapshot(ecs, service) == before
-    assert await slow.run(find_service, wanted(service, "2"), seconds=30) == Absent()
+    assert await slow.run(find_service, wanted(service, "2")) == Absent()
 
 
 async def test_there_is_no_such_cluster(ecs: "ECSClient", service: str) -> None:
     """The call is refused before anything is registered."""
     before = snapshot(ecs, service)
     with pytest.raises(Exception, match="Cluster not found"):
-        await AttemptRunner().run(deploy_service, wanted(service, cluster="nowhere"), seconds=30)
+        await AttemptRunner().run(deploy_service, wanted(service, cluster="nowhere"))
     assert snapshot(ecs, service) == before
 
 
 async def test_undo_after_later_deployment_raises_conflict(ecs: "ECSClient", service: str) -> None:
     """The undo is a conflict, and what they deployed goes on running."""
-    await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
+    await AttemptRunner().run(deploy_service, wanted(service))
     attempts, call = AttemptRunner(), wanted(service, "2")
-    result = await attempts.run(deploy_service, call, seconds=30)
-    await AttemptRunner().run(deploy_service, wanted(service, "3"), seconds=30)
+    result = await attempts.run(deploy_service, call)
+    await AttemptRunner().run(deploy_service, wanted(service, "3"))
     after = snapshot(ecs, service)
-    assert isinstance(await attempts.run(find_service, call, seconds=30), Unknown)
+    assert isinstance(await attempts.run(find_service, call), Unknown)
     with pytest.raises(Conflict, match="has been redeployed"):
-        await attempts.run(restore_service, receipt(call, result), seconds=30)
+        await attempts.run(restore_service, receipt(call, result))
     assert snapshot(ecs, service) == after
 
 
 async def test_simultaneous_deployment_is_not_rolled_back(ecs: "ECSClient", service: str) -> None:
-    other = await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
-    await AttemptRunner().run(deploy_service, wanted(service, "2"), seconds=30)
-    attempts, call, events = AttemptRunner(), wanted(service, "3"), ecs_client().meta.events
+    other = await AttemptRunner().run(deploy_service, wanted(service))
+    await AttemptRunner().run(deploy_service, wanted(service, "2"))
+    attempts, call = AttemptRunner(), wanted(service, "3")
 
     def redeploy(**_: Any) -> None:
         ecs.update_service(cluster="test", service=service, taskDefinition=other.task_definition)
 
-    events.register("after-call.ecs.UpdateService", redeploy)
-    try:
-        with pytest.raises(StillRollingOut):
-            await attempts.run(deploy_service, call, seconds=30)
-    finally:
-        events.unregister("after-call.ecs.UpdateService", redeploy)
-    assert isinstance(await attempts.run(find_service, call, seconds=30), Unknown)
+    with handle_aws_event("after-call.ecs.UpdateService", redeploy), pytest.raises(StillRollingOut):
+        await attempts.run(deploy_service, call)
+    assert isinstance(await attempts.run(find_service, call), Unknown)
     assert len(snapshot(ecs, service)["definitions"]) == 3
 
 
 async def test_lookup_keeps_an_unhealthy_service(ecs: "ECSClient", service: str) -> None:
-    attempts, events = AttemptRunner(), ecs_client().meta.events
-    await attempts.run(deploy_service, wanted(service), seconds=30)
+    attempts = AttemptRunner()
+    await attempts.run(deploy_service, wanted(service))
     after = snapshot(ecs, service)
 
     def stop_tasks(parsed: dict[str, Any], **_: Any) -> None:
         parsed["services"][0]["runningCount"] = 0
 
-    events.register("after-call.ecs.DescribeServices", stop_tasks)
-    try:
-        found = await attempts.run(find_service, wanted(service, healthy_within=0.1), seconds=30)
-    finally:
-        events.unregister("after-call.ecs.DescribeServices", stop_tasks)
+    with handle_aws_event("after-call.ecs.DescribeServices", stop_tasks):
+        found = await attempts.run(find_service, wanted(service, healthy_within=0.1))
     assert isinstance(found, Applied)
     assert found.partial
     assert snapshot(ecs, service) == after
@@ -408,17 +390,17 @@ async def test_undo_keeps_created_service_that_was_scaled_or_redeployed(
 ) -> None:
     """The service that the step made is not deleted."""
     attempts, call = AttemptRunner(), wanted(service)
-    result = await attempts.run(deploy_service, call, seconds=30)
+    result = await attempts.run(deploy_service, call)
     ecs.update_service(cluster="test", service=service, desiredCount=3)
     after = snapshot(ecs, service)
     with pytest.raises(Conflict, match="scaled to 3"):
-        await attempts.run(restore_service, receipt(call, result), seconds=30)
+        await attempts.run(restore_service, receipt(call, result))
     assert snapshot(ecs, service) == after
-    await AttemptRunner().run(deploy_service, wanted(service, "2"), seconds=30)
+    await AttemptRunner().run(deploy_service, wanted(service, "2"))
     after = snapshot(ecs, service)
-    assert isinstance(await attempts.run(find_service, call, seconds=30), Unknown)
+    assert isinstance(await attempts.run(find_service, call), Unknown)
     with pytest.raises(Conflict, match="has been redeployed"):
-        await attempts.run(restore_service, receipt(call, result), seconds=30)
+        await attempts.run(restore_service, receipt(call, result))
     assert snapshot(ecs, service) == after
 
 
@@ -426,24 +408,24 @@ async def test_undo_with_deregistered_previous_definition_raises_conflict(
     ecs: "ECSClient", service: str
 ) -> None:
     """The undo is a conflict, and the new revision goes on running."""
-    first = await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
+    first = await AttemptRunner().run(deploy_service, wanted(service))
     attempts, call = AttemptRunner(), wanted(service, "2")
-    result = await attempts.run(deploy_service, call, seconds=30)
+    result = await attempts.run(deploy_service, call)
     ecs.deregister_task_definition(taskDefinition=first.task_definition)
     after = snapshot(ecs, service)
     with pytest.raises(Conflict, match="has been deregistered"):
-        await attempts.run(restore_service, receipt(call, result), seconds=30)
+        await attempts.run(restore_service, receipt(call, result))
     assert snapshot(ecs, service) == after
 
 
 async def test_undoing_a_deployment_that_never_was(ecs: "ECSClient", service: str) -> None:
     """Nothing is undone, although the service is there."""
-    await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
+    await AttemptRunner().run(deploy_service, wanted(service))
     before, call = snapshot(ecs, service), wanted(service, "2")
     never = DeployedService(
         service=service, task_definition=f"arn:aws:ecs::task-definition/{service}:9", previous=None
     )
-    undone = await AttemptRunner().run(restore_service, receipt(call, never), seconds=30)
+    undone = await AttemptRunner().run(restore_service, receipt(call, never))
     assert undone.grade is Grade.NOTHING
     assert snapshot(ecs, service) == before
 
@@ -453,9 +435,9 @@ async def test_undo_after_manual_service_deletion_deregisters_definition(
 ) -> None:
     """The undo retires the task definition, and there is nothing else to do."""
     before, attempts, call = snapshot(ecs, service), AttemptRunner(), wanted(service)
-    result = await attempts.run(deploy_service, call, seconds=30)
+    result = await attempts.run(deploy_service, call)
     ecs.delete_service(cluster="test", service=service, force=True)
-    await attempts.run(restore_service, receipt(call, result), seconds=30)
+    await attempts.run(restore_service, receipt(call, result))
     assert snapshot(ecs, service) == before
 
 
@@ -467,7 +449,7 @@ async def test_interrupted_deployment_can_be_undone_or_completed(
     """A registration is a partial effect, which the undo removes; another attempt completes either."""
     previous = None
     if there:
-        previous = (await AttemptRunner().run(deploy_service, wanted(service), seconds=30)).task_definition
+        previous = (await AttemptRunner().run(deploy_service, wanted(service))).task_definition
     before, call = snapshot(ecs, service), wanted(service, "2")
     attempts = AttemptRunner()
     attempts.image = DeploymentBeforeImage(previous=previous).model_dump()
@@ -492,28 +474,26 @@ async def test_interrupted_deployment_can_be_undone_or_completed(
 
     arn = half_way()
     after = snapshot(ecs, service)
-    found = await attempts.run(find_service, call, seconds=30)
+    found = await attempts.run(find_service, call)
     assert isinstance(found, Applied)
     assert (found.partial, snapshot(ecs, service)) == (point == "registered", after)
     if point == "registered":
-        await attempts.run(restore_service, receipt(call, found.result), seconds=30)
+        await attempts.run(restore_service, receipt(call, found.result))
         assert snapshot(ecs, service) == before
         arn = half_way()
-    result = await attempts.run(deploy_service, call, seconds=30)
+    result = await attempts.run(deploy_service, call)
     assert (result.task_definition, result.previous) == (arn, previous)
-    await attempts.run(restore_service, receipt(call, result), seconds=30)
+    await attempts.run(restore_service, receipt(call, result))
     assert snapshot(ecs, service) == before
 
 
 async def test_deploy_to_unreachable_endpoint_raises_connection_error(
-    ecs: "ECSClient", service: str, monkeypatch: pytest.MonkeyPatch
+    ecs: "ECSClient", service: str, closed_address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nothing happened."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
-    monkeypatch.setenv("RESCIND_ECS_ENDPOINT", f"http://127.0.0.1:{port}")
+    monkeypatch.setenv("RESCIND_ECS_ENDPOINT", f"http://{closed_address}")
     with pytest.raises(Exception, match="Could not connect"):
-        await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
+        await AttemptRunner().run(deploy_service, wanted(service))
 
 
 async def test_no_time_is_left(ecs: "ECSClient", service: str) -> None:

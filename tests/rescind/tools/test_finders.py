@@ -26,7 +26,7 @@ def reached(sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def run(activity: Any, request: Any) -> Any:
-    return await AttemptRunner().run(activity, make_call(request), seconds=15)
+    return await AttemptRunner().run(activity, make_call(request))
 
 
 async def test_read_order_returns_crm_order_and_rejects_missing_order(sandbox: FakeProviders) -> None:
@@ -49,7 +49,7 @@ async def test_read_order_returns_crm_order_and_rejects_missing_order(sandbox: F
 
 
 async def test_read_branch_returns_commit_and_rejects_missing_branch(
-    sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch
+    sandbox: FakeProviders, closed_address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its commit is that of the remote; no such branch, remote or repository is refused."""
     found = await run(read_branch, FindBranch(remote="app", branch="main"))
@@ -59,7 +59,7 @@ async def test_read_branch_returns_commit_and_rejects_missing_branch(
     with pytest.raises(Refused, match="no git remote"):
         await run(read_branch, FindBranch(remote="other", branch="main"))
     monkeypatch.setenv(
-        "RESCIND_GIT_REMOTES", json.dumps({"gone": "/nowhere.git", "down": "git://127.0.0.1:1/x"})
+        "RESCIND_GIT_REMOTES", json.dumps({"gone": "/nowhere.git", "down": f"git://{closed_address}/x"})
     )
     with pytest.raises(Refused, match="remote is unchanged"):
         await run(read_branch, FindBranch(remote="gone", branch="main"))

@@ -1,8 +1,10 @@
 """git.create_branch against real bare repositories and a real git server."""
 
+import asyncio
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -15,9 +17,17 @@ from hypothesis import strategies as st
 from pydantic import JsonValue, ValidationError
 
 from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
-from rescind.evidence import NOTHING, REFUSED, Conflict, Evidence, Refused, classify_error
-from rescind.tools.git import CREATE_BRANCH, Branch, CreateBranch, create_branch, delete_branch, find_branch
-from tests.rescind.tools.attempts import AttemptRunner
+from rescind.evidence import NOTHING, REFUSED, Conflict, Evidence, NothingHappened, Refused, classify_error
+from rescind.tools.git import (
+    CREATE_BRANCH,
+    Branch,
+    CreateBranch,
+    _process,
+    create_branch,
+    delete_branch,
+    find_branch,
+)
+from tests.rescind.tools.attempts import ATTEMPT_SECONDS, AttemptRunner
 from tests.support.faults import Fault
 from tests.support.faults.git import GitFaults
 
@@ -327,9 +337,31 @@ OUTCOMES = {
 }
 
 
+@pytest.fixture
+def started(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """The process group of each git command that the tool has started."""
+    groups, communicate = list[int](), _process._communicate_or_kill
+
+    def record(process: subprocess.Popen[str], seconds: float) -> tuple[str, str]:
+        groups.append(process.pid)
+        return communicate(process, seconds)
+
+    monkeypatch.setattr(_process, "_communicate_or_kill", record)
+    return groups
+
+
+async def test_silent_remote_times_out_with_no_effect(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_process, "_WATCHDOG_GRACE_SECONDS", ATTEMPT_SECONDS)
+    monkeypatch.setattr("rescind.tools.git._remote.time_left", lambda: 3.0)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        known_as(monkeypatch, f"git://127.0.0.1:{silent.getsockname()[1]}/app.git")
+        with pytest.raises(NothingHappened):
+            await AttemptRunner().run(create_branch, asked())
+
+
 @pytest.mark.parametrize("fault", OUTCOMES)
 async def test_push_failure_is_classified_and_resolved_by_lookup(
-    bare: Path, monkeypatch: pytest.MonkeyPatch, fault: Fault
+    bare: Path, monkeypatch: pytest.MonkeyPatch, started: list[int], fault: Fault
 ) -> None:
     """Only a report on every ref proves that nothing happened; the lookup then tells what did."""
     before = snapshot(bare)
@@ -337,14 +369,12 @@ async def test_push_failure_is_classified_and_resolved_by_lookup(
         known_as(monkeypatch, remote.url)
         await remote.plan("create", [fault])
         ledger = AttemptRunner()
-        with monkeypatch.context() as patch:
-            if fault is Fault.HANG_AFTER:
-                # Only the push is meant to time out, and the before-image is stored just before it.
-                patch.setattr(
-                    "rescind.tools.git._remote.time_left", lambda: 60.0 if ledger.image is None else 4.0
-                )
-            with pytest.raises(Exception, match="push") as caught:
-                await ledger.run(create_branch, asked(), seconds=60)
+        creating = asyncio.create_task(ledger.run(create_branch, asked()))
+        if fault is Fault.HANG_AFTER:
+            await remote.held(ATTEMPT_SECONDS)
+            os.killpg(started[-1], signal.SIGKILL)  # as git's watchdog does at the deadline
+        with pytest.raises(Exception, match="push") as caught:
+            await creating
         evidence = classify_error(caught.value, CREATE_BRANCH.proves)
         assert evidence == (OUTCOMES[fault] or Evidence(nothing_happened=False, try_again=True))
         await remote.release()
@@ -370,9 +400,11 @@ async def test_undo_retry_after_lost_response_succeeds(bare: Path, monkeypatch: 
         assert (await ledger.run(delete_branch, receipt(asked(), made))).grade is Grade.NOTHING
 
 
-def test_refused_connection_is_classified_as_no_effect(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_refused_connection_is_classified_as_no_effect(
+    closed_address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Nothing happened, and another attempt may succeed."""
-    known_as(monkeypatch, "git://127.0.0.1:1/app.git")
+    known_as(monkeypatch, f"git://{closed_address}/app.git")
     with pytest.raises(Exception, match="The remote is unchanged") as caught:
         create_branch(asked())
     assert classify_error(caught.value, CREATE_BRANCH.proves) == NOTHING

@@ -1,5 +1,8 @@
 """The mail tool against a real SMTP server: what is proven at each stage, and the correction."""
 
+import socket
+from typing import Any
+
 import aiosmtplib
 import pytest
 from pydantic import ValidationError
@@ -15,7 +18,13 @@ from rescind.ledger import install
 from rescind.testing._harness import CrashPoint, StepHarness, create_crashing_runtime
 from rescind.tools.smtp import SEND_EMAIL, Email, SendEmail, SentUnproven, correct_email, send_email
 from rescind.tools.smtp._client import build_message_id
-from tests.rescind.tools.fake_providers import FakeProviders, make_call, new_address, timeouts_for
+from tests.rescind.tools.fake_providers import (
+    FakeProviders,
+    make_call,
+    new_address,
+    pause_timeouts_until,
+    timeouts_for,
+)
 
 # The sandbox says no as 550, "later" as 451, "too many" as 421.
 BEFORE = [
@@ -105,9 +114,10 @@ async def test_send_succeeds_with_slow_reply_at_end_of_data(
 ) -> None:
     """The server has longer for that than for anything else, since it has the mail all the while."""
     call = make_call(SendEmail(to=new_address(), subject="x", text="x"))
-    monkeypatch.setenv("RESCIND_HTTP_SECONDS", "4")
-    await sandbox.inject_fault("mail.end", "slow", seconds=5)
-    assert (await send_email(call)).message_id == build_message_id(call.key)
+    monkeypatch.setenv("RESCIND_HTTP_SECONDS", "0.2")
+    await sandbox.inject_fault("mail.end", "slow", seconds=2)
+    with pause_timeouts_until("slow"):
+        assert (await send_email(call)).message_id == build_message_id(call.key)
     assert (
         SEND_EMAIL.timeout.total_seconds() > Settings.model_fields["mail_seconds"].default >= 600
     )  # RFC 5321, 4.5.3.2.6
@@ -201,12 +211,20 @@ async def test_it_is_never_sent_twice() -> None:
     assert SEND_EMAIL.lookup is None
 
 
-@pytest.mark.parametrize("server", ["127.0.0.1:1", "no-such-host.invalid:25"])
+@pytest.mark.parametrize("is_resolved", [True, False], ids=["refused", "unknown host"])
 async def test_smtp_connection_failure_is_classified_as_no_effect(
-    sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch, server: str
+    sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch, closed_address: str, is_resolved: bool
 ) -> None:
     """Nothing happened, and may later."""
-    monkeypatch.setenv("RESCIND_SMTP", server)
+    resolve = socket.getaddrinfo
+
+    def resolve_other_hosts(host: str, *args: Any, **options: Any) -> Any:
+        if host == "mail.invalid":
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return resolve(host, *args, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve_other_hosts)
+    monkeypatch.setenv("RESCIND_SMTP", closed_address if is_resolved else "mail.invalid:25")
     with pytest.raises(Exception, match="Nothing was sent") as failed:
         await send_email(make_call(SendEmail(to=new_address(), subject="x", text="x")))
     assert classify_error(failed.value, None).outcome is AttemptOutcome.NOTHING

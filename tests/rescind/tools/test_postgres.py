@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import time
 from typing import LiteralString
 from uuid import uuid4
 
@@ -26,7 +25,8 @@ from rescind.tools.postgres import (
     rename_table_back,
 )
 from rescind.tools.postgres._transaction import AUTO_CREATED_COMMENT, Cursor, apply_once
-from tests.rescind.tools.attempts import AttemptRunner
+from tests.rescind.sagas import eventually
+from tests.rescind.tools.attempts import ATTEMPT_SECONDS, AttemptRunner
 from tests.rescind.tools.postgres_fixtures import ALIAS, GATE, closed_gate, run, snapshot, wait_for_sessions
 from tests.support.faults import Fault
 from tests.support.faults.postgres import PostgresFaults
@@ -56,31 +56,17 @@ def added(call: Call[AddColumn], result: AddedColumn) -> Receipt[AddColumn, Adde
 
 
 async def test_renamed_table_is_found_and_undone_exactly(database: str) -> None:
-    """The lookup answers with the result of the call, and the undo leaves no trace, not even of marks."""
+    """The undo leaves no trace, not even a marker. Repeating the call or the undo changes nothing."""
     before = snapshot(database)
     result = await rename_table(renaming())
     assert run(database, "SELECT count(*) FROM purchases") == [(2,)]
-    assert await find_renamed_table(renaming()) == Applied[RenamedTable](result=result)
-    assert (await rename_table_back(renamed(renaming(), result))).grade is Grade.EXACT
-    assert snapshot(database) == before
-    assert await find_renamed_table(renaming()) == Absent()
-
-
-async def test_renaming_twice_with_one_key(database: str) -> None:
-    """The second call has the first one's result and does nothing more."""
-    first = await rename_table(renaming())
     after = snapshot(database)
-    assert await rename_table(renaming()) == first
-    assert snapshot(database) == after
-
-
-async def test_undoing_a_renaming_twice(database: str) -> None:
-    """The second undo finds nothing to undo and changes nothing."""
-    before = snapshot(database)
-    receipt = renamed(renaming(), await rename_table(renaming()))
-    await rename_table_back(receipt)
-    assert (await rename_table_back(receipt)).grade is Grade.NOTHING
-    assert snapshot(database) == before
+    assert (await rename_table(renaming()), snapshot(database)) == (result, after)
+    assert await find_renamed_table(renaming()) == Applied[RenamedTable](result=result)
+    for grade in (Grade.EXACT, Grade.NOTHING):
+        assert (await rename_table_back(renamed(renaming(), result))).grade is grade
+        assert snapshot(database) == before
+    assert await find_renamed_table(renaming()) == Absent()
 
 
 async def test_undoing_a_renaming_that_never_was(database: str) -> None:
@@ -299,22 +285,11 @@ async def test_lookup_waits_for_open_transaction_with_same_key(database: str) ->
         assert await lookup == Absent()
 
 
-async def test_rename_of_locked_table_times_out_with_no_effect(
-    database: str, monkeypatch: pytest.MonkeyPatch
+async def test_unreachable_server_reports_no_effect_without_password(
+    closed_address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The call gives up within its time, and it is proven that nothing happened."""
-    monkeypatch.setattr("rescind.tools.postgres._transaction.time_left", lambda: 4.0)
-    before = snapshot(database)
-    async with await psycopg.AsyncConnection.connect(database) as reader:
-        await reader.execute("SELECT * FROM orders")
-        with pytest.raises(NothingHappened, match=r"lock timeout|transaction timeout"):
-            await rename_table(renaming())
-    assert snapshot(database) == before
-
-
-async def test_unreachable_server_reports_no_effect_without_password(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing happened, another attempt makes sense, and no password is shown."""
-    monkeypatch.setenv("RESCIND_DATABASES", '{"app": "postgresql://me:hush@127.0.0.1:1/app"}')
+    monkeypatch.setenv("RESCIND_DATABASES", json.dumps({"app": f"postgresql://me:hush@{closed_address}/app"}))
     with pytest.raises(NothingHappened) as caught:
         await rename_table(renaming())
     assert "hush" not in str(caught.value)
@@ -329,36 +304,26 @@ async def test_invalid_dsn_is_rejected_without_leaking_it(monkeypatch: pytest.Mo
     assert "hush" not in str(caught.value)
 
 
-async def test_commit_after_attempt_deadline_has_no_effect(
-    database: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The server ends the transaction at the attempt's deadline, and the late commit proves that nothing happened."""
-    monkeypatch.setattr("rescind.tools.postgres._transaction.time_left", lambda: 3.0)
+async def test_commit_after_attempt_deadline_has_no_effect(database: str) -> None:
+    """The server has the attempt's deadline. Once it has ended the transaction, the commit has no effect."""
     before = snapshot(database)
+    limits = (
+        "SELECT setting::int / 1000 FROM pg_settings WHERE name ~ '^statement_timeout|transaction.*timeout'"
+    )
 
-    async def change(cursor: Cursor) -> RenamedTable:
+    async def stall(cursor: Cursor) -> RenamedTable:
         await cursor.execute("ALTER TABLE orders RENAME TO purchases")
+        await cursor.execute(limits)
+        assert set(await cursor.fetchall()) == {(ATTEMPT_SECONDS - 2,)}  # the rest is reserved for reporting
+        await cursor.execute("SET LOCAL idle_in_transaction_session_timeout = '1s'")
+        session = f"SELECT 1 FROM pg_stat_activity WHERE pid = {cursor.connection.info.backend_pid}"
+        await eventually(lambda: not run(database, session))
         return RenamedTable(oid=1, definition="x", changed=False)
 
-    async def stopped(cursor: Cursor) -> RenamedTable:
-        result = await change(cursor)
-        await cursor.execute("SHOW idle_in_transaction_session_timeout")
-        assert await cursor.fetchone() == ("1s",)  # two seconds are reserved for reporting
-        session = f"SELECT 1 FROM pg_stat_activity WHERE pid = {cursor.connection.info.backend_pid}"
-        deadline = time.monotonic() + 30
-        while run(database, session) and time.monotonic() < deadline:
-            time.sleep(0.1)  # noqa: ASYNC251  (the whole process stands still)
-        return result
-
-    with psycopg.connect(database) as connection:
-        has_transaction_timeout = connection.info.server_version >= 170000
-    errors = psycopg.errors
-    expected = (
-        errors.TransactionTimeout if has_transaction_timeout else errors.IdleInTransactionSessionTimeout
-    )
-    with pytest.raises(expected) as caught:
-        await apply_once("app", "rsc-1", "postgres.rename_table", RenamedTable, stopped)
+    with pytest.raises(psycopg.errors.IdleInTransactionSessionTimeout) as caught:
+        await apply_once("app", "rsc-1", "postgres.rename_table", RenamedTable, stall)
     assert classify_error(caught.value, proves) == NOTHING
+    assert classify_error(psycopg.errors.TransactionTimeout(), proves) == NOTHING  # PostgreSQL 17 and later
     assert snapshot(database) == before
 
 
@@ -367,16 +332,15 @@ async def test_commit_after_attempt_deadline_has_no_effect(
     [
         ("SELECT pg_terminate_backend(pg_backend_pid())", NothingHappened),
         ("DO $$ BEGIN RAISE EXCEPTION 'declined'; END $$", Refused),
-        ("SELECT pg_sleep(9)", Refused),
+        ("SET LOCAL statement_timeout = 100; SELECT pg_sleep(600)", Refused),
+        ("DO $$ BEGIN RAISE 'transaction timeout' USING ERRCODE = '25P04'; END $$", Refused),
         ("INSERT INTO orders VALUES (1, 'twice')", Refused),
     ],
 )
 async def test_error_before_commit_is_classified_as_no_effect(
-    database: str, statement: LiteralString, evidence: type[Exception], monkeypatch: pytest.MonkeyPatch
+    database: str, statement: LiteralString, evidence: type[Exception]
 ) -> None:
     """It is proven that nothing happened, a lost connection included; whether to try again is by its code."""
-    seconds = 2.0 if "pg_sleep" in statement else 60.0  # only that statement is meant to time out
-    monkeypatch.setattr("rescind.tools.postgres._transaction.time_left", lambda: seconds)
     before = snapshot(database)
 
     async def change(cursor: Cursor) -> RenamedTable:
@@ -473,12 +437,15 @@ async def test_role_without_create_schema_is_rejected_until_schema_exists(
     run(database, f"DROP OWNED BY {name} CASCADE; DROP ROLE {name}")
 
 
-async def test_add_column_behind_long_reader_fails_fast_with_no_effect(database: str) -> None:
+@pytest.mark.parametrize(("change", "call"), [(add_column, adding()), (rename_table, renaming())])
+async def test_change_behind_long_reader_fails_fast_with_no_effect(database: str, change, call) -> None:
     """An attempt that has an hour still gives up, so that other queries do not queue behind it."""
+    before = snapshot(database)
     async with await psycopg.AsyncConnection.connect(database) as reader:
         await reader.execute("SELECT * FROM orders")
-        with pytest.raises(NothingHappened, match="Another session is using the table"):
-            await AttemptRunner().run_async(add_column, adding(), seconds=3600)
+        with pytest.raises(NothingHappened, match=r"lock timeout.*Another session is using the table"):
+            await AttemptRunner().run_async(change, call, seconds=3600)
+    assert snapshot(database) == before
 
 
 @pytest.mark.parametrize("default", ["now()", "NOW", "today"])

@@ -327,6 +327,7 @@ async def test_each_kind_of_leftover_from_down_is_reported_as_residue(
             "CREATE TABLE old AS TABLE orders; DELETE FROM orders",
             "INSERT INTO orders TABLE old; DROP TABLE old",
         ),
+        ("DELETE FROM orders WHERE id = 1", "INSERT INTO orders VALUES (1, 'tea')"),
         ("CREATE PUBLICATION p FOR TABLE orders", "DROP PUBLICATION p"),
         (
             "ALTER TABLE orders RENAME TO o; ALTER TABLE o RENAME item TO i",
@@ -350,8 +351,10 @@ async def test_trial_of_down_and_rejected_migration_leave_sequences_unchanged(da
     await migrate(made)
     assert run(database, "SELECT last_value FROM numbers") == [(50,)]
     refused = call("SELECT setval('numbers', 7); CREATE TABLE b (id int)", "DROP TABLE c")
+    before = snapshot(database)
     with pytest.raises(Refused, match="`down` of the migration 'bills' fails"):
         await migrate(refused.model_copy(update={"key": "rsc-2"}))
+    assert snapshot(database) == before
     assert run(database, "SELECT last_value FROM numbers") == [(50,)]
 
 
@@ -408,22 +411,6 @@ async def test_columns_that_fill_themselves(database: str) -> None:
     assert snapshot(database) == before
 
 
-async def test_rows_that_down_writes_again(database: str) -> None:
-    """They are not lost."""
-    made = call("DELETE FROM orders WHERE id = 1", "INSERT INTO orders VALUES (1, 'tea')", restores="exact")
-    before = snapshot(database)
-    await migrate_back(receipt(made, await migrate(made)))
-    assert snapshot(database) == before
-
-
-async def test_migration_with_failing_down_is_rejected(database: str) -> None:
-    """The step could not be undone, so it is refused."""
-    before = snapshot(database)
-    with pytest.raises(Refused, match="`down` of the migration 'bills' fails"):
-        await migrate(call("CREATE TABLE bills (id int)", "DROP TABLE bils"))
-    assert snapshot(database) == before
-
-
 async def test_undo_after_function_replacement_raises_conflict(database: str) -> None:
     """`down` would drop their work: a conflict."""
     result = await migrate(call())
@@ -457,7 +444,7 @@ async def test_lock_timeout_applies_even_if_up_disables_timeouts(database: str) 
     with psycopg.connect(database) as reader:
         reader.execute("SELECT * FROM orders")
         with pytest.raises(NothingHappened, match="Another session is using the table"):
-            await AttemptRunner().run_async(migrate, made, seconds=20)
+            await AttemptRunner().run_async(migrate, made)
     await migrate(made)
     assert "SET lock_timeout = 0;" in run(database, "SELECT prosrc FROM pg_proc WHERE proname = 'f'")[0][0]
 

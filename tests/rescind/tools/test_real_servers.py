@@ -60,19 +60,19 @@ def origin(tmp_path: Path) -> Iterator[Remote]:
 async def test_branch_on_gitea(origin: Remote) -> None:
     """A branch is created once, found and removed without a trace, unless it has another author's commit."""
     attempts, call = AttemptRunner(), make_call(origin.request())
-    branch = await attempts.run(create_branch, call, seconds=90)
+    branch = await attempts.run(create_branch, call)
     assert (await origin.snapshot())[f"refs/heads/{BRANCH}"] == branch.commit
-    assert await attempts.run(find_branch, call, seconds=90) == Applied(result=branch)
+    assert await attempts.run(find_branch, call) == Applied(result=branch)
     receipt = Receipt(call=call, before=attempts.image, result=branch)
-    assert (await attempts.run(delete_branch, receipt, seconds=90)).grade is Grade.EXACT
+    assert (await attempts.run(delete_branch, receipt)).grade is Grade.EXACT
     assert await origin.snapshot() == origin.before
-    assert await attempts.run(find_branch, call, seconds=90) == Absent()
+    assert await attempts.run(find_branch, call) == Absent()
 
-    await attempts.run(create_branch, call, seconds=90)
+    await attempts.run(create_branch, call)
     await origin.disturb()
     disturbed = await origin.snapshot()
     with pytest.raises(Conflict):
-        await attempts.run(delete_branch, receipt, seconds=90)
+        await attempts.run(delete_branch, receipt)
     assert await origin.snapshot() == disturbed
 
 

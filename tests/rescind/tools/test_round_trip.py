@@ -34,7 +34,7 @@ async def check_round_trip(tool: Tool[Any, Any], request: Any, read_state: Calla
 
     async def run(activity: Any, given: Any) -> Any:
         runner = attempts.run_async if inspect.iscoroutinefunction(activity) else attempts.run
-        return await runner(activity, given, seconds=120)
+        return await runner(activity, given)
 
     assert await run(tool.lookup, call) == Absent()
     result = await run(tool.forward, call)

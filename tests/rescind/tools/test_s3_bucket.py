@@ -28,7 +28,7 @@ from rescind.tools._aws import s3_client
 from rescind.tools.s3 import CREATE_BUCKET, Bucket, CreateBucket
 from rescind.tools.s3.bucket import create_bucket, delete_bucket, find_bucket
 from tests.rescind.tools.attempts import AttemptRunner
-from tests.rescind.tools.aws_stubs import stub_aws_response
+from tests.rescind.tools.aws_stubs import stub_aws_response, time_out_if_held
 from tests.rescind.tools.s3_snapshot import snapshot
 from tests.support.faults import Fault, servers
 from tests.support.faults.http_proxy import HttpFaults
@@ -254,8 +254,9 @@ async def test_create_failure_is_classified_and_resolved_by_lookup(
         monkeypatch.setenv("RESCIND_S3_ENDPOINT", proxy.url)
         await proxy.plan("create bucket", [fault])
         ledger = AttemptRunner()
-        with pytest.raises(Exception, match=r".") as caught:
-            await ledger.run(create_bucket, asked(bucket_name))
+        async with time_out_if_held(proxy, "CreateBucket", fault):
+            with pytest.raises(Exception, match=r".") as caught:
+                await ledger.run(create_bucket, asked(bucket_name))
         assert classify_error(caught.value, CREATE_BUCKET.proves) == OUTCOMES[fault]
         assert (snapshot(outside, bucket_name) is not None) is fault.acts
         found = await ledger.run(find_bucket, asked(bucket_name))
@@ -311,7 +312,7 @@ async def test_s3_does_not_show_the_bucket_yet(
     outside: "S3Client", bucket_name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What is not shown a moment after it was made is not believed gone: it is found, and undone."""
-    monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "3")
+    monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "100")
     ledger = AttemptRunner()
     made = await ledger.run(create_bucket, asked(bucket_name))
     with stub_aws_response("HeadBucket", 404, "404", times=2):
@@ -320,7 +321,7 @@ async def test_s3_does_not_show_the_bucket_yet(
         stub_aws_response("HeadBucket", 404, "404"),
         pytest.raises(NothingHappened, match="may not be visible"),
     ):
-        await ledger.run(delete_bucket, receipt(asked(bucket_name), ledger.image), seconds=8)
+        await ledger.run(delete_bucket, receipt(asked(bucket_name), ledger.image), seconds=3)
     with stub_aws_response("HeadBucket", 404, "404", times=2):
         assert (
             await ledger.run(delete_bucket, receipt(asked(bucket_name), ledger.image))
@@ -332,7 +333,7 @@ async def test_lookup_finds_bucket_from_later_attempt_despite_stale_404(
     outside: "S3Client", bucket_name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What was remembered tells when the first attempt looked, not when a later one created the bucket."""
-    monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "1")
+    monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "100")
     ledger = AttemptRunner()
     ledger.image = {"at": "2026-01-01T00:00:00Z"}
     made = await ledger.run(create_bucket, asked(bucket_name))
@@ -348,7 +349,7 @@ async def test_lookup_finds_bucket_despite_stale_404_without_date_header(
     bucket_name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is no reason to believe at once that there is no bucket: this machine's clock is taken."""
-    monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "1")
+    monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "100")
     ledger = AttemptRunner()
     with stub_aws_response("HeadBucket", 404, "404", times=1, dated=False):
         made = await ledger.run(create_bucket, asked(bucket_name))

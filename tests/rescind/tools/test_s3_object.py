@@ -20,7 +20,7 @@ from rescind.evidence import (
 from rescind.tools.s3 import PUT_OBJECT, PutObject, StoredObject
 from rescind.tools.s3.object import find_object, put_object, restore_object
 from tests.rescind.tools.attempts import AttemptRunner
-from tests.rescind.tools.aws_stubs import stub_aws_response
+from tests.rescind.tools.aws_stubs import stub_aws_response, time_out_if_held
 from tests.rescind.tools.s3_snapshot import snapshot
 from tests.support.faults import Fault
 from tests.support.faults.http_proxy import HttpFaults
@@ -57,6 +57,11 @@ def asked(bucket: str, key: str = "key-1", body: str = "new") -> Call[PutObject]
 
 def receipt(call: Call[PutObject], made: StoredObject, image: JsonValue) -> Receipt[PutObject, StoredObject]:
     return Receipt[PutObject, StoredObject](call=call, before=image, result=made)
+
+
+async def put(bucket: str) -> Receipt[PutObject, StoredObject]:
+    attempts, call = AttemptRunner(), asked(bucket)
+    return receipt(call, await attempts.run(put_object, call), attempts.image)
 
 
 def _nothing(s3: "S3Client", bucket: str) -> None:
@@ -138,11 +143,17 @@ def _header_changed(s3: "S3Client", bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key=KEY, Body=b"new", Metadata=metadata, CacheControl="no-store")
 
 
+def _published(s3: "S3Client", bucket: str) -> None:
+    s3.put_object_acl(Bucket=bucket, Key=KEY, ACL="public-read")
+
+
 def _deleted(s3: "S3Client", bucket: str) -> None:
     s3.delete_object(Bucket=bucket, Key=KEY)
 
 
-@pytest.mark.parametrize("theirs", [_overwritten, _same_content, _tagged, _header_changed, _deleted])
+@pytest.mark.parametrize(
+    "theirs", [_overwritten, _same_content, _tagged, _header_changed, _published, _deleted]
+)
 async def test_undo_after_external_object_change_raises_conflict(
     outside: "S3Client", bucket: str, theirs: World
 ) -> None:
@@ -156,7 +167,7 @@ async def test_undo_after_external_object_change_raises_conflict(
         restore_object(receipt(asked(bucket), made, ledger.image))
     assert snapshot(outside, bucket) == used
     found = await ledger.run(find_object, asked(bucket))
-    assert isinstance(found, Applied if theirs in (_tagged, _header_changed) else Unknown)
+    assert isinstance(found, Applied if theirs in (_tagged, _header_changed, _published) else Unknown)
 
 
 @pytest.mark.parametrize("theirs", [_overwritten, _deleted])
@@ -208,10 +219,9 @@ async def test_put_of_identical_object_and_its_undo_change_nothing(outside: "S3C
 
 async def test_versioning_that_is_enabled_after_the_step(outside: "S3Client", bucket: str) -> None:
     """The object is as before, and the undo says what it could not take away."""
-    ledger = AttemptRunner()
-    made = await ledger.run(put_object, asked(bucket))
+    made = await put(bucket)
     _versions(outside, bucket)
-    undone = restore_object(receipt(asked(bucket), made, ledger.image))
+    undone = restore_object(made)
     assert undone.grade is Grade.RESIDUE
     assert "older version" in (undone.detail or "")
 
@@ -279,8 +289,9 @@ async def test_put_failure_is_classified_and_resolved_by_lookup(
         monkeypatch.setenv("RESCIND_S3_ENDPOINT", proxy.url)
         await proxy.plan("put object", [fault])
         ledger = AttemptRunner()
-        with pytest.raises(Exception, match=r".") as caught:
-            await ledger.run(put_object, asked(bucket))
+        async with time_out_if_held(proxy, "PutObject", fault):
+            with pytest.raises(Exception, match=r".") as caught:
+                await ledger.run(put_object, asked(bucket))
         assert classify_error(caught.value, PUT_OBJECT.proves) == OUTCOMES[fault]
         found = await ledger.run(find_object, asked(bucket))
         assert isinstance(found, Applied if fault.acts else Absent)
@@ -314,24 +325,12 @@ async def test_undo_restores_acl_and_tags_of_public_object(outside: "S3Client", 
     """Who may read it is put back too, with its tags; a plain put takes both away."""
     outside.put_object(Bucket=bucket, Key=KEY, Body=b"old", ACL="public-read", Tagging="team=web")
     grants = sorted(outside.get_object_acl(Bucket=bucket, Key=KEY)["Grants"], key=str)
-    ledger, before = AttemptRunner(), snapshot(outside, bucket)
-    made = await ledger.run(put_object, asked(bucket))
+    before = snapshot(outside, bucket)
+    made = await put(bucket)
     assert len(outside.get_object_acl(Bucket=bucket, Key=KEY)["Grants"]) == 1
-    assert (
-        await ledger.run(restore_object, receipt(asked(bucket), made, ledger.image))
-    ).grade is Grade.EQUIVALENT
+    assert restore_object(made).grade is Grade.EQUIVALENT
     assert sorted(outside.get_object_acl(Bucket=bucket, Key=KEY)["Grants"], key=str) == grants
     assert snapshot(outside, bucket) == before
-
-
-async def test_undo_after_external_acl_change_raises_conflict(outside: "S3Client", bucket: str) -> None:
-    """That is a change like any other, and stays."""
-    _old(outside, bucket)
-    ledger = AttemptRunner()
-    made = await ledger.run(put_object, asked(bucket))
-    outside.put_object_acl(Bucket=bucket, Key=KEY, ACL="public-read")
-    with pytest.raises(Conflict, match="Nothing was changed"):
-        await ledger.run(restore_object, receipt(asked(bucket), made, ledger.image))
 
 
 async def test_undo_with_legacy_before_image_is_graded_unverified(outside: "S3Client", bucket: str) -> None:
@@ -364,11 +363,10 @@ async def test_undo_after_previous_version_expired_raises_conflict(outside: "S3C
     """A lifecycle rule has deleted it, so that ours is the only one left: it stays, and a person decides."""
     _versions(outside, bucket)
     old = outside.put_object(Bucket=bucket, Key=KEY, Body=b"old")["VersionId"]
-    ledger = AttemptRunner()
-    made = await ledger.run(put_object, asked(bucket))
+    made = await put(bucket)
     outside.delete_object(Bucket=bucket, Key=KEY, VersionId=old)
     with pytest.raises(Conflict, match="the only one left"):
-        await ledger.run(restore_object, receipt(asked(bucket), made, ledger.image))
+        restore_object(made)
     assert outside.get_object(Bucket=bucket, Key=KEY)["Body"].read() == b"new"
 
 
@@ -399,10 +397,9 @@ async def test_previous_version_is_graded_by_its_storage_class(
 
 async def test_object_written_back_in_another_class_is_residue(outside: "S3Client", bucket: str) -> None:
     _old(outside, bucket)
-    ledger = AttemptRunner()
-    made = await ledger.run(put_object, asked(bucket))
+    made = await put(bucket)
     with stub_aws_response("GetObject", 200, StorageClass="STANDARD"):
-        undone = restore_object(receipt(asked(bucket), made, ledger.image))
+        undone = restore_object(made)
     assert undone.grade is Grade.RESIDUE
     assert "StorageClass" in (undone.detail or "")
 
@@ -419,11 +416,10 @@ async def test_undo_after_delete_marker_removal_raises_conflict(outside: "S3Clie
     """Without it the undo would bring back what somebody had deleted."""
     _versions_and_old(outside, bucket)
     marker = outside.delete_object(Bucket=bucket, Key=KEY)["VersionId"]
-    ledger = AttemptRunner()
-    made = await ledger.run(put_object, asked(bucket))
+    made = await put(bucket)
     outside.delete_object(Bucket=bucket, Key=KEY, VersionId=marker)
     with pytest.raises(Conflict, match="would expose an older version"):
-        await ledger.run(restore_object, receipt(asked(bucket), made, ledger.image))
+        restore_object(made)
     assert outside.get_object(Bucket=bucket, Key=KEY)["Body"].read() == b"new"
 
 
@@ -450,10 +446,9 @@ async def test_object_lock_rejects_put_or_makes_undo_conflict(
 async def test_undo_in_replicated_bucket_reports_residue(outside: "S3Client", bucket: str) -> None:
     """S3 does not replicate that a version is deleted, so the other bucket keeps it, and the undo says so."""
     _versions_and_old(outside, bucket)
-    ledger = AttemptRunner()
-    made = await ledger.run(put_object, asked(bucket))
+    made = await put(bucket)
     with stub_aws_response("HeadObject", 200, ReplicationStatus="COMPLETED"):
-        undone = await ledger.run(restore_object, receipt(asked(bucket), made, ledger.image))
+        undone = restore_object(made)
     assert (undone.grade, "destination bucket" in (undone.detail or "")) == (Grade.RESIDUE, True)
 
 
@@ -462,12 +457,10 @@ async def test_undo_without_versioning_support_rewrites_previous_object(
 ) -> None:
     """It does not know the question (501), so it keeps no versions, and the undo writes back what was there."""
     _old(outside, bucket)
-    before, ledger = snapshot(outside, bucket), AttemptRunner()
+    before = snapshot(outside, bucket)
     with stub_aws_response("GetBucketVersioning", 501, "VersioningNotConfigured"):
-        made = await ledger.run(put_object, asked(bucket))
-    assert (
-        await ledger.run(restore_object, receipt(asked(bucket), made, ledger.image))
-    ).grade is Grade.EQUIVALENT
+        made = await put(bucket)
+    assert restore_object(made).grade is Grade.EQUIVALENT
     assert snapshot(outside, bucket) == before
 
 

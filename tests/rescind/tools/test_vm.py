@@ -76,7 +76,7 @@ def named(ec2: "EC2Client", call: Call[LaunchInstance]) -> dict[str, str]:
 
 
 async def run(activity: Any, given: Any) -> Any:
-    return await AttemptRunner().run(activity, given, seconds=30)
+    return await AttemptRunner().run(activity, given)
 
 
 async def undone(made: Receipt[LaunchInstance, Instance]) -> Grade:
