@@ -2,7 +2,11 @@
 
 import pytest
 
+from tests.support.commands import long_deadlines
+
 pytestmark = pytest.mark.ci
+
+__all__ = ["long_deadlines"]
 
 
 @pytest.fixture(scope="session")

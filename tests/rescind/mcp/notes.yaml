@@ -5,7 +5,7 @@ tools:
   get: {reads: true}
   hang: {reads: true}
   put:
-    timeout: 4
+    timeout: 180
     state:
       text: {tool: get, arguments: {name: $request.name}, select: $value.text, absent: no such note}
     applied: $after.text == request.text

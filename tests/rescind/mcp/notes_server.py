@@ -1,7 +1,8 @@
-"""An MCP server that keeps notes in a folder and uses every part of the protocol: `notes_server.py FOLDER [PORT]`.
+"""An MCP server that keeps notes in a folder: `notes_server.py FOLDER [PORT]`.
 
 A call of `put` or `append` adds the process ID to the file `writers` and creates `arrived`. It waits while the file
-`hold-before` exists, writes, and waits while `hold-after` exists. `tools/list` fails while `logged-out` exists.
+`hold-before` exists, writes, creates `written`, and waits while `hold-after` exists. `get` creates `reading` and waits
+while `hold-read` exists. `tools/list` fails while `logged-out` exists.
 """
 
 import asyncio
@@ -37,7 +38,7 @@ TOOLS = [
     define("append", "name", "text"),
     define("describe", annotations=types.ToolAnnotations(read_only_hint=True)),
     define("watch", annotations=types.ToolAnnotations(read_only_hint=True)),
-    *map(define, ("failLate", "reject", "crash", "grow", "ask", "large", "hang", "chat")),
+    *map(define, ("failLate", "reject", "crash", "grow", "large", "hang")),
 ]
 
 
@@ -50,25 +51,25 @@ async def wait_while(flag: str) -> None:
         await asyncio.sleep(0.01)
 
 
+async def read(note: Path) -> types.CallToolResult:
+    if (FOLDER / "hold-read").exists():
+        (FOLDER / "reading").touch()
+        await wait_while("hold-read")
+    try:
+        return reply("found", structured_content={"text": note.read_text()})  # noqa: ASYNC240  (a small local file)
+    except FileNotFoundError:
+        return reply("no such note", is_error=True)
+
+
 async def write(note: Path, text: str) -> types.CallToolResult:
     with (FOLDER / "writers").open("a") as writers:
         print(os.getpid(), file=writers)
     (FOLDER / "arrived").touch()
     await wait_while("hold-before")
     note.write_text(text)  # noqa: ASYNC240  (a small local file)
+    (FOLDER / "written").touch()
     await wait_while("hold-after")
     return reply("written", structured_content={"name": note.name, "pid": os.getpid(), "empty": None})
-
-
-async def chat(context: Context) -> types.CallToolResult:
-    log = types.LoggingMessageNotificationParams(level="error", data="chatting")
-    await context.session.send_notification(types.LoggingMessageNotification(params=log))
-    question = types.SamplingMessage(role="user", content=types.TextContent(text="ping"))
-    params = types.CreateMessageRequestParams(messages=[question], max_tokens=5)
-    response = await context.session.send_request(
-        types.CreateMessageRequest(params=params), types.CreateMessageResult
-    )
-    return types.CallToolResult(content=[response.content])
 
 
 async def subscribe(context: Context, params: types.SubscribeRequestParams) -> types.EmptyResult:
@@ -81,9 +82,7 @@ async def call_tool(context: Context, params: types.CallToolRequestParams) -> ty
     note = FOLDER / arguments.get("name", "log")
     match params.name:
         case "get":
-            if not note.exists():
-                return reply("no such note", is_error=True)
-            return reply("found", structured_content={"text": note.read_text()})
+            return await read(note)
         case "put":
             return await write(note, arguments["text"])
         case "append":
@@ -99,7 +98,6 @@ async def call_tool(context: Context, params: types.CallToolRequestParams) -> ty
                 "roots": bool(offered and offered.roots),
                 "trace": (params.meta or {}).get("example/trace"),
                 "token": context.request and context.request.headers.get("authorization"),
-                "variables": sorted(os.environ),
             }
             return reply("described", structured_content=described)
         case "failLate":
@@ -115,11 +113,6 @@ async def call_tool(context: Context, params: types.CallToolRequestParams) -> ty
             await context.session.send_tool_list_changed()
             await BUS.publish(ToolsListChanged())
             return reply("grown")
-        case "ask":
-            answer = await context.session.elicit_form("Sure?", {"type": "object", "properties": {}})
-            return reply(answer.action)
-        case "chat":
-            return await chat(context)
         case "large":
             return reply("x" * 3_000_000)
         case "hang" | "watch":
@@ -150,15 +143,6 @@ async def read_resource(_: Context, params: types.ReadResourceRequestParams) -> 
     return types.ReadResourceResult(contents=[types.BlobResourceContents(uri=params.uri, blob="AAE=")])
 
 
-async def list_prompts(*_: object) -> types.ListPromptsResult:
-    return types.ListPromptsResult(prompts=[types.Prompt(name="greet")])
-
-
-async def get_prompt(_: Context, params: types.GetPromptRequestParams) -> types.GetPromptResult:
-    content = types.TextContent(text=f"Hello {params.arguments}")
-    return types.GetPromptResult(messages=[types.PromptMessage(role="user", content=content)])
-
-
 SERVER = Server[Any](
     "notes",
     version="1.2",
@@ -168,8 +152,6 @@ SERVER = Server[Any](
     on_list_resources=list_resources,
     on_read_resource=read_resource,
     on_subscribe_resource=subscribe,
-    on_list_prompts=list_prompts,
-    on_get_prompt=get_prompt,
     on_subscriptions_listen=ListenHandler(BUS),
 )
 

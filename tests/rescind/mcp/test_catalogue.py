@@ -7,7 +7,13 @@ import pytest
 from mcp import MCPError
 
 from tests.rescind.mcp.backend.support import wait_until
-from tests.rescind.mcp.proxies import PATIENT, Proxy, get_change, get_text, run_proxy, run_rescind
+from tests.rescind.mcp.proxies import (
+    Proxy,
+    get_change,
+    get_text,
+    run_proxy,
+    run_rescind,
+)
 from tests.support.application import Application
 
 pytestmark = pytest.mark.release
@@ -18,7 +24,7 @@ SERVED = ["chat.notify", "s3.create_bucket", "s3.find_bucket"]
 @pytest.fixture(scope="module")
 async def proxy(proxy_environment: dict[str, str]) -> AsyncIterator[Proxy]:
     selection = [f"--tool={name}" for name in SERVED]
-    async with run_proxy(proxy_environment, *PATIENT, *selection, program=["starter.py"]) as running:
+    async with run_proxy(proxy_environment, *selection, program=["starter.py"]) as running:
         yield running
 
 
@@ -76,7 +82,7 @@ async def test_irreversible_tool_waits_for_an_operator(
 async def test_approval_after_the_client_has_closed(proxy_environment: dict[str, str]) -> None:
     """`rescind approve` accepts the change ID, and runs the step before it exits."""
     text = f"hello {uuid.uuid4()}"
-    async with run_proxy(proxy_environment, *PATIENT, "--name=closed", program=["starter.py"]) as proxy:
+    async with run_proxy(proxy_environment, "--name=closed", program=["starter.py"]) as proxy:
         change = get_change(await proxy.call("chat.notify", webhook="ops", text=text))
 
     approved = await run_rescind(proxy_environment, "approve", change)

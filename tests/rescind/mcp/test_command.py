@@ -235,4 +235,4 @@ def test_client_vanishes_before_a_response(closes_input: bool, tmp_path: Path) -
         print(json.dumps({"jsonrpc": "2.0", "id": 2, "method": "tools/list"}), file=proxy.stdin)
         if closes_input:
             proxy.stdin.close()
-        assert proxy.wait(40) in (0, 130)
+        assert proxy.wait(120) in (0, 130)

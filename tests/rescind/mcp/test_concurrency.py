@@ -1,51 +1,22 @@
 """Two sessions of one server: kills, resumed undos, cancellations and parallel calls."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
-from mcp import MCPError
 
 from tests.rescind.mcp.backend.support import wait_until
 from tests.rescind.mcp.proxies import (
-    NOTES_DECLARATION,
-    PATIENT,
-    Proxy,
     get_change,
     get_text,
+    kill_during,
     notes_command,
+    run_notes_proxy,
     run_proxy,
 )
 
 pytestmark = pytest.mark.release
-
-
-@asynccontextmanager
-async def run_sessions(
-    environment: dict[str, str], folder: Path, count: int, *options: str
-) -> AsyncGenerator[list[Proxy]]:
-    async with AsyncExitStack() as stack:
-        starting = (run_proxy(environment, *options, "--", *notes_command(folder)) for _ in range(count))
-        proxies = await asyncio.gather(*map(stack.enter_async_context, starting))
-        for proxy in proxies:
-            await proxy.wait_until_recording()
-        yield proxies
-
-
-async def kill_during(proxy: Proxy, call: Awaitable[object], folder: Path) -> None:
-    """Kill the proxy once its server has received a write, which that server never applies."""
-    (upstream,) = [child for child in proxy.process.children() if str(folder) in child.cmdline()]
-    (folder / "arrived").unlink(missing_ok=True)
-    (folder / "hold-before").touch()
-    pending = asyncio.ensure_future(call)
-    await wait_until((folder / "arrived").exists)
-    upstream.suspend()
-    proxy.process.kill()
-    with pytest.raises(MCPError):
-        await pending
-    (folder / "hold-before").unlink()
 
 
 def list_writers(folder: Path) -> list[str]:
@@ -57,8 +28,11 @@ async def test_sessions_and_kills(proxy_environment: dict[str, str], tmp_path: P
     """An undo runs in the server that made the write, and a write waits for whatever a killed proxy left behind."""
     note = tmp_path / "a"
     note.write_text("old")
-    async with run_sessions(proxy_environment, tmp_path, 3, *PATIENT, *NOTES_DECLARATION) as sessions:
-        first, second, survivor = sessions
+    async with AsyncExitStack() as stack:
+        starting = (run_notes_proxy(proxy_environment, tmp_path) for _ in range(3))
+        first, second, survivor = sessions = await asyncio.gather(*map(stack.enter_async_context, starting))
+        for session in sessions:
+            await session.wait_until_recording()
         for requester in (first, second):
             change = await first.write("put", name="a", text="new")
             assert await requester.undo(changes=[change]) == {change: "undone"}
@@ -66,8 +40,7 @@ async def test_sessions_and_kills(proxy_environment: dict[str, str], tmp_path: P
         assert len(set(list_writers(tmp_path))) == 1
 
         # The repeated write's effect must not be credited to the killed one.
-        await kill_during(first, first.call("put", name="a", text="new"), tmp_path)
-        killed = next(iter(await second.fetch_states()))
+        killed = await kill_during(first, first.call("put", name="a", text="new"), tmp_path)
         repeated = await second.write("put", name="a", text="new")
         states = await second.fetch_states()
         assert (states[killed], states[repeated]) == ("no effect", "applied")
@@ -87,7 +60,7 @@ async def test_undeclared_calls_overlap_each_other_but_not_an_undo(
     proxy_environment: dict[str, str], tmp_path: Path
 ) -> None:
     """They overlap each other, but not an undo. A cancellation reaches the server and frees it for the undo."""
-    async with run_sessions(proxy_environment, tmp_path, 1, *PATIENT, *NOTES_DECLARATION) as (proxy,):
+    async with run_notes_proxy(proxy_environment, tmp_path) as proxy:
         change = await proxy.write("put", name="a", text="new")
         (tmp_path / "hold-before").touch()
         calls = [asyncio.create_task(proxy.call("append", name=name, text="x")) for name in "bcd"]
@@ -108,7 +81,7 @@ async def test_undeclared_calls_overlap_each_other_but_not_an_undo(
 
 async def test_server_without_declaration(proxy_environment: dict[str, str], tmp_path: Path) -> None:
     """Nothing waits for a call that hangs."""
-    async with run_sessions(proxy_environment, tmp_path, 1, *PATIENT) as (proxy,):
+    async with run_proxy(proxy_environment, *notes_command(tmp_path)) as proxy:
         (tmp_path / "hold-before").touch()
         hanging = asyncio.create_task(proxy.call("append", name="a", text="x"))
         await wait_until((tmp_path / "arrived").exists)

@@ -6,6 +6,7 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 import mcp_types as types
@@ -13,7 +14,12 @@ import pytest
 from mcp import Client, MCPError
 
 from tests.rescind.mcp.backend.support import wait_until
-from tests.rescind.mcp.proxies import PATIENT, connect, get_text, run_proxy
+from tests.rescind.mcp.proxies import (
+    connect,
+    get_text,
+    offer_roots,
+    run_server_proxy,
+)
 from tests.rescind.mcp.upstreams import everything_server
 
 pytestmark = pytest.mark.release
@@ -45,7 +51,7 @@ class Side:
     """A client, and what its server has sent to it."""
 
     client: Client = field(init=False)
-    roots: list[str] = field(default_factory=lambda: ["file:///first"])
+    roots: list[Path] = field(default_factory=lambda: [Path("/first")])
     questions: list[object] = field(default_factory=list[object])
     notifications: list[Any] = field(default_factory=list[Any])
 
@@ -63,15 +69,12 @@ class Side:
                 role="assistant", content=types.TextContent(text="pong"), model="m"
             )
 
-        async def list_roots(_: object) -> types.ListRootsResult:
-            return types.ListRootsResult.model_validate({"roots": [{"uri": uri} for uri in self.roots]})
-
         return {
             "mode": "auto",
             "message_handler": note,
             "elicitation_callback": elicit,
             "sampling_callback": sample,
-            "list_roots_callback": list_roots,
+            "list_roots_callback": offer_roots(self.roots),
         }
 
     def has_logged(self, text: str) -> bool:
@@ -83,8 +86,7 @@ async def sides(proxy_environment: dict[str, str]) -> AsyncIterator[tuple[Side, 
     server, direct, proxied = everything_server(), Side(), Side()
     async with AsyncExitStack() as stack:
         direct.client = await stack.enter_async_context(connect(server, **direct.build_options()))
-        command = (*PATIENT, "--", server.command, *server.args)
-        proxy = run_proxy(proxy_environment | {"SETTING": "1"}, *command, **proxied.build_options())
+        proxy = run_server_proxy(proxy_environment | {"SETTING": "1"}, server, **proxied.build_options())
         proxied.client = (await stack.enter_async_context(proxy)).client
         await wait_until(lambda: all(side.has_logged("1 root(s)") for side in (direct, proxied)))
         yield direct, proxied
@@ -134,6 +136,8 @@ async def test_tool_results_and_progress_match(sides: tuple[Side, Side], name: s
     direct, proxied = await asyncio.gather(*map(call, sides))
 
     assert proxied == direct
+    if name in ("trigger-elicitation-request", "trigger-sampling-request"):
+        assert sides[1].questions
 
 
 def send_raw(method: str, **params: Any) -> Callable[[Client], Awaitable[Any]]:
@@ -179,7 +183,7 @@ async def test_environment_lacks_only_the_settings_of_rescind(sides: tuple[Side,
 
 async def test_changed_roots_reach_the_server(sides: tuple[Side, Side]) -> None:
     for side in sides:
-        side.roots.append("file:///second")
+        side.roots.append(Path("/second"))
         await side.client.session.send_notification(types.RootsListChangedNotification())
     await wait_until(lambda: all(side.has_logged("2 root(s)") for side in sides))
 

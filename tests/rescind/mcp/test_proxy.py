@@ -1,11 +1,10 @@
-"""The proxy looks like its upstream to a client."""
+"""The proxy looks like its upstream to a client. test_everything.py covers the rest of the protocol."""
 
 import asyncio
 import socket
 import subprocess
-import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator
-from contextlib import AsyncExitStack, contextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -18,14 +17,18 @@ from rescind_dev.user_directory import get_user_directory
 from tests.rescind.mcp.backend.support import wait_until
 from tests.rescind.mcp.proxies import (
     NOTES_DECLARATION,
-    PATIENT,
     Proxy,
     connect,
     get_change,
     get_text,
+    hold_writes,
     notes_command,
+    offer_roots,
+    run_notes_proxy,
     run_proxy,
 )
+from tests.rescind.tools.postgres_fixtures import run
+from tests.support.forked import kill_on_exit
 
 pytestmark = pytest.mark.release
 
@@ -43,26 +46,8 @@ async def proxy(proxy_environment: dict[str, str], folder: Path) -> AsyncIterato
     async def note(message: object) -> None:
         NOTIFICATIONS.append(message)
 
-    async def accept(*_: object) -> types.ElicitResult:
-        return types.ElicitResult(action="accept", content={})
-
-    async def sample(_: object, params: types.CreateMessageRequestParams) -> types.CreateMessageResult:
-        content = types.TextContent(text=f"{len(params.messages)} pong")
-        return types.CreateMessageResult(role="assistant", content=content, model="test")
-
-    async def list_roots(*_: object) -> types.ListRootsResult:
-        return types.ListRootsResult(roots=[])
-
-    async with run_proxy(
-        proxy_environment | {"NOTES_SETTING": "1"},
-        *PATIENT,
-        *NOTES_DECLARATION,
-        "--",
-        *notes_command(folder),
-        message_handler=note,
-        elicitation_callback=accept,
-        sampling_callback=sample,
-        list_roots_callback=list_roots,
+    async with run_notes_proxy(
+        proxy_environment, folder, message_handler=note, list_roots_callback=offer_roots([])
     ) as running:
         yield running
 
@@ -99,8 +84,6 @@ REQUESTS: dict[str, Callable[[Client], Awaitable[object]]] = {
     "resource": lambda client: client.read_resource("note:///first"),
     "missing resource": lambda client: client.read_resource("note:///none"),
     "unsupported method": lambda client: client.list_resource_templates(),
-    "prompts": lambda client: client.list_prompts(),
-    "prompt": lambda client: client.get_prompt("greet", {"who": "Zoë"}),
     "failed read": lambda client: client.call_tool("get", {"name": "none"}),
     "failed write": lambda client: client.call_tool("failLate"),
     "rejected write": lambda client: client.call_tool("reject"),
@@ -121,8 +104,7 @@ async def test_results_and_errors_pass_through(proxy: Proxy, direct: Client, nam
     assert await send(proxy.client) == await send(direct)
 
 
-async def test_proxy_forwards_client_context_but_not_rescind_settings(proxy: Proxy) -> None:
-    """Metadata, progress, roots and the environment pass through. Rescind's own settings do not."""
+async def test_proxy_forwards_metadata_progress_and_roots(proxy: Proxy) -> None:
     progress: list[tuple[object, ...]] = []
 
     async def note(*update: Any) -> None:
@@ -130,27 +112,13 @@ async def test_proxy_forwards_client_context_but_not_rescind_settings(proxy: Pro
 
     result = await proxy.client.call_tool("describe", meta={"example/trace": "t-1"}, progress_callback=note)  # pyright: ignore[reportArgumentType]
 
+    await wait_until(lambda: progress)
     seen = result.structured_content
     assert (seen["trace"], seen["roots"], progress) == ("t-1", True, [(1, 2, "half")])
-    assert "NOTES_SETTING" in seen["variables"]
-    assert "RESCIND_LEDGER_DSN" not in seen["variables"]
-
-
-async def test_elicitation_reaches_the_client(proxy: Proxy) -> None:
-    """The upstream can ask the user during a write."""
-    assert get_text(await proxy.call("ask")).startswith("accept")
 
 
 def list_notified(kind: type[Any]) -> list[Any]:
     return [item.params for item in NOTIFICATIONS if isinstance(item, kind)]
-
-
-async def test_sampling_and_logs_reach_the_client(proxy: Proxy) -> None:
-    """The upstream can use the client's model, and its log messages arrive."""
-    assert get_text(await proxy.call("chat")).startswith("1 pong")
-
-    await wait_until(lambda: bool(list_notified(types.LoggingMessageNotification)))
-    assert [log.data for log in list_notified(types.LoggingMessageNotification)] == ["chatting"]
 
 
 async def test_resource_subscription_delivers_upstream_updates(proxy: Proxy) -> None:
@@ -228,11 +196,10 @@ async def test_upstream_crash_reports_change_id_and_does_not_resend(proxy: Proxy
 async def test_lost_response_of_a_declared_write(proxy: Proxy, folder: Path) -> None:
     """Without a response that fits the output schema, the client gets an error, and the change can be undone."""
     upstream = psutil.Process((await proxy.call("describe")).structured_content["pid"])
-    (folder / "hold-after").touch()
-    call = asyncio.create_task(proxy.call("put", name="lost", text="new"))
-    await wait_until((folder / "lost").exists)
-    upstream.kill()
-    (folder / "hold-after").unlink()
+    with hold_writes(folder, after_effect=True) as is_held:
+        call = asyncio.create_task(proxy.call("put", name="lost", text="new"))
+        await wait_until(is_held)
+        upstream.kill()
 
     result = await call
     assert result.is_error
@@ -245,7 +212,7 @@ async def test_cancelled_read_needs_no_operator(proxy: Proxy, folder: Path) -> N
     (folder / "arrived").unlink(missing_ok=True)
     call = asyncio.create_task(proxy.call("watch"))
     await wait_until((folder / "arrived").exists)
-    change = next(iter(await proxy.fetch_states()))
+    change = await proxy.fetch_newest_change()
 
     call.cancel()
 
@@ -256,13 +223,16 @@ async def test_cancelled_read_needs_no_operator(proxy: Proxy, folder: Path) -> N
 async def test_new_upstream_tool_is_announced_and_its_calls_recorded(proxy: Proxy) -> None:
     """The client is notified of a new tool, whose calls are recorded."""
     await proxy.write("grow")
-    await wait_until(
-        lambda: any(isinstance(item, types.ToolListChangedNotification) for item in NOTIFICATIONS)
-    )
+    await wait_until(lambda: list_notified(types.ToolListChangedNotification))
 
     assert "grown" in [tool.name for page in await list_pages(proxy.client) for tool in page]
     change = await proxy.write("grown")
     assert (await proxy.fetch_states())[change] == "applied"
+
+
+@pytest.fixture
+def port(unused_tcp_port: int) -> int:
+    return unused_tcp_port
 
 
 def is_listening(port: int) -> bool:
@@ -271,40 +241,24 @@ def is_listening(port: int) -> bool:
     return False
 
 
-@contextmanager
-def serve_http(folder: Path, port: int) -> Generator[None]:
-    with subprocess.Popen([*notes_command(folder), str(port)]) as server:
-        try:
-            deadline = time.monotonic() + 60
-            while not is_listening(port):
-                assert server.poll() is None
-                assert time.monotonic() < deadline
-                time.sleep(0.05)
-            yield
-        finally:
-            server.kill()
+@asynccontextmanager
+async def serve_http(folder: Path, port: int) -> AsyncGenerator[None]:
+    with kill_on_exit(subprocess.Popen([*notes_command(folder), str(port)])):  # noqa: ASYNC220  (does not wait)
+        await wait_until(lambda: is_listening(port))
+        yield
 
 
 @pytest.mark.parametrize("mode", ["legacy", "auto"])
 async def test_http_upstream_gets_headers_and_undo_survives_restart(
-    proxy_environment: dict[str, str], tmp_path: Path, mode: str
+    proxy_environment: dict[str, str], tmp_path: Path, port: int, mode: str
 ) -> None:
     """In both protocol eras, headers are sent, a write is not sent during an outage, and undo outlives a restart."""
-    with socket.create_server(("127.0.0.1", 0)) as reserved:
-        port = reserved.getsockname()[1]
     arguments = ("--url", f"http://127.0.0.1:{port}/mcp", "--header", "Authorization=NOTES")
     environment = proxy_environment | {"NOTES": "t-1"}
     async with AsyncExitStack() as stack:
-        with serve_http(tmp_path, port):
+        async with serve_http(tmp_path, port):
             proxy = await stack.enter_async_context(
-                run_proxy(
-                    environment,
-                    *PATIENT,
-                    *NOTES_DECLARATION,
-                    "--trust-read-only-hints",
-                    *arguments,
-                    mode=mode,
-                )
+                run_proxy(environment, *NOTES_DECLARATION, "--trust-read-only-hints", *arguments, mode=mode)
             )
             assert (await proxy.call("describe")).structured_content["token"] == "t-1"
             change = await proxy.write("put", name="a", text="new")
@@ -322,18 +276,18 @@ async def test_http_upstream_gets_headers_and_undo_survives_restart(
         assert (await proxy.call("append", name="a", text="late")).is_error
         assert (await proxy.ask("history"))["changes"][0]["state"] == "no effect"
 
-        with serve_http(tmp_path, port):
+        async with serve_http(tmp_path, port):
             assert await proxy.undo(changes=[change]) == {change: "undone"}
     assert not (tmp_path / "a").exists()
 
 
-async def test_killed_call_to_a_url_is_settled(proxy_environment: dict[str, str], tmp_path: Path) -> None:
+async def test_killed_call_to_a_url_is_settled(
+    proxy_environment: dict[str, str], tmp_path: Path, port: int
+) -> None:
     """The call had no deadline. The next proxy gives it one, and commits what the server has applied by then."""
-    with socket.create_server(("127.0.0.1", 0)) as reserved:
-        port = reserved.getsockname()[1]
-    arguments = (*PATIENT, *NOTES_DECLARATION, "--url", f"http://127.0.0.1:{port}/mcp")
+    arguments = (*NOTES_DECLARATION, "--url", f"http://127.0.0.1:{port}/mcp")
     (tmp_path / "hold-after").touch()
-    with serve_http(tmp_path, port):
+    async with serve_http(tmp_path, port):
         async with run_proxy(proxy_environment, *arguments) as proxy:
             call = asyncio.create_task(proxy.call("put", name="a", text="new"))
             await wait_until((tmp_path / "a").exists)
@@ -342,5 +296,11 @@ async def test_killed_call_to_a_url_is_settled(proxy_environment: dict[str, str]
             await asyncio.gather(call, return_exceptions=True)
         (tmp_path / "hold-after").unlink()
         async with run_proxy(proxy_environment, *arguments) as proxy:
-            await proxy.write("put", name="b", text="next")
+            expire = (
+                "update rescind.effect set landing = '-infinity', landings = null "
+                f"where saga like '%/{change}/%' and landing < now() + interval '1 hour' returning 1"
+            )
+            next_write = asyncio.create_task(proxy.write("put", name="b", text="next"))
+            await wait_until(lambda: run(proxy_environment["RESCIND_LEDGER_ADMIN_DSN"], expire))
+            await next_write
             await proxy.wait_for_state(change, "applied")

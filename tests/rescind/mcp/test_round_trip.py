@@ -5,7 +5,9 @@ from pathlib import Path
 import pytest
 from mcp import MCPError
 
-from tests.rescind.mcp.proxies import NOTES_DECLARATION, PATIENT, notes_command, run_proxy
+from tests.rescind.mcp.proxies import (
+    run_notes_proxy,
+)
 
 
 async def test_write_is_undone_although_the_tool_list_failed_at_first(
@@ -13,7 +15,7 @@ async def test_write_is_undone_although_the_tool_list_failed_at_first(
 ) -> None:
     """The handshake succeeds and the error passes through. No write is sent until its declaration can be applied."""
     (tmp_path / "logged-out").touch()
-    async with run_proxy(proxy_environment, *PATIENT, *NOTES_DECLARATION, *notes_command(tmp_path)) as proxy:
+    async with run_notes_proxy(proxy_environment, tmp_path) as proxy:
         with pytest.raises(MCPError) as raised:
             await proxy.client.list_tools()
         assert raised.value.code == -32052

@@ -1,14 +1,13 @@
 """Set-ups that work without the proxy: several servers, roots, writes that cannot be undone, and failed starts."""
 
 import re
-import sys
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import mcp_types as types
 import pytest
-from mcp import MCPError, StdioServerParameters
+from mcp import MCPError
 
 from rescind.mcp._history_tools import DEFINITIONS
 from rescind.mcp._roots import RootsLog
@@ -16,9 +15,16 @@ from rescind.mcp._tool_names import ToolNames
 from rescind.mcp.declarations import DeclaredTools, find_bundled_declaration
 from tests.rescind.mcp.backend.support import wait_until
 from tests.rescind.mcp.declarations.support import open_steps
-from tests.rescind.mcp.proxies import PATIENT, connect, get_text, notes_command, run_proxy, run_rescind
+from tests.rescind.mcp.proxies import (
+    connect,
+    get_text,
+    notes_command,
+    offer_roots,
+    run_proxy,
+    run_rescind,
+    run_server_proxy,
+)
 from tests.rescind.mcp.upstreams import filesystem_server
-from tests.support import forked
 
 PLAIN = [definition["name"] for definition in DEFINITIONS]
 
@@ -62,15 +68,11 @@ async def test_prefixed_server_with_roots_and_irreversible_writes(
     proxy_environment: dict[str, str], tmp_path: Path
 ) -> None:
     """The server has no directory of its own, so the terminal's undo needs the recorded roots."""
-
-    async def list_roots(_: object) -> types.ListRootsResult:
-        return types.ListRootsResult.model_validate({"roots": [{"uri": tmp_path.as_uri()}]})
-
     (tmp_path / "a").write_text("old")
     (tmp_path / "latin").write_bytes("é".encode("latin-1"))
     server, name = filesystem_server(), "files"
-    options = (*PATIENT, "--prefix", name, "--allow-irreversible", "--", server.command, *server.args)
-    async with run_proxy(proxy_environment, *options, list_roots_callback=list_roots) as proxy:
+    options = ("--prefix", name, "--allow-irreversible", "--", server.command, *server.args)
+    async with run_proxy(proxy_environment, *options, list_roots_callback=offer_roots([tmp_path])) as proxy:
 
         async def has_root() -> bool:
             return tmp_path.name in get_text(await proxy.call("list_allowed_directories"))
@@ -96,16 +98,12 @@ async def test_named_server_keeps_its_directories_and_the_plain_names(
     proxy_environment: dict[str, str], tmp_path: Path
 ) -> None:
     (notes := tmp_path / "notes").mkdir()
-
-    async def list_roots(_: object) -> types.ListRootsResult:
-        return types.ListRootsResult.model_validate({"roots": [{"uri": tmp_path.as_uri()}]})
-
     server, log = filesystem_server(notes), tmp_path / "log"
     log.touch()
     command = ("sh", "-c", 'exec "$@" 2>"$0"', str(log), server.command, *server.args)
     environment = proxy_environment | {"RESCIND_MCP_DIRECTORY": str(tmp_path / "data")}  # no names are taken
-    options = (*PATIENT, "--name", "files", "--", *command)
-    async with run_proxy(environment, *options, list_roots_callback=list_roots) as proxy:
+    options = ("--name", "files", "--", *command)
+    async with run_proxy(environment, *options, list_roots_callback=offer_roots([tmp_path])) as proxy:
         await wait_until(lambda: "roots" in log.read_text())  # it reports the answer to its request
         allowed = get_text(await proxy.call("list_allowed_directories")).splitlines()[1:]
         listed = [tool.name for tool in (await proxy.client.list_tools()).tools]
@@ -121,11 +119,7 @@ async def test_write_reaches_the_file_that_was_read_when_roots_change(
     for folder in (tmp_path, docs):
         (folder / "a").write_text("old")
     roots = [docs]
-
-    async def list_roots(_: object) -> types.ListRootsResult:
-        return types.ListRootsResult.model_validate({"roots": [{"uri": roots[0].as_uri()}]})
-
-    async with connect(filesystem_server(), list_roots_callback=list_roots) as client:
+    async with connect(filesystem_server(), list_roots_callback=offer_roots(roots)) as client:
 
         async def has_root() -> bool:
             return get_text(await client.call_tool("list_allowed_directories")).endswith(str(roots[0]))
@@ -156,7 +150,7 @@ async def test_irreversible_write_hides_added_arguments(
     rule = "{with: {text: hunter2}, require: [{that: $request.name != 'a', else: No.}], undo: [UNDO]}"
     rule = rule.replace("UNDO", "{tool: remove, arguments: {name: $request.name}}")
     (file := tmp_path / "notes.yaml").write_text(f"name: notes\ntools: {{put: {rule}}}")
-    options = (*PATIENT, "--declaration", str(file), "--allow-irreversible", *notes_command(tmp_path))
+    options = ("--declaration", str(file), "--allow-irreversible", *notes_command(tmp_path))
     async with run_proxy(proxy_environment, *options) as proxy:
         history = await proxy.ask("history", change=await proxy.write("put", name="a"))
 
@@ -176,24 +170,12 @@ async def test_malformed_option_reaches_the_client(tmp_path: Path) -> None:
 @pytest.mark.parametrize("file", ["invalid.yaml", "missing.yaml"])
 async def test_start_error_reaches_a_client_that_probes_first(file: str, tmp_path: Path) -> None:
     (tmp_path / "invalid.yaml").write_text("name: files\ntools: {write_fiel: {reads: true}}")
-    server = filesystem_server(tmp_path)
-    proxy = StdioServerParameters(
-        command=sys.executable,
-        args=[
-            "-m",
-            "rescind",
-            "mcp",
-            "--declaration",
-            str(tmp_path / file),
-            "--",
-            server.command,
-            *server.args,
-        ],
-        env={"RESCIND_MCP_DIRECTORY": str(tmp_path / "data")},
-        cwd=forked.ROOT,
+    environment, options = (
+        {"RESCIND_MCP_DIRECTORY": str(tmp_path / "data")},
+        ("--declaration", str(tmp_path / file)),
     )
 
     with pytest.raises((MCPError, ExceptionGroup)) as raised:
-        await connect(proxy, mode="auto").__aenter__()
+        await run_server_proxy(environment, filesystem_server(tmp_path), *options, mode="auto").__aenter__()
 
     assert file in repr(raised.value)

@@ -4,10 +4,7 @@
 
 import asyncio
 import json
-import os
 import secrets
-import signal
-import sys
 import uuid
 from collections.abc import AsyncIterator
 from contextlib import suppress
@@ -16,22 +13,20 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from mcp import StdioServerParameters
 from temporalio.client import Client, WorkflowFailureError
 
 from rescind.ledger import Ledger
 from rescind.recovery import UndoSagaInput, start_undo
-from tests.rescind.mcp.backend.support import wait_until
 from tests.rescind.mcp.proxies import (
     NOTES_DECLARATION,
-    PATIENT,
     Proxy,
-    connect,
-    get_change,
     get_text,
+    interrupt_undo,
     notes_command,
     run_proxy,
     run_rescind,
+    run_rescind_process,
+    run_server_proxy,
 )
 from tests.rescind.mcp.upstreams import filesystem_server, memory_server
 from tests.support import forked
@@ -54,10 +49,7 @@ def file(root: Path) -> Path:
 @pytest.fixture(scope="module")
 async def proxy(proxy_environment: dict[str, str], root: Path) -> AsyncIterator[Proxy]:
     """A client of revision 2026-07-28, in front of a server that only has the handshake."""
-    server = filesystem_server(root)
-    async with run_proxy(
-        proxy_environment, *PATIENT, "--", server.command, *server.args, mode="auto"
-    ) as running:
+    async with run_server_proxy(proxy_environment, filesystem_server(root), mode="auto") as running:
         yield running
 
 
@@ -149,7 +141,9 @@ async def test_force_saves_the_later_edit(
     link.symlink_to(other)
     binary.write_bytes(b"\xff")
 
-    forced = await run_rescind(proxy_environment, "undo", "--since", start, "--force", "--yes", "--json")
+    forced = await run_rescind_process(
+        proxy_environment, "undo", "--since", start, "--force", "--yes", "--json"
+    )
 
     entries = json.loads(forced.out)["changes"]
     assert (forced.code, [entry["status"] for entry in entries]) == (3, ["conflict"] * 4 + ["undone"] * 4)
@@ -201,13 +195,9 @@ async def test_terminal_keeps_a_later_edit(proxy_environment: dict[str, str], tm
     data, cwd = tmp_path.resolve() / "data", tmp_path / "project"
     data.mkdir()
     cwd.mkdir()
-    server = filesystem_server(data)
-    arguments = ["-m", "rescind", "mcp", *PATIENT, server.command, *server.args]
     environment = proxy_environment | {"PYTHONPATH": str(forked.ROOT)}
-    async with connect(
-        StdioServerParameters(command=sys.executable, args=arguments, env=environment, cwd=cwd)
-    ) as client:
-        change = get_change(await client.call_tool("write_file", {"path": str(data / "a"), "content": "new"}))
+    async with run_server_proxy(environment, filesystem_server(data), cwd=cwd) as proxy:
+        change = await write(proxy, data / "a", "new")
     cwd.rmdir()
 
     (data / "a").write_text("edited by hand")
@@ -227,25 +217,15 @@ async def test_terminal_needs_the_same_variables(proxy_environment: dict[str, st
         (folder / "a").write_text(text)
     command = ("sh", "-c", 'exec "$0" "$1" "$KEYSTORE_DIR"', *notes_command(ours)[:2])
     environment = proxy_environment | {"KEYSTORE_DIR": str(ours)}
-    async with run_proxy(environment, *PATIENT, *NOTES_DECLARATION, *command) as proxy:
+    async with run_proxy(environment, *NOTES_DECLARATION, *command) as proxy:
         change = await proxy.write("put", name="a", text="new")
 
     for variables in ({}, {"KEYSTORE_DIR": str(theirs)}):
         refused = await run_rescind(proxy_environment | variables, "undo", change)
         assert (refused.code, "KEYSTORE_DIR" in refused.err) == (4, True), refused
 
-    (ours / "arrived").unlink()
-    (ours / "hold-before").touch()
-    output = tmp_path / "output"
-    with (
-        output.open("w") as out,
-        forked.start(["-m", "rescind", "undo", change], environment, out=out, err=out) as undo,
-    ):
-        await wait_until((ours / "arrived").exists)
-        os.kill(undo.pid, signal.SIGINT)
-        await wait_until(lambda: "Ctrl-C" in output.read_text())
-        (ours / "hold-before").unlink()
-        assert await asyncio.to_thread(undo.wait) == 0, output.read_text()
+    undone = await interrupt_undo(environment, ours, change)
+    assert undone.code == 0, undone
     assert [(folder / "a").read_text() for folder in (ours, theirs)] == ["old", "new"]
 
 
@@ -306,7 +286,6 @@ async def test_undo_since_checkpoint_keeps_other_sessions_writes(
     Without the lock, the memory server keeps only some of the writes that run concurrently.
     """
     graph, server = tmp_path / "graph.jsonl", memory_server(tmp_path / "graph.jsonl")
-    environment, arguments = proxy_environment | (server.env or {}), (*PATIENT, server.command, *server.args)
 
     def read_names() -> set[str]:
         return {json.loads(line)["name"] for line in graph.read_text().splitlines()}
@@ -316,7 +295,10 @@ async def test_undo_since_checkpoint_keeps_other_sessions_writes(
             "create_entities", entities=[{"name": name, "entityType": "t", "observations": []}]
         )
 
-    async with run_proxy(environment, *arguments) as ours, run_proxy(environment, *arguments) as theirs:
+    async with (
+        run_server_proxy(proxy_environment, server) as ours,
+        run_server_proxy(proxy_environment, server) as theirs,
+    ):
         checkpoint = (await ours.ask("checkpoint"))["checkpoint"]
         writes = [
             create(proxy, f"{name}{n}") for name, proxy in (("a", ours), ("b", theirs)) for n in range(4)

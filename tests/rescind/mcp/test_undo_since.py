@@ -5,13 +5,10 @@
 import asyncio
 import json
 import os
-import signal
 import subprocess
-from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
 import pytest
-from mcp import StdioServerParameters
 from temporalio.client import Client
 
 from rescind.ledger import Ledger
@@ -20,9 +17,15 @@ from rescind.mcp._records import BackendRecord, UpstreamFolder
 from rescind.mcp._selection import UndoRejected
 from rescind.mcp._undo_run import UndoRun
 from tests.rescind.mcp.backend.support import wait_until
-from tests.rescind.mcp.proxies import NOTES_DECLARATION, PATIENT, Proxy, notes_command, run_proxy, run_rescind
+from tests.rescind.mcp.proxies import (
+    Proxy,
+    interrupt_undo,
+    run_notes_proxy,
+    run_rescind,
+    run_rescind_process,
+    run_server_proxy,
+)
 from tests.rescind.mcp.upstreams import filesystem_server, git_server
-from tests.support import forked
 
 pytestmark = pytest.mark.release
 
@@ -43,12 +46,6 @@ def read_repository(root: Path) -> dict[str, str]:
     files = {path.name: path.read_text() for path in root.iterdir() if path.is_file()}
     commands = ("show-ref", "branch", "ls-files --stage")
     return files | {command: run_git(root, *command.split()) for command in commands}
-
-
-def start_proxy(
-    environment: dict[str, str], server: StdioServerParameters
-) -> AbstractAsyncContextManager[Proxy]:
-    return run_proxy(environment, *PATIENT, "--", server.command, *server.args)
 
 
 @pytest.mark.timeout(CHANGES * 40)
@@ -73,10 +70,13 @@ async def test_one_command_restores_all_but_the_reformatted_file(
         return await files.write("write_file", path=str(root / name), content=str(text))
 
     servers = filesystem_server(root), git_server(root)
-    async with start_proxy(environment, servers[0]) as files:
+    async with run_server_proxy(environment, servers[0]) as files:
         await files.ask("checkpoint", name="start")
         older = await write(files, "notes", "draft")
-    async with start_proxy(environment, servers[0]) as files, start_proxy(environment, servers[1]) as git:
+    async with (
+        run_server_proxy(environment, servers[0]) as files,
+        run_server_proxy(environment, servers[1]) as git,
+    ):
         await git.write("git_create_branch", **repository, branch_name="work")
         await git.write("git_checkout", **repository, branch_name="work")
         for number in range(CHANGES - 8):
@@ -88,10 +88,9 @@ async def test_one_command_restores_all_but_the_reformatted_file(
         await write(files, "a", "on main")
     (root / "notes").write_text("final\n")
 
-    async with start_proxy(environment, servers[1]) as git:
+    async with run_server_proxy(environment, servers[1]) as git:
         planned = await git.undo(since="start", dry_run=True)
-        command = ["-m", "rescind", "undo", "--since", "start", "--yes", "--json"]
-        undone = await asyncio.to_thread(forked.run, command, environment, timeout=CHANGES * 20)
+        undone = await run_rescind_process(environment, "undo", "--since", "start", "--yes", "--json")
 
     entries = {entry["id"]: entry for entry in json.loads(undone.out)["changes"]}
     kept = {name: entry["status"] for name, entry in entries.items() if entry["status"] != "undone"}
@@ -112,23 +111,15 @@ async def test_interrupted_undo_continues_after_a_restart(
     environment: dict[str, str], tmp_path: Path
 ) -> None:
     """Ctrl-C stops after the current change. The next session undoes the rest, past an irreversible call."""
-    arguments = (*PATIENT, *NOTES_DECLARATION, *notes_command(tmp_path))
-    async with run_proxy(environment, *arguments) as proxy:
+    async with run_notes_proxy(environment, tmp_path) as proxy:
         await proxy.ask("checkpoint", name="start")
         older = await proxy.write("put", name="a", text="new")
         irreversible = await proxy.write("append", name="log", text="x")
         (tmp_path / "b").write_text("old")
         await proxy.write("put", name="b", text="new")
 
-        (tmp_path / "arrived").unlink()
-        (tmp_path / "hold-before").touch()
-        output, command = tmp_path / "output", ["-m", "rescind", "undo", "--since", "start", "--yes"]
-        with output.open("w") as out, forked.start(command, environment, out=out, err=out) as undo:
-            await wait_until((tmp_path / "arrived").exists)
-            os.kill(undo.pid, signal.SIGINT)
-            await wait_until(lambda: "Ctrl-C" in output.read_text())
-            (tmp_path / "hold-before").unlink()
-            assert await asyncio.to_thread(undo.wait) == 130, output.read_text()
+        stopped = await interrupt_undo(environment, tmp_path, "--since", "start", "--yes")
+        assert stopped.code == 130, stopped
     assert [(tmp_path / name).read_text() for name in "ab"] == ["new", "old"]
 
     progress = list[float]()
@@ -136,7 +127,7 @@ async def test_interrupted_undo_continues_after_a_restart(
     async def record(done: float, *_: object) -> None:
         progress.append(done)
 
-    async with run_proxy(environment, *arguments) as proxy:
+    async with run_notes_proxy(environment, tmp_path) as proxy:
         result = await proxy.client.call_tool("rescind_undo", {"since": "1h"}, progress_callback=record)
         await wait_until(lambda: 0 in progress)
 
@@ -153,7 +144,7 @@ async def test_confirmation_admits_writes_and_other_backends_are_reported(
     async def ignore(*_: object) -> None:
         pass
 
-    async with run_proxy(environment, *PATIENT, *NOTES_DECLARATION, *notes_command(tmp_path)) as proxy:
+    async with run_notes_proxy(environment, tmp_path) as proxy:
 
         async def write() -> None:
             await proxy.write("put", name="b", text="new")

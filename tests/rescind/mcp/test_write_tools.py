@@ -14,7 +14,14 @@ import pytest
 
 from tests.rescind.mcp.declarations import relay
 from tests.rescind.mcp.declarations.worlds import WORLDS, WRITES, Files, Write
-from tests.rescind.mcp.proxies import PATIENT, Proxy, get_change, get_text, run_proxy, run_rescind
+from tests.rescind.mcp.proxies import (
+    Proxy,
+    get_change,
+    get_text,
+    run_proxy,
+    run_rescind,
+    run_server_proxy,
+)
 
 pytestmark = pytest.mark.release
 
@@ -43,7 +50,7 @@ async def proxies(tmp_path_factory, proxy_environment):
                 world.server.command,
                 *world.server.args,
             ]
-            proxy = run_proxy(proxy_environment | (world.server.env or {}), *PATIENT, "--", *command)
+            proxy = run_proxy(proxy_environment | (world.server.env or {}), "--", *command)
             started[name] = ProxiedServer(await stack.enter_async_context(proxy), world, marker)
         yield started
 
@@ -138,8 +145,7 @@ async def test_rule_argument_is_hidden_and_unchecked_undo_is_unverified(
     world, declaration = Files(tmp_path), tmp_path / "files.yaml"
     undo = "{tool: write_file, arguments: {path: $request.path, content: ''}}"
     declaration.write_text(f"name: files\ntools: {{write_file: {{with: {{content: $key}}, undo: [{undo}]}}}}")
-    command = ("--declaration", str(declaration), "--", world.server.command, *world.server.args)
-    async with run_proxy(proxy_environment, *PATIENT, *command) as proxy:
+    async with run_server_proxy(proxy_environment, world.server, "--declaration", str(declaration)) as proxy:
         [tool] = [tool for tool in (await proxy.client.list_tools()).tools if tool.name == "write_file"]
         assert list(tool.input_schema["properties"]) == tool.input_schema["required"] == ["path"]
         change = await proxy.write("write_file", path="b")

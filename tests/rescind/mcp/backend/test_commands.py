@@ -4,8 +4,8 @@ import asyncio
 import json
 import os
 from contextlib import closing
+from functools import partial
 from pathlib import Path
-from tempfile import TemporaryFile
 
 import pytest
 
@@ -13,23 +13,12 @@ from rescind.mcp._records import StartCommand, UpstreamFolder, list_upstream_ids
 from rescind.mcp.backend import open_backend
 from tests.rescind.mcp.backend.notes import run_worker, write_note
 from tests.rescind.mcp.backend.support import is_backend_running, stop_backend, wait_until
-from tests.support import forked
-
-
-async def run_rescind(*arguments: str, **variables: str) -> forked.CommandResult:
-    """Run the command in the test's working directory, where no `rescind dev` runs."""
-    command = ["-m", "rescind", *arguments]
-    with TemporaryFile("w+") as out, TemporaryFile("w+") as err:
-        with forked.start(command, os.environ | variables, out=out, err=err, cwd=Path.cwd()) as process:
-            code = await asyncio.to_thread(process.wait)
-        out.seek(0)
-        err.seek(0)
-        return forked.CommandResult(code, out.read(), err.read())
+from tests.rescind.mcp.proxies import run_rescind, run_rescind_process
 
 
 async def test_command_before_first_use_exits_4_and_creates_nothing(directory: Path) -> None:
     """It reports that no ledger is configured, and creates nothing."""
-    assert (await run_rescind("list")).code == 4
+    assert (await run_rescind(dict(os.environ), "list")).code == 4
     assert not directory.exists()  # noqa: ASYNC240
 
 
@@ -38,18 +27,19 @@ async def test_commands_and_retention(
     directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Commands start the backend and use its keys. Only an unresolved change outlives the retention."""
+    run_process = partial(run_rescind_process, os.environ)
     async with open_backend() as backend, run_worker(backend) as client:
         await write_note(client, tmp_path / "kept")
         undone = await write_note(client, tmp_path / "undone")
         stuck = await write_note(client, tmp_path / "stuck", "permanent")
-        results = await asyncio.gather(run_rescind("undo", undone), run_rescind("undo", stuck))
+        results = await asyncio.gather(run_process("undo", undone), run_process("undo", stuck))
         assert [result.code for result in results] == [0, 3], results
     assert [(tmp_path / name).exists() for name in ("kept", "undone", "stuck")] == [True, False, True]
     stop_backend(directory)
 
-    other = await run_rescind("list", RESCIND_LEDGER_DSN=f"host={tmp_path}")
+    other = await run_rescind(os.environ | {"RESCIND_LEDGER_DSN": f"host={tmp_path}"}, "list")
     assert (other.code, is_backend_running(directory)) == (4, False)
-    listed, shown = await asyncio.gather(run_rescind("list", "--json"), run_rescind("show", stuck))
+    listed, shown = await asyncio.gather(run_process("list", "--json"), run_process("show", stuck))
     assert len(json.loads(listed.out)) == 3
     assert "this note cannot be deleted" in " ".join(shown.out.split())
 
@@ -66,7 +56,7 @@ async def test_commands_and_retention(
         (remaining,) = await ledger.desk()
         assert stuck in remaining.id
         async with run_worker(backend):
-            waived = await run_rescind(
+            waived = await run_process(
                 "waive", stuck, remaining.effects[0].key.rpartition("/")[2], "--note", "ok"
             )
             assert waived.code == 0, waived

@@ -9,8 +9,9 @@ import pytest
 from rescind.ledger import install
 from rescind.mcp.declarations import Declaration, DeclaredTools, find_bundled_declaration
 from rescind.testing import own_database
-from tests.rescind.mcp.declarations.support import Connection, Steps, connect, open_steps
+from tests.rescind.mcp.declarations.support import Connection, Steps, open_steps
 from tests.rescind.mcp.declarations.worlds import WORLDS
+from tests.rescind.mcp.proxies import connect
 
 
 @pytest.fixture(scope="session")
@@ -36,7 +37,7 @@ async def running_servers(tmp_path_factory, admin_dsn):
         servers = {}
         for name, create_world in WORLDS.items():
             world = create_world(tmp_path_factory.mktemp(name))
-            client = await stack.enter_async_context(connect(world.server))
+            client = await stack.enter_async_context(connect(world.server, mode="auto"))
             declaration = find_bundled_declaration(client.server_info.name, (await client.list_tools()).tools)
             connection = Connection(client)
             steps = await stack.enter_async_context(

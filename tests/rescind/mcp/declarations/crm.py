@@ -50,7 +50,7 @@ class Crm:
 
     def __init__(self) -> None:
         self.contacts: dict[int, Contact] = {}
-        self.resume = asyncio.Event()
+        self.held, self.resume = asyncio.Event(), asyncio.Event()
         self.server = MCPServer("crm", log_level="CRITICAL")
         self.server.add_tool(self.create_contact, "createContact")
         self.server.add_tool(self.search_contacts, "search-contacts")
@@ -76,6 +76,7 @@ class Crm:
 
     async def rename(self, id: int, name: str) -> str:  # noqa: A002  (the tool's argument)
         if name == "slow":
+            self.held.set()
             await self.resume.wait()
         if name != "ignored":
             self.contacts[id].name = name

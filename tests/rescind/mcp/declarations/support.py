@@ -1,6 +1,5 @@
 """Runs declared tools through the worker's real activity wrappers and a real ledger."""
 
-import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -34,25 +33,6 @@ class Connection:
             raise ConnectionResetError
 
         self.after[name] = lose
-
-
-@asynccontextmanager
-async def connect(server: Any) -> AsyncIterator[Client]:
-    """Keep a client in a task of its own, because fixtures are set up and torn down in different ones."""
-    opened, done = asyncio.get_running_loop().create_future(), asyncio.Event()
-
-    async def keep_open() -> None:
-        async with Client(server) as client:
-            opened.set_result(client)
-            await done.wait()
-
-    task = asyncio.create_task(keep_open())
-    await asyncio.wait({opened, task}, return_when=asyncio.FIRST_COMPLETED)
-    try:
-        yield task.result() if task.done() else opened.result()
-    finally:
-        done.set()
-        await task
 
 
 @dataclass

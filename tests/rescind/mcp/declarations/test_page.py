@@ -14,7 +14,7 @@ from rescind.mcp.declarations._local import LOCAL_OPERATIONS
 from rescind.testing import check_tool
 from tests.docs.pages import text, write_files
 from tests.rescind.mcp.declarations.crm import Crm
-from tests.rescind.mcp.declarations.support import connect
+from tests.rescind.mcp.proxies import connect
 from tests.support.app import ConnectApp
 
 PAGE = "docs/mcp-declarations.md"
@@ -43,7 +43,7 @@ async def test_documented_declaration_passes_conformance_checks(tmp_path: Path, 
     write_files(PAGE, tmp_path)
     crm = Crm()
     declaration = load_declaration(tmp_path / "crm.yaml", await crm.server.list_tools())
-    async with connect(crm.server) as server:
+    async with connect(crm.server, mode="auto") as server:
         tool = DeclaredTools(declaration, server)["createContact"]
         (await check_tool(tool, tool.request_type(name="Bob"), crm, ledger=admin_dsn)).require()
 
@@ -56,7 +56,7 @@ async def test_documented_samples_run_in_workflow(
     monkeypatch.syspath_prepend(tmp_path)
     crm, workflow = Crm(), importlib.import_module("crm_workflow").RenameContact
     await crm.reset()
-    async with connect(crm.server) as server:
+    async with connect(crm.server, mode="auto") as server:
         tools = await importlib.import_module("crm_tools").load_crm_tools(server, str(tmp_path / "crm.yaml"))
         client = await connect_app(tools)
         async with Worker(client, task_queue=task_queue, workflows=[workflow]):

@@ -1,5 +1,6 @@
 """How declared tools behave with lost responses, later versions, commands and text that looks like code."""
 
+import asyncio
 import json
 import os
 import sys
@@ -16,7 +17,9 @@ from rescind.mcp._upstream_source import _Hooks
 from rescind.mcp.declarations import DeclaredTools
 from rescind.testing import check_tool
 from tests.rescind.mcp.declarations.crm import Crm
-from tests.rescind.mcp.declarations.support import Connection, connect, get_failure, open_steps
+from tests.rescind.mcp.declarations.support import Connection, get_failure, open_steps
+from tests.rescind.mcp.proxies import connect
+from tests.rescind.tools.clocks import pause_loop_clock
 
 NO_APPLIED = ("    applied: $after.name == request.name\n", "")
 EXISTS = (
@@ -30,7 +33,7 @@ ASYNCHRONOUS = ("synchronous: true", "synchronous: false")
 async def crm():
     crm = Crm()
     await crm.reset()
-    async with connect(crm.server) as client:
+    async with connect(crm.server, mode="auto") as client:
         crm.connection = Connection(client)
         yield crm
         crm.resume.set()
@@ -113,20 +116,22 @@ async def test_undo_conflicts_with_newer_changes_despite_equal_state(replacement
         ([ASYNCHRONOUS], "createContact", {"name": ""}, RecordState.IN_DOUBT),
         ([], "rename", {"id": 1, "name": "fails afterwards"}, RecordState.APPLIED),
         ([NO_APPLIED], "rename", {"id": 1, "name": "fails afterwards"}, RecordState.IN_DOUBT),
-        (
-            [("acts_on: $request.id", "timeout: 1")],
-            "rename",
-            {"id": 1, "name": "slow"},
-            RecordState.IN_DOUBT,
-        ),
     ],
-    ids=["clean", "asynchronous", "recognized", "unrecognized", "still running"],
+    ids=["clean", "asynchronous", "recognized", "unrecognized"],
 )
 async def test_failed_call_is_absent_only_with_proof(
     replacements, name, arguments, state, crm, declare
 ) -> None:
     result = await (await declare(*replacements)).create(name, **arguments).run_and_settle()
     assert (result.state, crm.connection.calls.count(name)) == (state, 1)
+
+
+async def test_call_that_is_still_running_at_its_timeout_is_in_doubt(crm, declare) -> None:
+    step = (await declare(("acts_on: $request.id", "timeout: 1"))).create("rename", id=1, name="slow")
+    with pause_loop_clock():
+        running = asyncio.create_task(step.run_and_settle())
+        await crm.held.wait()
+    assert ((await running).state, crm.connection.calls.count("rename")) == (RecordState.IN_DOUBT, 1)
 
 
 async def test_failed_read_after_call_does_not_prove_absence(crm, declare) -> None:
