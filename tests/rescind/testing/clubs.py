@@ -24,6 +24,7 @@ class Membership:
     created_at: float = field(default_factory=time.monotonic)
     removed_at: float = float("inf")
     has_card: bool = True
+    reads: int = 0
 
 
 @dataclass
@@ -37,6 +38,8 @@ class Club:
         removes_by: What the compensation compares: `key` or `member`.
         lag: How long the lookup takes to show a call.
         undo_lag: How long it takes to show a removal.
+        stale_reads: How many lookups miss a call, however late they come.
+        stale_undo_reads: How many miss a removal.
         repairs: Whether the lookup completes a partial call.
     """
 
@@ -46,6 +49,8 @@ class Club:
     removes_by: str = "key"
     lag: float = 0
     undo_lag: float = 0
+    stale_reads: int = 0
+    stale_undo_reads: int = 0
     repairs: bool = False
     rows: list[Membership] = field(default_factory=list)
     region: str = "north"
@@ -72,7 +77,7 @@ class Club:
         async def leave(member: str, key: str | None) -> None:
             for row in self.list_active():
                 if row.key == key if self.removes_by == "key" else row.member == member:
-                    row.removed_at = time.monotonic()
+                    row.removed_at, row.reads = time.monotonic(), 0
 
         async def find(member: str) -> Any:
             return self._find(member, idempotency_key() if self.searches_by == "key" else None)
@@ -100,11 +105,16 @@ class Club:
             raise ConnectionError("the card was not issued")
         return key
 
-    def _find(self, member: str, key: str | None) -> Any:
+    def _is_visible(self, row: Membership) -> bool:
         now = time.monotonic()
+        if row.removed_at <= now:
+            return row.reads <= self.stale_undo_reads or now < row.removed_at + self.undo_lag
+        return row.reads > self.stale_reads and now >= row.created_at + self.lag
+
+    def _find(self, member: str, key: str | None) -> Any:
         for row in self.rows:
-            is_visible = row.created_at + self.lag <= now < row.removed_at + self.undo_lag
-            if is_visible and (row.key == key if key else row.member == member):
+            row.reads += 1
+            if self._is_visible(row) and (row.key == key if key else row.member == member):
                 row.has_card |= self.repairs
                 return row.key if row.has_card else Applied(result=row.key, partial=True)
         return None

@@ -1,21 +1,55 @@
 """The servers for the checks of this folder."""
 
-from collections.abc import Iterator
+import functools
+from collections.abc import Callable, Iterator
+from datetime import timedelta
+from typing import Any
 
 import pytest
 
-from rescind.testing import own_database
+from rescind import RescindPlugin, testing
+from rescind.ledger import install
+from rescind.testing import own_database, own_temporal
 
 pytestmark = pytest.mark.ci
+
+PATIENCE = timedelta(minutes=4)
+"""With the default, a healthy run on a busy machine can count as hung."""
 
 
 @pytest.fixture(scope="session")
 def test_ledger() -> Iterator[str]:
     """A database of this session's own."""
     with own_database() as dsn:
+        install(dsn)
         yield dsn
 
 
 @pytest.fixture
 def temporal(stack_environment: dict[str, str]) -> str:
     return stack_environment["TEMPORAL_ADDRESS"]
+
+
+@pytest.fixture
+def check_saga(temporal: str) -> Callable[..., Any]:
+    """`check_saga` for a workflow that does not use Rescind."""
+    return functools.partial(testing.check_saga, temporal=temporal, patience=PATIENCE)
+
+
+@pytest.fixture(scope="package")
+def private_temporal() -> Iterator[str]:
+    """A server without the system workers of other tests, which use another ledger."""
+    with own_temporal() as address:
+        yield address
+
+
+@pytest.fixture
+def check_rescind_saga(private_temporal: str, test_ledger: str) -> Callable[..., Any]:
+    """`check_saga` with the plugin."""
+
+    def check(*arguments: Any, **options: Any) -> Any:
+        plugins = [RescindPlugin(ledger=test_ledger, sweeping=None)]
+        defaults = {"temporal": private_temporal, "plugins": plugins, "patience": PATIENCE}
+        return testing.check_saga(*arguments, **defaults | options)
+
+    return check

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from temporalio.client import Client, WorkflowHandle
 
-from rescind.testing import Fault, RunVerdict, SagaNotTried, SagaNotWhole, check_saga
+from rescind.testing import Fault, RunVerdict, SagaNotTried, SagaNotWhole
 from tests.rescind.testing.orders import by_hand, vendor
 from tests.rescind.testing.small_sagas import BookOnce, BookOne, BookTogether, use_up
 from tests.rescind.testing.trips import ACTIVITIES, BookTrip, Mistake, Trip, close, make, snapshot_trip
@@ -34,13 +34,9 @@ def new_trip(tmp_path: Path) -> Callable[..., Trip]:
     return lambda mistake=Mistake.NONE: Trip(str(tmp_path / uuid.uuid4().hex), mistake)
 
 
-async def test_correct_saga_is_clean_when_each_step_fails(
-    temporal: str, new_trip: Callable[..., Trip]
-) -> None:
+async def test_correct_saga_is_clean_when_each_step_fails(check_saga, new_trip: Callable[..., Trip]) -> None:
     """Every point at which a step fails is right, and each of its steps is one."""
-    check = await check_saga(
-        BookTrip, new_trip, snapshot_trip, activities=ACTIVITIES, temporal=temporal, faults=FAILS
-    )
+    check = await check_saga(BookTrip, new_trip, snapshot_trip, activities=ACTIVITIES, faults=FAILS)
     assert check.require().steps == (
         *("make", "make#2", "make#3", "make#4", "book_seat"),
         *("upgrade", "make#5", "make#6", "close"),
@@ -50,13 +46,12 @@ async def test_correct_saga_is_clean_when_each_step_fails(
 
 @pytest.mark.parametrize("mistake", LEFT)
 async def test_saga_level_mistake_is_reported_with_leftover_effects(
-    temporal: str, new_trip: Callable[..., Trip], mistake: Mistake
+    check_saga, new_trip: Callable[..., Trip], mistake: Mistake
 ) -> None:
     """The saga is wrong where its last step fails, and the table says what is left and whose it is."""
     check = await check_saga(
         *(BookTrip, lambda: new_trip(mistake), snapshot_trip),
         activities=ACTIVITIES,
-        temporal=temporal,
         faults=FAILS,
     )
     last = check.points[-1]
@@ -67,7 +62,7 @@ async def test_saga_level_mistake_is_reported_with_leftover_effects(
 
 
 async def test_run_that_never_reaches_injected_fault_fails_check(
-    temporal: str, new_trip: Callable[..., Trip]
+    check_saga, new_trip: Callable[..., Trip]
 ) -> None:
     """A run in which the planted fault was never reached is wrong, though nothing is left by it."""
     fresh, used = [new_trip(), new_trip()], new_trip()
@@ -75,7 +70,6 @@ async def test_run_that_never_reaches_injected_fault_fails_check(
     check = await check_saga(
         *(BookOnce, lambda: fresh.pop() if fresh else used, snapshot_trip),
         activities=[use_up, close],
-        temporal=temporal,
         faults=FAILS,
     )
     last = check.points[-1]
@@ -91,7 +85,7 @@ async def test_run_that_never_reaches_injected_fault_fails_check(
     ],
 )
 async def test_failed_or_effectless_baseline_run_raises_saga_not_tried(
-    temporal: str, new_trip: Callable[..., Trip], world: Callable[[Trip], list[str]], said: str
+    check_saga, new_trip: Callable[..., Trip], world: Callable[[Trip], list[str]], said: str
 ) -> None:
     """No trouble is tried, and the error says what to give."""
     trip = new_trip()
@@ -103,11 +97,10 @@ async def test_failed_or_effectless_baseline_run_raises_saga_not_tried(
             lambda: trip if world is snapshot_trip else new_trip(),
             world,
             activities=[use_up, close],
-            temporal=temporal,
         )
 
 
-async def test_steps_side_by_side_and_in_a_child(temporal: str, new_trip: Callable[..., Trip]) -> None:
+async def test_steps_side_by_side_and_in_a_child(check_saga, new_trip: Callable[..., Trip]) -> None:
     """Each is one by its place and number; people do their part, and a tuple gives several arguments."""
 
     async def agree(handle: WorkflowHandle[Any, Any]) -> None:
@@ -117,7 +110,6 @@ async def test_steps_side_by_side_and_in_a_child(temporal: str, new_trip: Callab
         *(BookTogether, lambda: (new_trip(), ["one", "two"]), lambda made: snapshot_trip(made[0])),
         workflows=[BookOne],
         activities=ACTIVITIES,
-        temporal=temporal,
         people=agree,
         faults=[Fault.FAILS, Fault.KILLED],
     )
@@ -126,7 +118,7 @@ async def test_steps_side_by_side_and_in_a_child(temporal: str, new_trip: Callab
 
 
 async def test_simulated_worker_kill_matches_real_kill(
-    temporal: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    check_saga, temporal: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The saga ends as the check says, which kills no process."""
     monkeypatch.setenv("VENDOR", str(tmp_path / "vendor.sqlite"))
@@ -135,7 +127,6 @@ async def test_simulated_worker_kill_matches_real_kill(
         lambda: by_hand.Order(uuid.uuid4().hex),
         lambda order: vendor.stands(order.id),
         activities=by_hand.ACTIVITIES,
-        temporal=temporal,
         faults=[Fault.KILLED],
     )
     assert [point.found for point in check.points] == [RunVerdict.DONE] * 4

@@ -7,9 +7,7 @@ import pytest
 from temporalio.client import Client
 from temporalio.worker import Worker
 
-from rescind import RescindPlugin
-from rescind.ledger import install
-from rescind.testing import Fault, RunVerdict, SagaNotTried, check_saga, own_database, own_temporal
+from rescind.testing import Fault, RunVerdict, SagaNotTried
 from tests.rescind.testing.scripted import ACTIVITIES, DynamicScripted, Scripted, read_order
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(300)]
@@ -58,21 +56,12 @@ CORRECT = {
 }
 
 
-@pytest.fixture(scope="module")
-def servers():
-    with own_database() as dsn, own_temporal() as address:
-        install(dsn)
-        yield dsn, address
-
-
 @pytest.fixture
-def check(servers):
-    dsn, address = servers
-
-    def run(script, workflow=Scripted, **options):
-        plugins = [RescindPlugin(ledger=dsn, sweeping=None)]
-        options = {"activities": ACTIVITIES, "temporal": address, "plugins": plugins} | options
-        return check_saga(workflow, lambda: (uuid.uuid4().hex, script), read_order, **options)
+def check(check_rescind_saga):
+    def run(script, workflow=Scripted, world=read_order, **options):
+        return check_rescind_saga(
+            workflow, lambda: (uuid.uuid4().hex, script), world, activities=ACTIVITIES, **options
+        )
 
     return run
 
@@ -103,7 +92,7 @@ async def test_leftover_with_an_alert(check):
 
 async def test_lookup_that_fails_slowly(check):
     """The step is escalated instead of being looked up forever."""
-    report = await check("[slow_lookup]", faults=[Fault.LOST], patience=timedelta(minutes=3))
+    report = await check("[slow_lookup]", faults=[Fault.LOST])
     assert [point.found for point in report.points] == [RunVerdict.TOLD]
 
 
@@ -117,17 +106,31 @@ async def test_other_task_queue(check):
     ]
 
 
-async def test_activity_on_a_worker_outside_the_check(check, servers):
+async def test_activity_on_a_worker_outside_the_check(check, private_temporal):
     """The check fails and names the activity."""
-    async with Worker(await Client.connect(servers[1]), task_queue="outside", activities=ACTIVITIES):
+    async with Worker(await Client.connect(private_temporal), task_queue="outside", activities=ACTIVITIES):
         with pytest.raises(SagaNotTried, match="s_mail on task queue 'outside'"):
             await check("[stock mail@outside]")
 
 
 async def test_task_queue_without_a_worker(check):
-    """The error names the queue."""
+    """The error names the queue. The final snapshot holds each timed-out run until it has scheduled its activity."""
+    handles = []
+
+    async def note_run(handle):
+        handles.append(handle)
+
+    async def wait_until_scheduled(_):
+        for handle in handles:
+            async for event in handle.fetch_history_events(wait_new_event=True):
+                if event.HasField("activity_task_scheduled_event_attributes"):
+                    break
+        return []
+
     with pytest.raises(SagaNotTried, match="'unserved'"):
-        await check("mail@unserved", patience=timedelta(seconds=8))
+        await check(
+            "mail@unserved", world=wait_until_scheduled, people=note_run, patience=timedelta(seconds=0.1)
+        )
 
 
 async def test_dynamic_workflow_is_checked_under_given_type(check):

@@ -83,32 +83,22 @@ async def test_rejected_request_error_appears_in_report_and_require(tmp_path: Pa
         certificate.require()
 
 
-async def test_request_factory_is_called_before_each_call(tmp_path: Path, test_ledger: str) -> None:
-    """A function is asked for a request before each call."""
+async def test_request_factory_and_temporary_ledger_give_the_same_report(
+    tmp_path: Path, test_ledger: str
+) -> None:
     made: list[PutNote] = []
 
     def request() -> PutNote:
         made.append(PutNote(folder=str(tmp_path)))
         return made[-1]
 
-    certificate = await check_tool(PUT_NOTE, request, Notes(tmp_path), ledger=test_ledger)
-    assert certificate.failed == ()
+    first = await check_tool(PUT_NOTE, PutNote(folder=str(tmp_path)), Notes(tmp_path), ledger=test_ledger)
+    second = await check_tool(PUT_NOTE, request, Notes(tmp_path))
     assert len(made) > len(Law)
-
-
-async def test_two_checks_of_one_tool(tmp_path: Path, test_ledger: str) -> None:
-    """They give the same certificate, letter by letter, and it can be read again."""
-    given: Any = (PUT_NOTE, PutNote(folder=str(tmp_path)), Notes(tmp_path))
-    first, second = [await check_tool(*given, ledger=test_ledger) for _ in range(2)]
+    assert second.require().grade is CertifiedGrade.EXACT
     assert first.as_json() == second.as_json()
     assert first.as_markdown() == second.as_markdown()
     assert Certificate.model_validate_json(first.as_json()) == first
-
-
-async def test_no_ledger_is_given(tmp_path: Path) -> None:
-    """A server is started for the check, and is gone after it."""
-    certificate = await check_tool(PUT_NOTE, PutNote(folder=str(tmp_path)), Notes(tmp_path))
-    assert certificate.grade is CertifiedGrade.EXACT
 
 
 async def test_role_without_admin_rights_raises_no_test_ledger(tmp_path: Path, test_ledger: str) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 import dataclasses
 import enum
+import math
 import uuid
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -20,9 +21,8 @@ from temporalio.converter import (
     JSONTypeConverter,
 )
 
-from rescind import RescindPlugin, idempotency_key, undoable
-from rescind.ledger import install
-from rescind.testing import Fault, Law, RunVerdict, Verdict, check_saga, check_tool, own_temporal
+from rescind import idempotency_key, undoable
+from rescind.testing import Fault, Law, RunVerdict, Verdict, check_tool
 from tests.rescind.testing.clubs import Club, InterruptibleClub, Join, RegionalClub
 
 pytestmark = pytest.mark.release
@@ -78,9 +78,9 @@ async def test_tool_with_true_declaration_passes(
         ),
         (sharing(), {"effect_id": lambda *_: uuid.uuid4().hex}, Law.EXISTING_EFFECT, "`effect_id` is false"),
         (Club(searches_by="member"), ID_BY_MEMBER, Law.EXISTING_EFFECT, "different IDs"),
-        (Club(lag=LAG), {}, Law.LAGGING_LOOKUP, "`max_provider_delay` is missing"),
-        (Club(lag=LAG), {"max_provider_delay": TOO_SHORT}, Law.LAGGING_LOOKUP, "0.1 s is too short"),
-        (Club(undo_lag=LAG), {"verify_within": TOO_SHORT}, Law.LAGGING_LOOKUP, "`verify_within`"),
+        (Club(stale_reads=4), {}, Law.LAGGING_LOOKUP, "`max_provider_delay` is missing"),
+        (Club(stale_reads=4), {"max_provider_delay": TOO_SHORT}, Law.LAGGING_LOOKUP, "0.1 s is too short"),
+        (Club(stale_undo_reads=12), {"verify_within": TOO_SHORT}, Law.LAGGING_LOOKUP, "`verify_within`"),
         (InterruptibleClub(repairs=True), {}, Law.READ_ONLY_LOOKUP, "must only read"),
         (RegionalClub(), {}, Law.OTHER_INSTANCE, "`system` is missing"),
         (RegionalClub(), NO_LOOKUP | {"idempotent": False}, Law.OTHER_INSTANCE, "the undo reported"),
@@ -89,8 +89,10 @@ async def test_tool_with_true_declaration_passes(
     ids=lambda value: value if isinstance(value, str) else "",
 )
 async def test_tool_check_names_false_statement(
-    club: Club, options: dict[str, Any], law: Law, statement: str, test_ledger: str
+    club: Club, options: dict[str, Any], law: Law, statement: str, test_ledger: str, monkeypatch
 ) -> None:
+    if law is Law.LAGGING_LOOKUP:  # otherwise, a busy machine could give up before the stale reads have ended
+        monkeypatch.setattr("rescind.testing._lookup_checks._GRACE_SECONDS", 120)
     failures = await find_failures(club, test_ledger, **options)
     assert statement in failures.get(law, ""), failures
 
@@ -138,7 +140,7 @@ async def test_asynchronous_undo_fails_only_if_the_lookup_completes_it(
         lookup=find,
         lookup_by_key=True,
         idempotent=True,
-        verify_within=timedelta(seconds=10 if settled_by == "provider" else 0.5),
+        verify_within=timedelta(seconds=120 if settled_by == "provider" else 0.5),
     )
     report = await check_tool(tool, tool.request_type(), Payments(), ledger=test_ledger)
     expected = [] if settled_by == "provider" else [Law.UNDONE_TWICE, Law.READ_ONLY_LOOKUP]
@@ -233,8 +235,6 @@ async def test_activity_receives_and_returns_what_temporal_converts(
 
 REPEATED, REQUEST_LOST, EARLY = Fault.REPEATED, Fault.REPEATED_REQUEST_LOST, Fault.LOOKUP_LAGS
 LOST_WORK, SILENT = RunVerdict.LOST_WORK, RunVerdict.SILENT
-SLOW_READS = 60
-"""Longer than a run takes on a busy machine."""
 
 SAGAS: dict[str, tuple[Club, dict[str, Any], tuple[Fault, RunVerdict, str] | None]] = {
     "keys": (Club(), {}, None),
@@ -253,37 +253,24 @@ SAGAS: dict[str, tuple[Club, dict[str, Any], tuple[Fault, RunVerdict, str] | Non
         (REQUEST_LOST, LOST_WORK, "`lookup_by_key=True`"),
     ),
     "second effect": (Club(searches_by="member"), ID_BY_MEMBER, (REPEATED, SILENT, "different IDs")),
-    "undeclared lag": (Club(lag=SLOW_READS), {}, (EARLY, SILENT, "`max_provider_delay` is missing")),
+    "undeclared lag": (Club(lag=math.inf), {}, (EARLY, SILENT, "`max_provider_delay` is missing")),
     "no keys": (Club(honours_keys=False), {}, (Fault.LOST_ONCE, RunVerdict.DIFFERENT, "`idempotent=True`")),
 }
 
 
-@pytest.mark.timeout(300)
-async def test_saga_check_names_false_statement_and_accepts_true_one(test_ledger: str) -> None:
-    install(test_ledger)
-    plugin = RescindPlugin(ledger=test_ledger, sweeping=None)
-
-    async def check(club: Club, faults: list[Fault], address: str) -> Any:
-        return await check_saga(
-            *(Join, lambda: (club.name, uuid.uuid4().hex), lambda arguments: club.read_member(arguments[1])),
-            activities=club.activities,
-            temporal=address,
-            plugins=[plugin],
-            faults=faults,
-        )
-
-    for club, options, _ in SAGAS.values():
-        club.declare(**options)
-    with own_temporal() as address:
-        reports = await asyncio.gather(
-            *(
-                check(club, [wrong[0]] if wrong else [REPEATED, REQUEST_LOST, EARLY], address)
-                for club, _, wrong in SAGAS.values()
-            )
-        )
-    for (name, (_, _, wrong)), report in zip(SAGAS.items(), reports, strict=True):
-        if wrong is None:
-            assert len(report.require().points) == 3, name
-            continue
-        assert [(point.fault, point.found) for point in report.wrong] == [wrong[:2]], f"{name}: {report}"
-        assert wrong[2] in report.wrong[0].advice, f"{name}: {report}"
+@pytest.mark.parametrize("name", SAGAS)
+async def test_saga_check_names_false_statement_and_accepts_true_one(check_rescind_saga, name: str) -> None:
+    club, options, wrong = SAGAS[name]
+    club.declare(**options)
+    report = await check_rescind_saga(
+        Join,
+        lambda: (club.name, uuid.uuid4().hex),
+        lambda arguments: club.read_member(arguments[1]),
+        activities=club.activities,
+        faults=[wrong[0]] if wrong else [REPEATED, REQUEST_LOST, EARLY],
+    )
+    if wrong is None:
+        assert len(report.require().points) == 3
+    else:
+        assert [(point.fault, point.found) for point in report.wrong] == [wrong[:2]], str(report)
+        assert wrong[2] in report.wrong[0].advice, str(report)

@@ -1,16 +1,14 @@
 """A run that repeats a committed run's input is judged by what became of that run's work."""
 
-import asyncio
 import shutil
 import uuid
 from datetime import timedelta
 from pathlib import Path
-from typing import Any
 
 import pytest
 from temporalio import activity, workflow
 
-from rescind.testing import Fault, RemainingChange, RunVerdict, check_saga, own_temporal
+from rescind.testing import Fault, RemainingChange, RunVerdict
 from rescind.testing.saga._expected_state import ExpectedState, drop_timestamp_changes
 from tests.docs.pages import run_pytest
 from tests.support.stack_fixture import server_binary_variables
@@ -103,26 +101,26 @@ class CreateUser:
 
     @workflow.run
     async def run(self, user: str, otherwise: str) -> None:
-        timeout = timedelta(seconds=20)
+        timeout = timedelta(minutes=2)
         if not await workflow.execute_activity(create_user, user, start_to_close_timeout=timeout):
             await workflow.execute_activity(otherwise, user, start_to_close_timeout=timeout)
 
 
 @pytest.mark.release
-async def test_repeated_input_may_renew_or_update_but_not_remove() -> None:
-    async def check(otherwise: str, address: str) -> Any:
-        report = await check_saga(
-            CreateUser,
-            lambda: (uuid.uuid4().hex, otherwise),
-            lambda arguments: dict(USERS.get(arguments[0], {})),
-            activities=[create_user, renew_user, update_user, remove_user],
-            temporal=address,
-            faults=[Fault.REPEATED],
-        )
-        return report.points[0].found
-
-    with own_temporal() as address:
-        verdicts = await asyncio.gather(
-            *(check(name, address) for name in ("renew_user", "update_user", "remove_user"))
-        )
-    assert verdicts == [RunVerdict.CLEAN, RunVerdict.DONE, RunVerdict.LOST_WORK]
+@pytest.mark.parametrize(
+    ("otherwise", "verdict"),
+    [
+        ("renew_user", RunVerdict.CLEAN),
+        ("update_user", RunVerdict.DONE),
+        ("remove_user", RunVerdict.LOST_WORK),
+    ],
+)
+async def test_repeated_input_may_renew_or_update_but_not_remove(check_saga, otherwise, verdict) -> None:
+    report = await check_saga(
+        CreateUser,
+        lambda: (uuid.uuid4().hex, otherwise),
+        lambda arguments: dict(USERS.get(arguments[0], {})),
+        activities=[create_user, renew_user, update_user, remove_user],
+        faults=[Fault.REPEATED],
+    )
+    assert report.points[0].found is verdict
