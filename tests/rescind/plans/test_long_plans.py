@@ -16,8 +16,11 @@ from tests.rescind.plans.conftest import Plans
 pytestmark = pytest.mark.release
 
 STEPS = 1_000 if os.environ.get("RESCIND_SOAK") else 120
-MAX_CALLS = 3_000_000
-"""The function calls that take about one second."""
+MAX_CALLS = 3_000_000 if os.environ.get("RESCIND_SOAK") else 500_000
+"""With 120 steps, the longest activation made 145,000 calls in 0.3 s of profiled CPU time.
+
+So the bound is about one second. The soak's bound is an estimate.
+"""
 
 CALLS: list[int] = []
 """The number of function calls in each activation."""
