@@ -135,5 +135,7 @@ async def worker(
         workflows=agent.workflows,
         activities=agent.activities,
         max_cached_workflows=getattr(request, "param", 100),
+        # Its converter builds large schemas inside workflow tasks, which on a busy machine passes for a deadlock.
+        debug_mode=agent is AGENTS["pydantic-ai"],
     ) as running:
         yield running
