@@ -1,7 +1,6 @@
 """Test workflows that use the fake provider, one for each saga shape."""
 
 import asyncio
-from datetime import timedelta
 
 from pydantic import BaseModel
 from temporalio import workflow
@@ -26,7 +25,6 @@ class Plan(BaseModel):
         catch: Continue after a failed step.
         tell: Run an irreversible tool first.
         tool: The tool that creates the things.
-        timeout: Replaces that tool's timeout, for a test that waits for it.
         bug_after: Fail the workflow task after the saga block.
         padding: The number of characters added to each request.
         details: The workflow's own details in the Web UI.
@@ -42,7 +40,6 @@ class Plan(BaseModel):
     tell: str | None = None
     approved: list[str] = []
     tool: str = "toy.make_thing"
-    timeout: timedelta | None = None
     bug_after: bool = False
     padding: int = 0
     details: str = ""
@@ -67,7 +64,6 @@ class MakeThings:
                     await workflow.wait_condition(lambda: self.go_on)
                 try:
                     tool = next(tool for tool in toy.TOOLS if tool.name == plan.tool)
-                    tool = tool.model_copy(update={"timeout": plan.timeout}) if plan.timeout else tool
                     request = toy.MakeThing(world=plan.world, name=name, padding="x" * plan.padding)
                     thing = await saga.step(tool, request)
                     made.append(thing.name)

@@ -186,7 +186,6 @@ async def test_decision_applies_only_to_the_step_that_is_waiting(sagas: Sagas, w
     assert world.log == ["tell two"]
 
 
-@pytest.mark.ci
 async def test_reset_after_the_approval_was_used(sagas: Sagas, world: World) -> None:
     """What stands is not done again and asks nobody again; the word that Temporal offers again opens nothing else."""
     handle, people = await begun(sagas, world, before=["a"], tell=["one", "two"])

@@ -88,6 +88,10 @@ class Owner:
                     start_to_close_timeout=LONG,
                     retry_policy=RetryPolicy(LONG, maximum_attempts=2 if "retrying" in words else 1),
                 )
+        if "queued" in words:
+            await workflow.execute_activity(
+                answer, words, task_queue=UNSERVED_QUEUE, start_to_close_timeout=LONG
+            )
         if "parent" in words:
             policy = ParentClosePolicy.ABANDON if "abandoning" in words else ParentClosePolicy.TERMINATE
             await workflow.execute_child_workflow(

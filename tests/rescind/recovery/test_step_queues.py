@@ -7,6 +7,7 @@ import pytest
 
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE_V5, reconciliation_id
 from rescind.ledger import Ledger
+from rescind.reconciliation import Pace
 from rescind.recovery import Sweeping, undo_id
 from tests.rescind.recovery.bank import ScriptedOrder
 from tests.rescind.recovery.deployment import Deployment, list_charges, resume
@@ -62,7 +63,7 @@ async def test_undo_on_queue_without_workers_is_escalated(bank: Deployment) -> N
 
     It waits the whole `worker_wait`, since a shorter one would also apply to the queues that do have workers.
     """
-    async with bank.run_worker():
+    async with bank.run_worker(pace=Pace(retries=())):
         async with bank.run_worker("eu", operations=False):
             order = await bank.start_and_wait("charge", "eu", "eu", "wait", "fail")
         assert (await resume(order), list_charges(order)) == ("UndoIncomplete", ["eu", "eu"])

@@ -1,5 +1,6 @@
 """What one sweep decides for each combination of a saga's state and its workflow's status."""
 
+import asyncio
 import uuid
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
@@ -268,6 +269,18 @@ async def test_stall_is_recorded_once_it_has_lasted(
     for settings, kinds in ((patient, []), (impatient, kind.split()), (patient, [])):
         assert summarize(await sweep(stage, **settings)).split() == ["running", *kinds]
         assert [stall.kind for stall in await stage.ledger.list_stalls(saga.id)] == kinds
+    await saga.handle.terminate()
+
+
+async def test_call_that_has_not_started_is_a_stall_with_or_without_a_worker(
+    stage: Stage, monkeypatch
+) -> None:
+    saga = await stage.add(owner="queued waiting")
+    assert summarize(await sweep(stage, no_progress_after=INSTANT)) == "running no-worker"
+    monkeypatch.setattr(
+        "rescind._core.recovery._progress.has_workers", lambda *_, **__: asyncio.sleep(0, result=True)
+    )
+    assert summarize(await sweep(stage, no_progress_after=INSTANT)) == "running held-up"
     await saga.handle.terminate()
 
 

@@ -96,7 +96,6 @@ async def test_cancelled_while_it_waits(sagas: Sagas, world: World, undo: Undo) 
     await untouched(sagas, handle, world, "a")
 
 
-@pytest.mark.ci
 async def test_partial_undo_approval_does_not_cover_other_steps(
     sagas: Sagas, world: World, undo: Undo
 ) -> None:

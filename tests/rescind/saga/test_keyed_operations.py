@@ -17,6 +17,7 @@ from tests.rescind.saga.scripted import (
     finish,
     saga,
     start,
+    step,
 )
 from tests.rescind.saga.test_live_details import details
 from tests.rescind.sagas import Sagas, eventually, until
@@ -58,7 +59,9 @@ async def test_shown_approved_and_undone_separately(
 
     handle = await start(sagas, world, WAIT)
     for key in ("a", "b/ü ~", "c"):
-        await handle.signal("signal", [["catch", saga(["ask", key], COMMIT, key=key)]])
+        await handle.signal(
+            "signal", [["catch", saga(step(key, name="make_thing", ask=True), COMMIT, key=key)]]
+        )
     await until(all_wait)
     assert (await rescind("approve", handle.id)).code == 2
     with pytest.raises(WorkflowUpdateFailedError):

@@ -132,3 +132,9 @@ async def test_undo_of_a_running_step_waits_for_its_effect(sagas: Sagas, world: 
     world.release("make a")
     await finish(handle)
     assert (world.log, (await sagas.view(handle)).state) == (["make a", "unmake a"], "sealed")
+
+
+async def test_report_shows_an_undo_after_the_commit(sagas: Sagas, world: World) -> None:
+    await (handle := await start(sagas, world, saga(A, B, COMMIT), UNDO_A)).result()
+    reported = [step["state"] for step in (await handle.query("rescind_report"))["steps"]]
+    assert reported == await sagas.states(handle) == ["undone", "applied"]

@@ -39,7 +39,7 @@ async def test_failed_savepoint_is_undone_and_fallback_gets_new_keys(sagas: Saga
 
 
 async def test_each_step_is_undone_once_by_the_innermost_block_that_fails(sagas: Sagas, world: World) -> None:
-    inner = [savepoint(step("a")), catch(savepoint(step("b"), FAIL), step("c"))]
+    inner = [savepoint(savepoint(step("a"))), catch(savepoint(step("b"), FAIL), step("c"))]
     outcome = await run(sagas, world, saga(step("x"), catch(savepoint(*inner, FAIL), ["log", "next"]), FAIL))
     assert outcome == "SagaUndone"
     assert world.log[2:] == ["make b", "unmake b", "make c", "unmake c", "unmake a", "next", "unmake x"]

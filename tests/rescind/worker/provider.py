@@ -28,6 +28,7 @@ from rescind import (
     idempotency_key,
     undoable,
 )
+from rescind._core.adapters._activity_context import AttemptContext, get_current_attempt
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.evidence import Conflict, NothingHappened, Refused
 
@@ -50,6 +51,7 @@ class Provider:
 
     expected: list[str]
     sends_key: bool
+    attempt: AttemptContext | None = None
     unexpected: list[str] = field(default_factory=list)
     undone: list[str | None] = field(default_factory=list)
     held: asyncio.Queue[None] = field(default_factory=asyncio.Queue)
@@ -66,6 +68,7 @@ async def answer(function: str) -> str | None:
         return None
     word = provider.expected.pop(0).partition(":")[2]
     if word == "held":
+        provider.attempt = get_current_attempt()
         provider.held.put_nowait(None)
         word = await provider.released.get()
     if word == "thread":  # the function fails, and leaves a thread that runs until `release`

@@ -5,8 +5,8 @@
 - `tool` and `undoable` declare the step, by default with a lookup. `provider.py` has their options and answers.
 - `forward`, `settle_step` and `compensate` run one attempt of an activity. Each lists every call that the provider must
   receive, in order and with its answer. Their options are fields of the activity's input.
-- The attempt has `returned`, will be `retried`, has `failed` permanently, or is `held`. Its result also matches the
-  step's state in the ledger, and the grade or the failure type.
+- The attempt has `returned`, will be `retried`, has `failed` permanently, or is `held` or `cancelled`. Its result also
+  matches the step's state in the ledger, and the grade or the failure type.
 - The answer `held` stops an attempt until `release` gives the answer. Time passes only in `wait`.
 """
 
@@ -20,6 +20,7 @@ from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 from typing import Any
 
+from temporalio.activity import ActivityCancellationDetails
 from temporalio.api.common.v1 import Payload
 from temporalio.client import Client
 from temporalio.common import RetryPolicy
@@ -28,8 +29,10 @@ from temporalio.exceptions import ApplicationError
 from temporalio.testing import ActivityEnvironment
 
 from rescind import Catalogue, Restoration
+from rescind._core.ledger._failover import RestoredStep
 from rescind._core.protocol._payloads import ForwardInput, SettleInput, UndoInput
-from rescind._core.worker._attempt import start_activity_state
+from rescind._core.recovery._failover import _describe_tool
+from rescind._core.worker._attempt import LOST_BEFORE_IMAGE, start_activity_state
 from rescind._core.worker._forward import create_forward_activity
 from rescind._core.worker._ledger import AttemptMemory
 from rescind._core.worker._origin import OriginHeaders
@@ -110,6 +113,25 @@ class WorkerScript(Script):
         vars(self.ledger).pop("_fetch_result", None)
         await asyncio.gather(*self.ledger._resending._resends.values())
 
+    async def rebuild(self) -> None:
+        """Restore an attempt that Temporal's history shows as started, and add what the tool declares."""
+        at, request = self._get_address(), {"order": self.namespace}
+        origin = dict.fromkeys(("task_queue", "workflow_id", "run_id", "workflow_type", "activity_id"), "x")
+        step = RestoredStep(tool=self.declared.name, request=request, origin=origin, attempt=1, in_flight=0)
+        await self.ledger.restore_attempt(at, step, [])
+        [effect] = await self._call("list_incomplete", "x", [self.declared.name])
+        await self.ledger.complete_effect(effect, _describe_tool(self.declared, "x"))
+
+    async def lose_before_image(self) -> None:
+        await self._call("remember", LOST_BEFORE_IMAGE)
+
+    async def cancel(self, *, heartbeat: bool = False, shutdown: bool = False) -> None:
+        """Cancel the latest attempt, which is held. With `heartbeat`, its function has sent one."""
+        if heartbeat:
+            self.held[-1][1].attempt.on_heartbeat()
+        self.environment.cancel(ActivityCancellationDetails(worker_shutdown=shutdown))
+        await asyncio.sleep(0)
+
     async def restore_from_memory(self) -> None:
         """Lose the step's row, as a failover can, and let the worker report what it remembers."""
         self.has_altered_rows = True
@@ -160,6 +182,7 @@ class WorkerScript(Script):
         provider, environment = Provider([*calls], self.sends_key), ActivityEnvironment(self.client)
         now, activity = datetime.fromtimestamp(self.clock.seconds, UTC), (params.key, type(params))
         self.attempts[activity] += 1
+        self.environment = environment
         environment.payload_converter = pydantic_data_converter.payload_converter
         environment.info = replace(
             environment.info,
@@ -203,8 +226,8 @@ class WorkerScript(Script):
 
 def _describe_ending(task: asyncio.Task[Any]) -> dict[str, Any]:
     """Return the fields of an attempt's result. A script matches `state`, `why` and `reason` without their names."""
-    if not task.done():
-        return {"why": "held"}
+    if not task.done() or task.cancelled():
+        return {"why": "cancelled" if task.done() else "held"}
     try:
         result = task.result()
     except LedgerUnavailable:

@@ -286,7 +286,6 @@ async def test_termination_during_an_undo_after_the_commit_refunds_once(app: App
     assert accounts.list_amounts(handle.id) == [700, 300, -700, -300]
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize("key", one_quick([None, "jan"]))
 async def test_failed_undo_after_the_commit_leaves_only_its_step_to_an_operator(
     app: App, ledger: Ledger, key: str | None

@@ -254,7 +254,6 @@ async def test_grandchild_that_completes_without_plugin_leaves_the_undo_incomple
     assert ((await get_saga_report(handle)).outcome, len(bank.payments)) == (Outcome.INCOMPLETE, 1)
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize("result", one_quick([None, "paid", {"result": 1}]))
 async def test_child_that_completes_without_plugin_leaves_the_undo_incomplete(
     app: App, bank: Bank, ledger: Ledger, result: Any

@@ -440,7 +440,6 @@ async def test_mutual_compensation_that_is_retired_does_not_cancel_out_another_s
     assert (seen, shipped) == ({"retired": (INCOMPLETE, [700, -700])}, [])
 
 
-@pytest.mark.ci
 async def test_removal_of_an_earlier_member_is_not_cancelled_out_by_adding_it(app: App) -> None:
     members = {"ada"}
 
@@ -530,7 +529,6 @@ async def test_only_tasks_of_a_failed_blocks_handler_count_as_its_cleanup(app: A
     await check(app, cases)
 
 
-@pytest.mark.ci
 async def test_exact_call_undoes_a_remote_step(app: App) -> None:
     async def body() -> None:
         async with Saga(undoable_only=True):

@@ -55,7 +55,6 @@ async def test_saga_per_run_keeps_the_earlier_commits_when_a_later_run_fails(
     assert [step.state for step in report.steps] == ["applied", "applied", "undone", "undone"]
 
 
-@pytest.mark.ci
 async def test_step_that_no_worker_starts_fails_without_effect(app: App, accounts: Accounts) -> None:
     async def time_out() -> None:
         await charge(700)

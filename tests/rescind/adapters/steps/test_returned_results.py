@@ -98,7 +98,6 @@ BY_STATE = {
 }
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize(
     ("given", "is_async", "expected"),
     [

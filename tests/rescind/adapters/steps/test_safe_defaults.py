@@ -43,8 +43,9 @@ async def test_lost_response_is_recovered_by_lookup(app: App, lookup: str) -> No
         assert [await app.run(in_saga(charge))] == list(bank.payments)
 
 
-@pytest.mark.ci
-@pytest.mark.parametrize("fault", ["charged, then declined", "response lost"])
+@pytest.mark.parametrize(
+    "fault", [pytest.param("charged, then declined", marks=pytest.mark.ci), "response lost"]
+)
 async def test_non_retryable_failure_is_undone_instead_of_recovered(app: App, fault: str) -> None:
     bank, policy = Bank(fault), retries(3, non_retryable_error_types=["ConnectionError"])
     bank.declare(lookup=bank.find_by_key)

@@ -222,7 +222,6 @@ async def undone_saga_around_committed_child() -> None:
         await charge()
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize(
     ("body", "committed"),
     one_quick(
@@ -299,7 +298,6 @@ async def test_report_by_key_needs_no_run_before_that_saga(app: App) -> None:
     assert [report.outcome for report in reports] == [Outcome.COMPLETED] * 2 + [Outcome.INCOMPLETE] * 2
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize("has_other_saga", one_quick([False, True]))
 async def test_report_after_reset_to_before_the_saga_is_incomplete(
     app: App, bank: Bank, ledger: Ledger, has_other_saga: bool

@@ -1,0 +1,65 @@
+"""What a workflow knows about a call reaches the step's activity and the ledger."""
+
+import asyncio
+
+from temporalio import activity, workflow
+from temporalio.exceptions import ApplicationError
+
+from rescind import undoable_remote
+from rescind._core.protocol._payloads import ForwardInput
+from tests.rescind.adapters.steps.app import SECOND, call, get_outcome, in_saga, retries
+from tests.rescind.adapters.steps.bank import Bank, charge
+from tests.rescind.sagas import Sagas
+
+HOUR = 3600 * SECOND
+
+
+async def test_options_of_a_call_reach_its_step(app):
+    async def body():
+        await charge(retry_policy=retries(0))
+        abandon = workflow.ActivityCancellationType.ABANDON
+        await charge(cancellation_type=abandon, heartbeat_timeout=HOUR, schedule_to_close_timeout=HOUR)
+
+    (bank := Bank()).declare()
+    async with app.serve(*bank.activities, cache=10):
+        await (handle := await app.start(in_saga(body))).result()
+    scheduled = [
+        event.activity_task_scheduled_event_attributes async for event in handle.fetch_history_events()
+    ]
+    inputs = [
+        ForwardInput.model_validate_json(each.input.payloads[0].data)
+        for each in scheduled
+        if each.activity_type.name == "charge.step"
+    ]
+    assert [(each.tries, each.cancellable, each.beats_itself, each.has_total_timeout) for each in inputs] == [
+        (0, True, False, False),
+        (3, False, True, True),
+    ]
+
+
+async def test_remote_call_is_absent_only_if_its_only_attempt_was_rejected(app, ledger):
+    """A call that was cancelled stays in flight until its timeout."""
+    has_started = asyncio.Event()
+
+    @activity.defn
+    async def pay(errors: list[str]) -> None:
+        if errors:
+            raise ApplicationError("failed", type=errors[activity.info().attempt - 1])
+        has_started.set()
+        activity.raise_complete_async()
+
+    def pay_in_saga(*errors):
+        return in_saga(
+            lambda: call("pay", errors, start_to_close_timeout=HOUR, schedule_to_close_timeout=HOUR)
+        )
+
+    undoable_remote("pay", undo="refund", idempotent=True, rejected=["Declined"])
+    async with app.serve(pay, cache=10):
+        handles = [
+            await app.start(pay_in_saga(*errors)) for errors in (["Declined"], ["Lost", "Declined"], [])
+        ]
+        await has_started.wait()
+        await handles[2].cancel()
+        assert [await get_outcome(each) for each in handles] == ["ActivityError", *["UndoIncomplete"] * 2]
+    ids = [await Sagas(app.client, ledger, app.queue).saga_id(handle) for handle in handles[1:]]
+    assert [round((await ledger.look_again([saga]))[0].in_flight / 3600) for saga in ids] == [0, 1]
