@@ -13,7 +13,7 @@ from embedded import Description, isolated, running
 from tests.docs.errors.sockets import get_refused_address
 from tests.support.application import Application
 from tests.support.forked import read_until
-from tests.support.postgres_cluster import wait_until
+from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.release
 

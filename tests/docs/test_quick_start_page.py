@@ -21,7 +21,7 @@ from tests.docs.pages import text
 from tests.install.environments import build_wheel
 from tests.support.forked import kill_on_exit
 from tests.support.minimum_versions import read_minimum_versions
-from tests.support.postgres_cluster import wait_until
+from tests.support.polling import wait_until
 
 PAGE = "docs/quick-start.md"
 ENVIRONMENT = {name: value for name, value in os.environ.items() if name not in (*NAMED_BY, "PYTHONPATH")} | {

@@ -14,7 +14,7 @@ from embedded.demo_image import IMAGE, connected, find_busybox, unfit
 from embedded.engine import choose_provider, sockets
 from embedded.world._docker import read_containers
 from tests.docs.errors.sockets import get_refused_address
-from tests.support.postgres_cluster import wait_until
+from tests.support.polling import wait_until
 
 ENGINES = sockets(os.environ)
 needs_engine = pytest.mark.skipif(not ENGINES, reason="no Docker engine has a socket here")

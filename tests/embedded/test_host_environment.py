@@ -17,7 +17,7 @@ from embedded import Stack, StandInError, environment
 from rescind_dev.ports import choose, is_free
 from rescind_dev.postgres import remove_stale_lock
 from tests.embedded.up import up
-from tests.support.postgres_cluster import wait_until
+from tests.support.polling import wait_until
 from tests.support.stack_fixture import server_binary_variables
 
 

@@ -15,7 +15,7 @@ from embedded import AlreadyRunningError, Description, Stack, StandInError, Stan
 from embedded.state import recorded
 from rescind_dev.ports import LOOPBACK, answers, choose, is_free
 from tests.embedded.up import processes_of, up, wait_until_gone
-from tests.support.postgres_cluster import wait_until
+from tests.support.polling import wait_until
 
 
 async def test_every_server_in_stack_environment_responds(

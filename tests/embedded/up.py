@@ -11,7 +11,7 @@ from pathlib import Path
 import psutil
 
 from embedded import Description, running
-from tests.support.postgres_cluster import wait_until
+from tests.support.polling import wait_until
 
 ROOT = Path(__file__).parents[2]
 LIMIT = 90.0  # seconds

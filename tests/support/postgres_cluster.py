@@ -8,7 +8,7 @@ import shutil
 import signal
 import tempfile
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Generator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,16 +23,9 @@ from rescind_dev import postgres
 from rescind_dev._temporary import TemporaryPostgres, _start_server, _stop_server
 from rescind_dev.ports import LOOPBACK, answers, any_free
 from rescind_dev.processes import Program, run
+from tests.support.polling import wait_until
 
 WORKER = "worker"
-
-
-def wait_until(condition: Callable[[], object], seconds: float = 60) -> None:
-    """Poll until the condition holds."""
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, f"{condition} did not hold within {seconds} s"
-        time.sleep(0.02)
 
 
 class DurablePostgres(TemporaryPostgres):

@@ -22,7 +22,7 @@ from tests.rescind.cli.toy_program import app
 from tests.rescind.planner.conftest import make
 from tests.support.commands import invoke
 from tests.support.forked import CommandResult
-from tests.support.postgres_cluster import wait_until
+from tests.support.polling import wait_until
 
 
 @pytest.fixture

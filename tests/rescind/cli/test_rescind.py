@@ -18,7 +18,7 @@ from rescind_dev.isolated import isolated
 from tests.docs.errors.sockets import get_refused_address
 from tests.support.commands import invoke
 from tests.support.forked import start
-from tests.support.postgres_cluster import wait_until
+from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.release
 

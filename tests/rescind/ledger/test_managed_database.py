@@ -15,7 +15,8 @@ from rescind.cli._doctor import _check_ledger
 from rescind.ledger import EffectAddress, Go, Ledger, LedgerNotInstalled, LedgerUnavailable, install
 from tests.rescind.ledger.steps import begin
 from tests.support.forked import run
-from tests.support.postgres_cluster import DurablePostgres, run_pgbouncer, run_replicated_ledger, wait_until
+from tests.support.polling import wait_until
+from tests.support.postgres_cluster import DurablePostgres, run_pgbouncer, run_replicated_ledger
 
 pytestmark = pytest.mark.release
 

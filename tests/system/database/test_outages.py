@@ -6,7 +6,8 @@ from collections.abc import AsyncIterator, Iterator
 import pytest
 
 from tests.rescind.sagas import until
-from tests.support.postgres_cluster import DurablePostgres, run_replicated_ledger, wait_until
+from tests.support.polling import wait_until
+from tests.support.postgres_cluster import DurablePostgres, run_replicated_ledger
 from tests.system.database.bank import STEPS, WAITING_FOR_STANDBY, Bank, run_bank
 
 

@@ -14,7 +14,8 @@ import pytest
 
 from rescind.ledger import Ledger
 from rescind.recovery import SWEEP_ID
-from tests.support.postgres_cluster import DurablePostgres, run_pgbouncer, run_replicated_ledger, wait_until
+from tests.support.polling import wait_until
+from tests.support.postgres_cluster import DurablePostgres, run_pgbouncer, run_replicated_ledger
 from tests.system.database.bank import STEPS, WAITING_FOR_STANDBY, Bank, run_bank
 
 IS_SOAK = bool(os.environ.get("RESCIND_SOAK"))

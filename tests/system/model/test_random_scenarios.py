@@ -6,7 +6,6 @@ To repeat scenario `n123` alone, without outages, set `RESCIND_SEED=123 RESCIND_
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import replace
 from pathlib import Path
 from types import MappingProxyType
 from typing import get_args
@@ -18,6 +17,7 @@ from rescind_dev.processes import Program
 from rescind_dev.stack import DevServers
 from rescind_dev.temporal import TemporalProgram
 from tests.support.machine_lock import alone
+from tests.support.stack_fixture import wait_for_banner
 from tests.system.model.deployment import count_events, run_scenarios
 from tests.system.model.generator import DEFAULT_SEED, SHORT_RUN_SAGAS, SOAK_SAGAS, draw_run
 from tests.system.model.scenarios import Outage
@@ -37,17 +37,7 @@ class _Servers(DevServers):
     def _prepare_temporal(
         self, found: TemporalProgram, port: dict[str, int], environment: dict[str, str]
     ) -> Program:
-        """Also wait for the banner, which Temporal prints when all of its services have started.
-
-        The frontend responds earlier. On a busy machine the server can still miss its own start deadline and exit,
-        and only an exit before it counts as ready makes `DevServers` launch it again.
-        """
-        program, log = (
-            super()._prepare_temporal(found, port, environment),
-            self.directory / "log/temporal.log",
-        )
-        offset = log.stat().st_size if log.exists() else 0
-        return replace(program, ready=lambda: b"Metrics: " in log.read_bytes()[offset:] and program.ready())
+        return wait_for_banner(super()._prepare_temporal(found, port, environment), self.directory)
 
 
 @pytest.fixture
