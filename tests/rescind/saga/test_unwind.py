@@ -55,6 +55,15 @@ async def test_failed_child_undoes_the_steps_of_its_children_and_earlier_runs(sa
     assert world.log[2:] == ["unmake b", "unmake a", "caught"]
 
 
+@pytest.mark.ci
+@pytest.mark.xfail(
+    raises=AssertionError, reason="unwind_child_saga still counts an earlier run's steps as outstanding"
+)
+async def test_parent_commits_after_a_child_has_undone_its_earlier_run(sagas, world):
+    child = saga(step("a"), ["continue_as_new", saga(FAIL)])
+    assert await run(sagas, world, saga(catch(["child", child]), COMMIT)) == ["StepFailed (absent)"]
+
+
 @pytest.mark.parametrize("place", ["completed child", "failed child", "earlier run", "committed saga"])
 async def test_report_names_a_call_without_an_undo(sagas, world, place):
     call = ["log", "sent"]
