@@ -105,6 +105,7 @@ def read_rules(folder: Path) -> Iterator[Any]:
     for file in sorted(folder.glob("*.txt")):
         for block in file.read_text().replace("\n        ", " ").strip().split("\n\n"):
             rule, *rows = block.split("\n    ")
+            assert "\n " not in rule, f"indent each script by four spaces: {rule}"
             name = "_".join(re.findall(r"\w+", rule.partition(".")[0].lower()))
             yield pytest.param([script for row in rows for script in expand(row)], id=f"{file.stem}-{name}")
 

@@ -166,7 +166,7 @@ DURATIONS = ("timeout", "undo_timeout", "max_provider_delay", "verify_within")
 def declare(kind: str, *, lookup: bool = True, by_order: bool = False, **words: Any) -> Tool[Any, Any]:
     """Return a tool with three attempts of an hour each. `by_order` means that its undo does not get the result."""
     options = {"retries": Retries(tries=3), "undo_retries": Retries(tries=3)} | {
-        name: timedelta(hours=value) if name in DURATIONS else OPTIONS.get(name, value)
+        name: timedelta(hours=value) if name in DURATIONS else value and OPTIONS.get(name, value)
         for name, value in ({"timeout": 1, "undo_timeout": 1} | words).items()
     }
     if kind == "tool":

@@ -7,6 +7,7 @@
   receive, in order and with its answer. Their options are fields of the activity's input.
 - The attempt has `returned`, will be `retried`, has `failed` permanently, or is `held` or `cancelled`. Its result also
   matches the step's state in the ledger, and the grade or the failure type.
+- An attempt without `->` may end in any way, except that the last one of a script must return.
 - The answer `held` stops an attempt until `release` gives the answer. Time passes only in `wait`.
 """
 
@@ -67,6 +68,8 @@ class WorkerScript(Script):
 
     async def run(self, script: str) -> None:
         """Run the script, and then end the attempts that are still held."""
+        if "->" not in script.rpartition(";")[2]:
+            script += " -> returned"
         try:
             await super().run(script)
         finally:
@@ -174,6 +177,7 @@ class WorkerScript(Script):
         return await self._observe(task, provider)
 
     def _build_input(self, model: Any, fields: dict[str, Any]) -> Any:
+        assert fields.keys() <= model.model_fields.keys()
         at = self._get_address()
         step = {"saga": at.saga.partition("/")[2], "epoch": at.epoch, "step": self.step, "seq": at.seq}
         return model(**step | {"tool": self.declared.name} | fields)

@@ -29,6 +29,8 @@ async def test_timed_out_step_continues_when_lookup_finds_effect(
     assert await handle.result() == ["a", "b"]
     assert world.log == ["make a", "find a", "make b"]
     assert (await sagas.view(handle)).effects[0].found
+    reported = (await handle.query("rescind_report"))["steps"]
+    assert [step["recovered_by_lookup"] for step in reported] == [True, False]
 
 
 async def test_huge_error_message_is_truncated(sagas: Sagas, world: World) -> None:
