@@ -13,6 +13,8 @@ unexport PYTHONHOME PYTHONPATH PYTHONDONTWRITEBYTECODE
 
 # A folder below tests/, such as rescind/recovery. It limits test-ci, test-all, release-check and soak.
 AREA ?=
+# Exit code 5 means that the folder has no test of the tier.
+IN_AREA = tests/$(AREA) $(if $(AREA),|| [ $$? = 5 ])
 # Each process has its own servers and often waits for them, so there are more processes than cores.
 PROCESSES ?= 4
 # Every run leaves the outcome and duration of each test in its own file.
@@ -66,13 +68,13 @@ test: test-servers
 	@$(PYTEST) --tier fast
 
 test-ci: test-servers
-	@$(PYTEST) --tier ci tests/$(AREA)
+	@$(PYTEST) --tier ci $(IN_AREA)
 
 release-check: test-servers
-	@$(PYTEST) --tier release tests/$(AREA)
+	@$(PYTEST) --tier release $(IN_AREA)
 
 test-all: test-servers
-	@$(PYTEST) --tier ci --tier release tests/$(AREA)
+	@$(PYTEST) --tier ci --tier release $(IN_AREA)
 
 # The full sizes saturate the machine, so they run one at a time.
 soak: PROCESSES = 0
