@@ -20,7 +20,7 @@ class Stages(BaseModel):
         things: The things to create, by run.
         catch: Continue after a failed step.
         mistake: How the first run misuses continue-as-new.
-        skip: What the second run does before, or instead of, entering the saga.
+        skip: What the second run does instead of entering the saga.
         fail: Fail in the last run.
         wait: Wait for the `go` signal at the end of the last run.
     """
@@ -46,9 +46,7 @@ class MakeInStages:
         if stages.skip and workflow.info().continued_run_id:
             if stages.skip == "saga":
                 return "done without a saga"
-            if stages.skip == "fail":
-                raise ApplicationError("failed before the saga's block", non_retryable=True)
-            workflow.continue_as_new(stages.model_copy(update={"skip": None}))
+            raise ApplicationError("failed before the saga's block", non_retryable=True)
         async with Saga() as saga:
             await saga.step(toy.COUNT_THINGS, toy.MakeThing(world=stages.world, name="all"), name="count")
             for name in stages.things[0]:

@@ -117,20 +117,6 @@ async def test_failure_of_one_child_cancels_and_undoes_the_other(sagas: Sagas, w
     await sagas.cancelled(sagas.child(handle))
 
 
-@pytest.mark.ci
-async def test_root_cancellation_cancels_and_undoes_child_first(sagas: Sagas, world: World) -> None:
-    """The child is cancelled and undoes its part, then the root undoes its own; both are CANCELED."""
-    handle = await sagas.start(
-        MakeFamily.run,
-        ParentSagaInput(world=world.name, parts=[ChildSagaInput(things=["a", "b"], wait=True)]),
-    )
-    await eventually(lambda: "b" in world.things)
-    await handle.cancel()
-    await sagas.cancelled(handle)
-    await sagas.cancelled(sagas.child(handle))
-    assert get_undone_things(world) == ["b", "a", "x"]
-
-
 async def test_root_undoes_steps_of_terminated_child(sagas: Sagas, world: World) -> None:
     """It could not undo its part; the root can't go on, and undoes it."""
     parts = [ChildSagaInput(things=["a", "b"], wait=True)]

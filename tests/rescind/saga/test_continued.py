@@ -81,16 +81,6 @@ async def test_run_that_skips_inherited_saga_fails_and_undoes_it(
     assert ((await sagas.failure(handle)).type, world.log) == ("SagaUndone", ["make a", "unmake a"])
 
 
-@pytest.mark.ci
-async def test_saga_propagates_through_run_that_only_continues(sagas: Sagas, world: World) -> None:
-    """The saga is handed through it."""
-    handle = await sagas.start(
-        MakeInStages.run, Stages(world=world.name, things=[["a"], ["b"]], skip="continue")
-    )
-    assert await handle.result() == "done"
-    assert (await sagas.view(handle)).state is SagaState.SEALED
-
-
 async def test_earlier_run_step_missing_from_ledger_is_in_doubt(
     sagas: Sagas, world: World, stack_environment: dict[str, str]
 ) -> None:

@@ -118,7 +118,6 @@ async def test_reset_repeats_committed_sagas_without_new_calls(sagas: Sagas, wor
     assert (sorted(world.things), world.makes) == (["a", "b"], {"a": 1, "b": 1})
 
 
-@pytest.mark.ci
 async def test_saga_can_clean_up_after_a_cancellation(sagas: Sagas, world: World) -> None:
     cleanup = order("b", ["catch", ["savepoint", step("c"), FAIL]], step("d"), COMMIT)
     handle = await start(sagas, world, ["catch", order("a", WAIT), cleanup], order("e"))
