@@ -64,9 +64,9 @@ class Deadly(World):
         self._at(f"before {call}")
         return behaviour
 
-    def make(self, name: str, key: str, after: float = 0) -> None:
+    def make(self, name: str, key: str) -> None:
         """See base class."""
-        super().make(name, key, after)
+        super().make(name, key)
         self._at(f"after make {name}")
 
     def take_away(self, name: str) -> None:
