@@ -61,6 +61,8 @@ FALLBACKS = {
     "savepoint": [saga(["catch", ["savepoint", step("a"), BUG], step("b")], COMMIT)],
     "keyed saga": [["catch", saga(step("a"), BUG, key="a"), saga(step("b"), COMMIT, key="b")]],
     "saga in an except clause": [["catch", saga(step("a"), FAIL, key="a"), saga(step("b"), COMMIT)]],
+    "child": [saga(["child", ["catch", saga(step("a"), BUG)]], step("b"), COMMIT)],
+    "child rollback": [saga(["child", saga(step("a"), ROLLBACK)], step("b"), COMMIT)],
     "next run": [
         saga(["catch", ["savepoint", step("a"), BUG]], ["continue_as_new", saga(step("b"), COMMIT)])
     ],

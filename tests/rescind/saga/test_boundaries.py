@@ -66,6 +66,7 @@ async def test_cancelled_childs_residue_is_in_the_roots_report(sagas, world):
     await handle.cancel()
     assert await get_outcome(handle) == "SagaUndone"
     assert (await get_agreed_report(sagas, handle)).grades == ["exact", "residue"]
+    assert world.log[-2:] == ["unmake b", "unmake a"]
 
 
 async def test_root_cancellation_cancels_and_undoes_child_first(sagas, world):

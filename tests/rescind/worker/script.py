@@ -7,7 +7,7 @@
   receive, in order and with its answer. Their options are fields of the activity's input.
 - The attempt has `returned`, will be `retried`, has `failed` permanently, or is `held` or `cancelled`. Its result also
   matches the step's state in the ledger, and the grade or the failure type.
-- An attempt without `->` may end in any way, except that the last one of a script must return.
+- An attempt without `->` may end in any way, unless it ends the script, in which case it must return.
 - The answer `held` stops an attempt until `release` gives the answer. Time passes only in `wait`.
 """
 
