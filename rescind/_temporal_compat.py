@@ -1,11 +1,14 @@
 """Every use of private temporalio API, each with its reason.
 
 Importing this module touches nothing private. Hooks that correctness needs are checked by `require_sdk_hooks` when a
-worker is created. Patches that only improve speed apply to the tested SDK versions and are skipped on others.
+worker is created. Patches that only improve speed apply to the tested SDK versions and are skipped on others. A
+function that replaces one of the SDK's uses its parameter names, and passes on any arguments that a later SDK adds.
 """
 
 import asyncio
+import functools
 import inspect
+import logging
 import pkgutil
 import warnings
 from collections.abc import Callable, Container, Iterator, Sequence
@@ -26,6 +29,8 @@ TESTED_VERSIONS = ("1.35", "1.36", "1.37", "1.38")
 METADATA_QUERY = "__temporal_workflow_metadata"
 """The Web UI's query for a workflow's details. Rescind adds the step table to its result; the SDK has no constant."""
 
+_LOG = logging.getLogger(__name__)
+
 _ACTIVITY_DEFINITION = "__temporal_activity_definition"
 _WORKFLOW_DEFINITION = "__temporal_workflow_definition"
 _CURRENT_RUNTIME = "temporalio.workflow:_Runtime.current"
@@ -39,7 +44,7 @@ _EVENT_SOURCES = ("_signals", "_pending_timers", "_pending_nexus_operations", *_
 _PLAIN_ENCODINGS = (b"json/plain", b"binary/null")
 _THREAD_RAISER = "temporalio.worker._activity:_ThreadExceptionRaiser"
 _ACTIVITY_CONTEXT = "temporalio.activity:_Context.current"
-_PARAMETER_COUNTS = {
+_ARGUMENT_COUNTS = {
     _ACTIVITY_CONTEXT: 0,
     f"{_THREAD_RAISER}.raise_in_thread": 2,
     f"{_THREAD_RAISER}.active_thread": 1,
@@ -91,9 +96,25 @@ def is_tested_sdk() -> bool:
 
 
 def require_sdk_hooks() -> None:
-    """Raise `UnsupportedSdkError` if a hook that correctness needs is missing or takes other parameters."""
+    """Raise `UnsupportedSdkError` if a hook that correctness needs is missing or rejects our arguments.
+
+    The check cannot see changed behaviour, so an untested version is logged, once in each process.
+    """
     if missing := list(_find_missing_hooks()):
         raise UnsupportedSdkError(*missing)
+    if not is_tested_sdk():
+        _warn_of_untested_sdk(temporalio.__version__)
+
+
+@functools.cache
+def _warn_of_untested_sdk(version: str) -> None:
+    # Not `warnings.warn`, which would stop the worker of a program that treats warnings as errors.
+    _LOG.warning(
+        "Rescind has not been tested with temporalio %s. The SDK internals that it uses are present, so workers run. "
+        "Before production use, upgrade Rescind or install a tested SDK: pip install 'temporalio==%s.*'",
+        version,
+        TESTED_VERSIONS[-1],
+    )
 
 
 def require_activation_hooks() -> None:
@@ -117,17 +138,22 @@ class InlinePayloadDataConverter(DataConverter):
     two methods are private; an SDK that lacks them ignores the overrides.
     """
 
-    async def _decode_reference_payload_sequence(self, payloads: Sequence[Payload]) -> list[Payload]:
+    async def _decode_reference_payload_sequence(
+        self, payloads: Sequence[Payload], *_args: Any, **_kwargs: Any
+    ) -> list[Payload]:
         return list(payloads)
 
-    async def _external_retrieve_payload_sequence(self, payloads: Sequence[Payload]) -> list[Payload]:
+    async def _external_retrieve_payload_sequence(
+        self, payloads: Sequence[Payload], *_args: Any, **_kwargs: Any
+    ) -> list[Payload]:
         return list(payloads)
 
 
 def _find_missing_hooks() -> Iterator[str]:
-    for path, count in _PARAMETER_COUNTS.items():
-        function = _import_or_none(path)
-        if not callable(function) or len(inspect.signature(function).parameters) != count:
+    for path, count in _ARGUMENT_COUNTS.items():
+        try:
+            inspect.signature(_import_or_none(path)).bind(*range(count))
+        except TypeError:
             yield path
     for path, attributes in _INSTANCE_ATTRIBUTES.items():
         # No instance exists yet, so look for the attributes among the names that the class's methods use.
@@ -244,20 +270,20 @@ def redirect_failures_to_awaiters(*, query: str, header: str) -> None:
     Only a workflow that handles `query` (an open saga) or has `header` (an inherited one) is affected.
     """
     instance = pkgutil.resolve_name(_CURRENT_RUNTIME)()
-    check_condition: Callable[[Any, Any], bool] = instance._check_condition  # noqa: SLF001  (see the docstring)
+    check_condition: Callable[..., bool] = instance._check_condition  # noqa: SLF001  (see the docstring)
 
     def should_redirect(error: Exception) -> bool:
         # Results are decoded outside the workflow's event loop, where the public `workflow.*` functions raise.
         has_saga = instance.workflow_get_query_handler(query) or header in instance.workflow_info().headers
         return bool(has_saga and instance.workflow_is_failure_exception(error))
 
-    def check_or_fail_awaiter(condition: Any, future: asyncio.Future[Any]) -> bool:
+    def check_or_fail_awaiter(fn: Any, fut: asyncio.Future[Any], *args: Any, **kwargs: Any) -> bool:
         try:
-            return check_condition(condition, future)
+            return check_condition(fn, fut, *args, **kwargs)
         except Exception as error:
             if not should_redirect(error):
                 raise
-            future.set_exception(error)
+            fut.set_exception(error)
             return True
 
     instance._check_condition = check_or_fail_awaiter  # noqa: SLF001  (see the docstring)
@@ -269,12 +295,12 @@ def redirect_failures_to_awaiters(*, query: str, header: str) -> None:
 
 
 def _redirect_resolver_errors(
-    resolve: Callable[[Any], None], pending: dict[int, Any], should_redirect: Callable[[Exception], bool]
-) -> Callable[[Any], None]:
-    def resolve_or_fail_awaiter(job: Any) -> None:
+    resolve: Callable[..., None], pending: dict[int, Any], should_redirect: Callable[[Exception], bool]
+) -> Callable[..., None]:
+    def resolve_or_fail_awaiter(job: Any, *args: Any, **kwargs: Any) -> None:
         handle = pending.get(job.seq)
         try:
-            resolve(job)
+            resolve(job, *args, **kwargs)
         except Exception as error:
             if handle is None or not should_redirect(error):
                 raise
@@ -292,12 +318,12 @@ def fail_on_unreadable_results(make_error: Callable[[str], Exception | None]) ->
     instance = pkgutil.resolve_name(_CURRENT_RUNTIME)()
     resolve, pending = instance._apply_resolve_activity, instance._pending_activities  # noqa: SLF001  (see the docstring)
 
-    def resolve_or_fail_activity(job: Any) -> None:
+    def resolve_or_fail_activity(job: Any, *args: Any, **kwargs: Any) -> None:
         handle = pending.get(job.seq)
         # Whether another encoding decodes can depend on the worker's keys, and all workers must replay alike.
         encoding = job.result.completed.result.metadata.get("encoding", b"binary/null")
         if handle is None or not job.result.HasField("completed") or encoding not in _PLAIN_ENCODINGS:
-            resolve(job)
+            resolve(job, *args, **kwargs)
             return
         call = handle._input  # noqa: SLF001  (a handle does not expose its activity)
         # The SDK passes on a null whatever the result's type.
@@ -306,7 +332,7 @@ def fail_on_unreadable_results(make_error: Callable[[str], Exception | None]) ->
             pending.pop(job.seq)._resolve_failure(error)  # noqa: SLF001  (handles have no public way to fail)
             return
         try:
-            resolve(job)
+            resolve(job, *args, **kwargs)
         except Exception:
             if (error := make_error(call.activity)) is None:
                 raise
@@ -318,10 +344,10 @@ def fail_on_unreadable_results(make_error: Callable[[str], Exception | None]) ->
 def keep_as_task_failure(error: Exception) -> None:
     """Make an error fail only the workflow task, even under `failure_exception_types=[Exception]`."""
     instance = pkgutil.resolve_name(_CURRENT_RUNTIME)()
-    is_failure: Callable[[BaseException], bool] = instance.workflow_is_failure_exception
+    is_failure: Callable[..., bool] = instance.workflow_is_failure_exception
 
-    def is_other_failure(raised: BaseException) -> bool:
-        return raised is not error and is_failure(raised)
+    def is_other_failure(err: BaseException, *args: Any, **kwargs: Any) -> bool:
+        return err is not error and is_failure(err, *args, **kwargs)
 
     instance.workflow_is_failure_exception = is_other_failure
 
@@ -363,7 +389,7 @@ class NoSerializationContextRunner(SandboxedWorkflowRunner):
         return instance
 
 
-def _no_serialization_context(_command: object) -> None:
+def _no_serialization_context(*_args: Any, **_kwargs: Any) -> None:
     return None
 
 
@@ -393,9 +419,11 @@ def hook_openai_runs(
     runner_class = pkgutil.resolve_name(path)
     original_run, original_run_streamed = runner_class.run, runner_class.run_streamed
 
-    def prepare_and_configure(runner: object, agent: object, options: dict[str, Any]) -> Any:
-        converted = prepare(runner, agent, options)
-        configure(options)
+    def prepare_and_configure(
+        runner: object, starting_agent: object, kwargs: dict[str, Any], *args: Any, **added: Any
+    ) -> Any:
+        converted = prepare(runner, starting_agent, kwargs, *args, **added)
+        configure(kwargs)
         return converted
 
     async def run(*args: Any, **options: Any) -> Any:

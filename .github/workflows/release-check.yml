@@ -27,3 +27,20 @@ jobs:
         with:
           name: test-results
           path: build/test-results
+
+  # Users may install any later temporalio 1.x, while every other job runs the version in constraints.txt.
+  newest-temporalio:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: make venv PYTHON=python
+      # The extras add the newest releases of Temporal's agent integrations that Rescind accepts.
+      - run: .venv/bin/python -m pip install --upgrade --editable '.[langgraph,openai-agents]' temporalio temporalio-langgraph temporalio-openai-agents
+      - run: .venv/bin/python -m pip show temporalio
+      - run: make --keep-going test test-ci

@@ -11,6 +11,7 @@ from temporalio.worker import Worker, _workflow_instance
 from rescind import RescindPlugin
 from rescind._temporal_compat import UnsupportedSdkError
 from tests.rescind.test_imports import sources
+from tests.rescind.toy_workflows import MakeThings, Plan
 
 pytestmark = pytest.mark.ci
 
@@ -54,3 +55,29 @@ async def test_changed_sdk_hook_fails_worker_creation_and_is_named(
         monkeypatch.setattr(target, replacement)
     with pytest.raises(UnsupportedSdkError, match=reported):
         Worker(client, task_queue="unused")
+
+
+async def test_later_sdk_gets_its_added_arguments_and_one_warning(
+    new_worker, sagas, world, monkeypatch, caplog
+):
+    instance, received = _workflow_instance._WorkflowInstanceImpl, set()
+    apply, resolve = instance._apply, instance._apply_resolve_activity
+
+    def later_resolve(self, job, added=None, *, keyword=None):
+        received.add((added, keyword))
+        resolve(self, job)
+
+    def later_apply(self, job):
+        if job.HasField("resolve_activity"):
+            return self._apply_resolve_activity(job.resolve_activity, 1, keyword=2)
+        return apply(self, job)
+
+    monkeypatch.setattr(instance, "_apply_resolve_activity", later_resolve)
+    monkeypatch.setattr(instance, "_apply", later_apply)
+    monkeypatch.setattr("temporalio.__version__", "1.99.0")
+    for _ in range(2):
+        async with new_worker():
+            handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"], fail=True))
+            assert (await sagas.failure(handle)).type == "SagaUndone"
+    assert (world.things, received) == ({}, {(1, 2)})
+    assert [record.levelname for record in caplog.records if "1.99.0" in record.getMessage()] == ["WARNING"]
