@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from temporalio import activity
 from temporalio.api.sdk.v1 import WorkflowMetadata
-from temporalio.client import WorkflowUpdateStage
+from temporalio.client import Client, WorkflowUpdateStage
 from temporalio.worker import ActivityInboundInterceptor, ExecuteActivityInput, Interceptor, Worker
 
 from rescind import SagaState
@@ -111,6 +111,23 @@ async def test_decision_is_accepted_before_the_request_activity_has_returned(
         await handle.start_update("approve", decision, wait_for_stage=WorkflowUpdateStage.ACCEPTED)
         hold.released.set()
         await handle.result()
+
+
+@pytest.mark.ci
+async def test_approval_requests_share_visibility_queries(sagas: Sagas, world: World, monkeypatch) -> None:
+    queries, count_workflows = [], Client.count_workflows
+
+    async def count(client: Client, query: str, **options: Any) -> Any:
+        queries.append(query)
+        return await count_workflows(client, query, **options)
+
+    monkeypatch.setattr(Client, "count_workflows", count)
+    started = await asyncio.gather(*(begun(sagas, world, tell=[name]) for name in "abc"))
+    for handle, people in started:
+        await people.asked("tell_world#1")
+        await people.say("approve", step="tell_world#1", who="anna")
+        await handle.result()
+    assert len(queries) == len(set(queries))
 
 
 @pytest.mark.ci
