@@ -44,7 +44,10 @@ _EVENT_SOURCES = ("_signals", "_pending_timers", "_pending_nexus_operations", *_
 _PLAIN_ENCODINGS = (b"json/plain", b"binary/null")
 _THREAD_RAISER = "temporalio.worker._activity:_ThreadExceptionRaiser"
 _ACTIVITY_CONTEXT = "temporalio.activity:_Context.current"
+_BRIDGE_WORKER = "temporalio.bridge.worker:Worker"
 _ARGUMENT_COUNTS = {
+    f"{_BRIDGE_WORKER}.poll_workflow_activation": 1,
+    f"{_BRIDGE_WORKER}.request_workflow_eviction": 2,
     _ACTIVITY_CONTEXT: 0,
     f"{_THREAD_RAISER}.raise_in_thread": 2,
     f"{_THREAD_RAISER}.active_thread": 1,
@@ -61,7 +64,7 @@ _ARGUMENT_COUNTS = {
 _INSTANCE_ATTRIBUTES = {
     _INSTANCE_CLASS: (*_EVENT_SOURCES, "_updates", "_ready"),
     f"{_INSTANCE_MODULE}:_ActivityHandle": ("_input",),
-    "temporalio.worker:Worker": ("_shutdown_event", "_shutdown_complete_event"),
+    "temporalio.worker:Worker": ("_shutdown_event", "_shutdown_complete_event", "_bridge_worker"),
 }
 _ACTIVATION = "temporalio.bridge.proto.workflow_activation"
 _COMMANDS = "temporalio.bridge.proto.workflow_commands"
@@ -362,6 +365,33 @@ def can_receive_events(*, ignored_updates: Container[str]) -> bool:
 def has_runnable_tasks() -> bool:
     """Return whether another task of the current workflow can run now. Yielding to find out would reorder commands."""
     return bool(pkgutil.resolve_name(_CURRENT_RUNTIME)()._ready)  # noqa: SLF001  (see the docstring)
+
+
+def evict_runs_advanced_by_queries(worker: Any) -> None:
+    """Patch a worker so that it never continues a run that a query has advanced beyond its last workflow task.
+
+    To answer a query, SDK Core replays the whole history, including the events that no workflow task has handled yet.
+    The code that these wake is new, but `is_replaying` is True, so `workflow.patched` returns False. The run stays in
+    the cache, and its next workflow task sends that code's commands. After an eviction, that task runs the code itself.
+    """
+    bridge = worker._bridge_worker  # noqa: SLF001  (no public hook sees activations)
+    poll = bridge.poll_workflow_activation
+    replayed_length: dict[str, int] = {}
+
+    async def poll_and_check(*args: Any, **kwargs: Any) -> Any:
+        activation = await poll(*args, **kwargs)
+        run, length = activation.run_id, activation.history_length
+        previous = replayed_length.pop(run, None)
+        if any(job.query_workflow.query_id == "legacy_query" for job in activation.jobs):
+            if length == previous:  # a completed workflow task is followed by at least its completion event
+                bridge.request_workflow_eviction(run)  # takes effect after the query has been answered
+        elif activation.is_replaying and not any(
+            job.HasField("remove_from_cache") for job in activation.jobs
+        ):
+            replayed_length[run] = length
+        return activation
+
+    bridge.poll_workflow_activation = poll_and_check
 
 
 def mark_worker_stopped(worker: Any) -> bool:
