@@ -165,7 +165,7 @@ async def test_upgrade_indexes_earlier_sagas_and_purge_removes_them(own_dsn: str
     await record_saga(empty, "Old-1", "done", labels=None, origin=origin)
     await record_saga(empty, "Parent-2", "undone", labels=None, origin=origin)  # the steps of a child
     with psycopg.connect(own_dsn) as admin:
-        admin.execute("delete from rescind.saga_index; update rescind.installed set checksum = ''")
+        admin.execute("delete from rescind.saga_index; update rescind.installed set version = 5")
     install(own_dsn)
     assert await find_names(empty, tool="pay") == ["Parent-2", "Old-1"]
     assert (
