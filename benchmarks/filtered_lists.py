@@ -91,8 +91,10 @@ def fill_ledger(dsn: str, count: int) -> float:
     install(dsn)
     with psycopg.connect(dsn, autocommit=True) as connection:
         connection.execute(FILL_SQL.format(count=count).encode())
-        connection.execute("create table unindexed_sagas ()")
-        connection.execute("alter table unindexed_sagas owner to rescind_owner")
+        connection.execute(
+            "select set_config('role', pg_get_userbyid(nspowner), false) from pg_namespace where nspname = 'rescind';"
+            "create table unindexed_sagas ()"
+        )
         started = time.monotonic()
         install(dsn)
         seconds = time.monotonic() - started

@@ -16,11 +16,11 @@ SELECT format('CREATE ROLE %I LOGIN', name)
 
 ALTER ROLE rescind_ledger_worker LOGIN INHERIT PASSWORD :'worker_password';
 ALTER ROLE rescind_ledger_reader LOGIN INHERIT PASSWORD :'reader_password';
-GRANT rescind_worker TO rescind_ledger_worker;
-GRANT rescind_reader TO rescind_ledger_reader;
+SELECT rescind.grant_role_access('rescind_ledger_worker', 'worker');
+SELECT rescind.grant_role_access('rescind_ledger_reader', 'reader');
 
 SELECT format('REVOKE ALL ON DATABASE %I FROM PUBLIC', current_database()) \gexec
-SELECT format('GRANT CONNECT ON DATABASE %I TO rescind_worker, rescind_reader', current_database()) \gexec
+SELECT format('GRANT CONNECT ON DATABASE %I TO rescind_ledger_worker, rescind_ledger_reader', current_database()) \gexec
 COMMIT;
 SQL
 echo "The ledger's logins are ready."

@@ -57,15 +57,15 @@ def install_ledger(
     print_sql: Annotated[
         bool, typer.Option("--print-sql", help="Print the SQL for a DBA instead of connecting.")
     ] = False,
-    worker: Annotated[list[str] | None, typer.Option(help="Login role for workers. Repeatable.")] = None,
+    worker: Annotated[list[str] | None, typer.Option(help="Login or group for workers. Repeatable.")] = None,
     reader: Annotated[list[str] | None, typer.Option(help="Read-only login role. Repeatable.")] = None,
     as_json: JsonOption = False,
 ) -> None:
     """Install or upgrade the ledger. Safe to run repeatedly.
 
-    The installer creates the roles rescind_owner, rescind_worker and rescind_reader if it may. Otherwise it owns the
-    schema itself and grants access directly to the logins, which must then exist. Apart from roles, it changes nothing
-    outside the schema. `drop schema rescind cascade` removes the ledger and keeps the roles.
+    Only the named roles get access, and only to this ledger; those named earlier keep it. The installer owns the
+    schema, unless it is a superuser, which creates an owner without a login. Apart from missing roles, it creates
+    nothing outside the schema. `drop schema rescind cascade` removes the ledger and keeps the roles.
 
     Exit codes: 0 installed; 2 invalid input; 4 database unreachable or unusable.
     """

@@ -67,21 +67,14 @@ def logins(servers: Description, surroundings: dict[str, str], password: str) ->
 
 
 def test_logins_of_the_ledger(servers: Description, surroundings: dict[str, str]) -> None:
-    """Installed twice, both logins have the last password, belong to one role each, and read no table."""
+    """Installed twice, both logins have the last password, their own access, and can read no table."""
     install(surroundings)
     logins(servers, surroundings, "first-password")
     install(surroundings)
     found = logins(servers, surroundings, "second_password")
-    for name, group in (
-        ("rescind_ledger_worker", "rescind_worker"),
-        ("rescind_ledger_reader", "rescind_reader"),
-    ):
+    for name, allowed in (("rescind_ledger_worker", "version()"), ("rescind_ledger_reader", "history")):
         with psycopg.connect(found[name], autocommit=True) as login:
-            groups = login.execute(
-                "select role.rolname from pg_auth_members join pg_roles role on role.oid = roleid"
-                " join pg_roles one on one.oid = member where one.rolname = current_user"
-            ).fetchall()
-            assert groups == [(group,)]
+            login.execute(f"select from rescind.{allowed}".encode())
             with pytest.raises(psycopg.errors.InsufficientPrivilege):
                 login.execute("select * from rescind.effect")
             with pytest.raises(psycopg.errors.InsufficientPrivilege):

@@ -1,4 +1,4 @@
--- Completes an upgrade: drops the renamed or removed internal functions of Rescind 0.3.0 and earlier, which no client
+-- Completes an upgrade: drops the renamed or removed internal functions of Rescind 0.4.0 and earlier, which no client
 -- calls, and indexes the existing sagas.
 --
 -- This needs a transaction of its own. A call that waited for the installation's locks continues in the old body of its
@@ -10,7 +10,7 @@ declare
         'add_column', 'enter_in_step', 'gate_answer', 'has_landed', 'in_short', 'is_late', 'is_left', 'landings_of',
         'last_landing', 'line_hash', 'listed', 'may_be_asked', 'may_land', 'nothing_stands', 'open_saga',
         'refuse_change', 'refuse_left', 'refused', 'reopened', 'sibling_in_doubt', 'start_unwind', 'store_gate',
-        'undo_busy', 'undo_question', 'use_gate', 'word_taken', 'words_on'];
+        'undo_busy', 'undo_question', 'use_gate', 'word_taken', 'words_on', 'grant_access', 'refresh_grants'];
     deadline timestamptz := clock_timestamp() + interval '10 seconds';  -- a worker's default limit for one call
     earlier text[];
     signature regprocedure;

@@ -15,6 +15,7 @@ _numbers = count()
 @pytest.fixture(scope="session")
 def server() -> Iterator[Server]:
     with Server() as started:
+        started.create_shared_roles()
         yield started
 
 

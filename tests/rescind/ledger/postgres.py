@@ -1,5 +1,7 @@
 """A temporary PostgreSQL server that tests can stop and restart."""
 
+from contextlib import suppress
+
 import psycopg
 
 from rescind_dev._temporary import TemporaryPostgres
@@ -20,6 +22,13 @@ class Server(TemporaryPostgres):
         with psycopg.connect(self.dsn(), autocommit=True) as connection:
             connection.execute(f'create database "{name}"'.encode())
         return self.dsn(name)
+
+    def create_shared_roles(self) -> None:
+        """Create the roles of releases before 0.5.0, to which their dumps refer, with the member `worker`."""
+        with psycopg.connect(self.dsn(), autocommit=True) as connection:
+            for role in ("rescind_owner", "rescind_reader", "worker login", "rescind_worker role worker"):
+                with suppress(psycopg.errors.DuplicateObject):
+                    connection.execute(f"create role {role}".encode())
 
     def drop_database(self, name: str) -> None:
         """Drop a database, disconnecting its clients."""

@@ -86,7 +86,7 @@ async def test_password_callback_supplies_current_password_per_connection(
     database: DurablePostgres, address: At, monkeypatch
 ) -> None:
     """Each new connection uses the current password, and a rejected login is reported as the cause."""
-    database.sql("create role rotating login password 'one' in role rescind_worker")
+    database.sql("create role rotating login password 'one' in role worker")
     rules = database.directory / "data" / "pg_hba.conf"
     rules.write_text(f"host all rotating 127.0.0.1/32 scram-sha-256\n{rules.read_text()}")
     database.sql("select pg_reload_conf()")
@@ -109,33 +109,27 @@ async def test_password_callback_supplies_current_password_per_connection(
 
 
 async def test_installation_without_superuser(address: At) -> None:
-    """It works with or without the group roles, and an upgrade extends the access of the same logins."""
-    groups = "create role rescind_owner; create role rescind_worker; create role rescind_reader"
-    preparations = {
-        "no_groups": "select",
-        "foreign_groups": groups,
-        "member": "grant rescind_owner to member",
-    }
+    """An upgrade extends the access of the same logins, even if it recreates the objects that recorded it."""
     upgrade = load_sql_scripts() | {
         "new.sql": "create view added as select; create function added() returns int return 1;"
-        "revoke all on function added from public; select grant_to_workers('added');"
+        "select grant_to_workers('added');"
+        "revoke all on history from reader; revoke all on all functions in schema rescind from worker;"
     }
     with DurablePostgres() as server:
         server.sql("create role worker login", "create role reader login")
-        for owner, preparation in preparations.items():
-            server.sql(f"create role {owner} login", f"create database {owner} owner {owner}", preparation)
-            with pytest.raises(LedgerNotInstalled, match="nonexistent"):
-                install(server.dsn(owner, owner), workers=["nonexistent"])
-            install(server.dsn(owner, owner), workers=["worker"], readers=["reader"])
-            with psycopg.connect(server.dsn(owner, owner)) as connection:
-                connection.execute(build_install_sql(upgrade).encode())
-            async with Ledger(server.dsn("worker", owner)) as ledger:
-                assert isinstance(await begin(ledger, address()), Go)
-            for login, allowed, denied in (("worker", "added()", "saga"), ("reader", "added", "added()")):
-                with psycopg.connect(server.dsn(login, owner), autocommit=True) as connection:
-                    connection.execute(f"select from rescind.{allowed}")
-                    with pytest.raises(psycopg.errors.InsufficientPrivilege):
-                        connection.execute(f"select from rescind.{denied}")
+        server.sql("create role dba login", "create database dba owner dba")
+        with pytest.raises(LedgerNotInstalled, match="nonexistent"):
+            install(server.dsn("dba", "dba"), workers=["nonexistent"])
+        install(server.dsn("dba", "dba"), workers=["worker"], readers=["reader"])
+        with psycopg.connect(server.dsn("dba", "dba")) as connection:
+            connection.execute(build_install_sql(upgrade).encode())
+        async with Ledger(server.dsn("worker", "dba")) as ledger:
+            assert isinstance(await begin(ledger, address()), Go)
+        for login, allowed, denied in (("worker", "added()", "saga"), ("reader", "added", "added()")):
+            with psycopg.connect(server.dsn(login, "dba"), autocommit=True) as connection:
+                connection.execute(f"select from rescind.{allowed}")
+                with pytest.raises(psycopg.errors.InsufficientPrivilege):
+                    connection.execute(f"select from rescind.{denied}")
 
 
 async def test_printed_install_sql_runs_repeatedly_as_createrole_owner(address: At) -> None:

@@ -53,15 +53,14 @@ DAMAGE = {
 @pytest.fixture(scope="module")
 def fresh(server: Server) -> Iterator[dict[str, str]]:
     dsn = server.create_database("fresh")
-    install(dsn, workers=["worker"])
+    install_with_shared_roles(dsn)
     yield describe_schema(dsn)
     server.drop_database("fresh")
 
 
 @pytest.fixture
-def dsn(server: Server, fresh: dict[str, str]) -> Iterator[str]:
-    """An empty database. `fresh` creates the roles that the dumps refer to."""
-    assert fresh
+def dsn(server: Server) -> Iterator[str]:
+    """An empty database."""
     yield server.create_database(DATABASE)
     server.drop_database(DATABASE)
 
@@ -77,6 +76,16 @@ def owner_dsn(server: Server, dsn: str) -> Iterator[str]:
 def run_sql(dsn: str, statements: str) -> None:
     with psycopg.connect(dsn, options="-c search_path=rescind") as connection:
         connection.execute(statements.encode())
+
+
+def install_with_shared_roles(dsn: str) -> None:
+    """Install a new ledger with the owner and the grants that an upgraded one keeps."""
+    run_sql(dsn, "create schema rescind authorization rescind_owner")
+    install(dsn)
+    run_sql(
+        dsn,
+        "select grant_role_access('rescind_worker', 'worker'), grant_role_access('rescind_reader', 'reader')",
+    )
 
 
 def restore_release(dsn: str, release: str) -> None:
@@ -121,7 +130,7 @@ def test_migration_that_omits_a_column_is_detected(dsn: str, fresh: dict[str, st
 
 
 def test_comparison_detects_each_kind_of_difference(dsn: str) -> None:
-    install(dsn)
+    install_with_shared_roles(dsn)
     for statement, name in DAMAGE.items():
         before = describe_schema(dsn)
         run_sql(dsn, statement)
@@ -139,7 +148,7 @@ def test_incomplete_ledger_of_the_same_version_is_completed(dsn: str, fresh: dic
 def test_installer_of_0_3_0_leaves_current_ledger_unchanged(
     dsn: str, fresh: dict[str, str], tmp_path: Path
 ) -> None:
-    install(dsn)
+    install_with_shared_roles(dsn)
     program = "import sys, rescind.ledger as ledger; ledger.install(sys.argv[1])"
     finished = subprocess.run(
         [sys.executable, "-c", program, dsn],

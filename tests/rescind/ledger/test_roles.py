@@ -5,10 +5,11 @@ from collections.abc import Callable
 import psycopg
 import pytest
 
-from rescind.ledger import EffectAddress, Ledger
+from rescind.ledger import EffectAddress, Ledger, install
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import applied
 
+PROBES = {"worker": "version()", "reader": "history", "admin": "saga"}
 TABLES = ("saga", "effect", "journal", "gate", "installed")
 FORBIDDEN = (
     *(f"select * from rescind.{table}" for table in (*TABLES, "sagas", "effects", "history")),
@@ -83,3 +84,47 @@ def test_reader_role_can_read_views_but_not_tables_or_functions(server: Server, 
         ):
             with pytest.raises(psycopg.errors.InsufficientPrivilege):
                 connection.execute(refused.encode())
+
+
+def create_admin(server: Server, database: str, kind: str) -> str:
+    """Create a database and its administrator, and return the administrator's DSN."""
+    with psycopg.connect(server.dsn(), autocommit=True) as connection:
+        connection.execute(f"create role {database}_admin login {kind}".encode())
+        connection.execute(f"create database {database} owner {database}_admin".encode())
+    return server.dsn(database, f"{database}_admin")
+
+
+def list_access(server: Server, database: str, prefix: str) -> set[str]:
+    """Return which of the logins `PREFIX_worker`, `PREFIX_reader` and `PREFIX_admin` can use the database's ledger."""
+    allowed = set(PROBES)
+    for login, probe in PROBES.items():
+        with psycopg.connect(server.dsn(database, f"{prefix}_{login}")) as connection:
+            try:
+                connection.execute(f"select from rescind.{probe}".encode())
+            except psycopg.errors.InsufficientPrivilege:
+                allowed.remove(login)
+    return allowed
+
+
+@pytest.mark.ci
+def test_new_ledgers_on_one_server_share_no_access(server: Server) -> None:
+    """The server also has the shared roles of an earlier release, and a second installation names no logins."""
+    for name in ("blue", "green"):
+        install(
+            dsn := create_admin(server, name, "createrole"),
+            workers=[f"{name}_worker"],
+            readers=[f"{name}_reader"],
+        )
+        install(dsn)
+    assert list_access(server, "blue", "blue") == list_access(server, "green", "green") == set(PROBES)
+    assert list_access(server, "blue", "green") == list_access(server, "green", "blue") == set()
+    with psycopg.connect(server.dsn("blue", "worker")) as member_of_shared_role:
+        assert member_of_shared_role.execute(
+            "select has_schema_privilege('rescind', 'usage')"
+        ).fetchall() == [(False,)]
+
+
+def test_functions_do_not_run_as_the_installing_superuser(admin_dsn: str) -> None:
+    query = "select distinct rolsuper or rolcanlogin from pg_proc, pg_roles r where r.oid = proowner and prosecdef"
+    with psycopg.connect(admin_dsn) as connection:
+        assert connection.execute(query).fetchall() == [(False,)]

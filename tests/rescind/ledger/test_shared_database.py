@@ -131,7 +131,7 @@ def describe_application(server: Server, *options: str) -> list[object]:
 async def test_ledger_in_the_application_database_changes_nothing_outside_its_schema(
     installer: str, shop: Server, stack_environment: dict[str, str]
 ) -> None:
-    """The superuser creates the group roles; the database's owner cannot, and grants access to the login."""
+    """The superuser creates a role that owns the ledger; the database's owner owns it itself."""
     admin, app, worker = (shop.dsn("shop", role) for role in (installer, "shop_app", "shop_worker"))
     original, definitions = describe_application(shop), describe_application(shop, "--schema-only")
 

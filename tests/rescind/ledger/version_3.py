@@ -5,7 +5,6 @@ from pathlib import Path
 from typing import Any
 
 import psycopg
-from psycopg import sql
 
 from rescind._core.ledger._install import _ASSUME_OWNER_SQL
 from rescind.ledger import EffectAddress, Ledger
@@ -16,6 +15,7 @@ VERSION = 3
 
 def installed(server: Server, name: str) -> str:
     """Make the database with the ledger; answer with its administrator's connection string."""
+    server.create_shared_roles()
     dsn = server.create_database(name)
     install(dsn)
     return dsn
@@ -24,13 +24,10 @@ def installed(server: Server, name: str) -> str:
 def install(dsn: str) -> None:
     """Install the ledger in an empty database."""
     with psycopg.connect(dsn) as connection:
+        connection.execute("create schema rescind authorization rescind_owner")
         connection.execute(_ASSUME_OWNER_SQL)
         connection.execute(Path(__file__).with_suffix(".sql").read_bytes())
         connection.execute("insert into rescind.installed (version, checksum) values (%s, '')", [VERSION])
-        connection.execute("reset role")
-        if not connection.execute("select 1 from pg_roles where rolname = 'worker'").fetchone():
-            connection.execute("create role worker login")
-        connection.execute(sql.SQL("grant rescind_worker to worker"))
 
 
 class OldWorker(Ledger):

@@ -106,12 +106,9 @@ async def test_role_without_admin_rights_raises_no_test_ledger(tmp_path: Path, t
     name = f"worker_{uuid.uuid4().hex}"
     install(test_ledger, workers=[name])
     with psycopg.connect(test_ledger, autocommit=True) as admin:
-        admin.execute(f"alter role {name} createrole noinherit".encode())
-        admin.execute(f"grant rescind_owner to {name}".encode())
-        # Before PostgreSQL 16, NOINHERIT also withholds the privileges of rescind_worker.
-        for privilege in ("usage on", "execute on all functions in", "select on all tables in"):
-            admin.execute(f"grant {privilege} schema rescind to {name}".encode())
-        admin.execute(f"grant create on database postgres to {name}".encode())
+        [(owner,)] = admin.execute("select nspowner::regrole from pg_namespace where nspname = 'rescind'")
+        admin.execute(f"alter role {name} noinherit; grant {owner} to {name}".encode())
+        admin.execute(f"grant select on all tables in schema rescind to {name}".encode())
     role = test_ledger.replace("postgres@", f"{name}@")
     with pytest.raises(NoTestLedger, match="administrator DSN"):
         await check_tool(PUT_NOTE, PutNote(folder=str(tmp_path)), Notes(tmp_path), ledger=role)

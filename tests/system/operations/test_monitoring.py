@@ -120,10 +120,10 @@ async def test_stuck_saga_fires_an_alert(
             with psycopg.connect(
                 deployment.environment["RESCIND_LEDGER_ADMIN_DSN"], autocommit=True
             ) as admin:
-                admin.execute("revoke usage on schema rescind from rescind_worker")
+                admin.execute("revoke usage on schema rescind from worker")
                 await wait_for('ALERTS{alertname="RescindLedgerUnavailable"}')
                 await wait_for('ALERTS{alertname="RescindLedgerErrors"}')
-                admin.execute("grant usage on schema rescind to rescind_worker")
+                admin.execute("grant usage on schema rescind to worker")
             await wait_for("rescind_ledger_up == 1")
             exposed = (await http.get(f"http://{address}/metrics")).text
 
