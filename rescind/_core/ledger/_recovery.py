@@ -1,11 +1,13 @@
 """Ledger calls of the sweeper, of an undo after completion, and of a workflow's own undo."""
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import TypedDict, Unpack
+from typing import TypedDict, Unpack, cast
+
+from pydantic import JsonValue
 
 from rescind._core.contract._models import Restoration
 from rescind._core.ledger._connection import LedgerConnection, ResultDecoder, tagged_union_decoder
@@ -225,15 +227,21 @@ class RecoveryCalls(LedgerConnection):
         return await self._call_for_value(list[WorkflowEffect], "list_workflow_effects", root, *args)
 
     async def record_overlapping_call(
-        self, root: str, keys: Iterable[str], compensation: str, repeated: Restoration
+        self,
+        root: str,
+        keys: Iterable[str],
+        compensation: str,
+        repeated: Restoration,
+        digests: Mapping[str, Sequence[str]] | None = None,
     ) -> list[str]:
-        """Record a workflow's own call for effects that it may undo.
+        """Record a workflow's own call for effects that it may undo. Their undo can still rule it out by its `digests`.
 
         Returns:
             The keys of those that were already undone, and now have the restoration `repeated`.
         """
         args = (list(keys), compensation, JsonDocument(repeated.model_dump(mode="json")))
-        return await self._call_for_value(list[str], "record_overlapping_call", root, *args)
+        calls = JsonDocument([cast("JsonValue", digests)])
+        return await self._call_for_value(list[str], "record_overlapping_call", root, *args, calls)
 
     async def unattended(self, namespace_id: str, within: timedelta) -> list[str]:
         """Return the IDs of other namespaces that have unfinished sagas and were not swept in the last `within`."""

@@ -7,6 +7,7 @@
 --   0.1.0    3               `first` is 4 or more
 --   0.2.0    4               `first` is 5 or more
 --   0.3.0    5               `first` is 6 or more
+--   0.4.0    6               `first` is 7 or more
 
 -- Until `first` is 4 --------------------------------------------------------------------------------------------------
 
@@ -190,4 +191,11 @@ end $$;
 create or replace function watch_timeline(namespace_id text, worker text) returns jsonb language sql as $$
     select note_earlier_release(namespace_id) where worker is not null;
     select watch_timeline(namespace_id, worker, null, null)
+$$;
+
+-- Until `first` is 7 --------------------------------------------------------------------------------------------------
+
+create or replace function record_overlapping_call(root text, keys text[], compensation text, repeated jsonb)
+returns jsonb language sql as $$
+    select record_overlapping_call(root, keys, compensation, repeated, '[null]'::jsonb)
 $$;

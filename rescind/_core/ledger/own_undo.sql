@@ -21,8 +21,11 @@ $$;
 
 -- Record the workflow's own call to `compensation` for effects that it may undo. One that is already undone gets the
 -- restoration `repeated`, and its key is returned. Residue is the graver finding, and stays.
-create or replace function record_overlapping_call(root text, keys text[], compensation text, repeated jsonb)
-returns jsonb language plpgsql as $$
+--
+-- `calls` has one element: null, or the digests of the call's arguments, by which the undo may still rule it out.
+create or replace function record_overlapping_call(
+    root text, keys text[], compensation text, repeated jsonb, calls jsonb
+) returns jsonb language plpgsql as $$
 declare
     chosen record;
     repeated_keys text[] := '{}';
@@ -40,10 +43,14 @@ begin
         if was.state = 'undone' and was.changed and was.restoration ->> 'grade' not in ('residue', 'nothing') then
             become.restoration := repeated;
             repeated_keys := repeated_keys || was.key;
-        elsif was.state not in ('absent', 'undone', 'resolved') and not is_no_op(was)
-            and was.facts -> 'overlapping_call' is null
-        then
-            become := with_facts(was, jsonb_build_object('overlapping_call', compensation));
+        elsif was.state in ('absent', 'undone', 'resolved') or is_no_op(was) then
+            continue;
+        elsif was.facts -> 'overlapping_call' is null then
+            become := with_facts(
+                was, jsonb_build_object('overlapping_call', compensation, 'overlapping_arguments', calls));
+        elsif not was.facts -> 'overlapping_arguments' @> '[null]' then
+            become := with_facts(
+                was, jsonb_build_object('overlapping_arguments', was.facts -> 'overlapping_arguments' || calls));
         end if;
         if become is distinct from was then
             perform store('record_facts', entered, entered, was, become);

@@ -78,9 +78,17 @@ CHILD_SAGA_MARKER = "rescind-child-saga"
 
 
 class MatchedStep(OutstandingEffect):
-    """A step in any state, with its saga."""
+    """A step in any state.
+
+    Attributes:
+        saga: The step's saga.
+        has_further_arguments: The call matches what the undo passes, but adds arguments. It may undo only a part.
+        has_effect_id: Those that match include the ID of the step's effect.
+    """
 
     saga: str
+    has_further_arguments: bool = False
+    has_effect_id: bool = False
 
     @property
     def key(self) -> str:
@@ -89,22 +97,33 @@ class MatchedStep(OutstandingEffect):
 
 
 class MatchCompensationInput(FrozenModel):
-    """Requests the steps of `tools` that `call` matches exactly, in the sagas whose IDs begin with `root`.
+    """Requests the steps of `tools` that `call` matches, in the sagas whose IDs begin with `root`.
 
     A child saga gets only its own steps and those of its children, whose keys begin with `key_prefix`.
+    `is_current` is False if a workflow worker of 0.4.0 sent the request, which knows only exact matches.
     """
 
     root: str
     tools: list[str]
     call: CompensationCall
     key_prefix: str = ""
+    is_current: bool = False
 
 
 class MatchCompensationResult(FrozenModel):
-    """The matching steps. `more` means that they did not all fit."""
+    """The steps that match exactly or, if there are none, those to which the call adds arguments.
+
+    Attributes:
+        matches: The steps, unless they are in `partial`.
+        partial: The steps, if the call adds arguments and one is not undone. 0.4.0 would take it for a whole undo.
+        more: Whether they did not all fit.
+        is_current: That of the request, unless a worker of 0.4.0 answered. The call then keeps its own options.
+    """
 
     matches: list[MatchedStep]
+    partial: list[MatchedStep] = Field(default=[])
     more: bool = False
+    is_current: bool = False
 
 
 class RecordOverlappingCallInput(FrozenModel):
@@ -114,7 +133,7 @@ class RecordOverlappingCallInput(FrozenModel):
         root: The prefix of the IDs of the workflow's sagas.
         tools: The tools that have this compensation.
         call: The workflow's call.
-        only_key: The step that the call matches exactly. By default, every outstanding step counts.
+        only_key: The one step that the call matches. By default, every step counts that it may concern.
         undone_prefixes: The key prefixes of the sagas whose undone steps count too.
     """
 

@@ -1,4 +1,4 @@
-"""A workflow's plain call to a compensation: the undo of the one step that it matches exactly, or recorded first."""
+"""A workflow's plain call to a compensation: the undo of the one step that it matches, skipped, or recorded first."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from temporalio.exceptions import ActivityError, ApplicationError, RetryState
 from rescind._core.adapters._compensation_calls import (
     CompensationCall,
     Declaration,
+    StepUndo,
     find_compensated_tools,
-    is_compensation_of,
 )
 from rescind._core.adapters._remote import RemoteDeclaration, find_remote_declaration
 from rescind._core.adapters._result_checks import find_returned_failure
@@ -64,6 +64,7 @@ class OutboundCall:
         activity: The input of an activity call.
         operation_token: The token of an asynchronous Nexus operation that `send` has started.
         is_cleanup: Whether the call is made while an exception is handled, in an `except` or `finally` clause.
+        keeps_options: Whether the call's options hold if it becomes a step's undo. They did not before 0.5.0.
     """
 
     name: str
@@ -75,6 +76,7 @@ class OutboundCall:
     activity: ActivityCallInput | None = None
     operation_token: str | None = None
     is_cleanup: bool = field(default_factory=_call_scope.is_cleaning_up)
+    keeps_options: bool = False
 
     @property
     def listed_name(self) -> str:
@@ -144,38 +146,60 @@ class CompensationCalls:
         self, call: OutboundCall, encoded: CompensationCall, tools: Mapping[str, Declaration]
     ) -> Any:
         registry = find_registry()
-        contexts = [block.context for block in registry.get_unfinished()] if registry else []
-        for context in contexts:
-            context.unrecorded_calls += 1
+        blocks = registry.get_unfinished() if registry else []
+        for block in blocks:
+            block.context.unrecorded_calls += 1
+        were_undoing = [block for block in blocks if _is_undoing(block)]
         try:
-            match = await run_shielded(self._find_match(encoded, tools))
+            found, match = await run_shielded(self._find_match(encoded, tools))
             if registry and match and _call_scope.is_undone_by_another_task(match):
                 saga = match.saga
                 self._claimed.discard((saga, match.step))
                 await wait_shielded(lambda: saga not in registry.held)
-                match = await run_shielded(self._find_match(encoded, tools))
+                found, match = await run_shielded(self._find_match(encoded, tools))
             raise_if_task_cancelled()
-            undo = self._choose_undo(match, call) if match else None
+            call.keeps_options = found.is_current
+            # Such a call is skipped if its steps are undone, and must not stop an undo that has already begun.
+            sagas = {
+                step.saga
+                for step in found.partial or (found.matches if found.is_current and not match else ())
+            }
+            undoing = [b for b in blocks if b.context.saga in sagas and (b in were_undoing or _is_undoing(b))]
+            if undoing:
+                undo: Awaitable[Any] | None = self._run_after_undo(undoing, call, tools)
+            else:
+                undo = self._choose_undo(match, call) if match else None
             if undo is None:
                 await self._admit_and_record(call, tools, match)
         finally:
-            for context in contexts:
-                context.unrecorded_calls -= 1
+            for block in blocks:
+                block.context.unrecorded_calls -= 1
         return await (undo or self._send(call, match))
+
+    async def _run_after_undo(
+        self, blocks: list[SagaBlock], call: OutboundCall, tools: Mapping[str, Declaration]
+    ) -> Any:
+        await workflow.wait_condition(lambda: not any(map(_is_undoing, blocks)))
+        return await self._run(call, call.encode(), tools)
 
     async def _find_match(
         self, call: CompensationCall, tools: Mapping[str, Declaration]
-    ) -> MatchedStep | None:
-        """Return the only step of this workflow that the call matches, and claim it."""
+    ) -> tuple[activities.MatchCompensationResult, MatchedStep | None]:
+        """Return the steps of this workflow that the call matches, and the only one that it can be for."""
         params = activities.MatchCompensationInput(
             root=_call_scope.get_root_saga(),
             tools=sorted(tools),
             call=call,
             key_prefix=_call_scope.get_child_key_prefix(),
+            is_current=True,
         )
         summary = f"find the step that {call.name} undoes"
         found = await start_internal_activity(activities.MATCH_COMPENSATION_ACTIVITY, params, None, summary)
-        unclaimed = [match for match in found.matches if (match.saga, match.step) not in self._claimed]
+        unclaimed = [
+            match
+            for match in found.matches or found.partial
+            if (match.saga, match.step) not in self._claimed or not _needs_claim(match)
+        ]
         matches = [
             match
             for match in unclaimed
@@ -188,12 +212,19 @@ class CompensationCalls:
         is_undone = len({match.saga for match in matches}) == 1 and all(
             match.state is RecordState.UNDONE for match in matches
         )
-        if (len(matches) == 1 or is_undone) and not (found.more or self._matches_untracked_call(call, tools)):
+        if (
+            not (len(matches) == 1 or is_undone)
+            or found.more
+            or self._matches_untracked_call(call, tools, matches[0])
+        ):
+            return found, None
+        if _needs_claim(matches[0]):
             self._claimed.add((matches[0].saga, matches[0].step))
-            return matches[0]
-        return None
+        return found, matches[0]
 
-    def _matches_untracked_call(self, call: CompensationCall, tools: Mapping[str, Declaration]) -> bool:
+    def _matches_untracked_call(
+        self, call: CompensationCall, tools: Mapping[str, Declaration], match: MatchedStep
+    ) -> bool:
         converter = workflow.payload_converter()
         for earlier, handle in self._untracked:
             declared = earlier.find_declaration()
@@ -206,8 +237,8 @@ class CompensationCalls:
                     else declared.build_request(earlier.args, converter)
                 )
                 result: JsonValue = {"value": encode_value(_get_result(handle), converter)}
-                if request and is_compensation_of(
-                    call, declared, get_set_fields(request), result, earlier.target
+                if request and StepUndo(declared, get_set_fields(request), result).matches(
+                    call, earlier.target, allow_further=match.has_further_arguments
                 ):
                     return True
         return False
@@ -217,7 +248,9 @@ class CompensationCalls:
         is_undone = _call_scope.is_undone_in_this_run(match)
         is_related = is_undone or _call_scope.is_callers_step(match)
         has_effect = match.state in (*COMPENSATED_STATES, RecordState.RESOLVED)
-        if not (is_related and has_effect and _call_scope.is_in_scope(match, is_cleanup=call.is_cleanup)):
+        is_in_scope = _call_scope.is_in_scope(match, is_cleanup=call.is_cleanup)
+        may_be_partial = match.has_further_arguments and match.state is RecordState.APPLIED
+        if may_be_partial or not (is_related and has_effect and is_in_scope):
             return None
         block, record = _call_scope.find_block(match.saga), make_record_from_effect(match, OTHER_RUN_ORIGIN)
         if block is None or is_undone:
@@ -225,6 +258,8 @@ class CompensationCalls:
         context = block.context
         if block.is_sealed and context.closed:
             return None
+        if match.has_further_arguments:
+            return _skip_or_fail(record, call)
         if known := next((known for known in context.records if known.step == match.step), None):
             return None if known.running else self._undo(block, known, call)
         if record.state is RecordState.APPLIED and not context.closed:
@@ -280,10 +315,12 @@ class CompensationCalls:
 
     async def _send(self, call: OutboundCall, match: MatchedStep | None) -> Any:
         """Make the call as written. If it was a committed step's compensation, a later undo skips that step."""
-        if match is None:
-            return await call.send()
-        if match.state is RecordState.UNDONE:  # the call to skip may still come, in an `except` clause
+        if (
+            match and match.state is RecordState.UNDONE
+        ):  # the call to skip may still come, in an `except` clause
             self._claimed.discard((match.saga, match.step))
+        if match is None or match.has_further_arguments:
+            return await call.send()
         try:
             result = await call.send()
         except BaseException:
@@ -294,6 +331,20 @@ class CompensationCalls:
             await run_shielded(_record_undone(match))
             raise_if_task_cancelled()
         return result
+
+
+def _needs_claim(match: MatchedStep) -> bool:
+    """Return whether only one call can be for the step. Many can undo parts of it, or name it by its effect's ID."""
+    return not match.has_further_arguments or (match.state is RecordState.UNDONE and not match.has_effect_id)
+
+
+def _is_undoing(block: SagaBlock) -> bool:
+    """Return whether a rollback of the saga or of some steps, or the seal, has begun and not ended."""
+    context = block.context
+    is_busy = (
+        context.closed or context.undo_lock.locked() or not all(task.done() for task in context.rollbacks)
+    )
+    return is_busy and not block.has_ended
 
 
 def _is_patched(call: OutboundCall) -> bool:
@@ -375,8 +426,8 @@ async def _record_retired_call(context: SagaContext, record: Record, call: Outbo
 
 def _matches_record(call: CompensationCall, tools: Mapping[str, Declaration], record: Record) -> bool:
     queue = (record.reversal.queue if record.reversal else None) or workflow.info().task_queue
-    return record.tool in tools and is_compensation_of(
-        call, tools[record.tool], record.request, record.result, queue
+    return record.tool in tools and StepUndo(tools[record.tool], record.request, record.result).matches(
+        call, queue
     )
 
 

@@ -5,15 +5,17 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
 from string import Formatter
-from typing import Any
+from typing import Any, cast
 
 from pydantic import JsonValue
 from temporalio import activity
 
 from rescind._core.adapters._compensation_calls import (
+    ArgumentDigests,
     CompensationCall,
+    StepUndo,
     find_compensated_tools,
-    is_compensation_of,
+    find_declaration,
     name_arguments,
 )
 from rescind._core.adapters._lookup import parse_baseline
@@ -21,7 +23,7 @@ from rescind._core.contract._models import Restoration
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._recovery import EffectOutline, SagaOutline, UndoRequest, WorkflowEffect
 from rescind._core.ledger._report import strip_namespace
-from rescind._core.ledger._results import OutstandingEffectRow, RecordedStep
+from rescind._core.ledger._results import OutstandingEffectRow, RecordedStep, UndoGo
 from rescind._core.protocol import _saga_activities as specs
 from rescind._core.protocol._keys import SagaId, make_effect_key, parse_saga_id
 from rescind._core.protocol._locks import render_resources
@@ -47,8 +49,16 @@ def create_own_undo_activities(runtime: WorkerRuntime) -> Sequence[Any]:
     @activity.defn(name=specs.MATCH_COMPENSATION_ACTIVITY.name)
     async def match_compensation(params: specs.MatchCompensationInput) -> specs.MatchCompensationResult:
         found = _iter_matches(runtime, params.root, params.tools, params.call)
-        matches = [match async for match in found if match.key.startswith(params.key_prefix)]
-        return specs.MatchCompensationResult(matches=matches[:_MAX_MATCHES], more=len(matches) > _MAX_MATCHES)
+        every = [match async for match in found if match.key.startswith(params.key_prefix)]
+        exact = [match for match in every if not match.has_further_arguments]
+        matches = exact if exact or not params.is_current else every
+        is_partial = not exact and any(match.state is not RecordState.UNDONE for match in matches)
+        return specs.MatchCompensationResult(
+            matches=[] if is_partial else matches[:_MAX_MATCHES],
+            partial=matches[:_MAX_MATCHES] if is_partial else [],
+            more=len(matches) > _MAX_MATCHES,
+            is_current=params.is_current,
+        )
 
     @activity.defn(name=specs.RECORD_OVERLAPPING_CALL_ACTIVITY.name)
     async def record_overlapping_call(
@@ -59,8 +69,8 @@ def create_own_undo_activities(runtime: WorkerRuntime) -> Sequence[Any]:
             f"the workflow called the compensation {name} again, which may have undone this step a second time"
         )
         repeated: list[str] = []
-        async for keys in _iter_overlapped_keys(runtime, params):
-            repeated += await runtime.ledger.record_overlapping_call(root, keys, name, restoration)
+        async for keys, digests in _iter_overlapped_keys(runtime, params):
+            repeated += await runtime.ledger.record_overlapping_call(root, keys, name, restoration, digests)
         return specs.RecordOverlappingCallResult(repeated=repeated[-_MAX_MATCHES:], restoration=restoration)
 
     @activity.defn(name=specs.FIND_COMPENSATED_STEP_ACTIVITY.name)
@@ -72,7 +82,10 @@ def create_own_undo_activities(runtime: WorkerRuntime) -> Sequence[Any]:
             list(find_compensated_tools(call.service, call.name)),
         )
         matches = [
-            match async for match in _iter_matches(runtime, root, tools, call) if params.is_eligible(match)
+            match
+            async for match in _iter_matches(runtime, root, tools, call)
+            if params.is_eligible(match)
+            and (match.state is RecordState.UNDONE or not match.has_further_arguments)
         ]
         if not matches:
             await record_overlapping_call(specs.RecordOverlappingCallInput(root=root, tools=tools, call=call))
@@ -118,24 +131,48 @@ async def _iter_pages(
 
 async def _iter_overlapped_keys(
     runtime: WorkerRuntime, params: specs.RecordOverlappingCallInput
-) -> AsyncIterator[list[str]]:
+) -> AsyncIterator[tuple[list[str], ArgumentDigests | None]]:
+    """Yield the steps that the call may undo. Those without a result come with its digests, for a later comparison."""
     if params.only_key:
-        yield [params.only_key]
+        yield [params.only_key], None
         return
-    call = params.call
+    call, digests = params.call, params.call.digest_arguments()
     declarations = find_compensated_tools(call.service, call.name)
     arguments = {tool: name_arguments(call, declared) for tool, declared in declarations.items()}
+    found = _iter_matches(runtime, params.root, params.tools, call)
+    matches = {match.key: match.state async for match in found}
+    has_match = any(state in OUTSTANDING_STATES for state in matches.values())
 
     def may_overlap(effect: WorkflowEffect) -> bool:
         is_repeat = effect.state is RecordState.UNDONE and effect.key.startswith(params.undone_prefixes)
-        declared = declarations.get(effect.tool)
-        return (is_repeat or effect.state in OUTSTANDING_STATES) and not (
-            declared and _names_other_resources(declared.tool, arguments[effect.tool], effect.request)
+        if not (is_repeat or effect.state in OUTSTANDING_STATES) or (has_match and effect.key not in matches):
+            return False
+        if (declared := declarations.get(effect.tool)) is None:
+            return True
+        undo = StepUndo(declared, effect.request, effect.result, runtime.catalogue.get(effect.tool))
+        return not (
+            undo.is_for_other_effect(digests)
+            or _names_other_resources(declared.tool, arguments[effect.tool], effect.request)
         )
 
     async for page in _iter_pages(runtime, params.root, params.tools):
-        if keys := [effect.key for effect in page if may_overlap(effect)]:
-            yield keys
+        effects = [effect for effect in page if may_overlap(effect)]
+        if keys := [effect.key for effect in effects if effect.result is not None]:
+            yield keys, None
+        if keys := [effect.key for effect in effects if effect.result is None]:
+            yield keys, digests
+
+
+def drop_unrelated_overlap(tool: AnyTool, admission: UndoGo) -> UndoGo:
+    """Ignore the calls that were recorded before the step had a result, if it shows that all were for other effects."""
+    facts = dict(admission.facts) if isinstance(admission.facts, dict) else {}
+    declared = find_declaration(tool.name)
+    calls = cast("list[ArgumentDigests | None]", facts.get("overlapping_arguments"))
+    if not (calls and declared):
+        return admission
+    undo = StepUndo(declared, admission.request, admission.result, tool)
+    is_unrelated = all(call and undo.is_for_other_effect(call) for call in calls)
+    return replace(admission, facts=facts | {"overlapping_call": None}) if is_unrelated else admission
 
 
 def _names_other_resources(tool: AnyTool, arguments: dict[str, JsonValue], request: JsonValue) -> bool:
@@ -159,14 +196,21 @@ async def _iter_matches(
     async for page in _iter_pages(runtime, root, tools):
         for effect in page:
             origin, declared = parse_origin(effect.origin), declarations.get(effect.tool)
-            queue, registered = origin.task_queue if origin else None, runtime.catalogue.get(effect.tool)
-            if declared and is_compensation_of(
-                call, declared, effect.request, effect.result, queue, registered=registered
+            if declared is None:
+                continue
+            undo = StepUndo(declared, effect.request, effect.result, runtime.catalogue.get(effect.tool))
+            queue = origin.task_queue if origin else None
+            is_exact = undo.matches(call, queue)
+            # A partial undo of another step can have the same arguments as a call that was declined.
+            if is_exact or (
+                effect.state is not RecordState.ABSENT and undo.matches(call, queue, allow_further=True)
             ):
-                undo = build_undo_spec(declared.tool).model_copy(
+                spec = build_undo_spec(declared.tool).model_copy(
                     update={"queue": call.target, "priority": origin and origin.priority}
                 )
-                yield _describe_step(strip_namespace(effect.saga), effect, undo)
+                yield _describe_step(strip_namespace(effect.saga), effect, spec).model_copy(
+                    update={"has_further_arguments": not is_exact, "has_effect_id": undo.passes_effect_id}
+                )
 
 
 def _describe_step(saga: str, effect: OutstandingEffectRow, undo: UndoSpec | None) -> MatchedStep:

@@ -34,6 +34,7 @@ from rescind._core.worker._failures import (
     truncated_message,
 )
 from rescind._core.worker._isolation import admit_undo, attribute_conflict
+from rescind._core.worker._own_undo_activities import drop_unrelated_overlap
 from rescind._core.worker._versions import add_version_note
 from rescind.evidence import Conflict, classify_error
 from rescind.evidence._classification import StatedEvidence
@@ -88,7 +89,7 @@ class _UndoAttempt:
             case LedgerRefused():
                 raise ledger_rejection_error(admission, self.params.step)
             case UndoGo():
-                return await self._validate_and_compensate(admission)
+                return await self._validate_and_compensate(drop_unrelated_overlap(self.tool, admission))
 
     async def _validate_and_compensate(self, admission: UndoGo) -> Restoration:
         has_returned = StepFacts.model_validate(admission.facts or {}).undo is not None

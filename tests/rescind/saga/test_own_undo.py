@@ -82,10 +82,10 @@ async def test_call_that_matches_no_step_is_not_taken_for_its_undo(sagas: Sagas,
 
 
 async def test_undo_waits_for_a_concurrent_partial_compensation(sagas: Sagas, world: World) -> None:
-    """The whole compensation after a part of it would undo too much, so the step is left to an operator."""
-    both = ["gather", ["compensate", "a", 1], catch(UNDO_A)]
+    """The call may undo a part of the step, after which the whole compensation would undo too much."""
+    both = ["gather", ["compensate", "b", 1], catch(UNDO_A)]
     assert await run(sagas, world, saga(A, both, COMMIT)) == "UndoIncomplete"
-    assert get_undone_things(world) == ["part of a"]
+    assert get_undone_things(world) == ["part of b"]
 
 
 async def test_failed_compensation_fails_the_call_and_the_commit(sagas: Sagas, world: World) -> None:

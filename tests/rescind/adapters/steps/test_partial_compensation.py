@@ -1,4 +1,4 @@
-"""A plain call to a compensation is a step's undo only if it matches that step exactly. Others run as written."""
+"""A plain call to a compensation is a step's undo only if it matches that step. Others run as written."""
 
 import asyncio
 from collections import defaultdict
@@ -68,7 +68,7 @@ async def refund_in_tasks_after_a_keyed_block() -> None:
         await asyncio.gather(refund_later())
 
 
-def refund_a_step_of(source: str, cents: int, *, commit: bool = False) -> Body:
+def refund_a_step_of(source: str, *args: Any, commit: bool = False) -> Body:
     async def body() -> None:
         async with Saga() as saga:
             if not workflow.info().continued_run_id:
@@ -81,30 +81,36 @@ def refund_a_step_of(source: str, cents: int, *, commit: bool = False) -> Body:
                     )
                 if "earlier" in source:
                     workflow.continue_as_new()
-            await refund(cents)
+            await refund(*args)
             await (saga.commit() if commit else saga.rollback())
 
     return body
 
 
-async def refund_after_a_savepoint() -> None:
-    async with Saga() as saga:
-        with suppress(ApplicationError):
-            async with saga.savepoint():
+def refund_after_a_savepoint(*args: Any, error: type[Exception] = ApplicationError) -> Body:
+    async def body() -> None:
+        async with Saga() as saga:
+            with suppress(error):
+                async with saga.savepoint():
+                    await charge(700)
+                    raise error("no courier")
+            await refund(*args)
+            await saga.commit()
+
+    return body
+
+
+def refund_equal_steps_after_the_block(*args: Any, error: type[Exception] = ApplicationError) -> Body:
+    async def body() -> None:
+        with suppress(error):
+            async with Saga():
                 await charge(700)
-                fail()
-        await refund(700)
-        await saga.commit()
+                await charge(700)
+                raise error("no courier")
+        await refund(*args)
+        await refund(*args)
 
-
-async def refund_equal_steps_after_the_block() -> None:
-    with suppress(ApplicationError):
-        async with Saga():
-            await charge(700)
-            await charge(700)
-            fail()
-    await refund(700)
-    await refund(700)
+    return body
 
 
 async def refund_later_after_a_keyed_rollback() -> str:
@@ -155,7 +161,7 @@ async def test_exact_call_is_the_undo_of_its_step(app: App) -> None:
         "after a keyed block": (refund_after_the_block(700, key="jan", error=ValueError), None, [700, -700]),
         "later, keyed": (refund_later_after_a_keyed_rollback, "rollback", [700, -700, -700]),
         "after an undo": (refund_after_an_undo(is_concurrent=False), [None, "rollback"], [700, -700, -700]),
-        "equal steps": (refund_equal_steps_after_the_block, None, [700, 700, -700, -700]),
+        "equal steps": (refund_equal_steps_after_the_block(700), None, [700, 700, -700, -700]),
         "earlier run": (refund_a_step_of("earlier run", 700, commit=True), None, [700, -700]),
     }
     await check(app, cases)
@@ -167,12 +173,73 @@ async def test_exact_call_across_tasks_children_and_savepoints_is_the_undo(app: 
         "during an undo": (refund_after_an_undo(is_concurrent=True), [None, "rollback"], [700, -700, -700]),
         "in a child": (refund_in_a_child_beside_an_equal_step, None, [700, 700, -700, -700]),
         "in a task after a keyed block": (refund_in_tasks_after_a_keyed_block, None, [700, -700]),
-        "after a savepoint": (refund_after_a_savepoint, None, [700, -700]),
+        "after a savepoint": (refund_after_a_savepoint(700), None, [700, -700]),
         "child": (refund_a_step_of("child", 700), None, [700, -700]),
         "failed child": (refund_a_step_of("failed child", 700), None, [700, -700]),
         "earlier child": (refund_a_step_of("earlier child", 700, commit=True), None, [700, -700]),
     }
     await check(app, cases)
+
+
+@pytest.mark.ci
+async def test_call_with_a_further_argument_is_never_a_second_undo(app: App) -> None:
+    """After a `ValueError`, the rollback is still running when the call is made."""
+    once, twice, late = (None, [700, -700]), (None, [700, 700, -700, -700]), {"error": ValueError}
+    cases = {
+        "after the block": (refund_after_the_block(700, "own"), *once),
+        "after a keyed block": (refund_after_the_block(700, "own", key="jan", **late), *once),
+        "after a savepoint": (refund_after_a_savepoint(700, "own", **late), *once),
+        "failed child": (refund_a_step_of("failed child", 700, "own"), *once),
+        "equal steps": (refund_equal_steps_after_the_block(700, "own", **late), *twice),
+        "equal steps, exact": (refund_equal_steps_after_the_block(700, **late), *twice),
+        "still applied": (charge_and_refund(700, "own"), INCOMPLETE, [700, 300, -700, -300]),
+    }
+    await check(app, cases)
+
+
+@pytest.mark.ci
+async def test_call_concerns_only_the_step_whose_result_it_names(app: App) -> None:
+    refunds, has_begun, was_refunded = list[tuple[str, int]](), asyncio.Event(), asyncio.Event()
+
+    @activity.defn
+    async def pay(order: str) -> str:
+        if order == "slow":
+            has_begun.set()
+            await was_refunded.wait()
+        return f"pay-{order}"
+
+    @activity.defn
+    async def repay(payment: str, cents: int = 700) -> None:
+        refunds.append((payment, cents))
+        was_refunded.set()
+
+    @activity.defn
+    async def wait_for_payment() -> None:
+        await has_begun.wait()
+
+    async def run(order: str, inside: list[Any], after: tuple[int, ...] = ()) -> tuple[Any, list[Any]]:
+        async def steps() -> None:
+            step = call(pay, order)
+            await (call(wait_for_payment) if order == "slow" else step)
+            await call(repay, *inside)
+            await step
+
+        async def body() -> None:
+            try:
+                await in_saga(steps, fail=True)()
+            finally:
+                for cents in after:
+                    await call(repay, f"pay-{order}", cents)
+
+        for state in (refunds, has_begun, was_refunded):
+            state.clear()
+        return await app.run(body), refunds
+
+    undoable(pay, undo=repay, undo_args=lambda _, payment: [payment], idempotent=True)
+    async with app.serve(pay, repay, wait_for_payment, cache=100):
+        assert await run("a", ["pay-old"], (100, 600)) == ("Later", [("pay-old", 700), ("pay-a", 700)])
+        assert await run("slow", ["pay-old"]) == ("Later", [("pay-old", 700), ("pay-slow", 700)])
+        assert await run("slow", ["pay-slow", 100]) == (INCOMPLETE, [("pay-slow", 100)])
 
 
 async def test_other_call_runs_as_written_and_the_undo_is_escalated(app: App) -> None:
@@ -203,7 +270,7 @@ async def test_compensation_that_undoes_the_remainder_runs_after_a_partial_call(
 async def test_call_for_other_declared_resources_leaves_a_step_alone(app: App) -> None:
     async def refund_another_account() -> None:
         await charge(700)
-        await call("refund", f"other-{get_account()}", 100)
+        await call("refund", f"other-{get_account()}", 700)
 
     cases = {
         "other": (in_saga(refund_another_account, fail=True), "Later", [700, -700]),
@@ -263,15 +330,18 @@ async def test_call_is_not_skipped_if_it_may_be_meant_for_another_charge(app: Ap
         await bill("mar")
         await refund(900)
 
-    async def an_untracked_charge() -> None:
-        await bill("jan")
+    async def an_untracked_charge(*further: str) -> None:
+        async with Saga() as saga:
+            await charge(900)
+            await saga.rollback()
         await charge(900)
-        await refund(900)
+        await refund(900, *further)
 
     cases = {
         "saga": (another_saga, None, [900, -900, 900, -900]),
         "run": (a_saga_of_an_earlier_run, None, [900, 900, -900, -900]),
         "untracked": (an_untracked_charge, None, [900, -900, 900, -900]),
+        "untracked, with a reason": (lambda: an_untracked_charge("own"), None, [900, -900, 900, -900]),
     }
     await check(app, cases)
 
