@@ -138,6 +138,11 @@ def has_no_outstanding_effect(record: Record) -> bool:
     return record.state in CLEARED_STATES or (record.state is RecordState.APPLIED and not record.changed)
 
 
+def was_waived(record: Record) -> bool:
+    """Return whether an operator has left the step's effect in place."""
+    return record.state is RecordState.RESOLVED and not _has_no_residue(record)
+
+
 def _has_no_residue(record: Record) -> bool:
     """Return True unless the compensation reported residue."""
     return record.restoration is None or record.restoration.grade is not Grade.RESIDUE

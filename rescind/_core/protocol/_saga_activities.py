@@ -187,9 +187,10 @@ class CheckChildInput(FrozenModel):
 
 
 class CheckChildResult(StepResult):
-    """The state of the child's step, with the distinct grades of the compensations that the child ran."""
+    """The state of the child's step, with the distinct grades of its compensations, and its untracked calls."""
 
     grades: tuple[Grade, ...] = ()
+    untracked_calls: tuple[str, ...] = ()
 
 
 class FindCompensatedStepInput(SagaRef):
@@ -247,7 +248,9 @@ RECORD_OVERLAPPING_CALL_ACTIVITY = ActivitySpec(
     heartbeats=True,
 )
 REQUEST_UNDO_ACTIVITY = ActivitySpec("rescind.request_undo", RequestUndoInput, RequestUndoResult)
-CHECK_CHILD_ACTIVITY = ActivitySpec("rescind.check_child", CheckChildInput, CheckChildResult)
+CHECK_CHILD_ACTIVITY = ActivitySpec(
+    "rescind.check_child", CheckChildInput, CheckChildResult, start_to_close=timedelta(seconds=30)
+)
 """Records the child's step as in doubt if it may have made calls on a worker without the plugin."""
 FIND_COMPENSATED_STEP_ACTIVITY = ActivitySpec(
     "rescind.find_compensated_step", FindCompensatedStepInput, BeginUnwindResult

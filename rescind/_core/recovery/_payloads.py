@@ -7,7 +7,7 @@ from datetime import timedelta
 from pydantic import Field
 from temporalio.exceptions import ApplicationError
 
-from rescind._core.contract._models import FrozenModel
+from rescind._core.contract._models import FrozenModel, Grade
 from rescind._core.protocol._operator_input import Identity
 from rescind._core.protocol._payloads import ActivitySpec
 from rescind._core.protocol._report import Record, StepCounts
@@ -33,6 +33,7 @@ class ClaimSagaResult(FrozenModel):
         epoch: The claim's epoch, or None if nothing is outstanding or approval is pending.
         records: The records that this run undoes or that the report lists.
         beyond: Counts of the remaining records.
+        grades: The distinct grades of their compensations.
         take_back: The IDs of the steps that this run undoes.
         more: Whether steps remain for the next run.
         critical: Summaries of the steps that need a second approver. If there are any, nothing was claimed.
@@ -46,6 +47,7 @@ class ClaimSagaResult(FrozenModel):
     epoch: int | None
     records: list[Record]
     beyond: StepCounts = StepCounts()
+    grades: list[Grade] = Field(default=[])
     take_back: list[str]
     more: bool = False
     critical: list[str] = Field(default=[])

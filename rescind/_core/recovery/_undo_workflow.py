@@ -28,7 +28,7 @@ from rescind._core.protocol._report import (
     Record,
     SagaReport,
     has_no_outstanding_effect,
-    with_outcome,
+    was_waived,
 )
 from rescind._core.protocol._saga_activities import MARK_STUCK_ACTIVITY, StateAttributeValue
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
@@ -193,7 +193,7 @@ class UndoSagaWorkflow:
             if record.reversal and not record.reversal.queue:
                 record.reversal = record.reversal.model_copy(update={"queue": params.task_queue})
         context.step_queues, context.min_version = self._queues, claim.min_version
-        context.unlisted_counts = claim.beyond
+        context.unlisted_counts, context.unlisted_grades = claim.beyond, set(claim.grades)
         context.untracked_calls = claim.beside
         context.has_state_attribute = claim.shown
         self._context = context
@@ -255,23 +255,15 @@ async def _waive_irreversible_step(context: SagaContext, params: UndoSagaInput, 
 
 async def _finish_undo(context: SagaContext, params: UndoSagaInput, *, claimed: bool) -> SagaReport:
     report = await _report_undo_outcome(context, params, claimed=claimed)
-    waived_steps = {
-        record.step: record.summary
-        for record in context.records
-        if record.step in params.let_stand and record.state is RecordState.RESOLVED
-    }
-    if not waived_steps:
-        return report
-    context.set_state_attribute(StateAttributeValue.NOT_CLEAN)
-    summary = "; ".join(waived_steps.values())
-    steps = [
-        step.model_copy(update={"compensation": CompensationStatus.FAILED})
-        if step.step in waived_steps
-        else step
+    waived = {record.step: record.summary for record in context.records if was_waived(record)}
+    report.steps = [
+        step.model_copy(update={"compensation": CompensationStatus.FAILED}) if step.step in waived else step
         for step in report.steps
     ]
-    report = with_outcome(report, Outcome.LEFT, steps=steps)
-    context.set_headline(report.status.describe(report.grades))
+    summary = "; ".join(waived[step] for step in waived if step in params.let_stand)
+    if not summary:
+        return report
+    context.set_state_attribute(StateAttributeValue.NOT_CLEAN)
     raise UndoIncomplete(
         f"{report.error}. All steps were undone except these irreversible ones, waived by {params.who}: {summary}",
         report,
@@ -287,8 +279,8 @@ async def _report_undo_outcome(context: SagaContext, params: UndoSagaInput, *, c
         return report
     unresolved = [record for record in context.records if not has_no_outstanding_effect(record)]
     outcome = Outcome.INCOMPLETE if unresolved else Outcome.UNDONE
-    if not claimed and context.is_full_undo and any(map(_was_waived, context.records)):
-        outcome = Outcome.LEFT  # the saga was already closed
+    if not unresolved and any(map(was_waived, context.records)):
+        outcome = Outcome.LEFT
     report = context.build_report(outcome, error=cause.message, unwound=True)
     context.set_headline(report.status.describe(report.grades))
     is_clean = outcome is Outcome.UNDONE
@@ -299,11 +291,6 @@ async def _report_undo_outcome(context: SagaContext, params: UndoSagaInput, *, c
         )
         raise UndoIncomplete(_format_incomplete_undo(unresolved), report)
     return report
-
-
-def _was_waived(record: Record) -> bool:
-    has_residue = record.restoration is not None and record.restoration.grade is Grade.RESIDUE
-    return has_residue and record.state is RecordState.RESOLVED
 
 
 def _format_incomplete_undo(unresolved: list[Record]) -> str:

@@ -191,6 +191,7 @@ async def _check_child(context: SagaContext, record: Record, params: CheckChildI
         start_internal_activity(CHECK_CHILD_ACTIVITY, params, None, summary), lambda: None
     )
     context.unlisted_grades.update(checked.grades)
+    context.add_untracked_calls(() if context.undoable_only else checked.untracked_calls)
     if checked.state is RecordState.IN_DOUBT:
         record.is_saga = (
             False  # its steps in the ledger do not cover its effects, so an unwind must not clear it

@@ -35,7 +35,12 @@ from rescind._core.saga import _call_scope
 from rescind._core.saga._block import SagaBlock
 from rescind._core.saga._concurrency import redeliver_cancellation, run_shielded, wait_shielded
 from rescind._core.saga._intercepted_call import ActivityCallInput, rebuild_activity_error
-from rescind._core.saga._own_undo import OTHER_RUN_ORIGIN, move_to_records, run_before_commit
+from rescind._core.saga._own_undo import (
+    OTHER_RUN_ORIGIN,
+    add_reported_grades,
+    move_to_records,
+    run_before_commit,
+)
 from rescind._core.saga._patches import MAX_MARKER_NAME_BYTES, Patch
 from rescind._core.saga._registry import (
     find_registry,
@@ -52,6 +57,9 @@ from rescind._core.saga._state import SagaContext, get_savepoint_scope
 from rescind._core.saga._unwind import make_record_from_effect
 
 HandleT = TypeVar("HandleT")
+
+_UNDONE_AFTER_COMMIT = Restoration.unverified("the workflow called the compensation after the commit")
+"""What the ledger's SQL function `record_explicit_undo` stores."""
 
 
 @dataclass(slots=True)
@@ -367,6 +375,7 @@ async def _record_overlap(params: activities.RecordOverlappingCallInput, match: 
         steps = [step for step in registry.list_steps(saga) if f"{saga}/{step.step}" in recorded.repeated]
         for step in steps:
             step.restoration = recorded.restoration
+            add_reported_grades(saga, [recorded.restoration.grade])
         if steps and not _call_scope.get_child_key_prefix():
             await _store_report_again(registry.find_report(saga))
 
@@ -441,10 +450,12 @@ async def _record_undone(match: MatchedStep) -> None:
     params = activities.RecordExplicitUndoInput(saga=match.saga, epoch=0, step=step)
     summary = f"record the undo of {match.step}"
     recorded = await start_internal_activity(activities.RECORD_EXPLICIT_UNDO_ACTIVITY, params, None, summary)
-    block = _call_scope.find_block(match.saga)
-    for record in block.context.records if block and block.is_sealed else ():
-        if record.step == match.step:
-            record.state = recorded.state
+    registry = find_registry()
+    if registry and recorded.state is RecordState.UNDONE:
+        for kept in registry.list_steps(match.saga):
+            if kept.step == match.step:
+                kept.state, kept.restoration = recorded.state, _UNDONE_AFTER_COMMIT
+        add_reported_grades(match.saga, [_UNDONE_AFTER_COMMIT.grade])
 
 
 async def _compensate_if_open(

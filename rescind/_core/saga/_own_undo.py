@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterable
 from typing import Any, TypeVar
 
 from temporalio import workflow
 
 from rescind._core.contract._errors import SagaRefused, UndoIncomplete
+from rescind._core.contract._models import Grade
 from rescind._core.protocol._report import Outcome, Record, StepCounts, has_no_outstanding_effect
 from rescind._core.protocol._saga_activities import REQUEST_UNDO_ACTIVITY, RequestUndoInput, RequestUndoResult
 from rescind._core.protocol._states import CLEARED_STATES
@@ -142,6 +143,12 @@ async def _request_undo(context: SagaContext, step: str) -> RequestUndoResult:
     return found
 
 
+def add_reported_grades(saga: str, grades: Iterable[Grade]) -> None:
+    """Update the report that this run keeps of a saga that has ended."""
+    if report := ensure_registry().find_report(saga):
+        report.grades = sorted({*report.grades, *grades})
+
+
 async def _undo_in_ended_saga(own: SagaContext, step: str) -> None:
     found = await _request_undo(own, step)
     records = [make_record_from_effect(effect, "after the saga block") for effect in found.outstanding]
@@ -150,6 +157,7 @@ async def _undo_in_ended_saga(own: SagaContext, step: str) -> None:
         current_live_details.set(None)  # the Web UI keeps showing the workflow's own sagas
         await undo_in_reverse(context, records, whole=False)
     own.unlisted_grades.update(context.list_grades())
+    add_reported_grades(own.saga, context.list_grades())
     by_step = {record.step: record for record in records}
     for kept in (*own.records, *ensure_registry().list_steps(own.saga)):
         if record := by_step.get(kept.step):

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from enum import StrEnum
 
+from temporalio import common
 from temporalio.api.common.v1 import Header, WorkflowExecution
 from temporalio.api.enums.v1 import ContinueAsNewInitiator, EventType, QueryRejectCondition
 from temporalio.api.history.v1 import HistoryEvent
@@ -24,6 +26,7 @@ from temporalio.client import (
     WorkflowExecutionDescription,
     WorkflowExecutionStatus,
     WorkflowHistoryEventFilterType,
+    WorkflowQueryFailedError,
 )
 from temporalio.converter import WorkflowSerializationContext
 from temporalio.service import RPCError, RPCStatusCode
@@ -331,6 +334,24 @@ async def may_have_run_without_plugin(client: Client, workflow_id: str, run_id: 
         if error.status is not RPCStatusCode.NOT_FOUND:
             raise
         return True
+
+
+async def query_untracked_calls(client: Client, workflow_id: str, run_id: str | None) -> tuple[str, ...]:
+    """Ask a closed child saga for its calls without an undo. If it made calls and cannot tell, it counts as one."""
+    handle = client.get_workflow_handle(workflow_id, run_id=run_id)
+    with suppress(RPCError, WorkflowQueryFailedError):
+        async for event in handle.fetch_history_events():  # no worker is needed for a child that never began
+            has_continued = event.workflow_execution_started_event_attributes.continued_execution_run_id
+            is_local_call = event.marker_recorded_event_attributes.marker_name == LOCAL_ACTIVITY_MARKER
+            if has_continued or is_local_call or event.event_type in _CALL_EVENTS:
+                report = await handle.query(
+                    "rescind_report",
+                    reject_condition=common.QueryRejectCondition.NONE,  # overrides the client's default
+                    rpc_timeout=TIMINGS.claim_query_timeout,
+                )
+                return tuple(report["beside"])
+        return ()
+    return (workflow_id,)
 
 
 def _is_written_by_plugin(event: HistoryEvent) -> bool:

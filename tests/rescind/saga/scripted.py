@@ -142,6 +142,11 @@ class Interpreter:
     async def child(self, *script: Any) -> None:
         await saga_of_this_workflow().child(Scripted.run, Script(world=self.world, instructions=script))
 
+    async def release_parent(self) -> None:
+        await workflow.get_external_workflow_handle(workflow.info().parent.workflow_id).signal(
+            "signal", [["set"]]
+        )
+
     async def commit(self, final: bool = False) -> None:
         await saga_of_this_workflow().commit(final=final)
 

@@ -23,6 +23,7 @@ from tests.rescind.saga.scripted import (
 )
 from tests.rescind.sagas import Sagas, get_undone_things, until_called
 from tests.rescind.toy_world import World
+from tests.support.cases import one_quick
 
 task_queue = define_task_queue(**WORKER, max_cached_workflows=0)
 
@@ -134,7 +135,21 @@ async def test_undo_of_a_running_step_waits_for_its_effect(sagas: Sagas, world: 
     assert (world.log, (await sagas.view(handle)).state) == (["make a", "unmake a"], "sealed")
 
 
-async def test_report_shows_an_undo_after_the_commit(sagas: Sagas, world: World) -> None:
-    await (handle := await start(sagas, world, saga(A, B, COMMIT), UNDO_A)).result()
-    reported = [step["state"] for step in (await handle.query("rescind_report"))["steps"]]
-    assert reported == await sagas.states(handle) == ["undone", "applied"]
+@pytest.mark.parametrize(
+    "script",
+    one_quick(
+        [
+            [saga(A, B, COMMIT, key="k"), [*UNDO_A, "k"]],
+            [saga(A, B, COMMIT, key="k"), COMPENSATE_A],
+            [saga(A, B, COMMIT), UNDO_A],
+            [saga(A, B, COMMIT), COMPENSATE_A],
+        ]
+    ),
+)
+async def test_report_shows_an_undo_after_the_commit(sagas: Sagas, world: World, script: list[Any]) -> None:
+    await (handle := await start(sagas, world, *script)).result()
+    report = await handle.query("rescind_report")
+    assert ([step["state"] for step in report["steps"]], report["grades"]) == (
+        ["undone", "applied"],
+        ["unverified"],
+    )

@@ -56,20 +56,20 @@ async def test_failed_child_undoes_the_steps_of_its_children_and_earlier_runs(sa
 
 
 @pytest.mark.ci
-@pytest.mark.xfail(
-    raises=AssertionError, reason="unwind_child_saga still counts an earlier run's steps as outstanding"
-)
 async def test_parent_commits_after_a_child_has_undone_its_earlier_run(sagas, world):
     child = saga(step("a"), ["continue_as_new", saga(FAIL)])
     assert await run(sagas, world, saga(catch(["child", child]), COMMIT)) == ["StepFailed (absent)"]
 
 
-@pytest.mark.parametrize("place", ["completed child", "failed child", "earlier run", "committed saga"])
+@pytest.mark.parametrize(
+    "place", ["completed child", "failed child", "cancelled child", "earlier run", "committed saga"]
+)
 async def test_report_names_a_call_without_an_undo(sagas, world, place):
     call = ["log", "sent"]
     script = {
         "completed child": saga(["child", saga(call, COMMIT)], FAIL),
         "failed child": saga(["child", saga(call, FAIL)]),
+        "cancelled child": saga(["abandon", ["child", saga(call, ["release_parent"], WAIT)]]),
         "earlier run": saga(step("a"), call, ["continue_as_new", saga(FAIL)]),
         "committed saga": saga(step("a"), call, COMMIT),
     }[place]
