@@ -130,6 +130,8 @@ def dump_isolation(at: EffectAddress, isolation: StepIsolation) -> dict[str, Jso
         "replaces": isolation.replaces,
         "permanent": isolation.permanent,
     }
+    if declared := index_by_path(at.saga, isolation.declared_locks, is_declared=True):
+        dumped["declared"] = [*declared]
     if names := index_by_path(at.saga, isolation.resources):
         dumped["resources"] = [*names]
         if isolation.lock:

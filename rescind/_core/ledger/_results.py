@@ -117,7 +117,7 @@ class Busy:
 
 
 class BlockReason(StrEnum):
-    """What another saga, or for `DEPENDENT` a later step of the same one, does that keeps the caller waiting."""
+    """What keeps the caller waiting: another saga, a `DEPENDENT` step, or declared locks that are `NOT_HELD`."""
 
     LOCKED = "locked"
     QUEUED = "queued"
@@ -128,6 +128,7 @@ class BlockReason(StrEnum):
     RESTARTED = "restarted"
     IN_FLIGHT = "in_flight"
     DEPENDENT = "dependent"
+    NOT_HELD = "not_held"
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,6 +162,7 @@ class StepIsolation:
         detects_conflicts: See `Tool.detect_conflicts`.
         replaces: The saga from a `RESTARTED` result, once Temporal has confirmed that the caller is running.
         permanent: Whether no compensation will ever run for the step.
+        declared_locks: The names that the saga must already hold.
     """
 
     resources: tuple[str, ...] = ()
@@ -168,6 +170,7 @@ class StepIsolation:
     detects_conflicts: bool | None = None
     replaces: str | None = None
     permanent: bool = False
+    declared_locks: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

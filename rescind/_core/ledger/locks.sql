@@ -102,6 +102,13 @@ begin
         where (select state from resource_lock where saga = saga_id and path = prefix) = 'held');
 end $$;
 
+-- Whether the saga has yet to take some of its declared locks. After a forced release it continues without them.
+create or replace function lacks_locks(saga_id text, paths text[]) returns boolean language plpgsql stable as $$
+begin
+    return exists (select from unnest(paths) as path where not holds_lock(saga_id, path))
+        and not exists (select from journal where saga = saga_id and event = 'force_release');
+end $$;
+
 -- The first lock of another saga that overlaps one of the paths, as a `blocked` result. An undo passes a quarantine,
 -- because the quarantined step may be waiting for that undo.
 create or replace function find_holder(saga_id text, paths text[], for_undo boolean) returns jsonb

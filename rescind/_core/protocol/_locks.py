@@ -24,7 +24,7 @@ DEFAULT_LOCK_TIMEOUT = timedelta(minutes=5)
 """Longer than the sweep interval, because only its own sweeper recovers a holder in another namespace."""
 
 BLOCKED_FAILURE_TYPE = "RescindBlocked"
-"""A forward activity must wait. The second of its failure details lists the step's resources."""
+"""A forward activity must wait. Its second failure detail lists the resources, and the third is True to take them."""
 
 _MAX_DECLARED_LOCKS = 100
 _MAX_SEGMENTS = 32

@@ -248,6 +248,7 @@ class ForwardInput(StepRef):
         parameters: The parameter names of an `undoable` activity in the workflow's release, in order.
         resources: The rendered `acts_on`, or None if the workflow is too old to wait for a lock.
         lock: Whether the step locks them. A restored ledger is rebuilt from both.
+        declared_locks: The saga's locks, without which the ledger does not let the step begin.
         concurrent_steps: See `UndoOrder`. None unless the saga sets `parallel_undo`.
         labels: What operators find the saga by.
         sensitive: See `UndoSpec`. Only the workflow sees the types that the request's values had.
@@ -264,6 +265,7 @@ class ForwardInput(StepRef):
     parameters: tuple[str, ...] = ()
     resources: tuple[str, ...] | None = None
     lock: bool = False
+    declared_locks: tuple[str, ...] = ()
     concurrent_steps: tuple[str, ...] | None = None
     labels: SagaLabels | None = None
     sensitive: tuple[str, ...] = ()

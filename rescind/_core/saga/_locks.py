@@ -7,8 +7,10 @@ from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime, timedelta
 from typing import TypeVar, cast
 
+from pydantic_core import to_json
 from temporalio import workflow
 from temporalio.exceptions import ActivityError, ApplicationError, is_cancelled_exception
+from temporalio.worker import StartChildWorkflowInput
 from temporalio.workflow import ActivityHandle
 
 from rescind._core.contract._errors import SagaRefused, StepFailed, get_cause_message, raise_if_taken_over
@@ -23,6 +25,12 @@ from rescind._core.saga._state import SagaContext, is_savepoint_rolled_back
 T = TypeVar("T")
 
 _MAX_LISTED_SAGAS = 3
+
+_MAX_REPEATED_LOCK_BYTES = 500
+"""A workflow task can schedule 500 steps, and the server terminates a workflow if the task exceeds 4 MiB."""
+
+_PARENT_LOCKS_MEMO = "rescind-locks"
+"""Names can contain personal data, and payload codecs skip headers."""
 
 
 def validate_locks(names: Iterable[_locks.ResourceName], timeout: timedelta) -> tuple[str, ...]:
@@ -43,6 +51,8 @@ async def acquire_declared_locks(context: SagaContext, names: tuple[str, ...]) -
     Raises:
         StepFailed: A lock is quarantined, or the wait timed out or would never end.
     """
+    inherited = workflow.memo_value(_PARENT_LOCKS_MEMO, (), type_hint=list[str]) if context.parent else ()
+    context.locks = (*names, *inherited)
     if not names or not Marker.LOCKS.is_active():
         return
     requester = f"{context.parent.step}/locks" if context.parent else "locks"
@@ -53,7 +63,20 @@ async def acquire_declared_locks(context: SagaContext, names: tuple[str, ...]) -
         if is_cancelled_exception(error):
             raise asyncio.CancelledError from error
         raise StepFailed(get_cause_message(error), step=requester, absent=True) from error
+    context.has_taken_locks = not inherited
     context.set_headline("running")
+
+
+def list_step_locks(context: SagaContext) -> tuple[str, ...]:
+    """Return the locks for the ledger to check before a step. A long list is omitted once the saga has taken it."""
+    is_long = len(to_json(context.locks)) > _MAX_REPEATED_LOCK_BYTES
+    return () if is_long and context.has_taken_locks else context.locks
+
+
+def pass_locks_to_child(context: SagaContext, call: StartChildWorkflowInput) -> None:
+    """Make a child saga's steps take the locks that its parent did not take on entry."""
+    if context.locks and not context.has_taken_locks:
+        call.memo = {**(call.memo or {}), _PARENT_LOCKS_MEMO: list(context.locks)}
 
 
 async def run_when_admitted(
@@ -71,12 +94,14 @@ async def run_when_admitted(
         except ActivityError as error:
             cause = error.cause
             is_blocked = isinstance(cause, ApplicationError) and cause.type == _locks.BLOCKED_FAILURE_TYPE
-            if not is_blocked or _is_cancelled(context) or not Patch.STEP_WAITS.is_active():
+            if not is_blocked or _is_cancelled(context):
                 raise
-            names = tuple(cast("ApplicationError", cause).details[1])
+            _, names, *must_take = cast("ApplicationError", cause).details
+            if not (Patch.STEP_WAITS.is_active() or any(must_take)):
+                raise
         blocked_since = blocked_since or workflow.now()
         timeout = context.lock_timeout - (workflow.now() - blocked_since)
-        wait = _start_wait(context, record.step, names, timeout, take=False)
+        wait = _start_wait(context, record.step, tuple(names), timeout, take=any(must_take))
         await context.in_flight.wait_for_step(record.step, wait)
         context.set_headline("running")
 

@@ -40,7 +40,7 @@ from rescind._core.protocol._states import CLEARED_STATES, RecordState
 from rescind._core.saga import _scheduling
 from rescind._core.saga._concurrency import await_shielded, is_workflow_cancelled, raise_if_evicted
 from rescind._core.saga._labels import build_labels
-from rescind._core.saga._locks import run_when_admitted
+from rescind._core.saga._locks import list_step_locks, run_when_admitted
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._scheduling import make_activity_error, start_internal_activity
 from rescind._core.saga._state import SagaContext
@@ -158,6 +158,7 @@ async def execute_step(
         asked=asked,
         resources=render_resources(tool, record.request),
         lock=tool.lock,
+        declared_locks=list_step_locks(context),
         concurrent_steps=context.list_concurrent_steps(record),
         labels=build_labels(context),
         sensitive=record.reversal.sensitive if record.reversal else (),

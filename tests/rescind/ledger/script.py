@@ -243,7 +243,9 @@ class Script:
     async def begin(self, *, on: Any = (), replaces: str = "", digest: str = "", **options: Any) -> Any:
         """Begin an attempt `on` some resources. It also takes the fields of `StepIsolation`."""
         fields = {
-            name: options.pop(name) for name in ("lock", "detects_conflicts", "permanent") if name in options
+            name: options.pop(name)
+            for name in ("lock", "detects_conflicts", "permanent", "declared_locks")
+            if name in options
         }
         isolation = StepIsolation(tuple(on), replaces=self._get_id(replaces) if replaces else None, **fields)
         return await self._call("begin", digest=self.namespace + digest, isolation=isolation, **options)
