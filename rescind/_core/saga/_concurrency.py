@@ -45,6 +45,11 @@ def mark_cancellation_handled() -> None:
         task.uncancel()
 
 
+def is_result_dropped(caller: asyncio.Task[Any] | None, call: asyncio.Task[Any]) -> bool:
+    """Return whether a task that awaits a finished call will get a cancellation instead. asyncio has no accessor."""
+    return getattr(caller, "_fut_waiter", None) is call and bool(getattr(caller, "_must_cancel", False))
+
+
 class InFlightTasks:
     """The running activities and child workflows of a saga, by step, in start order.
 

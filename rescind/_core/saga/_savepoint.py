@@ -134,16 +134,55 @@ async def wait_for_rollbacks(context: SagaContext) -> None:
 
 
 async def undo_abandoned_steps(context: SagaContext, *, patch: Patch) -> None:
-    """Undo steps that took effect although their caller saw a failure, timeout or cancellation.
+    """Undo steps that took effect although their caller saw a failure or timeout, or cancelled them.
 
     This runs before anything can replace those steps. If one cannot be undone, the saga is stopped.
     """
     await wait_for_rollbacks(context)
-    if context.committed or not context.get_abandoned_steps() or is_workflow_cancelled():
+    await _undo_abandoned_steps(context, patch)
+
+
+def start_undo_of_abandoned_steps(context: SagaContext) -> None:
+    """Like `undo_abandoned_steps`, for continue-as-new, which waits for the saga's `rollbacks` only afterwards."""
+    patch = Patch.UNDO_CANCELLED_STEPS
+    if context.committed or context.closed or is_workflow_cancelled():
         return
-    if not patch.is_active():  # older runs did not undo at this point
+    if (context.get_abandoned_steps() or _may_have_cancelled_steps(context, patch)) and patch.is_active():
+        context.rollbacks.append(asyncio.ensure_future(_undo_abandoned_steps(context, patch)))
+
+
+def _may_have_cancelled_steps(context: SagaContext, patch: Patch) -> bool:
+    if context.has_running_cancelled_step() or context.list_cancelled_steps():
+        return True
+    if (
+        patch is Patch.UNDO_BEFORE_STEP
+    ):  # the search below is too slow to precede each of 500 concurrent steps
+        return False
+    # A cancellation needs iterations of the event loop to pass through `asyncio.wait_for` or a task group.
+    return context.is_busy and any(
+        task.cancelling() for task in asyncio.all_tasks() - {asyncio.current_task()}
+    )
+
+
+async def _undo_abandoned_steps(context: SagaContext, patch: Patch) -> None:
+    if context.committed or is_workflow_cancelled():
         return
-    abandoned = context.get_abandoned_steps()
+    cancelled: list[Record] = []
+    if (
+        not context.closed
+        and _may_have_cancelled_steps(context, patch)
+        and Patch.UNDO_CANCELLED_STEPS.is_active()
+    ):
+        # Conditions are checked once no task can run. By then, a cancelled savepoint holds the lock for its rollback.
+        await workflow.wait_condition(
+            lambda: context.closed or not (context.has_running_cancelled_step() or context.undo_lock.locked())
+        )
+        cancelled = context.list_cancelled_steps()
+    abandoned = list(
+        {record.step: record for record in (*context.get_abandoned_steps(), *cancelled)}.values()
+    )
+    if not abandoned or not patch.is_active():  # older runs did not undo at this point
+        return
     message = abandoned[0].error or "the step was cancelled after it had taken effect"
     cause = StepFailed(message, step=abandoned[0].step, absent=False)
     if unresolved := await run_shielded(_roll_back_steps(context, abandoned, cause)):

@@ -2,6 +2,7 @@
 
 import uuid
 from dataclasses import dataclass, field
+from typing import Any
 
 from rescind._core.contract._models import Repeat
 from rescind._core.ledger._results import StepIsolation
@@ -39,7 +40,7 @@ class Contender:
         return describe(await self.ledger.acquire(self.at(f"locks {names}"), names))
 
     async def begin(
-        self, name: str, *, lock: bool = False, irreversible: bool = False, replaces: str | None = None
+        self, name: str, *, lock: bool = False, irreversible: bool = False, **isolation: Any
     ) -> object:
         return await self.ledger.begin(
             self.at(name),
@@ -54,8 +55,8 @@ class Contender:
                 (name,) if name else (),
                 lock,
                 detects_conflicts=bool(name) or None,
-                replaces=replaces,
                 permanent=irreversible,
+                **isolation,
             ),
         )
 

@@ -10,7 +10,7 @@ from psycopg.types.json import Jsonb
 from rescind._core.ledger._results import StepIsolation
 from rescind._core.ledger._values import index_by_path
 from rescind._core.protocol._states import UndoOutcome
-from rescind.ledger import Ledger, TakenOver
+from rescind.ledger import Go, Ledger, TakenOver
 from tests.rescind.ledger.contenders import create_contenders, describe
 from tests.rescind.ledger.steps import wait_until_blocked
 
@@ -31,6 +31,13 @@ async def test_forced_release_outlasts_a_retry(ledger: Ledger) -> None:
     await a.undo("x", UndoOutcome.FINAL)
     await b.write("x", lock=True)
     assert await a.undo("x") == ("conflict", b.id)
+
+
+async def test_step_begins_without_a_declared_lock_that_an_operator_released(ledger: Ledger) -> None:
+    (a,) = create_contenders(ledger, 1)
+    await a.lock("x")
+    await ledger.force_release(*await ledger.locks(a.id.partition("/")[0]), who="anna", why="urgent")
+    assert isinstance(await a.begin("y", declared_locks=("x",)), Go)
 
 
 async def test_restored_lock_excludes_other_sagas(ledger: Ledger) -> None:

@@ -13,7 +13,7 @@ from temporalio import activity, workflow
 from temporalio.client import WorkflowFailureError
 from temporalio.exceptions import ApplicationError
 
-from rescind import FailureNotice, Retries, Saga, undoable
+from rescind import FailureNotice, Retries, Saga, saga_part, undoable
 from rescind.saga import saga_of_this_workflow
 from tests.rescind import toy_world as toy
 from tests.rescind.sagas import Handle, Sagas
@@ -53,7 +53,8 @@ def firm_step(thing: str) -> list[Any]:
 
 @activity.defn
 async def add_scripted_thing(world: str, name: str) -> None:
-    toy.WORLDS[world].next(f"make {name}")
+    if toy.WORLDS[world].next(f"make {name}") == "held":
+        await toy.wait_for_release(toy.WORLDS[world], f"make {name}")
     toy.WORLDS[world].make(name, "call")
 
 
@@ -125,7 +126,7 @@ class Interpreter:
         await self._start(add_scripted_thing, name)
 
     async def start_call(self, name: str) -> None:
-        self._start(add_scripted_thing, name)
+        self.task = self._start(add_scripted_thing, name)
 
     async def compensate(self, name: str, *part: int) -> None:
         """Call the compensation of `call` like any other activity."""
@@ -146,6 +147,9 @@ class Interpreter:
         await workflow.get_external_workflow_handle(workflow.info().parent.workflow_id).signal(
             "signal", [["set"]]
         )
+
+    async def part(self, *script: Any) -> None:
+        await workflow.execute_child_workflow(ScriptedPart.run, Script(world=self.world, instructions=script))
 
     async def commit(self, final: bool = False) -> None:
         await saga_of_this_workflow().commit(final=final)
@@ -194,6 +198,23 @@ class Interpreter:
 
     async def spawn(self, *script: Any) -> None:
         self.task = asyncio.create_task(self.run(*script))
+
+    async def cancel(self) -> None:
+        """Cancel the task of `spawn` or `start_call`, and do not await it."""
+        self.task.add_done_callback(lambda task: task.cancelled() or task.exception())
+        self.caught += [] if self.task.cancel() else ["too late"]
+
+    async def after_result(self, iterations: int) -> None:
+        """Continue this many iterations of the event loop after the SDK has resolved the only pending command."""
+        await workflow.wait_condition(lambda: True)
+        run: Any = asyncio.get_running_loop()
+        [handle] = run._pending_activities.values()
+        await handle._result_fut
+        await self.idle(iterations)
+
+    async def idle(self, iterations: int) -> None:
+        for _ in range(iterations):
+            await asyncio.sleep(0)
 
     async def gather(self, *script: Any) -> None:
         await asyncio.gather(*map(self.run, script))
@@ -266,8 +287,18 @@ class ScriptedWithoutHandlers:
         await Interpreter(script.world).run(*script.instructions)
 
 
+@saga_part
+@workflow.defn(sandboxed=False)
+class ScriptedPart:
+    """Runs its script in its parent's saga."""
+
+    @workflow.run
+    async def run(self, script: Script) -> None:
+        await Interpreter(script.world).run(*script.instructions)
+
+
 WORKER = {
-    "workflows": [Scripted, ScriptedWithoutHandlers],
+    "workflows": [Scripted, ScriptedWithoutHandlers, ScriptedPart],
     "activities": [add_scripted_thing, remove_scripted_thing, log_scripted_line, notify],
 }
 
