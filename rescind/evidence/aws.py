@@ -6,7 +6,8 @@
   InternalError; 503 SlowDown.
 
 The outcome is also unknown after boto3's own retry, even of a refused connection. To turn retries off, set
-`total_max_attempts` to 1. S3's redirect to a bucket's region does not count as a retry.
+`total_max_attempts` to 1. S3's redirect to a bucket's region does not count as a retry. A transfer's error,
+such as `S3UploadFailedError`, is classified by the error inside it.
 
 Sources: S3's "error best practices" state that a request that returned InternalError may have been processed, and do
 not rule that out for SlowDown, also a 5xx. botocore's `httpsession.py` and urllib3's `connection.py` show when each
@@ -72,6 +73,8 @@ _PERMANENT_UNSENT_ERRORS = (
 )
 
 
+_TRANSFER_ERROR_MODULES = ("boto3.exceptions", "s3transfer.exceptions")
+
 _FIRST_TRANSFER_OPERATIONS = frozenset(
     {"CopyObject", "CreateMultipartUpload", "DeleteObject", "GetObject", "HeadObject", "PutObject"}
 )
@@ -84,10 +87,21 @@ def proves(error: BaseException) -> Evidence | None:
     After boto3's own retry, or an earlier write of the same transfer or batch, the outcome is unknown. An activity that
     makes several calls must account for the earlier ones.
     """
+    error = _unwrap_transfer_error(error)
     if (evidence := _classify_request(error)) is None:
         return None
     is_first = not (_was_resent(error) or _follows_other_writes(error))
     return cover_whole_call(evidence, is_first_request=is_first)
+
+
+def _unwrap_transfer_error(error: BaseException) -> BaseException:
+    """Return the error that a managed transfer caught and replaced, as `upload_file` does with a `ClientError`."""
+    inner = error.__context__
+    if type(error).__module__ not in _TRANSFER_ERROR_MODULES or inner is None or inner.__traceback__ is None:
+        return error
+    # Any other context is an earlier error that the application was handling when it started the transfer.
+    is_replaced = inner.__traceback__.tb_frame in list_frames(error, "boto3", "s3transfer")[-1:]
+    return _unwrap_transfer_error(inner) if is_replaced else error
 
 
 def _was_resent(error: BaseException) -> bool:

@@ -84,6 +84,10 @@ def upload(s3, threshold):
     s3.Bucket("abc").upload_fileobj(io.BytesIO(b"data"), "k", Config=config)
 
 
+def upload_file(s3, threshold):
+    s3.Bucket("abc").upload_file(__file__, "k", Config=TransferConfig(multipart_threshold=threshold))
+
+
 def page(*, is_last):
     more = "" if is_last else "<IsTruncated>true</IsTruncated>"
     return http(200, f"<ListBucketResult>{more}<Contents><Key>k</Key></Contents></ListBucketResult>")
@@ -102,6 +106,9 @@ DELETED = http(200, "<DeleteResult/>")
         (lambda s3: upload(s3, 100), [LOST, TAKEN], UNKNOWN),
         (lambda s3: upload(s3, 1), [TAKEN], REFUSED),
         (lambda s3: upload(s3, 1), [STARTED, TAKEN, TAKEN], UNKNOWN),
+        (lambda s3: upload_file(s3, 10**6), [TAKEN], REFUSED),
+        (lambda s3: upload_file(s3, 10**6), [LOST, TAKEN], UNKNOWN),
+        (lambda s3: upload_file(s3, 1), [STARTED, TAKEN, TAKEN], UNKNOWN),
         (lambda s3: s3.Bucket("abc").objects.delete(), [page(is_last=True), TAKEN], REFUSED),
         (lambda s3: s3.Bucket("abc").objects.delete(), [page(is_last=False), DELETED, TAKEN], UNKNOWN),
     ],
