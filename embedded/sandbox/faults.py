@@ -24,7 +24,7 @@ class Fault(StrEnum):
     HANG = "hang"
     """No effect. Hangs until the client disconnects."""
     ERROR_BEFORE = "error_before"
-    """No effect, but an ambiguous 503. Stripe stores that response under the idempotency key."""
+    """No effect, but an ambiguous 503. Stripe sends a 500, which it stores under the idempotency key."""
     ERROR_AFTER = "error_after"
     """Takes effect, then responds like `ERROR_BEFORE`. SMTP replies 451 with no effect (RFC 5321, 4.2.5)."""
     DROP_AFTER = "drop_after"

@@ -1,11 +1,11 @@
-"""Adds credit notes to localstripe and stops it from refunding more than was paid."""
+"""Adds credit notes and pending refunds to localstripe, and stops it from refunding more than was paid."""
 # ruff: noqa: SLF001 - localstripe is extended by its underscore names
 # pyright: basic, reportAttributeAccessIssue=false, reportArgumentType=false
 # localstripe has no types, and those that pyright guesses are wrong.
 
 from typing import Any
 
-from localstripe.resources import Charge, Customer, PaymentIntent, Refund, StripeObject, store
+from localstripe.resources import Charge, Customer, PaymentIntent, PaymentMethod, Refund, StripeObject, store
 
 from embedded.stripe._clock import get_request_time
 from embedded.stripe._invoices import (
@@ -18,6 +18,9 @@ from embedded.stripe._invoices import (
     reject_unknown_params,
 )
 
+PENDING_REFUND_CARD = "4000000000007726"
+"""Stripe's test card whose refunds start as pending. Here they stay pending until `settle_refund` is called."""
+
 
 def create_refund(
     charge: str | None = None, payment_intent: str | None = None, amount: object = None, **params: Any
@@ -28,7 +31,20 @@ def create_refund(
         paid.amount - paid.amount_refunded if amount is None else parse_non_negative_int(amount, "amount")
     )
     validate_refund_amount(paid, refund_amount)
-    return Refund(charge=charge, payment_intent=payment_intent, amount=refund_amount, **params)
+    refund = Refund(charge=charge, payment_intent=payment_intent, amount=refund_amount, **params)
+    method = store.get(f"{PaymentMethod.object}:{paid.payment_method}")
+    if getattr(method, "_card_number", None) == PENDING_REFUND_CARD:
+        refund.status, refund.pending_reason = "pending", "processing"
+    return refund
+
+
+def settle_refund(id: str, status: str = "succeeded", **rest: Any) -> Any:  # noqa: A002
+    """Give a refund another status, as the customer's bank does. Stripe has no such endpoint."""
+    reject_unknown_params(rest)
+    refund = Refund._api_retrieve(id)
+    refund.status, refund.pending_reason = status, None
+    refund.failure_reason = "declined" if status == "failed" else None
+    return refund
 
 
 def get_latest_charge(payment_intent: str) -> Any:

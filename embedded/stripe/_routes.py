@@ -8,6 +8,7 @@ from embedded.stripe._credit_notes import (
     create_refund,
     list_credit_notes,
     retrieve_credit_note,
+    settle_refund,
     void_credit_note,
 )
 from embedded.stripe._invoices import (
@@ -29,6 +30,7 @@ ROUTE_OVERRIDES: list[tuple[str, str, Callable[..., Any]]] = [
     ("POST", "/v1/invoices/{id}/void", void_invoice),
     ("POST", "/v1/invoiceitems", create_item),
     ("POST", "/v1/refunds", create_refund),
+    ("POST", "/v1/test_helpers/refunds/{id}/settle", settle_refund),
     ("POST", "/v1/credit_notes", create_credit_note),
     ("GET", "/v1/credit_notes", list_credit_notes),
     ("GET", "/v1/credit_notes/{id}", retrieve_credit_note),

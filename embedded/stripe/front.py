@@ -272,4 +272,4 @@ def problem(fault: Fault, seconds: float) -> Answer:
         case Fault.UNAVAILABLE:
             return Answer(503, [*headers, wait], error("api_error", "Try again later."))
         case _:
-            return Answer(503, headers, error("api_error", "Something went wrong on our side."))
+            return Answer(500, headers, error("api_error", "Something went wrong on our side."))

@@ -12,10 +12,9 @@ keys then count as one system, and a rotation between one of them and a key whos
 from rescind.tools._packages import guard_imports
 
 with guard_imports(__name__):
-    from rescind.tools.stripe._models import CreateInvoice
+    from rescind.tools.stripe._models import Begun, CreateInvoice
     from rescind.tools.stripe.invoice import (
         CREATE_INVOICE,
-        Begun,
         Invoice,
         InvoiceUnfinished,
         cancel_invoice,

@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
-from itertools import count
 from typing import Any, TypeVar
 
 import httpx
 import stripe
 
 from rescind import time_left
+from rescind.evidence import Unproven
 from rescind.tools._http import get_httpx_verify_option
 from rescind.tools._settings import settings
 from rescind.tools._urls import is_loopback
@@ -23,6 +23,7 @@ KEY_METADATA_FIELD = "rescind_key"
 
 _CONNECT_TIMEOUT_SECONDS = 2.0
 _HTTP_SERVER_ERROR = 500
+_REPLAYED_HEADER = "idempotent-replayed"
 
 
 @asynccontextmanager
@@ -57,38 +58,51 @@ def get_api_key() -> str:
 
 
 async def send_idempotently(
-    send: Callable[[str], Awaitable[ResultT]], key: str, lookup: Callable[[], Awaitable[ResultT | None]]
+    send: Callable[[], Awaitable[ResultT]], lookup: Callable[[], Awaitable[ResultT | None]], *, subject: str
 ) -> ResultT:
-    """Send a request with an idempotency key, moving to a derived key if Stripe replays a server error.
+    """Send a request that has an idempotency key, and look for its effect if Stripe replays a server error.
 
-    API v1 replays a key's first response, even a 500, until the key expires after a day (docs.stripe.com, "Idempotent
-    requests"). A replayed 500 shows that the first request has ended, but not whether it took effect.
+    Stripe replays a key's 500 for a day and may still complete that request, so another key could duplicate the effect
+    (docs.stripe.com, "Advanced error handling").
 
     Args:
-        send: Sends the request with the given key.
-        key: The initial idempotency key.
+        send: Sends the request.
         lookup: Returns the result if the request already took effect, otherwise None.
+        subject: What the request does, for the error message.
+
+    Raises:
+        Unproven: Stripe replayed a server error, and the request has not taken effect so far.
     """
-    for number in count(1):
-        try:
-            return await send(key if number == 1 else f"{key}-{number}")
-        except stripe.StripeError as error:
-            if (error.http_status or 0) < _HTTP_SERVER_ERROR or not _has_replayed_header(error.headers):
-                raise
+    try:
+        return await send()
+    except stripe.StripeError as error:
+        if not _is_replayed_server_error(error):
+            raise
         if (existing := await lookup()) is not None:
             return existing
-    raise AssertionError("unreachable")
+        raise Unproven(
+            f"Stripe answers the request to {subject} with a stored server error. It has not taken effect so far, but "
+            "Stripe may still complete it, so it was not sent with a new key. Check the request log in Stripe"
+        ) from error
+
+
+def may_complete_later(error: stripe.StripeError) -> bool:
+    """Return True if Stripe failed while executing the request, which it may then reconcile at any time."""
+    is_final = error.http_status == _HTTP_SERVER_ERROR and not _has_flag(error.headers, "stripe-should-retry")
+    return is_final or _is_replayed_server_error(error)
 
 
 def is_replayed_response(response: stripe.StripeObject) -> bool:
     """Return True if Stripe replayed an earlier response, in which case the object may be stale."""
-    return _has_replayed_header(response.last_response.headers if response.last_response else None)
+    return _has_flag(response.last_response.headers if response.last_response else None, _REPLAYED_HEADER)
 
 
-def _has_replayed_header(headers: Mapping[str, str] | None) -> bool:
-    return {name.lower(): value for name, value in (headers or {}).items()}.get(
-        "idempotent-replayed"
-    ) == "true"
+def _is_replayed_server_error(error: stripe.StripeError) -> bool:
+    return (error.http_status or 0) >= _HTTP_SERVER_ERROR and _has_flag(error.headers, _REPLAYED_HEADER)
+
+
+def _has_flag(headers: Mapping[str, str] | None, flag: str) -> bool:
+    return {name.lower(): value for name, value in (headers or {}).items()}.get(flag) == "true"
 
 
 class _HttpxTransport(stripe.HTTPClient):

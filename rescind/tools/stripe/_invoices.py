@@ -1,4 +1,4 @@
-"""Stripe requests that create, finalize, find and refund invoices.
+"""Stripe requests that create, finalize and find invoices.
 
 Request bodies and idempotency key suffixes must stay stable: a retry after an upgrade has to send the same request.
 """
@@ -6,17 +6,21 @@ Request bodies and idempotency key suffixes must stay stable: a retry after an u
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Literal, cast
+from contextlib import suppress
+from typing import Literal, cast
 
 import stripe
 from pydantic import BaseModel, ConfigDict
 
+from rescind import remember
 from rescind.evidence import Conflict
-from rescind.tools.stripe._client import KEY_METADATA_FIELD, is_replayed_response, send_idempotently
-from rescind.tools.stripe._models import CreateInvoice
-
-if TYPE_CHECKING:
-    from stripe.params import CreditNoteCreateParams
+from rescind.tools.stripe._client import (
+    KEY_METADATA_FIELD,
+    is_replayed_response,
+    may_complete_later,
+    send_idempotently,
+)
+from rescind.tools.stripe._models import CreateInvoice, IndeterminateDraft
 
 InvoiceStatus = Literal["draft", "open", "paid", "uncollectible", "void"]
 
@@ -42,22 +46,29 @@ async def create_draft(client: stripe.StripeClient, request: CreateInvoice, key:
 
     Raises:
         Conflict: An earlier attempt created the draft, and it has since been deleted.
+        Unproven: Stripe failed an earlier attempt's request and may still create the draft.
     """
 
-    async def create(idempotency_key: str) -> InvoiceSnapshot:
-        created = await client.v1.invoices.create_async(
-            {
-                "customer": request.customer,
-                "currency": request.currency,
-                "collection_method": "send_invoice",
-                "days_until_due": request.days_until_due,
-                "auto_advance": False,
-                "pending_invoice_items_behavior": "exclude",
-                "description": request.description,
-                "metadata": {KEY_METADATA_FIELD: key, "order": request.order},
-            },
-            {"idempotency_key": idempotency_key},
-        )
+    async def create() -> InvoiceSnapshot:
+        try:
+            created = await client.v1.invoices.create_async(
+                {
+                    "customer": request.customer,
+                    "currency": request.currency,
+                    "collection_method": "send_invoice",
+                    "days_until_due": request.days_until_due,
+                    "auto_advance": False,
+                    "pending_invoice_items_behavior": "exclude",
+                    "description": request.description,
+                    "metadata": {KEY_METADATA_FIELD: key, "order": request.order},
+                },
+                {"idempotency_key": f"{key}-draft"},
+            )
+        except stripe.StripeError as error:
+            if may_complete_later(error):
+                with suppress(Exception):  # a ledger error would be taken to mean that nothing was sent
+                    await remember(IndeterminateDraft(key=key, rescind_indeterminate=True))
+            raise
         snapshot = (
             await fetch_invoice(client, created.id)
             if is_replayed_response(created)
@@ -72,7 +83,7 @@ async def create_draft(client: stripe.StripeClient, request: CreateInvoice, key:
     async def find_existing() -> InvoiceSnapshot | None:
         return next(iter(await list_invoices_by_key(client, request.customer, key)), None)
 
-    return await send_idempotently(create, f"{key}-draft", find_existing)
+    return await send_idempotently(create, find_existing, subject="create the invoice")
 
 
 async def fill_and_finalize_draft(
@@ -80,7 +91,7 @@ async def fill_and_finalize_draft(
 ) -> InvoiceSnapshot:
     """Add the line item and finalize the draft, skipping whatever an earlier attempt completed."""
 
-    async def add_item(idempotency_key: str) -> InvoiceSnapshot:
+    async def add_item() -> InvoiceSnapshot:
         await client.v1.invoice_items.create_async(
             {
                 "customer": request.customer,
@@ -90,12 +101,12 @@ async def fill_and_finalize_draft(
                 "description": request.description,
                 "metadata": {KEY_METADATA_FIELD: key},
             },
-            {"idempotency_key": idempotency_key},
+            {"idempotency_key": f"{key}-item"},
         )
         return snapshot
 
-    async def finalize(idempotency_key: str) -> InvoiceSnapshot:
-        options: stripe.RequestOptions = {"idempotency_key": idempotency_key}
+    async def finalize() -> InvoiceSnapshot:
+        options: stripe.RequestOptions = {"idempotency_key": f"{key}-final"}
         return to_invoice_snapshot(
             await client.v1.invoices.finalize_invoice_async(
                 snapshot.invoice, {"auto_advance": False}, options
@@ -108,12 +119,16 @@ async def fill_and_finalize_draft(
 
     if not snapshot.lines:
         await send_idempotently(
-            add_item, f"{key}-item", lambda: fetch_if(lambda invoice: bool(invoice.lines))
+            add_item,
+            lambda: fetch_if(lambda invoice: bool(invoice.lines)),
+            subject=f"add the item to the draft {snapshot.invoice}",
         )
     if snapshot.status != "draft":
         return snapshot
     return await send_idempotently(
-        finalize, f"{key}-final", lambda: fetch_if(lambda invoice: invoice.status != "draft")
+        finalize,
+        lambda: fetch_if(lambda invoice: invoice.status != "draft"),
+        subject=f"finalize the draft {snapshot.invoice}",
     )
 
 
@@ -141,21 +156,9 @@ async def list_invoices_by_key(client: stripe.StripeClient, customer: str, key: 
     invoices = [
         to_invoice_snapshot(invoice)
         async for invoice in page.auto_paging_iter()
-        if _get_key_from_metadata(invoice.metadata) == key
+        if get_key_from_metadata(invoice.metadata) == key
     ]
     return sorted(invoices, key=lambda invoice: invoice.status == "void")
-
-
-async def find_uncancelled_invoice(
-    client: stripe.StripeClient, invoices: list[InvoiceSnapshot], undo_key: str
-) -> InvoiceSnapshot | None:
-    """Return the newest invoice that is neither void nor refunded under `undo_key`."""
-    for invoice in invoices:
-        if invoice.status == "void":
-            continue
-        if invoice.status != "paid" or undo_key not in await list_credit_notes(client, invoice.invoice):
-            return invoice
-    return None
 
 
 def require_invoice_unchanged(snapshot: InvoiceSnapshot, request: CreateInvoice, key: str) -> None:
@@ -170,64 +173,13 @@ def require_invoice_unchanged(snapshot: InvoiceSnapshot, request: CreateInvoice,
         )
 
 
-async def list_credit_notes(client: stripe.StripeClient, invoice: str) -> dict[str | None, str]:
-    """Return the IDs of the invoice's credit notes, keyed by the call key in their metadata."""
-    notes = await client.v1.credit_notes.list_async({"invoice": invoice, "limit": 100})
-    return {_get_key_from_metadata(note.metadata): note.id for note in notes.data}
-
-
-async def refund_invoice(client: stripe.StripeClient, snapshot: InvoiceSnapshot, undo_key: str) -> str:
-    """Refund a paid invoice in full with a credit note and return the note's ID.
-
-    What Stripe took from the customer's balance goes back to the balance, because it has no payment to refund.
-
-    Raises:
-        Conflict: The invoice has another credit note, was partly refunded or was paid outside Stripe, or the endpoint
-            does not support credit notes.
-    """
-    credit = snapshot.paid_from_balance
-    params: CreditNoteCreateParams = {
-        "invoice": snapshot.invoice,
-        "amount": snapshot.total,
-        "metadata": {KEY_METADATA_FIELD: undo_key},
-    }
-    if credit:
-        params["credit_amount"] = credit
-    if credit < snapshot.total:
-        params["refund_amount"] = snapshot.total - credit
-
-    async def create_note(idempotency_key: str) -> str:
-        created = await client.v1.credit_notes.create_async(params, {"idempotency_key": idempotency_key})
-        return created.id
-
-    async def find_note() -> str | None:
-        return (await list_credit_notes(client, snapshot.invoice)).get(undo_key)
-
-    try:
-        notes = await list_credit_notes(client, snapshot.invoice)
-        if undo_key in notes:
-            return notes[undo_key]
-        if notes:
-            other = next(iter(notes.values()))
-            raise Conflict(
-                f"the invoice {snapshot.invoice} already has the credit note {other}, which this step did not create"
-            )
-        # Up to 0.3.0 the plain key was sent with a full refund, and Stripe rejects a key with other parameters.
-        return await send_idempotently(create_note, f"{undo_key}-credit" if credit else undo_key, find_note)
-    except stripe.InvalidRequestError as error:
-        raise Conflict(
-            f"the invoice {snapshot.invoice} was paid, and Stripe rejected the credit note: {error.user_message}. "
-            "Nothing was changed. Refund it manually"
-        ) from error
-
-
 def to_invoice_snapshot(invoice: stripe.Invoice) -> InvoiceSnapshot:
     """Convert a Stripe invoice to a snapshot."""
     return InvoiceSnapshot(
         invoice=str(invoice.id),
         number=getattr(invoice, "number", None),
         status=cast("InvoiceStatus", invoice.status),
-        key=_get_key_from_metadata(invoice.metadata),
+        key=get_key_from_metadata(invoice.metadata),
         total=invoice.total,
         amount_paid=invoice.amount_paid,
         paid_from_balance=_get_amount_paid_from_balance(invoice),
@@ -246,6 +198,6 @@ def _get_amount_paid_from_balance(invoice: stripe.Invoice) -> int:
     return 0 if ending is None else max(0, min(invoice.total, ending - invoice.starting_balance))
 
 
-def _get_key_from_metadata(metadata: object) -> str | None:
+def get_key_from_metadata(metadata: object) -> str | None:
     """Return the call key from Stripe metadata, which the client exposes as dynamic attributes."""
     return getattr(metadata, KEY_METADATA_FIELD, None)

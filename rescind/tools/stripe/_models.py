@@ -1,8 +1,8 @@
-"""The request model, shared by the tool and its helper modules."""
+"""The request and before-image models, shared by the tool and its helper modules."""
 
 from typing import Annotated
 
-from pydantic import Field
+from pydantic import BaseModel, ConfigDict, Field
 
 from rescind import Request
 from rescind.tools.money import Amount, Currency
@@ -26,3 +26,20 @@ class CreateInvoice(Request):
     currency: Currency
     description: Annotated[str, Field(min_length=1, max_length=500)]
     days_until_due: Annotated[int, Field(ge=1, le=365)] = 30
+
+
+class Begun(BaseModel):
+    """Marker recorded before the first request. Once it exists, an invoice with this key may exist too."""
+
+    model_config = ConfigDict(frozen=True)
+
+    key: str
+
+
+class IndeterminateDraft(Begun):
+    """The marker, with whether Stripe failed the request for the draft and may still complete it.
+
+    The ledger lets a later attempt add a member of this name to the first before-image.
+    """
+
+    rescind_indeterminate: bool = False

@@ -6,7 +6,6 @@ from datetime import timedelta
 from typing import Literal
 
 import stripe
-from pydantic import BaseModel, ConfigDict
 from temporalio import activity
 
 from rescind import (
@@ -31,12 +30,11 @@ from rescind.tools.stripe._invoices import (
     create_draft,
     fetch_invoice,
     fill_and_finalize_draft,
-    find_uncancelled_invoice,
     list_invoices_by_key,
-    refund_invoice,
     require_invoice_unchanged,
 )
-from rescind.tools.stripe._models import CreateInvoice
+from rescind.tools.stripe._models import Begun, CreateInvoice, IndeterminateDraft
+from rescind.tools.stripe._refunds import explain_unfinished_refund, find_own_note, refund_invoice
 
 
 class Invoice(Result):
@@ -45,14 +43,6 @@ class Invoice(Result):
     invoice: str
     number: str | None
     status: Literal["draft", "open", "paid", "uncollectible", "void"]
-
-
-class Begun(BaseModel):
-    """Marker recorded before the first request. Once it exists, an invoice with this key may exist too."""
-
-    model_config = ConfigDict(frozen=True)
-
-    key: str
 
 
 class InvoiceUnfinished(Exception):
@@ -70,7 +60,7 @@ async def create_invoice(call: Call[CreateInvoice]) -> Invoice:
         Conflict: An earlier attempt created the invoice, and it has since been voided or deleted.
         stripe.StripeError: The outcome is unknown, or the error is retryable.
         InvoiceUnfinished: The draft was created and a later request failed.
-        Unproven: The draft was created and a later request was permanently rejected.
+        Unproven: The draft was created and a later request was permanently rejected, or Stripe replays a server error.
     """
     request = call.request
     is_first = remembered(Begun) is None
@@ -98,9 +88,12 @@ async def create_invoice(call: Call[CreateInvoice]) -> Invoice:
 async def cancel_invoice(receipt: Receipt[CreateInvoice, Invoice]) -> Restoration:
     """Delete a draft, void an open invoice, or refund a paid invoice with a credit note.
 
+    A refund can stay pending, so the step is undone only once `find_invoice` confirms it.
+
     Raises:
         Conflict: The invoice was modified, partly paid or marked uncollectible, cannot be credited, or is not in this
             account.
+        Unproven: The refund has failed, or Stripe replays a server error.
     """
     call, invoice = receipt.call, receipt.result.invoice
     async with stripe_client() as client:
@@ -136,15 +129,23 @@ async def cancel_invoice(receipt: Receipt[CreateInvoice, Invoice]) -> Restoratio
 async def find_invoice(call: Call[CreateInvoice]) -> Applied[Invoice] | Absent | Unknown:
     """Find the call's invoice by listing the customer's invoices, which is read-after-write consistent.
 
-    An invoice that is void or was refunded by this call's undo counts as absent.
+    An invoice counts as absent once it is void, or the refund by this call's undo has succeeded.
     """
+    unfinished: Applied[Invoice] | None = None
     async with stripe_client() as client:
-        snapshot = await find_uncancelled_invoice(
-            client, await list_invoices_by_key(client, call.request.customer, call.key), call.undo_key
+        invoices = await list_invoices_by_key(client, call.request.customer, call.key)
+        for invoice in (invoice for invoice in invoices if invoice.status != "void"):
+            is_paid, result = invoice.status == "paid", _build_result(invoice)
+            note = await find_own_note(client, invoice.invoice, call.undo_key) if is_paid else None
+            if note is None:
+                return Applied(result=result, partial=invoice.status == "draft")
+            if why := await explain_unfinished_refund(client, note):
+                unfinished = Applied(result=result, partial=True, why=why)
+    if not invoices and (marker := remembered(IndeterminateDraft)) and marker.rescind_indeterminate:
+        return Unknown(
+            why="Stripe answered the request to create the invoice with a server error, and may still create a draft"
         )
-    return (
-        Applied(result=_build_result(snapshot), partial=snapshot.status == "draft") if snapshot else Absent()
-    )
+    return unfinished or Absent()
 
 
 CREATE_INVOICE: Tool[CreateInvoice, Invoice] = Tool(
@@ -158,6 +159,7 @@ CREATE_INVOICE: Tool[CreateInvoice, Invoice] = Tool(
     timeout=timedelta(seconds=15),
     undo_timeout=timedelta(seconds=15),
     max_provider_delay=timedelta(seconds=3),
+    verify_within=timedelta(minutes=1),
     classify_error=proves,
 )
 

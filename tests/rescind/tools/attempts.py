@@ -2,12 +2,16 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import Any, TypeVar
 
 from pydantic import JsonValue
 
+from rescind import Catalogue, Request, Tool
 from rescind._core.worker._attempt import AttemptContext, set_current_attempt
+from rescind.ledger import install
+from rescind.testing._harness import StepHarness, create_crashing_runtime
 
 InputT = TypeVar("InputT")
 ResultT = TypeVar("ResultT")
@@ -54,3 +58,14 @@ class AttemptRunner:
             return await activity(given)
 
         return await asyncio.create_task(attempt())
+
+
+@asynccontextmanager
+async def open_step(
+    tool: Tool[Any, Any], request: Request, stack: dict[str, str]
+) -> AsyncGenerator[StepHarness]:
+    """Yield a step that runs through the worker's wrappers and the stack's ledger."""
+    install(admin := stack["RESCIND_LEDGER_ADMIN_DSN"])
+    runtime = create_crashing_runtime(Catalogue([tool]), admin)
+    async with runtime.open_for_worker("tools"):
+        yield StepHarness(tool, runtime, request)

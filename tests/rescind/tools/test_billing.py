@@ -1,13 +1,18 @@
 """The invoice tool with Stripe's own client against the stand-in: one invoice for a call, undone by what it is."""
 
+import asyncio
+from contextlib import nullcontext
+from datetime import timedelta
 from typing import Any
 
 import psycopg
 import pytest
 import stripe
 from psycopg.conninfo import make_conninfo
+from temporalio.exceptions import ApplicationError
 
-from rescind import Absent, Applied, Call, Grade, Receipt
+from embedded.stripe._credit_notes import PENDING_REFUND_CARD
+from rescind import Absent, Applied, Call, Grade, Receipt, RecordState
 from rescind.evidence import Conflict, Refused, Unproven, classify_error
 from rescind.tools.stripe import (
     CREATE_INVOICE,
@@ -18,7 +23,7 @@ from rescind.tools.stripe import (
     create_invoice,
     find_invoice,
 )
-from tests.rescind.tools.attempts import AttemptRunner
+from tests.rescind.tools.attempts import AttemptRunner, open_step
 from tests.rescind.tools.fake_providers import FakeProviders, make_call, timeouts_for
 
 Made = Call[CreateInvoice]
@@ -124,7 +129,7 @@ REQUESTS = ("create_invoice", "create_item", "finalize_invoice")
 
 
 @pytest.mark.parametrize("operation", REQUESTS)
-@pytest.mark.parametrize("fault", ["error_before", "error_after", "forget"])
+@pytest.mark.parametrize("fault", ["error_after", "forget"])
 async def test_retry_after_stripe_error_creates_one_open_invoice(
     sandbox: FakeProviders, operation: str, fault: str
 ) -> None:
@@ -136,6 +141,28 @@ async def test_retry_after_stripe_error_creates_one_open_invoice(
     assert (await attempts.run_async(create_invoice, call)).status == "open"
     (invoice,) = await sandbox.invoices(call.request.customer)
     assert (invoice.status, invoice.total) == ("open", 4200)
+
+
+@pytest.mark.parametrize(
+    ("operation", "state"),
+    [
+        ("create_invoice", RecordState.IN_DOUBT),
+        ("create_item", RecordState.UNDONE),
+        ("finalize_invoice", RecordState.UNDONE),
+    ],
+)
+async def test_stored_server_error_gets_no_new_key(
+    sandbox: FakeProviders, operation: str, state: RecordState
+) -> None:
+    """Stripe may still complete the request. Only the deletion of its draft rules that out."""
+    call, earlier = await for_new_customer(sandbox), len(await sandbox.calls(f"stripe.{operation}"))
+    await sandbox.inject_fault(f"stripe.{operation}", "error_before")
+    async with open_step(CREATE_INVOICE, call.request, sandbox.environment) as step:
+        if (await step.run_and_settle()).state is RecordState.APPLIED:
+            await step.undo()
+        assert await step.get_state() is state
+    assert len({each["key"] for each in (await sandbox.calls(f"stripe.{operation}"))[earlier:]}) == 1
+    assert await statuses(sandbox, call) == []
 
 
 async def test_retry_after_idempotency_key_expiry_creates_no_second_invoice(sandbox: FakeProviders) -> None:
@@ -201,9 +228,11 @@ async def a_day_goes_by(sandbox: FakeProviders) -> None:
         )
 
 
-async def pay_by_card(sandbox: FakeProviders, customer: str, invoice: str) -> None:
+async def pay_by_card(
+    sandbox: FakeProviders, customer: str, invoice: str, number: str = "4242424242424242"
+) -> None:
     client = sandbox.stripe.v1
-    card = {"number": "4242424242424242", "exp_month": 12, "exp_year": 2040, "cvc": "123"}
+    card = {"number": number, "exp_month": 12, "exp_year": 2040, "cvc": "123"}
     method = await sandbox.call_stripe(client.payment_methods.create, {"type": "card", "card": card})
     await sandbox.call_stripe(client.payment_methods.attach, method.id, {"customer": customer})
     default = {"invoice_settings": {"default_payment_method": method.id}}
@@ -223,6 +252,40 @@ async def test_undo_of_paid_invoice_refunds_once_with_credit_note(sandbox: FakeP
     notes = await sandbox.call_stripe(sandbox.stripe.v1.credit_notes.list, {"invoice": made.invoice})
     assert [note.amount for note in notes.data] == [4200]
     assert await find_invoice(call) == Absent()
+
+
+async def test_undo_is_done_only_once_the_refund_has_succeeded(sandbox: FakeProviders) -> None:
+    call = await for_new_customer(sandbox)
+    tool = CREATE_INVOICE.model_copy(update={"verify_within": timedelta(0)})
+    async with open_step(tool, call.request, sandbox.environment) as step:
+        made = Invoice.model_validate((await step.run_with_retries()).result)
+        await pay_by_card(sandbox, call.request.customer, made.invoice, PENDING_REFUND_CARD)
+        with pytest.raises(ApplicationError):
+            await step.undo()
+        assert await step.get_state() is RecordState.STUCK
+    (note,) = (await sandbox.call_stripe(sandbox.stripe.v1.credit_notes.list, {"invoice": made.invoice})).data
+    for status in ("requires_action", "canceled", "failed", "succeeded"):
+        path = f"/v1/test_helpers/refunds/{note.refunds[0].refund}/settle"
+        await asyncio.to_thread(sandbox.stripe.raw_request, "post", path, status=status)
+        assert isinstance(await find_invoice(step.call), Absent if status == "succeeded" else Applied)
+        with pytest.raises(Unproven) if status in ("canceled", "failed") else nullcontext():
+            assert note.id in str((await cancel_invoice(receipt(step.call, made))).detail)
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+async def test_void_credit_note_is_neither_a_refund_nor_in_the_way(
+    sandbox: FakeProviders, is_own: bool
+) -> None:
+    call, notes = await for_new_customer(sandbox), sandbox.stripe.v1.credit_notes
+    made, metadata = await create_invoice(call), {"rescind_key": call.undo_key if is_own else "other"}
+    note = await sandbox.call_stripe(
+        notes.create, {"invoice": made.invoice, "amount": 1, "metadata": metadata}
+    )
+    await sandbox.call_stripe(notes.void_credit_note, note.id)
+    await pay_by_card(sandbox, call.request.customer, made.invoice)
+    with pytest.raises(Conflict) if is_own else nullcontext():
+        await cancel_invoice(receipt(call, made))
+    assert isinstance(await find_invoice(call), Applied if is_own else Absent)
 
 
 @pytest.mark.parametrize(

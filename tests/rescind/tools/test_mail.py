@@ -9,15 +9,15 @@ from pydantic import ValidationError
 from temporalio.testing import ActivityEnvironment
 
 from activities.settings import Settings
-from rescind import NEW, Catalogue, Grade, Receipt, RecordState, Repeat
+from rescind import NEW, Grade, Receipt, RecordState, Repeat
 from rescind._core.protocol._payloads import StepRef
 from rescind._core.worker._settle import create_generic_settle_activity
 from rescind.evidence import Refused, Unproven, classify_error
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import install
-from rescind.testing._harness import CrashPoint, StepHarness, create_crashing_runtime
+from rescind.testing._harness import CrashPoint
 from rescind.tools.smtp import SEND_EMAIL, Email, SendEmail, SentUnproven, correct_email, send_email
 from rescind.tools.smtp._client import build_message_id
+from tests.rescind.tools.attempts import open_step
 from tests.rescind.tools.fake_providers import (
     FakeProviders,
     make_call,
@@ -194,14 +194,12 @@ async def test_invalid_address_or_subject_is_rejected_and_nothing_sent(
 
 async def test_settle_after_worker_crash_marks_email_in_doubt_immediately(sandbox: FakeProviders) -> None:
     """The server may take ten minutes for its answer, which nobody hears: a person is asked at once, and not then."""
-    admin = sandbox.environment["RESCIND_LEDGER_ADMIN_DSN"]
-    install(admin)
-    toolbox = create_crashing_runtime(Catalogue([SEND_EMAIL]), admin)
-    async with toolbox.open_for_worker("mail"):
-        step = StepHarness(SEND_EMAIL, toolbox, SendEmail(to=new_address(), subject="x", text="x"))
+    async with open_step(
+        SEND_EMAIL, SendEmail(to=new_address(), subject="x", text="x"), sandbox.environment
+    ) as step:
         assert await step.run_with_crash(CrashPoint.AFTER_CALL, step.run_attempt)
         order = StepRef(**step.params.model_dump(exclude={"request", "approval", "asked"}))
-        answer = await ActivityEnvironment().run(create_generic_settle_activity(toolbox), order)
+        answer = await ActivityEnvironment().run(create_generic_settle_activity(step.runtime), order)
     assert answer.state is RecordState.IN_DOUBT
 
 
