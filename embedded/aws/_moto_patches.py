@@ -2,12 +2,14 @@
 
 import os
 import re
+import time
 from typing import Any
 from xml.etree import ElementTree
 
 from moto.core.models import DEFAULT_ACCOUNT_ID
 from moto.ec2.exceptions import EC2ClientError
 from moto.ec2.models import EC2Backend, ec2_backends
+from moto.ec2.models.instances import Instance
 from moto.ec2.responses.instances import InstanceResponse
 from moto.ec2.utils import filter_dict_attribute_mapping
 from moto.ecs.exceptions import EcsClientException, InvalidParameterException
@@ -18,6 +20,8 @@ from moto.s3.models import s3_backends
 from embedded.environment import REGION
 
 MOTO_DEFAULT_CLIENT_TOKEN = "ABCDE"  # noqa: S105 - moto's default client token, not a password
+_SHUTDOWN_SECONDS = 0.5
+_ENDED_STATES = ("shutting-down", "terminated")
 
 
 def tag_new_bucket(environ: dict[str, Any], body: bytes) -> None:
@@ -100,7 +104,7 @@ def patch_ec2() -> None:
         for reservation in self.reservations.values():
             first = reservation.instances[0] if reservation.instances else None
             if first and first.client_token == kwargs.get("client_token") != MOTO_DEFAULT_CLIENT_TOKEN:
-                if first.state == "terminated":
+                if first.state in _ENDED_STATES:
                     raise EC2ClientError(
                         "IdempotentInstanceTerminated", "The client token's instance is terminated."
                     )
@@ -114,10 +118,33 @@ def patch_ec2() -> None:
 
     def modify_instance_attribute(self: Any) -> Any:
         name = self._get_param("InstanceId")
-        if self.ec2_backend.get_instance(name).state == "terminated":
+        if self.ec2_backend.get_instance(name).state in _ENDED_STATES:
             raise EC2ClientError("IncorrectInstanceState", f"The instance '{name}' is terminated.")
         return update(self)
 
     # mypy rejects assignment to a method
     setattr(EC2Backend, "run_instances", run_instances)  # noqa: B010
     setattr(InstanceResponse, "modify_instance_attribute", modify_instance_attribute)  # noqa: B010
+
+
+class Shutdowns:
+    """Keeps a terminated instance in the state `shutting-down` for a moment, which moto skips."""
+
+    def __init__(self) -> None:
+        self._pending: list[tuple[float, Any]] = []
+        terminate: Any = Instance.terminate
+
+        def start_shutdown(instance: Any) -> Any:
+            previous, state = terminate(instance), instance.instance_state
+            if previous.name != "terminated":
+                state.name, state.code = "shutting-down", 32
+                self._pending.append((time.monotonic() + _SHUTDOWN_SECONDS, state))
+            return previous
+
+        setattr(Instance, "terminate", start_shutdown)  # noqa: B010  (mypy rejects assignment to a method)
+
+    def finish_due(self) -> None:
+        """End the shutdowns whose time has passed."""
+        while self._pending and self._pending[0][0] <= time.monotonic():
+            _, state = self._pending.pop(0)
+            state.name, state.code = "terminated", 48

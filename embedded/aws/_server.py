@@ -25,7 +25,7 @@ from werkzeug.serving import run_simple
 from werkzeug.test import run_wsgi_app
 from werkzeug.wsgi import get_input_stream
 
-from embedded.aws._moto_patches import patch_ec2, patch_ecs, patch_s3, tag_new_bucket
+from embedded.aws._moto_patches import Shutdowns, patch_ec2, patch_ecs, patch_s3, tag_new_bucket
 from embedded.aws._stale_reads import StaleReadCache
 
 Environ = dict[str, Any]
@@ -47,6 +47,7 @@ class Remembering:
         patch_ecs()
         patch_ec2()
         self.replay()
+        self.shutdowns = Shutdowns()  # after the replay, whose shutdowns have long ended
 
     def replay(self) -> None:
         """Replay the journal, truncating an incomplete last line."""
@@ -69,6 +70,7 @@ class Remembering:
         """Handle a request, persisting any write before responding."""
         body = get_input_stream(environ).read()
         with self.lock:
+            self.shutdowns.finish_due()
             seed = self.changes + 1
             content, status, headers = self.lag.get_response(environ, body) or self.answer(
                 environ, body, seed

@@ -256,6 +256,12 @@ def has_nothing_to_restart(
     return False
 
 
+def was_started_after(instance: Container, other: Container) -> bool:
+    """Return True if the container was started on request, and not by its restart policy, after `other` was created."""
+    started_at = datetime.fromisoformat(instance.attrs["State"]["StartedAt"])
+    return not instance.attrs["RestartCount"] and started_at > datetime.fromisoformat(other.attrs["Created"])
+
+
 def wait_until_healthy(instance: Container, *, within: float, stays_up: float) -> None:
     """Wait until the health check passes or, without one, the container has run for `stays_up` seconds.
 

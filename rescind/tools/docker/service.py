@@ -46,6 +46,7 @@ from rescind.tools.docker._engine import (
     require_deployment_unchanged,
     require_no_mounts,
     wait_until_healthy,
+    was_started_after,
 )
 
 RESTART: Any = {"Name": "unless-stopped"}  # the SDK stubs list only two of the four restart policies
@@ -250,13 +251,14 @@ def _roll_back_container(
     client: docker.DockerClient, call: Call[DeployContainer], previous: str | None
 ) -> bool:
     """Start the previous container and remove the call's container. Return True if a restart was needed."""
-    restarted = False
+    restarted, deployed = False, get_container(client, _build_container_name(call))
     if previous:
         previous_container = client.containers.get(previous)
         if restarted := previous_container.status != "running":
             previous_container.start()
+        # An earlier attempt may have started it without seeing it become healthy.
+        if restarted or (deployed and was_started_after(previous_container, deployed)):
             _wait_for_healthy_container(previous_container, call.request)
-    deployed = get_container(client, _build_container_name(call))
     if deployed is not None and get_label(deployed, KEY_LABEL) == call.key:
         deployed.remove(force=True, v=True)
     return restarted

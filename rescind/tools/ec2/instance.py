@@ -123,6 +123,8 @@ def launch_instance(call: Call[LaunchInstance]) -> Instance:
 def terminate_instance(receipt: Receipt[LaunchInstance, Instance]) -> Restoration:
     """Terminate the instance and delete the volumes created at launch.
 
+    EC2 only starts the shutdown, so the step is undone once `find_instance` confirms that it has ended.
+
     Raises:
         Conflict: The instance was stopped, resized, renamed or protected, belongs to another call, or would take
             another volume with it.
@@ -179,8 +181,13 @@ def find_instance(call: Call[LaunchInstance]) -> Applied[Instance] | Absent | Un
     """
     ec2 = ec2_client()
     instance = _find_instance_by_key(ec2, call)
-    if instance is None or _get_instance_state(instance) in _TERMINATED_STATES:
+    if instance is None or _get_instance_state(instance) == "terminated":
         return Absent()
+    if _get_instance_state(instance) == "shutting-down":
+        result = _build_result(instance)
+        return Applied(
+            result=result, partial=True, why=f"the instance {result.instance} is still shutting down"
+        )
     return Applied(result=_wait_until_running(ec2, instance))
 
 
@@ -205,6 +212,7 @@ LAUNCH_INSTANCE = Tool(
         maximum_attempts=11, initial_interval=timedelta(seconds=1), maximum_interval=timedelta(seconds=60)
     ),
     max_provider_delay=SHOWN_WITHIN,
+    verify_within=timedelta(minutes=10),  # as long as boto3's waiter `instance_terminated`
     classify_error=proves,
 )
 
@@ -248,8 +256,12 @@ def _wait_until_running(ec2: EC2Client, instance: InstanceTypeDef) -> Instance:
             f"the instance {instance_id} was launched but has terminated: {reason}. Nothing is running, and EC2 will "
             "not launch another instance for this step. Fix the cause and run a new step"
         )
+    return _build_result(instance)
+
+
+def _build_result(instance: InstanceTypeDef) -> Instance:
     return Instance(
-        instance=instance_id,
+        instance=instance.get("InstanceId", ""),
         address=instance.get("PrivateIpAddress"),
         launched_at=instance.get("LaunchTime"),
         disks=sorted(_get_attached_volumes(instance).values()),

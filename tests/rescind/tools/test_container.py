@@ -15,7 +15,7 @@ from docker.models.containers import Container
 from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
 from rescind.evidence import Conflict, NothingHappened, Refused
 from rescind.evidence.docker import proves
-from rescind.tools._deployment import DeploymentBeforeImage
+from rescind.tools._deployment import DeploymentBeforeImage, Unhealthy
 from rescind.tools.docker import (
     DeployContainer,
     DeployedContainer,
@@ -86,6 +86,18 @@ async def test_undo_of_second_revision_restarts_first_container(client: docker.D
     assert snapshot(client) == before
     await attempts.run(restore_container, receipt(call, result))
     assert snapshot(client) == before
+
+
+async def test_undo_retry_keeps_the_new_container_until_the_previous_is_healthy(
+    client: docker.DockerClient,
+) -> None:
+    first = await AttemptRunner().run(deploy_container, wanted())
+    result = await AttemptRunner().run(deploy_container, wanted("2", "rsc-2"))
+    client.containers.get(first.id).start()  # as an attempt that ended while it waited
+    never_healthy = wanted("2", "rsc-2", healthy_within=0.1, stays_up=10.0)
+    with pytest.raises(Unhealthy):
+        await AttemptRunner().run(restore_container, receipt(never_healthy, result))
+    assert client.containers.get(result.id).status == "running"
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,8 @@ from rescind.tools.ec2 import (
     launch_instance,
     terminate_instance,
 )
-from tests.rescind.tools.attempts import AttemptRunner
+from tests.rescind.sagas import eventually
+from tests.rescind.tools.attempts import AttemptRunner, open_step
 from tests.rescind.tools.aws_stubs import stub_aws_response
 from tests.rescind.tools.fake_providers import make_call
 from tests.support.faults import Fault
@@ -98,10 +99,20 @@ async def test_launch_look_up_terminate(ec2: "EC2Client", call: Call[LaunchInsta
     assert await run(find_instance, call) == Applied(result=made)
     grades = [await undone(receipt(call, made)) for _ in range(2)]
     assert grades == [Grade.EQUIVALENT, Grade.NOTHING]
+    await eventually(lambda: named(ec2, call) == {made.instance: "terminated"})
     assert await run(find_instance, call) == Absent()
     with pytest.raises(Exception, match="has terminated"):
         await run(launch_instance, call)
     assert named(ec2, call) == {made.instance: "terminated"}
+
+
+async def test_undo_ends_only_after_the_shutdown(
+    ec2: "EC2Client", call: Call[LaunchInstance], stack_environment: dict[str, str]
+) -> None:
+    async with open_step(LAUNCH_INSTANCE, call.request, stack_environment) as step:
+        await step.run_with_retries()
+        assert (await step.undo()).grade is Grade.EQUIVALENT
+        assert list(named(ec2, call).values()) == ["terminated"]
 
 
 @pytest.mark.parametrize("change", ["stopped", "renamed", "protected"])

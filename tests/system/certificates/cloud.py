@@ -304,7 +304,7 @@ class Machines:
         for each in (
             one for reservation in found["Reservations"] for one in reservation.get("Instances", [])
         ):
-            if each.get("State", {}).get("Name") == "terminated":
+            if each.get("State", {}).get("Name") in ("shutting-down", "terminated"):
                 continue
             name, disks = each.get("InstanceId", ""), each.get("BlockDeviceMappings", [])
             self.ec2.modify_instance_attribute(
@@ -324,6 +324,8 @@ class Machines:
         """Whoever ends a machine by hand sees to its disks too."""
         disks = [name for name, each in (await self.snapshot()).items() if each[0] == "disk"]
         await asyncio.to_thread(self.ec2.terminate_instances, InstanceIds=await self._living())
+        while await self._living():  # noqa: ASYNC110  (polls EC2)
+            await asyncio.sleep(0.5)
         for disk in disks:
             await asyncio.to_thread(self.ec2.delete_volume, VolumeId=disk)
         await asyncio.sleep(get_consistency_delay("ec2"))
