@@ -7,6 +7,7 @@ from typing import LiteralString
 from psycopg import sql
 from pydantic import BaseModel, ConfigDict
 
+from rescind.tools.postgres._blocked_objects import read_unblocked
 from rescind.tools.postgres._transaction import Cursor, fetch_one
 
 _TABLE_DEFINITIONS_QUERY: LiteralString = """
@@ -26,6 +27,12 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f') AND n.nspname NOT LIKE 'pg\\_%%'
   AND n.nspname NOT IN ('information_schema', 'rescind_marks') AND (%(oid)s::bigint IS NULL OR c.oid = %(oid)s)
 """
+
+# The planner inlines the subquery, so a blocked table's digest is never computed.
+_UNBLOCKED_DEFINITIONS_QUERY: LiteralString = f"""
+SELECT oid, schema, name, is_view, CASE WHEN oid = ANY (%(blocked)s::bigint[]) THEN '' ELSE digest END
+FROM ({_TABLE_DEFINITIONS_QUERY}) AS tables (oid, schema, name, is_view, digest)
+"""  # noqa: S608  (a constant)
 
 _COLUMN_DIGEST_QUERY: LiteralString = """
 SELECT a.attnum::int, md5(concat_ws(E'\\n', a.attname, format_type(a.atttypid, a.atttypmod), a.attnotnull,
@@ -105,13 +112,20 @@ async def use_qualified_names(cursor: Cursor, like: str = _QUALIFIED_DIGEST_PREF
 async def read_table_definitions(
     cursor: Cursor, oid: int | None = None, like: str = _QUALIFIED_DIGEST_PREFIX
 ) -> dict[int, TableDefinition]:
-    """Return all tables and views by OID, or only `oid`. Digests use the same format as the digest `like`."""
+    """Return all tables and views by OID, or only `oid`. Digests use the same format as the digest `like`.
+
+    Only the read of a single table waits for other sessions' locks. Otherwise a locked table's digest has no hash.
+    """
     async with use_qualified_names(cursor, like) as prefix:
-        await cursor.execute(_TABLE_DEFINITIONS_QUERY, {"oid": oid})
-        return {
-            oid: TableDefinition(schema_name=schema, table=table, digest=prefix + digest, is_view=is_view)
-            for oid, schema, table, is_view, digest in await cursor.fetchall()
-        }
+        if oid is None:
+            rows = await read_unblocked(cursor, _UNBLOCKED_DEFINITIONS_QUERY, oid=None)
+        else:
+            await cursor.execute(_TABLE_DEFINITIONS_QUERY, {"oid": oid})
+            rows = await cursor.fetchall()
+    return {
+        oid: TableDefinition(schema_name=schema, table=table, digest=prefix + digest, is_view=is_view)
+        for oid, schema, table, is_view, digest in rows
+    }
 
 
 async def hash_table_rows(cursor: Cursor, table: TableDefinition, *, whole_row: bool = True) -> str:

@@ -1,12 +1,17 @@
 """Reads schema objects by name and definition, so that a dropped and recreated object compares as equal.
 
 Markers store the names and hashes. A change to either turns the undo of every existing marker into a conflict.
+
+An object that another session's lock keeps from being printed has no usable hash. Its catalog row and the names that it
+refers to need no lock, and they show whether a script has changed it.
 """
 
 from collections.abc import Collection
 from typing import LiteralString, NamedTuple, TypeAlias
 
 from rescind._core.contract._models import FrozenModel
+from rescind.evidence import NothingHappened
+from rescind.tools.postgres._blocked_objects import read_unblocked
 from rescind.tools.postgres._transaction import Cursor
 
 # PostgreSQL prints `IN` on a varchar column differently once it has rebuilt the expression, so those casts are removed.
@@ -14,18 +19,21 @@ _OBJECTS_QUERY: LiteralString = r"""
 WITH spaces AS (
   SELECT xmin, * FROM pg_namespace WHERE nspname !~ '^pg_' AND nspname NOT IN ('information_schema', 'rescind_marks')
 ), members AS (SELECT classid, objid FROM pg_depend WHERE deptype = 'e'
+), blocked AS (SELECT unnest(%(blocked)s::oid[])
 ), relations AS (
-  SELECT xmin, tableoid, * FROM pg_class
+  SELECT xmin, tableoid, oid NOT IN (TABLE blocked) AS is_free, * FROM pg_class
   WHERE relnamespace IN (SELECT oid FROM spaces) AND relkind IN ('r', 'p', 'v', 'm', 'f', 'S')
     AND (tableoid, oid) NOT IN (TABLE members)
 ), objects (class, id, part, parent, version, acl, definition) AS (
   SELECT tableoid, oid, 0, oid, xmin,
     coalesce(relacl, acldefault(CASE relkind WHEN 'S' THEN 's' ELSE 'r' END::"char", relowner)),
     ROW(relkind, relowner::regrole, ARRAY(SELECT unnest(reloptions) ORDER BY 1), relrowsecurity, relforcerowsecurity,
-      relreplident, relpersistence, relispopulated, reloftype::regtype, pg_get_expr(relpartbound, oid),
+      relreplident, relpersistence, relispopulated, reloftype::regtype,
+      CASE WHEN is_free THEN pg_get_expr(relpartbound, oid) END,
       (SELECT spcname FROM pg_tablespace WHERE oid = reltablespace), (SELECT amname FROM pg_am WHERE oid = relam),
       ARRAY(SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = c.oid ORDER BY inhseqno),
-      CASE WHEN relkind IN ('v', 'm') THEN pg_get_viewdef(oid) WHEN relkind = 'p' THEN pg_get_partkeydef(oid) END,
+      CASE WHEN NOT is_free THEN NULL WHEN relkind IN ('v', 'm') THEN pg_get_viewdef(oid)
+        WHEN relkind = 'p' THEN pg_get_partkeydef(oid) END,
       (SELECT ROW(seqtypid::regtype, seqstart, seqincrement, seqmax, seqmin, seqcache, seqcycle,
          ARRAY(SELECT (pg_identify_object(refclassid, refobjid, refobjsubid)).identity FROM pg_depend
                WHERE (classid, objid) = (c.tableoid, c.oid) AND refobjsubid > 0))
@@ -35,30 +43,38 @@ WITH spaces AS (
   SELECT c.tableoid, c.oid, attnum, c.oid, a.xmin, attacl,
     ROW(format_type(atttypid, atttypmod), attnotnull, attidentity, attgenerated, attcollation::regcollation,
       attstorage, attcompression, nullif(attstattarget, -1), attoptions, attfdwoptions,
-      pg_get_expr(adbin, adrelid))::text
+      CASE WHEN is_free THEN pg_get_expr(adbin, adrelid) END)::text
   FROM relations c JOIN pg_attribute a ON attrelid = c.oid LEFT JOIN pg_attrdef ON (adrelid, adnum) = (c.oid, attnum)
   WHERE attnum > 0 AND NOT attisdropped AND (relkind IN ('r', 'p', 'f') OR atthasdef OR attacl IS NOT NULL
     OR (c.tableoid, c.oid, attnum) IN (SELECT classoid, objoid, objsubid FROM pg_description WHERE objsubid > 0))
   UNION ALL  -- PostgreSQL 18 also lists NOT NULL here, under generated names
-  SELECT tableoid, oid, 0, conrelid, xmin, NULL, pg_get_constraintdef(oid)
+  SELECT tableoid, oid, 0, conrelid, xmin, NULL,
+    CASE WHEN conrelid NOT IN (TABLE blocked) THEN pg_get_constraintdef(oid) END
   FROM pg_constraint
   WHERE conrelid IN (SELECT oid FROM relations) AND (contype <> 'n' OR NOT convalidated) AND conparentid = 0
   UNION ALL
   SELECT c.tableoid, c.oid, 0, indrelid, c.xmin, NULL,
-    ROW(pg_get_indexdef(c.oid), indisclustered, indisreplident, indisvalid)::text
+    CASE WHEN indrelid NOT IN (TABLE blocked)
+      THEN ROW(pg_get_indexdef(c.oid), indisclustered, indisreplident, indisvalid)::text END
   FROM pg_index JOIN pg_class c ON c.oid = indexrelid WHERE indrelid IN (SELECT oid FROM relations)
   UNION ALL
-  SELECT tableoid, oid, 0, tgrelid, xmin, NULL, ROW(pg_get_triggerdef(oid), tgenabled)::text
+  SELECT tableoid, oid, 0, tgrelid, xmin, NULL,
+    CASE WHEN tgrelid NOT IN (TABLE blocked) THEN ROW(pg_get_triggerdef(oid), tgenabled)::text END
   FROM pg_trigger WHERE tgrelid IN (SELECT oid FROM relations) AND (NOT tgisinternal OR tgenabled <> 'O')
   UNION ALL
-  SELECT tableoid, oid, 0, ev_class, xmin, NULL, ROW(pg_get_ruledef(oid), ev_enabled)::text
+  SELECT tableoid, oid, 0, ev_class, xmin, NULL,
+    CASE WHEN oid NOT IN (TABLE blocked) AND ev_class NOT IN (TABLE blocked)
+      THEN ROW(pg_get_ruledef(oid), ev_enabled)::text END
   FROM pg_rewrite WHERE ev_class IN (SELECT oid FROM relations) AND rulename <> '_RETURN'
   UNION ALL
-  SELECT tableoid, oid, 0, polrelid, xmin, NULL, ROW(polcmd, polpermissive, polroles::regrole[],
-    pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid))::text
+  SELECT tableoid, oid, 0, polrelid, xmin, NULL,
+    CASE WHEN oid NOT IN (TABLE blocked) AND polrelid NOT IN (TABLE blocked)
+      THEN ROW(polcmd, polpermissive, polroles::regrole[],
+        pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid))::text END
   FROM pg_policy
   UNION ALL
-  SELECT tableoid, oid, 0, oid, xmin, NULL, ROW(pg_get_statisticsobjdef(oid), nullif(stxstattarget, -1))::text
+  SELECT tableoid, oid, 0, oid, xmin, NULL,
+    CASE WHEN oid NOT IN (TABLE blocked) THEN ROW(pg_get_statisticsobjdef(oid), nullif(stxstattarget, -1))::text END
   FROM pg_statistic_ext
   UNION ALL
   SELECT tableoid, oid, 0, oid, xmin, coalesce(typacl, acldefault('T', typowner)),
@@ -74,7 +90,7 @@ WITH spaces AS (
     AND (typtype IN ('e', 'd', 'r', 'p') OR typrelid IN (SELECT oid FROM pg_class WHERE relkind = 'c'))
   UNION ALL
   SELECT tableoid, oid, 0, oid, xmin, coalesce(proacl, acldefault('f', proowner)), ROW(proowner::regrole,
-    CASE WHEN prokind <> 'a' THEN pg_get_functiondef(oid) END,
+    CASE WHEN prokind <> 'a' AND oid NOT IN (TABLE blocked) THEN pg_get_functiondef(oid) END,
     (SELECT ROW(aggtransfn, aggfinalfn, aggcombinefn, agginitval) FROM pg_aggregate WHERE aggfnoid = p.oid))::text
   FROM pg_proc p WHERE pronamespace IN (SELECT oid FROM spaces) AND (tableoid, oid) NOT IN (TABLE members)
   UNION ALL
@@ -101,13 +117,29 @@ SELECT 'the ' || named.type || ' ' || named.identity,
   md5(ROW(normalized, ARRAY(SELECT unnest(acl)::text COLLATE "C" ORDER BY 1), description)::text),
   CASE WHEN acl::text ~ 'm[*]?/' THEN md5(ROW(normalized,
     ARRAY(SELECT regexp_replace(unnest(acl)::text, 'm[*]?/', '/') COLLATE "C" ORDER BY 1), description)::text) END,
-  id::bigint, parent::bigint, version::text::bigint
+  id::bigint, parent::bigint, version::text::bigint,
+  id NOT IN (TABLE blocked) AND parent NOT IN (TABLE blocked), md5(ROW(version, acl, description)::text), part
 FROM objects LEFT JOIN pg_description ON (classoid, objoid, objsubid) = (class, id, part),
   pg_identify_object(class, id, part) AS named,
   LATERAL (SELECT CASE WHEN strpos(definition, 'ARRAY[') = 0 THEN definition ELSE regexp_replace(regexp_replace(
     definition, $$\(('(?:[^']|'')*'::character varying)\)::text$$, '\1', 'g'),
     $$\((ARRAY\[[^]]*::character varying\])\)::text\[\]$$, '\1', 'g') END) AS printed (normalized)
 WHERE named.identity IS NOT NULL
+"""
+
+# A default counts for its column, and a view's query for the view. Joining this to the objects can take quadratic time.
+_REFERENCED_NAMES_QUERY: LiteralString = """
+SELECT coalesce(
+    CASE classid WHEN 'pg_attrdef'::regclass THEN
+      (SELECT ARRAY[adrelid::bigint, adnum] FROM pg_attrdef WHERE oid = objid)
+    WHEN 'pg_rewrite'::regclass THEN
+      (SELECT ARRAY[ev_class::bigint, 0] FROM pg_rewrite WHERE oid = objid AND rulename = '_RETURN') END,
+    ARRAY[objid::bigint, objsubid]),
+  sum(hashtextextended(ROW(pg_identify_object(refclassid, refobjid, refobjsubid),
+    CASE WHEN refclassid = 'pg_type'::regclass AND classid <> 'pg_class'::regclass THEN ARRAY(
+      SELECT enumlabel FROM pg_type t JOIN pg_enum ON enumtypid IN (t.oid, typelem, typbasetype)
+      WHERE t.oid = refobjid ORDER BY enumsortorder) END)::text, 0))
+FROM pg_depend WHERE objid >= 16384 AND deptype <> 'e' AND classid <> 'pg_type'::regclass GROUP BY 1
 """
 
 # A visible row of a transaction in progress is our own. Subtransactions have higher IDs than their parent.
@@ -141,12 +173,16 @@ class SchemaObject(NamedTuple):
     Attributes:
         parent: The OID of the table that the object belongs to, or its own.
         version: The `xmin` of its catalog row.
+        is_printed: False if another session's lock kept the definition from being read, so that `digest` is useless.
+        fingerprint: A hash of the row's version and of the names that the definition refers to.
     """
 
     digest: str
     oid: int
     parent: int
     version: int
+    is_printed: bool
+    fingerprint: str
 
 
 class Writes(NamedTuple):
@@ -171,11 +207,16 @@ async def read_schema(cursor: Cursor, recorded: Collection[str]) -> Schema:
     PostgreSQL 17 added the privilege MAINTAIN, which owners have. An object gets the hash that it had without that
     privilege if only that one is among the `recorded` hashes, as it is after an upgrade.
     """
-    await cursor.execute(_OBJECTS_QUERY)
-    return {
-        name: SchemaObject(old if old in recorded and digest not in recorded else digest, *fields)
-        for name, digest, old, *fields in await cursor.fetchall()
-    }
+    names = {tuple(key): hashed for key, hashed in await read_unblocked(cursor, _REFERENCED_NAMES_QUERY)}
+    schema: Schema = {}
+    for name, digest, old, oid, parent, version, is_printed, row, part in await read_unblocked(
+        cursor, _OBJECTS_QUERY
+    ):
+        selected = old if old in recorded and digest not in recorded else digest
+        schema[name] = SchemaObject(
+            selected, oid, parent, version, is_printed, f"{row} {names.get((oid, part))}"
+        )
+    return schema
 
 
 async def read_catalog_writes(cursor: Cursor) -> dict[str, Writes]:
@@ -185,14 +226,34 @@ async def read_catalog_writes(cursor: Cursor) -> dict[str, Writes]:
 
 
 def get_digest(schema: Schema, name: str) -> str | None:
-    """Return an object's definition hash, or None if it does not exist."""
+    """Return an object's definition hash, or None if it does not exist.
+
+    Raises:
+        NothingHappened: Another session's lock kept the definition from being read.
+    """
+    if name in schema and not schema[name].is_printed:
+        raise NothingHappened(
+            f"the migration affects {name}, whose definition cannot be read while another session has an exclusive "
+            "lock on a table that it uses. Nothing was changed; the next attempt checks again"
+        )
     return schema[name].digest if name in schema else None
+
+
+def _may_differ(old: SchemaObject | None, new: SchemaObject | None, locked: set[int]) -> bool:
+    if old is None or new is None:
+        return True
+    if old.is_printed and new.is_printed:
+        return old.digest != new.digest
+    # The other session's lock ended in time for the script to alter the table, which need not show in the fingerprint.
+    return old.fingerprint != new.fingerprint or (new.is_printed and new.parent in locked)
 
 
 async def find_own_changes(cursor: Cursor, before: Schema, after: Schema, locked: set[int]) -> SchemaChanges:
     """Return the differences, without those that other sessions committed. `locked` holds our DDL locks' OIDs."""
     changed = {
-        name for name in before.keys() | after.keys() if get_digest(before, name) != get_digest(after, name)
+        name
+        for name in before.keys() | after.keys()
+        if _may_differ(before.get(name), after.get(name), locked)
     }
     known = {(entry.oid, entry.version) for entry in before.values()}
     written = [entry for entry in after.values() if (entry.oid, entry.version) not in known]

@@ -3,6 +3,7 @@
 import re
 from typing import Literal, TypeAlias
 
+from rescind.tools.postgres._net_effect import find_self_removal
 from rescind.tools.postgres._statement_parser import ScriptError, Statement, Token, split_statements, tokenize
 
 Direction: TypeAlias = Literal["up", "down"]
@@ -52,6 +53,7 @@ _REJECTED_STATEMENTS = {
         r"COPY\b"
     ): "exchanges data with a client, a file or a program, which a migration cannot repeat",
 }
+_REVERSAL_PATTERN = re.compile(r"(DROP|ALTER|DELETE|UPDATE|TRUNCATE|REVOKE|GRANT|COMMENT|CREATE OR REPLACE) ")
 _SET_TIMEOUT_PATTERN = re.compile(
     r"(RE)?SET (LOCAL |SESSION )?(STATEMENT|LOCK|TRANSACTION|IDLE_IN_TRANSACTION_SESSION)_TIMEOUT\b"
 )
@@ -60,9 +62,33 @@ _SET_TIMEOUT_PATTERN = re.compile(
 
 def parse_up(up: str) -> Script:
     """Return the statements that apply a migration. Raise `ScriptError` if the text is invalid or ambiguous."""
+    script = parse_recorded_up(up)
+    if statement := find_self_removal(script):
+        raise build_self_removal_error(statement)
+    return script
+
+
+def parse_recorded_up(up: str) -> Script:
+    """Like `parse_up`, but accept a script that undoes itself, which releases up to 0.4.0 have run."""
     if not (script := _parse_sections(up, "up")["up"]):
         raise ScriptError(1, "there is no statement to apply. Add one, or remove the step")
     return script
+
+
+def find_appended_down(up: Script, down: Script) -> Statement | None:
+    """Return the statement at which `up` continues with all of `down`, if `down` removes or changes anything."""
+    if not (0 < len(down) < len(up) and any(_REVERSAL_PATTERN.match(statement.shape) for statement in down)):
+        return None
+    return up[-len(down)] if _normalize_script(up[-len(down) :]) == _normalize_script(down) else None
+
+
+def build_self_removal_error(statement: Statement) -> ScriptError:
+    """Return the error for an `up` that reverses its own work from this statement on."""
+    return ScriptError(
+        statement.line,
+        "from here on, the statements only remove what the earlier ones created, so the migration would not be "
+        "applied. If they are its down section, move them to `down`",
+    )
 
 
 def parse_down(up: str, down: str) -> Script:

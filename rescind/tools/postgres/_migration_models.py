@@ -3,13 +3,19 @@
 from typing import Annotated, Literal
 
 from pydantic import Field, ValidationInfo, field_validator
+from temporalio import workflow
 
 from rescind import Request, Result, WhenNew
 from rescind._core.contract._models import NEW, FrozenModel
 from rescind.tools.postgres._footprint import Footprints, RowClaims
 from rescind.tools.postgres._introspection import TableDefinition
 from rescind.tools.postgres._logical_schema import SchemaChange
-from rescind.tools.postgres._migration_file import parse_down, parse_up
+from rescind.tools.postgres._migration_file import parse_down, parse_recorded_up, parse_up
+
+
+def _validate_new_up(up: str) -> None:
+    """A workflow may be replaying a request that an earlier release accepted, so there the activity rejects it."""
+    (parse_recorded_up if workflow.in_workflow() else parse_up)(up)
 
 
 class Migrate(Request):
@@ -27,7 +33,7 @@ class Migrate(Request):
 
     database: str
     name: str = Field(min_length=1)
-    up: Annotated[str, Field(min_length=1), WhenNew(parse_up)]
+    up: Annotated[str, Field(min_length=1), WhenNew(_validate_new_up)]
     down: str = Field(default="", validate_default=True)
     restores: Literal["exact", "equivalent", "residue"] = "equivalent"
     # Hashed with the request: do not reword.

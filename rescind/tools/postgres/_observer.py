@@ -6,12 +6,11 @@ do. If a script writes to a table that was not read first, the work is rolled ba
 
 import hashlib
 from collections.abc import Awaitable, Callable, Collection
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import TypeVar
 
 import psycopg
-from psycopg import errors, sql
+from psycopg import sql
 
 from rescind.evidence import Refused
 from rescind.tools.postgres._logical_schema import (
@@ -170,7 +169,7 @@ class Observer:
             relations = await read_relations(cursor)
             if previous and (missed := self._find_missed_targets(relations, locks)):
                 raise _TargetsMissed(missed)
-            schema = await _read_schema_with_retry(cursor, self.scope.digests)
+            schema = await read_schema(cursor, self.scope.digests)
             altered = {oid for oid, modes in locks.items() if modes != {"RowExclusiveLock"}}
             changes = await find_own_changes(cursor, previous.schema, schema, altered) if previous else {}
             observed = self._select_observed(relations, locks)
@@ -268,15 +267,6 @@ def _find_ancestors(oids: set[int], relations: Relations) -> set[int]:
     """Return the partitioned tables above these, whose locks would block writes to them."""
     parents = {parent for oid in oids if (parent := relations[oid].parent) and relations[parent].kind == "p"}
     return parents and parents | _find_ancestors(parents, relations)
-
-
-async def _read_schema_with_retry(cursor: Cursor, recorded: Collection[str]) -> Schema:
-    """Read the schema. Printing a definition fails if another session drops its object at that moment."""
-    for _ in range(3):
-        with suppress(errors.InternalError_, errors.UndefinedTable):
-            async with cursor.connection.transaction():
-                return await read_schema(cursor, recorded)
-    return await read_schema(cursor, recorded)
 
 
 async def _read_sequences(cursor: Cursor, relations: list[Relation]) -> dict[str, int]:

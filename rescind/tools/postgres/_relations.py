@@ -46,9 +46,12 @@ JOIN pg_class c ON relname = name JOIN pg_namespace n ON n.oid = relnamespace
 WHERE coalesce(nspname = space, pg_table_is_visible(c.oid)) GROUP BY 1
 """
 
+# Printing a parsed body locks the tables that it uses, so only one that calls such a function is printed.
 _SETVAL_FUNCTIONS_QUERY: LiteralString = """
 SELECT coalesce(lower(string_agg(source, ' ')), '')
-FROM pg_proc, coalesce(nullif(prosrc, ''), pg_get_function_sqlbody(oid)) AS source
+FROM pg_proc, coalesce(nullif(prosrc, ''), CASE WHEN prosqlbody::text ~ (
+  SELECT ':funcid (' || string_agg(oid::text, '|') || ') ' FROM pg_proc WHERE proname ~* 'setval'
+) THEN pg_get_function_sqlbody(oid) END) AS source
 WHERE oid >= 16384 AND source ~* 'setval' AND (prorettype = 'trigger'::regtype OR strpos(%s, lower(proname)) > 0)
 """
 
@@ -121,7 +124,7 @@ async def guess_targets(cursor: Cursor, script: Script, relations: Relations) ->
     if any(re.search(r"\b(add|drop)\s+attribute\b", statement.text, re.IGNORECASE) for statement in script):
         # This changes the values in columns of that composite type, without a lock on their tables.
         return {
-            oid: False for oid, relation in relations.items() if "{" in "".join(relation.layout)
+            oid: False for oid, relation in relations.items() if re.search(r"\{\d", "".join(relation.layout))
         } | targets
     return targets
 

@@ -3,6 +3,7 @@
 Display names such as "the table public.orders" are stored as keys in results and matched by prefix. Do not reword them.
 """
 
+from collections.abc import Collection
 from typing import LiteralString
 
 from rescind.tools.postgres._introspection import use_qualified_names
@@ -67,8 +68,9 @@ SELECT name, oid, md5(definition) FROM (
 """
 
 
-async def read_old_digests(cursor: Cursor) -> dict[str, str]:
-    """Return the definition hashes of all schema objects, by display name."""
+async def read_old_digests(cursor: Cursor, names: Collection[str]) -> dict[str, str]:
+    """Return the definition hashes of the objects with these display names. No other table is locked."""
     async with use_qualified_names(cursor):
-        await cursor.execute(_SCHEMA_OBJECTS_QUERY)
+        query = f"SELECT * FROM ({_SCHEMA_OBJECTS_QUERY}) AS objects WHERE name = ANY (%s)"  # noqa: S608  (a constant)
+        await cursor.execute(query, (list(names),))
         return {name: digest for name, _, digest in await cursor.fetchall()}

@@ -100,6 +100,10 @@ SELECT set_config(name, value, true) FROM (VALUES
 WHERE name IN (SELECT name FROM pg_settings)
 """
 
+# Otherwise COMMIT returns before the change is on disk, and a crash could bring back what was reported as undone.
+_REQUIRE_FLUSH_QUERY: LiteralString = """
+SELECT set_config('synchronous_commit', 'local', true) WHERE current_setting('synchronous_commit') = 'off'
+"""
 
 # The shared lock prevents the marker table from being dropped during the transaction.
 _ACQUIRE_LOCKS_QUERY: LiteralString = """
@@ -230,6 +234,7 @@ async def _open_locked_transaction(database: str, key: str) -> AsyncGenerator[Cu
         try:
             seconds = _get_seconds_left()
             await _set_timeouts(cursor, seconds)
+            await cursor.execute(_REQUIRE_FLUSH_QUERY)
             await cursor.execute(_ACQUIRE_LOCKS_QUERY, (key or None, _MARKERS_LOCK_ID))
             await cursor.execute(
                 "SELECT set_config('lock_timeout', %s, true)",

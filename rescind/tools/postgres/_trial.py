@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from psycopg import errors
 
@@ -17,7 +17,7 @@ from rescind.tools.postgres._introspection import (
     read_table_definitions,
 )
 from rescind.tools.postgres._logical_schema import describe_unrestored_objects
-from rescind.tools.postgres._migration_file import Script
+from rescind.tools.postgres._migration_file import Script, build_self_removal_error, find_appended_down
 from rescind.tools.postgres._migration_models import Migrate, MigrationMarker, Touched, Trial
 from rescind.tools.postgres._observer import Observer, Snapshot
 from rescind.tools.postgres._session import read_script_settings
@@ -55,12 +55,16 @@ async def apply_with_trial(
     """Run `up` and return its marker.
 
     Raises:
-        Refused: `down` fails or restores less than declared, the undo would reject it, or a loss of data has not been
-            approved.
+        Refused: `up` undoes itself, `down` fails or restores less than declared, the undo would reject it, or a loss
+            of data has not been approved.
     """
     before = await observer.lock_and_read()
     definitions = await read_table_definitions(observer.cursor)
     applied = await observer.run(up, before)
+    statement = find_appended_down(up, down)
+    if statement and await asyncio.to_thread(_is_reverted, before, applied):
+        problem = build_self_removal_error(statement)
+        raise Refused(f"`up` of the migration {request.name!r} is invalid. Nothing was changed: {problem}")
     settings = await read_script_settings(observer.cursor, f"{request.up}\n{request.down}")
     undone = await _try_down(observer, request, down, applied)
     findings = await asyncio.to_thread(_compare_data, before, applied, undone)
@@ -250,6 +254,13 @@ def _record_trial(before: Snapshot, applied: Snapshot, undone: Snapshot | None, 
     )
 
 
+def _is_reverted(before: Snapshot, applied: Snapshot) -> bool:
+    """Return whether `up` left the schema and the data as they were. A reverted insert still advances a sequence."""
+    return before.compute_checksums() == applied.compute_checksums() and not _has_other_changes(
+        replace(before, sequences=applied.sequences, catalog_writes=applied.catalog_writes), applied
+    )
+
+
 def _has_other_changes(before: Snapshot, applied: Snapshot) -> bool:
     """Return whether `up` may have changed anything that the checksums of tables do not cover."""
     unscanned = [table.relation for table in before.tables if not table.is_scanned]
@@ -285,10 +296,11 @@ def _list_initial_values(diff: TableDiff, before: Snapshot) -> dict[str, list[in
 async def _list_touched_tables(
     cursor: Cursor, before: dict[int, TableDefinition], applied: Snapshot
 ) -> dict[int, Touched]:
-    own = await read_created_or_altered_oids(cursor)  # excludes concurrent DDL from other sessions
     touched: dict[int, Touched] = {}
-    for oid, current in (await read_table_definitions(cursor)).items():
-        if oid in own and before.get(oid) != current:
+    definitions = await read_table_definitions(cursor)
+    for oid in sorted(await read_created_or_altered_oids(cursor) & definitions.keys()):
+        # Only own changes count, and not concurrent DDL from other sessions.
+        if before.get(oid) != (current := definitions[oid]):
             relation = applied.relations.get(oid)
             is_hashed = oid not in before and relation and relation.has_rows and relation.is_readable
             rows = await hash_table_rows(cursor, current) if is_hashed else None

@@ -60,9 +60,12 @@ class OldMigrationUndo:
         current = await observer.lock_and_read()
         for oid, recorded in migration.touched.items():
             await self._require_table_unchanged(cursor, oid, recorded)
-        changes = self._select_unaltered(await read_old_digests(cursor))
+        changes = self._select_unaltered(await read_old_digests(cursor, migration.changes or ()))
         undone = await self._run_down(observer, current, defaults)
-        residue = describe_unrestored_objects(changes, await read_old_digests(cursor)) + migration.different
+        residue = (
+            describe_unrestored_objects(changes, await read_old_digests(cursor, changes))
+            + migration.different
+        )
         residue += [f"permanently lost: {entry}" for entry in migration.lost]
         if migration.changes is None:
             created = [

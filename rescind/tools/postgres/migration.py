@@ -1,5 +1,6 @@
 """Tool that runs a PostgreSQL migration, given both its `up` and its `down` SQL."""
 
+from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
 
@@ -10,7 +11,13 @@ from rescind.evidence import Refused
 from rescind.evidence.postgres import proves
 from rescind.tools.postgres._identity import identify_migrated_database
 from rescind.tools.postgres._later_steps import require_no_dependents, undo_step
-from rescind.tools.postgres._migration_file import Script, parse_down, parse_up, parse_without_sections
+from rescind.tools.postgres._migration_file import (
+    Script,
+    parse_down,
+    parse_recorded_up,
+    parse_up,
+    parse_without_sections,
+)
 from rescind.tools.postgres._migration_models import Migrate, Migration, MigrationMarker, Touched
 from rescind.tools.postgres._observer import Scope, observe
 from rescind.tools.postgres._table_content import get_max_rows
@@ -37,9 +44,10 @@ async def migrate(call: Call[Migrate]) -> Migration:
             data needs approval.
     """
     request = call.request
-    up, down = _parse_scripts(request)
+    up, down = _parse_scripts(request, parse_recorded_up)
 
     async def change(cursor: Cursor) -> MigrationMarker:
+        _parse_scripts(request, parse_up)  # only now, because an earlier release may have applied it
         work = partial(apply_with_trial, request, up, down, call.undo_key)
         scope = Scope(get_max_rows())
         return await observe(cursor, work, secret=call.undo_key, script=up + down, scope=scope)
@@ -67,7 +75,8 @@ async def migrate_back(receipt: Receipt[Migrate, Migration]) -> Restoration:
             )
             scope = Scope(get_max_rows())
             return await observe(cursor, old.run, secret=call.undo_key, script=up + down, scope=scope)
-        work = MigrationUndo(request, *_parse_scripts(request), marker, marker.trial, call.undo_key)
+        up, down = _parse_scripts(request, parse_recorded_up)
+        work = MigrationUndo(request, up, down, marker, marker.trial, call.undo_key)
         if not work.is_needed:
             return Restoration.nothing("`up` changed nothing, so `down` was not run")
         await require_no_dependents(cursor, call.key, marker.objects, marker.trial)
@@ -104,10 +113,10 @@ MIGRATE = Tool(
 )
 
 
-def _parse_scripts(request: Migrate) -> tuple[Script, Script]:
+def _parse_scripts(request: Migrate, read_up: Callable[[str], Script]) -> tuple[Script, Script]:
     field = "up"
     try:
-        up, field = parse_up(request.up), "down"
+        up, field = read_up(request.up), "down"
         return up, parse_down(request.up, request.down)
     except ValueError as error:
         raise Refused(

@@ -164,13 +164,67 @@ async def test_concurrent_changes_to_other_tables_are_ignored(database: str) -> 
     assert (await migrate_back(receipt(made, result))).grade is Grade.EQUIVALENT
 
 
+THEIRS = """
+CREATE TYPE mood AS ENUM ('new'); CREATE FUNCTION one() RETURNS int IMMUTABLE RETURN 1;
+CREATE TABLE theirs (id int PRIMARY KEY DEFAULT one() REFERENCES orders, state mood DEFAULT 'new' CHECK (id > 0))
+  PARTITION BY RANGE (id);
+CREATE TABLE part PARTITION OF theirs FOR VALUES FROM (0) TO (9); CREATE STATISTICS s ON id, state FROM theirs;
+CREATE TRIGGER t BEFORE UPDATE ON theirs FOR EACH ROW WHEN (new.id > 0)
+  EXECUTE FUNCTION suppress_redundant_updates_trigger();
+CREATE VIEW joined AS SELECT item FROM orders JOIN theirs USING (id);
+CREATE FUNCTION d() RETURNS bigint RETURN (SELECT count(*) FROM theirs);
+CREATE POLICY p ON orders USING (id IN (SELECT id FROM theirs));
+CREATE TABLE log (id int); CREATE RULE r AS ON DELETE TO log DO DELETE FROM theirs
+"""
+
+
 async def test_lock_on_unrelated_table_does_not_block_migration_or_undo(database: str) -> None:
-    """That is nothing to the migration and its undo."""
-    run(database, "CREATE TABLE theirs (id int)")
-    made = call("CREATE TABLE bills (id int)", "DROP TABLE bills", restores="exact")
+    """The lock may start or end at any time, and the marker is the same as without it."""
+    run(database, THEIRS)
+    up, down = "CREATE TABLE bills (id int); ALTER TABLE orders ADD paid bool", "ALTER TABLE orders DROP paid"
+    made = call(f"{up}; {GATE}", f"DROP TABLE bills; {down}", restores="exact")
     with psycopg.connect(database) as theirs:
-        theirs.execute("LOCK TABLE theirs IN ACCESS EXCLUSIVE MODE")
-        assert (await migrate_back(receipt(made, await migrate(made)))).grade is Grade.EXACT
+        with closed_gate(database):
+            running = asyncio.create_task(migrate(made))
+            await wait_for_sessions(database, "PgSleep")
+            theirs.execute("LOCK TABLE theirs")
+        result = await running
+        assert await find_migration(made) == Applied[Migration](result=result)
+        assert (await migrate_back(receipt(made, result))).grade is Grade.EXACT
+        assert (await migrate(made)).changes == result.changes
+    assert (await migrate_back(receipt(made, result))).grade is Grade.EXACT
+
+
+@pytest.mark.parametrize(
+    ("up", "down"),
+    [
+        ("ALTER TYPE mood RENAME TO m", "ALTER TYPE m RENAME TO mood"),
+        ("ALTER TYPE mood RENAME VALUE 'new' TO 'old'", "ALTER TYPE mood RENAME VALUE 'old' TO 'new'"),
+        ("ALTER FUNCTION one RENAME TO uno", "ALTER FUNCTION uno RENAME TO one"),
+        ("ALTER TABLE orders RENAME item TO thing", "ALTER TABLE orders RENAME thing TO item"),
+        ("GRANT SELECT ON joined TO public", "REVOKE SELECT ON joined FROM public"),
+        ("COMMENT ON FUNCTION d IS 'x'", "COMMENT ON FUNCTION d IS NULL"),
+    ],
+)
+async def test_change_to_a_definition_that_a_lock_hides_is_retried(database: str, up: str, down: str) -> None:
+    run(database, THEIRS)
+    made = call(up, down, restores="exact")
+    with psycopg.connect(database) as theirs, pytest.raises(NothingHappened):  # noqa: PT012  (holds the lock)
+        theirs.execute("LOCK TABLE theirs")
+        await migrate(made)
+    result = await migrate(made)
+    with psycopg.connect(database) as theirs, pytest.raises(NothingHappened):  # noqa: PT012  (holds the lock)
+        theirs.execute("LOCK TABLE theirs")
+        await migrate_back(receipt(made, result))
+    assert (await migrate_back(receipt(made, result))).grade is Grade.EXACT
+
+
+async def test_commit_waits_for_the_disk_in_a_database_that_does_not(database: str) -> None:
+    run(database, f"ALTER DATABASE {database.rpartition('/')[2]} SET synchronous_commit = off")
+    await migrate(
+        call("CREATE TABLE bills AS SELECT current_setting('synchronous_commit')", "DROP TABLE bills")
+    )
+    assert run(database, "TABLE bills") == [("local",)]
 
 
 async def test_others_drop_their_tables_meanwhile(database: str) -> None:

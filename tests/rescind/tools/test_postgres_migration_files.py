@@ -4,6 +4,7 @@ import pytest
 from pydantic import ValidationError
 
 from rescind import Grade
+from rescind.evidence import Refused
 from rescind.parsing._validate_input import validate_new_input
 from rescind.tools.postgres._migration_file import parse_down, parse_up
 from rescind.tools.postgres.migration import Migrate, migrate_back
@@ -86,6 +87,20 @@ def test_text_inside_a_statement(statement):
         (f"{UP};\nSELECT (1; COMMIT", 2),
         ("\nCREATE TABLE book\xa0(id int)", 2),
         ("-- empty", 1),
+        (f"{UP};\n/* Down */\n{DOWN};", 3),
+        (f"CREATE EXTENSION IF NOT EXISTS citext; {DOWN}; {UP}; CREATE INDEX ON book (id);\n{DOWN}", 2),
+        (
+            f'{UP}; INSERT INTO book VALUES (1); CREATE VIEW v AS TABLE book;\nDROP TABLE public."book" CASCADE',
+            2,
+        ),
+        ("ALTER TABLE t ADD a int, ADD UNIQUE (a); UPDATE t SET a = 1;\nALTER TABLE t DROP COLUMN a", 2),
+        ("CREATE INDEX i ON s.t (a); CREATE TYPE e AS ENUM ();\nDROP TYPE e; DROP INDEX s.i", 2),
+        ("CREATE SCHEMA s; CREATE TABLE s.t (); GRANT ALL ON s.t TO app;\nDROP SCHEMA s CASCADE", 2),
+        (
+            "CREATE FUNCTION f(n int = 1) RETURNS trigger AS ''; "
+            "CREATE TRIGGER g AFTER INSERT ON t EXECUTE FUNCTION f();\nDROP TRIGGER g ON t; DROP FUNCTION f(int)",
+            2,
+        ),
     ],
 )
 def test_ambiguous_migration_file_is_rejected_with_line_number(up, line):
@@ -95,6 +110,43 @@ def test_ambiguous_migration_file_is_rejected_with_line_number(up, line):
         validate_new_input(Migrate, arguments)
     assert [detail["ctx"]["error"].line for detail in caught.value.errors()] == [line]
     assert Migrate(**arguments).up == up
+
+
+@pytest.mark.parametrize(
+    "up",
+    [
+        f"{UP}; UPDATE t SET a = id FROM book; {DOWN}",
+        f"CREATE TABLE kept (); {UP}; INSERT INTO book VALUES (1); {DOWN}",
+        f"{UP}; INSERT INTO book SELECT migrate_rows(); {DOWN}",
+        f"CREATE TABLE book AS WITH gone AS (DELETE FROM t RETURNING *) TABLE gone; {DOWN}",
+        f"{UP}; {DOWN}, other",
+        "CREATE SCHEMA IF NOT EXISTS s; DROP TABLE s.old",
+        f"{UP}; {DOWN}; {UP}",
+        f"{DOWN}; {UP}",
+        f"{UP}; SET search_path = old; {DOWN}",
+        "CREATE VIEW v AS TABLE t; DELETE FROM v; DROP VIEW v",
+        "CREATE FUNCTION f(a int, b int) RETURNS int RETURN 1; DROP FUNCTION f(int)",
+        "ALTER TABLE t ADD c int; UPDATE t SET c = a, a = b; ALTER TABLE t DROP c",
+        "ALTER TABLE t ADD CONSTRAINT c CHECK (a IS NOT NULL), ALTER a SET NOT NULL; ALTER TABLE t DROP CONSTRAINT c",
+    ],
+)
+def test_up_that_drops_its_own_object_beside_real_changes_is_accepted(up):
+    assert len(parse_up(up)) == up.count(";") + 1
+
+
+@pytest.mark.parametrize(
+    ("up", "down"),
+    [
+        (UP, DOWN),
+        ("ALTER TABLE orders RENAME TO sales", "ALTER TABLE sales RENAME TO orders"),
+        ("INSERT INTO orders VALUES (3, 'jam')", "DELETE FROM orders WHERE id = 3"),
+    ],
+)
+async def test_up_that_ends_with_its_down_is_rejected(database, up, down):
+    before = snapshot(database)
+    with pytest.raises(Refused, match="line 3 "):
+        await apply(f"{up};\n-- Rollback (run manually)\n{down};", down)
+    assert snapshot(database) == before
 
 
 def test_down_is_required_without_a_down_section():

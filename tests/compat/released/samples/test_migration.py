@@ -51,7 +51,10 @@ async def test_undo_restores_the_database_and_removes_the_marker(
     assert isinstance(found, Applied)
     assert found.result == receipt.result
 
-    assert (await migrate_back(receipt)).grade is Grade.EXACT
+    run(database, "CREATE TABLE busy (id serial PRIMARY KEY)")
+    with psycopg.connect(database) as other:
+        other.execute("DROP TABLE busy")  # an unrelated lock, until the block ends
+        assert (await migrate_back(receipt)).grade is Grade.EXACT
 
     assert snapshot(database) == snapshot(original)
     assert isinstance(await find_migration(receipt.call), Absent)

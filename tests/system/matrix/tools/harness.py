@@ -35,9 +35,9 @@ _GROUPS = {
     Subject.EMAIL: "mails",
     Subject.TABLE: "tables",
     Subject.COLUMN: "tables",
-    Subject.SCHEMA: "migrations",
+    Subject.SCHEMA: "tables",
 }
-_CONCURRENT_CELLS = {"mails": 4, "lone mails": 1, "tables": 6, "migrations": 4, "others": 18}
+_CONCURRENT_CELLS = {"mails": 4, "lone mails": 1, "tables": 6, "others": 18}
 
 _LATER = Pace(retries=())
 """What is judged is how a saga ended, so no reconciliation tries an undo again by itself meanwhile."""
@@ -114,8 +114,8 @@ class Bench:
     async def run(self, cases: Sequence[Case]) -> list[Ended]:
         """Run each case once, in two concurrent sequences of groups.
 
-        A mail whose fault would match any other mail runs alone. Migrations read the whole schema, so they run after
-        the cells that keep a table locked. Both have short deadlines, which a worker busy with the others would miss.
+        A mail whose fault would match any other mail runs alone. The database tools have short deadlines, which a
+        worker busy with the others would miss.
         """
         groups: dict[str, list[Case]] = defaultdict(list)
         for case in sorted(cases, key=lambda case: not case.cell.call.lasting):  # the longest first
@@ -128,9 +128,7 @@ class Bench:
                 ended += await asyncio.gather(*(self._one(case, slots) for case in groups[name]))
             return ended
 
-        sequences = await asyncio.gather(
-            run_groups("mails", "lone mails"), run_groups("others", "tables", "migrations")
-        )
+        sequences = await asyncio.gather(run_groups("mails", "lone mails"), run_groups("others", "tables"))
         return [ended for sequence in sequences for ended in sequence]
 
     async def _one(self, case: Case, slots: asyncio.Semaphore) -> Ended:
