@@ -50,6 +50,7 @@ class OpenEffect:
 
     `undo_try` is the number of the last undo attempt, and `undo_tries` counts the attempts that made a call.
     `is_conflict_cleared` means that `conflict_saga` and all other sagas in the way of the undo have been undone.
+    `is_committed_duplicate` means that the step took effect twice, and that its saga has committed one effect.
     """
 
     key: str
@@ -67,6 +68,7 @@ class OpenEffect:
     origin: StoredOrigin = None
     conflict_saga: str | None = None
     is_conflict_cleared: bool = False
+    is_committed_duplicate: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,6 +11,7 @@ create or replace function describe_unresolved(saga_id text, row_limit int) retu
         select e.key, e.seq, e.tool, e.version, e.request, e.before, e.state, e.error, e.undo_try, e.origin,
             e.conflict_saga, is_conflict_cleared(e) as is_conflict_cleared,
             e.undo_try - coalesce(e.undo_unmade, 0) as undo_tries, escalated.since,
+            is_committed_duplicate((select s from saga as s where s.id = saga_id), e) as is_committed_duplicate,
             case when e.state = 'in_doubt' then 'in_doubt'
                  when escalated.outcome in ('conflict', 'final') then escalated.outcome
                  when e.undo_try > 0 or escalated.outcome in ('no_worker', 'failed') then 'failed'
@@ -81,6 +82,11 @@ begin
         return jsonb_build_object('answer', 'resolved', 'state', was.state);
     end if;
     become.state := resolved_state(was.state, verdict);
+    if is_committed_duplicate(entered, was) then  -- the decision concerns only the second effect
+        become.state := case when verdict in ('done', 'waive') then 'applied' end;
+        become.dirty := verdict = 'waive';
+        become.error := case when become.dirty then 'the step took effect twice, and ' || who || ' kept both effects' end;
+    end if;
     if become.state is null then
         return rejection('not_fitting', 'effect', was.state);
     elsif verdict = 'absent' and was.landing > clock_timestamp() then

@@ -7,7 +7,7 @@ begin
             string_agg(convert_to(octet_length(key) || ':' || key || ',', 'utf8'), ''::bytea order by key),
             ''::bytea)), 'hex')
         from effect
-        where saga = saga_id and state = 'applied');
+        where saga = saga_id and (state = 'applied' or (state = 'stuck' and dirty)));  -- see `is_committed_duplicate`
 end $$;
 
 create or replace function seal(saga_id text, caller_epoch int, keys_digest text) returns jsonb

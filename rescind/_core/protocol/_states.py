@@ -121,7 +121,9 @@ RECORD_TRANSITIONS: tuple[RecordTransition, ...] = (
     _make_step_transition(
         "applied", "undone", "undo_begin unwind", "no-op: the effect changed nothing, so nothing is undone"
     ),
-    _make_step_transition("applied", "stuck", "give_up", "the effect cannot be undone"),
+    _make_step_transition(
+        "applied", "stuck", "give_up", "the effect cannot be undone, or appeared after the commit"
+    ),
     _make_step_transition("applied", "resolved", "keep", "an operator stops the saga and keeps the effect"),
     _make_step_transition("undoing", "undone", "undo_finish", "an undo attempt succeeds"),
     _make_step_transition(
@@ -133,7 +135,10 @@ RECORD_TRANSITIONS: tuple[RecordTransition, ...] = (
     _make_step_transition("stuck", "undoing", "undo_begin", "another undo attempt starts"),
     _make_step_transition("stuck", "undone", "undo_finish", "a late undo attempt succeeds"),
     _make_step_transition(
-        "stuck", "applied", "undo_finish resolve", "a late undo leaves a duplicate, or an operator retries"
+        "stuck",
+        "applied",
+        "undo_finish resolve",
+        "a late undo leaves a duplicate, or an operator retries or keeps it",
     ),
     _make_step_transition(
         "stuck", "resolved", "resolve keep", "an operator undid the effect manually or waived it"
@@ -181,12 +186,10 @@ SAGA_TRANSITIONS: tuple[SagaTransition, ...] = (
     _make_saga_transition(
         "sealed",
         "unwinding",
-        "undo_begin unwind claim finish",
-        "the workflow failed after the seal, or a stray or duplicate effect appeared",
+        "undo_begin unwind claim",
+        "the workflow failed after the seal",
     ),
-    _make_saga_transition(
-        "committed", "unwinding", "claim finish", "undo after completion, or a stray or duplicate effect"
-    ),
+    _make_saga_transition("committed", "unwinding", "claim", "undo after completion"),
     _make_saga_transition(
         "closed", "unwinding", "finish mistrust", "an effect recorded as gone is, or may be, applied"
     ),

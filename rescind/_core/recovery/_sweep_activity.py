@@ -206,8 +206,9 @@ class Sweeper:
 
     async def _handle_running(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> SweepFinding | None:
         self.tally.running += 1
-        has_unwound = saga.state is SagaState.UNWINDING and not saga.epoch and not saga.undoable
-        if has_unwound and saga.needs_person and saga.quiet > TIMINGS.own_reconciliation_seconds:
+        has_unwound = saga.state is SagaState.UNWINDING and not saga.undoable
+        has_ended = not saga.epoch and (has_unwound or saga.state in (SagaState.SEALED, SagaState.COMMITTED))
+        if has_ended and saga.needs_person and saga.quiet > TIMINGS.own_reconciliation_seconds:
             self._count_outcome(saga, await self._recovery.ensure_reconciliation(saga, owner))
         return await ProgressCheck(self.client, self.runtime.ledger, self.params.sweeping, saga).find_stall(
             owner.run

@@ -43,8 +43,8 @@ STEP_RULES: dict[str, Rule] = {
     "a lookup is not asked for": ("forward.sql", "ask := true;", "ask := false;"),
     "a stray report reopens nothing": (
         "journal.sql",
-        "when 'closed' then become.state in ('applied', 'in_doubt')",
-        "when 'closed' then false",
+        "this.state = 'closed' and become.state in ('applied', 'in_doubt')",
+        "false",
     ),
     "the second attempt's picture replaces the first one's": (
         "forward.sql",

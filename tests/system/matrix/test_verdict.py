@@ -49,8 +49,8 @@ def test_reopened_saga_passes_only_for_woken_workers_own_step(
         ("git.create_branch", True, False),
     ],
 )
-def test_completed_saga_may_reopen_only_for_a_duplicate_of_the_stopped_step(tool, is_duplicate, right):
-    effect = replace(row(RecordState.APPLIED), tool=tool, dirty=is_duplicate)
-    reopened = replace(view(tool, SagaState.UNWINDING), effects=(effect,))
-    verdict = judge(Ended(replace(WOKEN, doomed=False), "COMPLETED", view=reopened), [BUCKET], [BUCKET])
+def test_completed_saga_may_escalate_only_a_duplicate_of_the_stopped_step(tool, is_duplicate, right):
+    effect = replace(row(RecordState.STUCK), tool=tool, dirty=is_duplicate)
+    escalated = replace(view(tool, SagaState.COMMITTED), effects=(effect,))
+    verdict = judge(Ended(replace(WOKEN, doomed=False), "COMPLETED", view=escalated), [BUCKET], [BUCKET])
     assert (not verdict.problems) is right

@@ -96,7 +96,7 @@ def unused_revision(cell: Cell) -> bool:
 
 def reopened(ended: Ended, view: SagaView | None) -> bool:
     """Whether a worker that woke after the saga had ended has reported, so that the saga is open again."""
-    woken = ended.cell.trouble is Trouble.STOPPED and ended.closed in {"SagaUndone", "COMPLETED"}
+    woken = ended.cell.trouble is Trouble.STOPPED and ended.closed == "SagaUndone"
     return woken and view is not None and view.state is SagaState.UNWINDING
 
 
@@ -116,11 +116,14 @@ def _problems(ended: Ended, world: str, view: SagaView | None, seen: Sequence[st
         return ["the ledger knows nothing of it"]
     states = [effect.state for effect in view.effects]
     match ended.closed:
-        case "COMPLETED" if reopened(ended, view):
-            duplicates = {TOOLS[effect.tool] for effect in view.effects if effect.dirty}
+        case "COMPLETED" if ended.cell.trouble is Trouble.STOPPED and RecordState.STUCK in states:
+            stuck = {
+                (TOOLS[each.tool], each.dirty) for each in view.effects if each.state is RecordState.STUCK
+            }
             wanted = [
                 (world == "as after", f"it COMPLETED and the world is {world}: {seen}"),
-                (duplicates == {ended.cell.step}, f"it was opened again for duplicates of {duplicates}"),
+                (view.state is not SagaState.UNWINDING, "it COMPLETED and a late report unwinds it"),
+                (stuck == {(ended.cell.step, True)}, f"it COMPLETED with the stuck steps {stuck}"),
             ]
         case "COMPLETED":
             wanted = [

@@ -97,6 +97,8 @@ def _trouble(step: Step, row: EffectView | None, view: SagaView, *, deadlines_ke
         return "a closed saga with a standing effect"
     if view.state in {SagaState.OPEN, SagaState.UNWINDING}:
         return "the sweeper did not come to an end"
+    if row.state is RecordState.STUCK and not deadlines_kept:
+        return None  # a late effect waits for an operator
     if row.state is not RecordState.APPLIED or row.dirty:
         return "sealed, and not all its effects stand"
     if not world.stands():
