@@ -38,10 +38,10 @@ class Timings:
     """How long a failing lookup is retried. Long enough to outlast a brief outage."""
     max_in_flight_wait_seconds: float = 60
     """Longest wait for an in-flight attempt of a tool without a lookup. A later report is still recorded."""
-    thread_lease_seconds: float = 10.0
-    """How far an attempt's in-flight deadline is moved at least, while a thread that it started is running."""
-    max_thread_wait_seconds: float = 600
-    """After this the deadline is no longer moved, so that a thread that hangs cannot stall its saga."""
+    min_lease_seconds: float = 10.0
+    """How far an attempt's in-flight deadline is moved at least, while its code runs beyond its timeout."""
+    max_lease_seconds: float = 300
+    """How far at most, which bounds the wait if its worker then dies."""
     default_verify_seconds: float = 60
     """How long a lookup may still find an effect after its compensation returned, without `verify_within`."""
     min_verify_poll_seconds: float = 0.5

@@ -11,10 +11,8 @@ Only digests of the state are stored. They cannot show who made a change, so `st
 
 from __future__ import annotations
 
-import asyncio
 import dataclasses
 import hashlib
-import inspect
 import json
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
@@ -28,6 +26,7 @@ from temporalio import activity
 from temporalio.exceptions import ActivityError, ApplicationError
 
 from rescind._core.adapters._activity_context import get_current_attempt, get_explicit_undo
+from rescind._core.adapters._application_calls import call_application
 from rescind._core.adapters._signature import (
     AdaptedSignature,
     AnyFunction,
@@ -35,7 +34,6 @@ from rescind._core.adapters._signature import (
     encode_value,
     get_payload_converter,
     get_set_fields,
-    is_async,
 )
 from rescind._core.contract._errors import StepFailed, truncate_and_escape, truncate_text
 from rescind._core.contract._models import Call, Grade, Receipt, Restoration, Unknown
@@ -188,8 +186,7 @@ class StateCheck:
         omitted = list(self._signature.parameters.values())[len(args) :]
         args += [item.default for item in omitted if not item.is_variadic]
         args = args[: count_accepted_arguments(function)[-1]]
-        value = function(*args) if is_async(function) else await asyncio.to_thread(function, *args)
-        text = json.dumps(_to_canonical(await value if inspect.isawaitable(value) else value))
+        text = json.dumps(_to_canonical(await call_application(function, args)))
         return hashlib.sha256(text.encode()).hexdigest()
 
 

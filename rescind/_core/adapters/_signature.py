@@ -331,6 +331,23 @@ def get_function_name(function: AnyFunction) -> str:
     return getattr(function, "__name__", type(function).__name__)
 
 
+def is_same_function(registered: AnyFunction, declared: AnyFunction) -> bool:
+    """Return whether a worker's activity is the declared one: itself, decorated, bound, or overridden in a subclass.
+
+    Names are compared, because the workflow sandbox can import a module again.
+    """
+
+    def identify(function: object) -> tuple[str, str]:
+        function = inspect.unwrap(cast("Any", function))
+        named: Any = function if hasattr(function, "__qualname__") else type(function)
+        return named.__module__, named.__qualname__
+
+    owner, method = getattr(registered, "__self__", registered), get_function_name(declared)
+    classes = (owner if isinstance(owner, type) else type(owner)).__mro__
+    candidates = [registered, *classes, *(getattr(cls, method) for cls in classes if method in vars(cls))]
+    return identify(declared) in map(identify, candidates)
+
+
 def is_async(function: AnyFunction) -> bool:
     """Return whether a function, method or callable class is asynchronous."""
     return inspect.iscoroutinefunction(_get_call_target(function))

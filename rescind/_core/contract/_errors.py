@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from pydantic import ValidationError
 from pydantic_core import to_json
@@ -25,6 +25,7 @@ _WRAPPER_FAILURE_TYPES = frozenset(
 
 _MAX_MESSAGE_CHARS = 4_000
 _MAX_TRUNCATION_NOTE_CHARS = 60  # leaves room for the note, so that a message is not truncated twice
+_MAX_CHAIN_MESSAGE_BYTES = 1_000_000  # with the details, a failure stays below Temporal's 2 MB
 _MAX_DETAILS_BYTES = 500_000
 _MAX_CAUSE_DEPTH = 50
 
@@ -145,6 +146,17 @@ def _is_wrapper_error(error: BaseException) -> bool:
     return isinstance(error, TemporalError)
 
 
+def mask_and_escape(message: str) -> str:
+    """Mask a message, and escape lone surrogates so that it can be serialized."""
+    return mask_text(message).encode(errors="backslashreplace").decode()
+
+
+def are_messages_too_large(errors: Iterable[BaseException]) -> bool:
+    """Return whether the messages of these errors together do not fit into one failure."""
+    size = sum(len(error_message(error).encode(errors="backslashreplace")) for error in errors)
+    return size > _MAX_CHAIN_MESSAGE_BYTES
+
+
 def truncate_and_escape(message: str) -> str:
     """Mask and truncate a message, and escape lone surrogates so that it can be serialized and stored."""
     message = mask_text(message)
@@ -171,8 +183,8 @@ def error_if_serializable(error: BaseException) -> BaseException | None:
     chain = list(iter_causes(error))
     if len(chain) > _MAX_CAUSE_DEPTH or chain[-1].__cause__ is not None:  # too deep, or cyclic
         return None
-    serializable = all(
-        truncate_and_escape(error_message(cause)) == error_message(cause) and _has_serializable_details(cause)
+    serializable = not are_messages_too_large(chain) and all(
+        mask_and_escape(error_message(cause)) == error_message(cause) and _has_serializable_details(cause)
         for cause in chain
     )
     return error if serializable else None

@@ -100,13 +100,13 @@ def _apply_call_options(step: StartActivityInput, call: ActivityCallInput) -> St
         "start_to_close_timeout": _pad_timeout(call.start_to_close_timeout),
         "schedule_to_close_timeout": _pad_timeout(call.schedule_to_close_timeout),
         "schedule_to_start_timeout": call.schedule_to_start_timeout,
+        "heartbeat_timeout": heartbeat,
         "summary": call.summary or step.summary,
         "headers": {**call.headers, **step.headers},
     }
     if isinstance(call, StartActivityInput):
         options |= {
             "task_queue": call.task_queue,
-            "heartbeat_timeout": heartbeat or step.heartbeat_timeout,
             "disable_eager_execution": call.disable_eager_execution,
             "versioning_intent": call.versioning_intent,
             "priority": call.priority,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import inspect
 import time
 from contextlib import suppress
 from dataclasses import replace
@@ -32,7 +31,7 @@ from rescind._core.worker._failures import POSSIBLE_DUPLICATE_MESSAGE
 from rescind._core.worker._isolation import format_conflict
 from rescind._core.worker._lookup import NO_SIGHTING, Sighting
 from rescind._core.worker._runtime import WorkerRuntime, with_fault_injection
-from rescind._core.worker._threads import track_threads, wait_for_threads
+from rescind._core.worker._threads import keep_in_flight, wait_for_threads
 from rescind._core.worker._versions import add_version_note
 from rescind.evidence import Conflict, Refused
 
@@ -116,14 +115,16 @@ class UndoCalls:
         compensate, context = with_fault_injection(self.tool.compensate), self._build_context()
         context.explicit_undo = explicit = None if arguments is None else ExplicitUndoCall(arguments)
         context.undo_reason = self.reason
-        if inspect.iscoroutinefunction(compensate):
-            track_threads(context)
+        extend = functools.partial(
+            self.runtime.ledger.extend_undo, self.runtime.effect_address(self.params), attempt
+        )
         try:
-            restoration = await self.runtime.run_tool_function(
-                compensate, receipt, context, limit=self._next_timeout()
-            )
+            async with keep_in_flight(context, extend):
+                restoration = await self.runtime.run_tool_function(
+                    compensate, receipt, context, limit=self._next_timeout()
+                )
         except Exception:
-            await wait_for_threads(context, functools.partial(self._extend_deadline, attempt))
+            await wait_for_threads(context, extend)
             raise
         self.has_compensated = True
         if not isinstance(restoration, Restoration):
@@ -147,10 +148,6 @@ class UndoCalls:
         """Record a member of `StepFacts`. During an outage the store sends it again in the background."""
         with suppress(LedgerUnavailable):
             await self.runtime.steps.record_fact(self.runtime.effect_address(self.params), name, value)
-
-    async def _extend_deadline(self, attempt: int, seconds: float) -> None:
-        with suppress(LedgerUnavailable):
-            await self.runtime.ledger.extend_undo(self.runtime.effect_address(self.params), attempt, seconds)
 
     def _next_timeout(self) -> timedelta:
         """Return the full undo timeout for the attempt's first call and the remaining time for later calls."""

@@ -13,7 +13,9 @@ from datetime import timedelta
 from typing import Any
 
 from temporalio import activity, exceptions
+from temporalio.api.failure.v1 import Failure
 from temporalio.common import RetryPolicy
+from temporalio.converter import ActivitySerializationContext
 from temporalio.exceptions import ApplicationError, RetryState, TimeoutType
 from temporalio.service import RPCError
 
@@ -39,7 +41,6 @@ def get_info_overrides(params: ForwardInput, attempt: int) -> dict[str, Any]:
     info = activity.info()
     policy = info.retry_policy
     return {
-        "activity_type": info.activity_type.removesuffix(".step"),
         "attempt": min(attempt, info.attempt),
         "start_to_close_timeout": _remove_overhead(info.start_to_close_timeout),
         "schedule_to_close_timeout": _remove_overhead(info.schedule_to_close_timeout),
@@ -50,20 +51,49 @@ def get_info_overrides(params: ForwardInput, attempt: int) -> dict[str, Any]:
 
 async def fetch_timeout_type(params: ForwardInput) -> TimeoutType:
     """Return which timeout ended the previous attempt, which reported no outcome."""
-    info = activity.info()
     if not params.beats_itself:
         return TimeoutType.START_TO_CLOSE
+    return TimeoutType(
+        (await _fetch_last_failure()).timeout_failure_info.timeout_type or TimeoutType.HEARTBEAT
+    )
+
+
+async def fetch_previous_error() -> BaseException | None:
+    """Return the previous attempt's error, which Temporal makes the cause of a timeout."""
+    info = activity.info()
+    failure = await _fetch_last_failure() if info.attempt > 1 else Failure()
+    if not failure.HasField("timeout_failure_info"):
+        if not failure.HasField("cause"):  # the wrapper's failure has the activity's own as its cause
+            return None
+        failure = failure.cause
+    context = ActivitySerializationContext(
+        namespace=info.namespace,
+        workflow_id=info.workflow_id,
+        workflow_type=info.workflow_type,
+        activity_type=info.activity_type,
+        activity_id=info.activity_id,
+        activity_task_queue=info.task_queue,
+        is_local=False,
+    )
+    with suppress(Exception):  # the timeout must be reported whatever the codec does
+        return await activity.client().data_converter.with_context(context).decode_failure(failure)
+    return None
+
+
+async def _fetch_last_failure() -> Failure:
+    info = activity.info()
     handle = activity.client().get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id)
     with suppress(RPCError, ValueError):  # the SDK cannot convert a status that it does not know
         description = await handle.describe(rpc_timeout=TIMINGS.attempt_describe_timeout)
         for pending in description.raw_description.pending_activities:
-            kind = pending.last_failure.timeout_failure_info.timeout_type
-            if pending.activity_id == info.activity_id and kind:
-                return TimeoutType(kind)
-    return TimeoutType.HEARTBEAT
+            if pending.activity_id == info.activity_id:
+                return pending.last_failure
+    return Failure()
 
 
-def timeout_error(kind: TimeoutType, state: RecordState | None, *, is_last: bool = True) -> ApplicationError:
+def timeout_error(
+    kind: TimeoutType, state: RecordState | None, *, is_last: bool = True, cause: BaseException | None = None
+) -> ApplicationError:
     """Build a step failure whose cause is the `TimeoutError` that the server would report."""
     message = f"activity {kind.name.title().replace('_', '')} timeout"
     retry_state = RetryState.TIMEOUT if kind is TimeoutType.SCHEDULE_TO_CLOSE else None
@@ -72,6 +102,7 @@ def timeout_error(kind: TimeoutType, state: RecordState | None, *, is_last: bool
     error.__cause__ = exceptions.TimeoutError(
         message, type=kind, last_heartbeat_details=get_activity_state().heartbeat_details
     )
+    error.__cause__.__cause__ = cause
     return error
 
 

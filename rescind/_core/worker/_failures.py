@@ -10,7 +10,12 @@ from temporalio import activity
 from temporalio.exceptions import ApplicationError, ApplicationErrorCategory
 
 from rescind._core._timings import TIMINGS
-from rescind._core.contract._errors import TAKEN_OVER_FAILURE_TYPE, truncate_and_escape
+from rescind._core.contract._errors import (
+    TAKEN_OVER_FAILURE_TYPE,
+    are_messages_too_large,
+    mask_and_escape,
+    truncate_and_escape,
+)
 from rescind._core.ledger._errors import IllegalTransition, TakenOver
 from rescind._core.ledger._results import LedgerRefusal as Refused
 from rescind._core.ledger._results import Refusal
@@ -72,26 +77,25 @@ def _to_runtime_error(error: BaseException) -> RuntimeError:
 
 
 @contextmanager
-def truncate_error_messages() -> Generator[None]:
-    """Sanitize the message of any exception raised in the block, in place because it is classified by its type.
+def sanitize_error_messages() -> Generator[None]:
+    """Mask the secrets in any exception raised in the block, in place because it is classified by its type.
 
-    Temporal cannot receive a 4 MB failure (some clients include the whole response) or a lone surrogate (left by
-    providers that truncate text). An empty message, common for timeouts, becomes the type name; Temporal would show
-    "Application error".
+    A message is otherwise changed only if Temporal could not deliver it: it has a lone surrogate (left by providers
+    that truncate text), or it is too large (some clients include the whole response).
     """
     try:
         yield
     except Exception as error:
-        seen: list[BaseException] = []
+        chain: list[BaseException] = []
         current: BaseException | None = error
-        while current is not None and current not in seen:
-            seen.append(current)
-            current.args = tuple(
-                truncate_and_escape(arg) if isinstance(arg, str) else arg for arg in current.args
-            )
-            if not error_message(current):
-                current.args = (_describe_blank_error(current),)
+        while current is not None and not any(current is seen for seen in chain):
+            chain.append(current)
             current = current.__cause__ or current.__context__
+        sanitize = truncate_and_escape if are_messages_too_large(chain) else mask_and_escape
+        for current in chain:
+            args = tuple(sanitize(arg) if isinstance(arg, str) else arg for arg in current.args)
+            if any(old is not new and old != new for old, new in zip(current.args, args, strict=True)):
+                current.args = args
         raise
 
 

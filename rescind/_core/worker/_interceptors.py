@@ -39,10 +39,12 @@ from rescind._core.protocol._payloads import (
 )
 from rescind._core.protocol._remote_calls import UNDECLARED_CALL_HEADER, UNREGISTERED_FAILURE_TYPES
 from rescind._core.worker._admission import admit_attempt
+from rescind._core.worker._application_calls import WrapperInterceptor
 from rescind._core.worker._attempt import HeartbeatRelay, get_activity_state, start_activity_state
 from rescind._core.worker._backoff import correct_backoff
 from rescind._core.worker._ledger import AttemptMemory
 from rescind._core.worker._origin import OriginHeaders, get_original_identity
+from rescind._core.worker._telemetry import continue_trace
 from rescind.evidence._exception_utils import error_message, iter_causes
 
 _APPROVAL_INPUTS = (RequestApprovalInput, RecordDecisionInput)
@@ -73,7 +75,7 @@ class OuterInterceptor(client.Interceptor, Interceptor):
         return _OuterInbound(next, self)
 
 
-class _OuterInbound(ActivityInboundInterceptor):
+class _OuterInbound(WrapperInterceptor):
     def __init__(self, inbound: ActivityInboundInterceptor, root: OuterInterceptor) -> None:
         super().__init__(inbound)
         self._root = root
@@ -82,31 +84,31 @@ class _OuterInbound(ActivityInboundInterceptor):
         start_activity_state()
         super().init(InfoOverrideInterceptor(outbound, **self._root.info))
 
-    async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
-        params = input.args[0] if input.args else None
+    async def intercept(self, call: ExecuteActivityInput) -> Any:
+        params = call.args[0] if call.args else None
         current_ticket.set(Ticket())
         try:
             with (
                 correct_backoff() if isinstance(params, (ForwardInput, *_ADMITTED_INPUTS)) else nullcontext()
             ):
                 async with admit_attempt() if isinstance(params, _ADMITTED_INPUTS) else nullcontext():
-                    return await self._execute_with_headers(input, params)
+                    return await self._execute_with_headers(call, params)
         except ApplicationError as failure:
             if any(isinstance(detail, FailedAttempt) for detail in failure.details):
                 drop_engine_frames(failure)
             raise
 
-    async def _execute_with_headers(self, input: ExecuteActivityInput, params: object) -> Any:  # noqa: A002  (Temporal's own parameter name)
+    async def _execute_with_headers(self, call: ExecuteActivityInput, params: object) -> Any:
         if isinstance(params, ForwardInput):
-            self._root.headers.capture(input.headers)
+            self._root.headers.capture(call.headers)
         elif isinstance(params, StepRef) and params.saga and not isinstance(params, _APPROVAL_INPUTS):
-            headers = await self._root.headers.restore(params, input.headers)
+            headers = await self._root.headers.restore(params, call.headers)
             # An interceptor that requires a missing header would prevent the escalation.
             if get_activity_state().missing_headers:
-                return await input.fn(*input.args)
+                return await call.fn(*call.args)
             with override_info(get_original_identity()):
-                return await super().execute_activity(dataclasses.replace(input, headers=headers))
-        return await super().execute_activity(input)
+                return await self.proceed(dataclasses.replace(call, headers=headers))
+        return await self.proceed(call)
 
 
 class InnerInterceptor(Interceptor):
@@ -126,7 +128,7 @@ class InnerInterceptor(Interceptor):
         return _InnerInbound(next, self)
 
 
-class _InnerInbound(ActivityInboundInterceptor):
+class _InnerInbound(WrapperInterceptor):
     def __init__(self, inbound: ActivityInboundInterceptor, root: InnerInterceptor) -> None:
         super().__init__(inbound)
         self._root, self._added_types = root, set[str]()
@@ -141,17 +143,21 @@ class _InnerInbound(ActivityInboundInterceptor):
             outbound = InfoOverrideInterceptor(outbound, retry_policy=original)
         super().init(outbound)
 
-    async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
+    async def intercept(self, call: ExecuteActivityInput) -> Any:
         activity_secrets.set(set())  # never reset: the SDK logs a failure later, in the same task
-        if UNDECLARED_CALL_HEADER in input.headers:
+        if UNDECLARED_CALL_HEADER in call.headers:
             self._reject_if_undoable(activity.info())
-        get_activity_state().headers = input.headers
-        params, memory = input.args[0] if input.args else None, self._root.memory
+        state = get_activity_state()
+        state.headers = call.headers
+        params, memory = call.args[0] if call.args else None, self._root.memory
         try:
-            with memory.track(params) if isinstance(params, ForwardInput) and params.seq else nullcontext():
-                return await super().execute_activity(input)
+            with (
+                memory.track(params) if isinstance(params, ForwardInput) and params.seq else nullcontext(),
+                continue_trace(call.headers) if state.application_interceptors else nullcontext(),
+            ):
+                return await self.proceed(call)
         except Exception as error:
-            is_final = MODEL_REQUEST_HEADER in input.headers and _should_stop_retrying(error)
+            is_final = MODEL_REQUEST_HEADER in call.headers and _should_stop_retrying(error)
             if not isinstance(error, ApplicationError):
                 if is_final:
                     raise ApplicationError(

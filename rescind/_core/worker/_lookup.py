@@ -17,6 +17,7 @@ from typing import Any, cast
 
 from pydantic import JsonValue
 
+from rescind._core.adapters._application_calls import call_application, get_async_form
 from rescind._core.adapters._detection import ID_PREFIX, detect_shared_effect
 from rescind._core.adapters._lookup import (
     EMPTY_RESULT,
@@ -166,12 +167,10 @@ async def name_system(
         return None
 
     async def run(request: Any) -> object:
-        name = (
-            system(request)
-            if inspect.iscoroutinefunction(system)
-            else await runtime.to_thread(system, request)
-        )
-        return await name if inspect.isawaitable(name) else name
+        function = get_async_form(system) or system
+        if inspect.iscoroutinefunction(function):
+            return await function(request)
+        return await call_application(system, [request])
 
     name = await runtime.run_tool_function(run, call.request, attempt, limit=limit)
     if not isinstance(name, str) or not name:
@@ -220,8 +219,7 @@ async def look_up(
         if lookup is None:
             result = await runtime.call_lookup(tool.lookup, call, attempt, limit=limit)
             return Sighting(_classify(tool, result), result)
-        observe = lookup.observe if lookup.is_async else lookup.observe_blocking
-        observation: Observation = await runtime.call_lookup(observe, call, attempt, limit=limit)
+        observation: Observation = await runtime.call_lookup(lookup.to_observer(), call, attempt, limit=limit)
         return _read_observation(
             tool, lookup, call, observation, _get_baseline(attempt, is_keyed=observation.is_keyed)
         )

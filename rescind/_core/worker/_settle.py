@@ -77,10 +77,10 @@ class _Verdict:
     fingerprint: str | None = None
 
 
-def create_settle_activity(tool: AnyTool, runtime: WorkerRuntime) -> Any:
-    """Return the wrapper that is registered under the name of the tool's lookup activity."""
+def create_settle_activity(tool: AnyTool, runtime: WorkerRuntime, name: str | None = None) -> Any:
+    """Return the wrapper that is registered under `name`, by default that of the tool's lookup activity."""
 
-    @activity.defn(name=get_activity_names(tool)["lookup"])
+    @activity.defn(name=name or get_activity_names(tool)["lookup"])
     async def settle(params: SettleInput) -> StepResult:
         return _keep_failure(
             params, await shield_attempt(_settle_with_reserved_thread(tool, runtime, params))

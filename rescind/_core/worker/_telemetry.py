@@ -14,8 +14,10 @@ from types import TracebackType
 from typing import Any, LiteralString, Self, TypeVar, Unpack
 
 from temporalio import activity
+from temporalio.api.common.v1 import Payload
 from temporalio.client import Client
 from temporalio.common import MetricMeter
+from temporalio.converter import PayloadConverter
 from temporalio.runtime import Runtime
 
 from rescind._core._timings import TIMINGS
@@ -25,6 +27,8 @@ from rescind._core.ledger._errors import LedgerError
 from rescind._core.ledger._results import EffectAddress, Finished
 from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
+
+_TRACE_HEADER = "_tracer-data"
 
 T = TypeVar("T")
 
@@ -99,6 +103,21 @@ class WorkerMetrics:
 
 
 @contextmanager
+def continue_trace(headers: Mapping[str, Payload]) -> Generator[None]:
+    """Put the block's ledger calls into the activity's trace, although no tracing interceptor surrounds them."""
+    if "opentelemetry.trace" not in sys.modules or _TRACE_HEADER not in headers:
+        yield
+        return
+    from opentelemetry import context, propagate  # noqa: PLC0415  (an optional dependency)
+
+    token = context.attach(propagate.extract(PayloadConverter.default.from_payload(headers[_TRACE_HEADER])))
+    try:
+        yield
+    finally:
+        context.detach(token)
+
+
+@contextmanager
 def _trace_ledger_call(operation: str) -> Generator[None]:
     """Add a span to the current trace, if any. It has no parameters or error messages, which can hold payload data."""
     if "opentelemetry.trace" not in sys.modules:
@@ -106,7 +125,7 @@ def _trace_ledger_call(operation: str) -> Generator[None]:
         return
     from opentelemetry import trace  # noqa: PLC0415  (an optional dependency)
 
-    if not trace.get_current_span().is_recording():  # background polls would each start a trace
+    if not trace.get_current_span().get_span_context().is_valid:  # background polls would each start a trace
         yield
         return
     span = trace.get_tracer("rescind").start_span(

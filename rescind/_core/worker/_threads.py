@@ -1,16 +1,19 @@
-"""Follows the threads that an async tool function starts, because cancelling the function does not stop them."""
+"""Keeps an attempt in flight until its code has stopped, because a timeout does not stop a thread."""
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from typing import Any, cast
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import AttemptContext, get_current_attempt
+from rescind._core.ledger._errors import LedgerError
+
+_Extend = Callable[[float], Awaitable[object]]
 
 _EXTENSION_MARGIN_SECONDS = 2.0
 """How long before the in-flight deadline an attempt starts to move it."""
@@ -45,7 +48,7 @@ class _ThreadTracker:
         return future
 
 
-def track_threads(attempt: AttemptContext) -> None:
+def _track_threads(attempt: AttemptContext) -> None:
     """Record in the attempt each thread that it starts from now on."""
     attempt.threads = {}
     if not isinstance(cast("object", attempt.loop.run_in_executor), _ThreadTracker):
@@ -53,27 +56,50 @@ def track_threads(attempt: AttemptContext) -> None:
             attempt.loop.run_in_executor = _ThreadTracker(attempt.loop)  # type: ignore[method-assign, assignment]  # (asyncio has no hook)
 
 
-async def wait_for_threads(
-    attempt: AttemptContext, extend: Callable[[float], Awaitable[object]], *, only_abandoned: bool = False
-) -> None:
+@asynccontextmanager
+async def keep_in_flight(attempt: AttemptContext, extend: _Extend) -> AsyncGenerator[None]:
+    """Move the attempt's in-flight deadline for as long as the block runs, and follow the threads that it starts.
+
+    `extend` records that the attempt may take effect for that many more seconds.
+    """
+    _track_threads(attempt)
+    stopped = attempt.loop.create_future()
+    extending = asyncio.ensure_future(_extend_until(stopped, attempt.deadline, extend))
+    try:
+        yield
+    finally:
+        stopped.set_result(None)
+        await extending  # an extension must not overtake the attempt's outcome
+
+
+async def _extend_until(stopped: asyncio.Future[None], deadline: float, extend: _Extend) -> None:
+    started = time.monotonic()
+    timeout = max(0, deadline - started - _EXTENSION_MARGIN_SECONDS)
+    while not stopped.done() and (await asyncio.wait([stopped], timeout=timeout))[1]:
+        # The periods grow, so that they add few journal entries.
+        overrun = time.monotonic() - deadline
+        lease = min(max(TIMINGS.min_lease_seconds, overrun), TIMINGS.max_lease_seconds)
+        timeout = lease / 2
+        try:
+            await extend(lease)
+        except LedgerError:
+            timeout = TIMINGS.ledger_resend_seconds
+
+
+async def wait_for_threads(attempt: AttemptContext, extend: _Extend, *, only_abandoned: bool = False) -> None:
     """Wait for the threads that a failed function has left running.
 
     Args:
         attempt: The function's attempt.
-        extend: Records that the attempt may take effect for that many more seconds.
+        extend: See `keep_in_flight`.
         only_abandoned: The error shows that the call had no effect. A thread that some task still awaits then belongs
             to a client's background work.
     """
-    threads, attempt.threads, started = dict(attempt.threads or {}), None, time.monotonic()
     running = [
         asyncio.wrap_future(end)
-        for end, future in threads.items()
+        for end, future in dict(attempt.threads or {}).items()
         if future.cancelled() or not only_abandoned
     ]
-    timeout = max(0, attempt.deadline - started - _EXTENSION_MARGIN_SECONDS)
-    while running and (await asyncio.wait(running, timeout=timeout))[1]:
-        # The periods grow, so that they add few journal entries. After the last, the attempt can only report late.
-        waited = time.monotonic() - started
-        timeout = max(TIMINGS.thread_lease_seconds, waited) / 2
-        if waited < TIMINGS.max_thread_wait_seconds:
-            await extend(2 * timeout)
+    if running:
+        async with keep_in_flight(attempt, extend):
+            await asyncio.wait(running)

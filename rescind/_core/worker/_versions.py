@@ -34,6 +34,7 @@ from rescind._core._timings import TIMINGS
 from rescind._core.ledger._routes import RouteCalls, WorkerRoute
 from rescind._core.protocol._keys import get_companion_queue, get_version_queue
 from rescind._core.protocol._payloads import ForwardInput, StepOrigin
+from rescind._core.worker._application_calls import WrapperInterceptor
 from rescind._core.worker._presence import has_workers
 from rescind._core.worker._workflow_status import describe_workflow
 
@@ -68,17 +69,17 @@ class VersionInterceptor(Interceptor):
         return _VersionInbound(next, self._version)
 
 
-class _VersionInbound(ActivityInboundInterceptor):
+class _VersionInbound(WrapperInterceptor):
     def __init__(self, inbound: ActivityInboundInterceptor, version: str | None) -> None:
         super().__init__(inbound)
         _worker_version.set(
             version
         )  # this runs in the activity's task, even if an interceptor skips the others
 
-    async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
-        if input.args and isinstance(params := input.args[0], ForwardInput):
+    async def intercept(self, call: ExecuteActivityInput) -> Any:
+        if call.args and isinstance(params := call.args[0], ForwardInput):
             _local_priority.set(params.priority)
-        return await super().execute_activity(input)
+        return await self.proceed(call)
 
 
 def get_worker_version() -> str | None:

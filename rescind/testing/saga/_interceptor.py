@@ -26,6 +26,7 @@ from temporalio.workflow import ActivityHandle, ChildWorkflowHandle
 from rescind._core.ledger._values import resource_scope
 from rescind._core.protocol._payloads import ForwardInput, StepRef, UndoInput, is_internal_activity
 from rescind._core.protocol._remote_calls import BeginRemoteInput, FinishRemoteInput
+from rescind._core.worker._application_calls import WrapperInterceptor
 from rescind.testing.saga._faults import ActivityKey, FaultInjector, format_numbered_name
 
 _POSITION_HEADER = "rescind-testing-place"
@@ -52,24 +53,22 @@ class FaultInterceptor(Interceptor):
         return type("_BoundNumberingInbound", (_StepNumberingInbound,), {"runs": self.runs})
 
 
-class _FaultActivityInbound(ActivityInboundInterceptor):
+class _FaultActivityInbound(WrapperInterceptor):
     def __init__(self, next: ActivityInboundInterceptor, runs: Mapping[str, FaultInjector]) -> None:  # noqa: A002  (Temporal's own parameter name)
         super().__init__(next)
         self._runs = runs
 
-    async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
-        params = next(iter(input.args), None)
-        root, step, is_internal = self._identify_step(input.headers.get(_POSITION_HEADER), params)
+    async def intercept(self, call: ExecuteActivityInput) -> Any:
+        params = next(iter(call.args), None)
+        root, step, is_internal = self._identify_step(call.headers.get(_POSITION_HEADER), params)
         if run := self._runs.get(root):
             resource_scope.set(run.scope)  # a lock that one run leaves quarantined must not block the others
             run.observe_activity(params)
         if run and isinstance(params, BeginRemoteInput | FinishRemoteInput):
-            input.args = [params.model_copy(update={"seconds": min(params.seconds, _REMOTE_WAIT_SECONDS)})]
+            call.args = [params.model_copy(update={"seconds": min(params.seconds, _REMOTE_WAIT_SECONDS)})]
         if run is None or (is_internal and not _changes_external_state(step.activity, params)):
-            return await super().execute_activity(input)
-        return await run.run_attempt(
-            step, params, lambda: super(_FaultActivityInbound, self).execute_activity(input)
-        )
+            return await self.proceed(call)
+        return await run.run_attempt(step, params, lambda: self.proceed(call))
 
     def _identify_step(self, header: Payload | None, params: object) -> tuple[str, ActivityKey, bool]:
         """Return the attempt's root workflow ID and step, and whether Rescind made the call."""

@@ -71,7 +71,7 @@ def test_definite_failure_contradicts_only_a_baseline_that_was_read(before: Any,
 async def test_lookup_is_keyed_as_declared_or_else_if_it_reads_the_key(by_key: Any, reads_key: bool) -> None:
     tool, call = declare(Bank().find_by_key if reads_key else Bank().find_latest, lookup_by_key=by_key)
     lookup, expected = get_adapter(tool).lookup, reads_key if by_key is None else by_key
-    assert (lookup.is_keyed, (await lookup.observe(call)).is_keyed) == (expected, expected)
+    assert (lookup.is_keyed, (await lookup.to_observer()(call)).is_keyed) == (expected, expected)
 
 
 def test_lookup_receives_the_arguments_and_the_key_of_the_call() -> None:

@@ -100,7 +100,7 @@ async def test_step_is_undone_where_it_ran_or_escalated(in_workflow, before, ans
         assert (record.state, error is not None) == (after, TAKEN_OVER in answers)
         own = [call for call in replies.calls if not call.activity.startswith("rescind.")]
         assert {(call.task_queue, call.priority.priority_key) for call in own} == {("bank", 1)}
-        assert all(call.schedule_to_start_timeout and call.heartbeat_timeout for call in own)
+        assert all(call.schedule_to_start_timeout and not call.heartbeat_timeout for call in own)
 
     await in_workflow(check)
 

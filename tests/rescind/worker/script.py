@@ -132,7 +132,9 @@ class WorkerScript(Script):
         """Cancel the latest attempt, which is held. With `heartbeat`, its function has sent one."""
         if heartbeat:
             self.held[-1][1].attempt.on_heartbeat()
-        self.environment.cancel(ActivityCancellationDetails(worker_shutdown=shutdown))
+        self.environment.cancel(
+            ActivityCancellationDetails(cancel_requested=not shutdown, worker_shutdown=shutdown)
+        )
         await asyncio.sleep(0)
 
     async def restore_from_memory(self) -> None:

@@ -4,13 +4,11 @@ import asyncio
 import threading
 from dataclasses import replace
 from datetime import timedelta
-from types import SimpleNamespace
 
 import pytest
-from temporalio import activity
 from temporalio.testing import ActivityEnvironment
 
-from rescind._core.worker._attempt import HeartbeatRelay, auto_heartbeat, start_activity_state
+from rescind._core.worker._attempt import auto_heartbeat
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.sagas import Sagas, eventually, until
 from tests.rescind.toy_workflows import MakeThings, Plan
@@ -46,7 +44,9 @@ async def test_short_attempt_sends_no_heartbeat() -> None:
 
 async def test_long_attempt_keeps_sending_heartbeats() -> None:
     environment, sent = ActivityEnvironment(), []
-    environment.info = replace(environment.info, heartbeat_timeout=timedelta(milliseconds=30))
+    environment.info = replace(
+        environment.info, heartbeat_timeout=timedelta(milliseconds=30), heartbeat_details=[7]
+    )
     environment.on_heartbeat = lambda *details: sent.append(details)
 
     async def attempt() -> None:
@@ -54,6 +54,7 @@ async def test_long_attempt_keeps_sending_heartbeats() -> None:
             await eventually(lambda: len(sent) > 3)
 
     await environment.run(attempt)
+    assert set(sent) == {(7,)}
 
 
 @pytest.mark.ci
@@ -78,20 +79,3 @@ async def test_worker_heartbeats_for_blocked_read_only_tool(
         release.set()
     await handle.result()
     assert world.log == ["count a"]
-
-
-async def test_automatic_heartbeat_repeats_the_details_of_the_tool() -> None:
-    sent = []
-
-    async def attempt() -> None:
-        start_activity_state()
-        relay = HeartbeatRelay(
-            SimpleNamespace(info=activity.info, heartbeat=lambda *details: sent.append(details))
-        )
-        with auto_heartbeat():
-            relay.heartbeat(7)
-            relay.heartbeat()
-            await eventually(lambda: len(sent) == 2)
-
-    await ActivityEnvironment().run(attempt)
-    assert sent == [(7,), (7,)]

@@ -29,7 +29,8 @@ async def new_script(stack_environment):
             pytest.MonkeyPatch.context() as patch,
             stamina.set_testing(testing=True, attempts=9, cap=True),
         ):
-            patch.setattr(TIMINGS, "thread_lease_seconds", 3600)
+            patch.setattr(TIMINGS, "min_lease_seconds", 3600)
+            patch.setattr(TIMINGS, "max_lease_seconds", 3600)
             for name in TIMED_MODULES.split():
                 patch.setattr(sys.modules[f"rescind._core.worker._{name}"], "time", clock)
             yield lambda: WorkerScript(

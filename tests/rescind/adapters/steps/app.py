@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from datetime import timedelta
 from typing import Any
 
-from temporalio import exceptions, workflow
+from temporalio import workflow
 from temporalio.client import Client, WorkflowFailureError
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError
@@ -98,8 +98,6 @@ def describe_error(error: BaseException | None) -> list[Any]:
     if error is None:
         return []
     fields = {name: getattr(error, name) for name in _ERROR_FIELDS if hasattr(error, name)}
-    if isinstance(error, exceptions.TimeoutError):  # its cause is the failure of the previous attempt
-        return [repr(fields)]
     message = error.message if isinstance(error, ApplicationError) else ""
     return [f"{type(error).__name__} {message} {fields}", *describe_error(error.__cause__)]
 
@@ -118,6 +116,7 @@ class App:
         *activities: Any,
         tools: Sequence[Any] | None = (),
         client_options: Any = None,
+        worker_options: Any = None,
         cache: int = 0,
         **options: Any,
     ) -> AsyncIterator[None]:
@@ -133,13 +132,13 @@ class App:
                 task_queue=self.queue,
                 workflows=[RunBody],
                 activities=activities,
-                activity_executor=threads,
                 workflow_runner=UnsandboxedWorkflowRunner(),
                 max_cached_workflows=cache,
                 max_heartbeat_throttle_interval=SECOND / 4,
                 graceful_shutdown_timeout=SECOND,
                 workflow_failure_exception_types=[workflow.NondeterminismError],
                 debug_mode=True,
+                **{"activity_executor": threads, **(worker_options or {})},
             ):
                 yield
 

@@ -1,6 +1,8 @@
 """Compensations and lookups see the workflow identity and headers of their step."""
 
 import dataclasses
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from typing import Any
 
@@ -286,3 +288,31 @@ async def test_remote_step_is_undone_for_its_own_tenant(app: App) -> None:
         add_row, drop_row, operations=True, cache=100, client_options={"interceptors": [PropagateTenant()]}
     ):
         assert (await app.run(in_saga(body, fail=True)), rows) == ("Later", set())
+
+
+@pytest.mark.filterwarnings("ignore:Worker max_concurrent_activities")
+@pytest.mark.parametrize(("threads", "pool"), [(None, "mine"), (1, "rescind-tool")])
+async def test_every_function_runs_in_one_thread_and_inside_interceptors(
+    app: App, threads: Any, pool: str
+) -> None:
+    seen = set()
+
+    def note(name: str) -> Any:
+        seen.add((name, tenant.get(), threading.current_thread().name))
+        return name
+
+    @activity.defn
+    def write() -> None:
+        note("write")
+
+    functions = {
+        "undo": lambda: note("undo"),
+        "state": lambda: note("state"),
+        "system": lambda _: note("system"),
+    }
+    undoable(write, **functions, acts_on=["notes"])
+    with ThreadPoolExecutor(1, "mine") as executor:
+        options = {"activity_executor": executor, "interceptors": [PropagateTenant()]}
+        async with app.serve(write, worker_options=options, threads=threads):
+            await app.run(in_saga(lambda: call(write), fail=True))
+    assert seen == {(name, "operator", f"{pool}_0") for name in ("write", "state", "system")}

@@ -1,0 +1,109 @@
+"""Code that runs beyond its timeout, and the report of an attempt that the ledger had given up."""
+
+import asyncio
+import threading
+from typing import Any
+
+import pytest
+from temporalio import activity
+from temporalio.client import WorkflowUpdateFailedError
+
+from rescind import Saga, undoable
+from rescind._core._timings import TIMINGS
+from rescind._core.protocol._system_workflows import reconciliation_id
+from rescind.ledger import Ledger
+from rescind.recovery import Sweeping
+from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, pause, retries
+from tests.rescind.namespaces import new_namespace
+from tests.rescind.recovery.conftest import look_once
+from tests.rescind.sagas import Handle, until
+
+
+class Bank:
+    """The first call of the function `slow` blocks until it is released, whatever happens to its activity."""
+
+    def __init__(self, slow: str, **options: Any) -> None:
+        self.slow, self.log, self.release = slow, [], threading.Event()
+        undoable(
+            self.charge, undo=self.refund, lookup=self.find, lookup_by_key=True, idempotent=False, **options
+        )
+
+    def book(self, name: str) -> None:
+        if self.slow == name:
+            self.slow = ""
+            self.release.wait(100)
+        self.log.append(name)
+
+    @activity.defn(no_thread_cancel_exception=True)
+    def charge(self) -> None:
+        self.book("charge")
+
+    @activity.defn
+    def refund(self) -> None:
+        self.book("refund")
+
+    def find(self) -> bool | None:
+        return self.log.count("charge") > self.log.count("refund") or None
+
+
+def charge(attempts: int) -> Any:
+    return call("charge", start_to_close_timeout=SECOND, retry_policy=retries(attempts))
+
+
+async def read_saga(app: App, handle: Handle) -> Any:
+    async with Ledger(app.dsn, connections=1) as ledger:
+        [saga] = await ledger.sagas_of(handle.id)
+        return await ledger.show(saga.id)
+
+
+@pytest.mark.parametrize("slow", ["charge", "refund"])
+async def test_thread_is_in_flight_until_it_has_stopped(app: App, slow: str) -> None:
+    bank = Bank(slow, undo_timeout=SECOND if slow == "refund" else 60 * SECOND)
+
+    async def is_waiting() -> bool:
+        """The next activity was turned away repeatedly, so the first deadline in the ledger has passed."""
+        pending = (await handle.describe()).raw_description.pending_activities
+        failures = [each.last_failure.application_failure_info.type for each in pending if each.attempt > 3]
+        return failures == ["InFlight"]
+
+    async with app.serve(bank.charge, bank.refund, cache=10):
+        handle = await app.start(
+            in_saga(lambda: charge(1) if slow == "charge" else call("charge"), fail=True)
+        )
+        try:
+            await until(is_waiting)
+        finally:
+            bank.release.set()
+        assert (await get_outcome(handle), bank.log) == ("Later", ["charge", "refund"])
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("final", [True, False])
+async def test_second_effect_after_the_commit_goes_to_an_operator(app: App, monkeypatch, final: bool) -> None:
+    monkeypatch.setattr(
+        "rescind._core.worker._threads._extend_until", lambda *_: asyncio.sleep(0)
+    )  # as if suspended
+    monkeypatch.setattr(TIMINGS, "own_reconciliation_seconds", 0)
+    bank, app.namespace = Bank("charge"), await new_namespace(app.address, "late")
+
+    async def order() -> None:
+        async with Saga() as saga:
+            await charge(9)
+            await saga.commit(final=final)
+        await pause()
+
+    async def needs_operator() -> bool:
+        return (await read_saga(app, handle)).status == "needs_a_person"
+
+    async with app.serve(bank.charge, bank.refund, operations=True, cache=10):
+        handle = await app.start_paused(order)
+        bank.release.set()
+        await until(needs_operator)
+        await look_once(app.client, handle.id, Sweeping())
+        case = app.client.get_workflow_handle(reconciliation_id(f"{handle.id}/{handle.result_run_id}"))
+        decision = {"step": "charge#1", "who": "ada", "note": "refunded the second charge"}
+        with pytest.raises(WorkflowUpdateFailedError):
+            await case.execute_update("retry", decision)
+        assert (await case.execute_update("resolve", decision))["disagreement"] is None
+        await case.result()
+        assert ((await read_saga(app, handle)).status, bank.log) == ("done", ["charge", "charge"])
