@@ -1,34 +1,78 @@
-"""The same workflows without the plugin, with it, and inside a saga."""
+"""The same programs without the plugin, with it, and inside a saga. The manual lists exactly what differs."""
 
 import asyncio
+import multiprocessing
+import re
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
 from typing import Any
 
 import pytest
 from temporalio import exceptions
+from temporalio.worker import SharedStateManager
 
 from rescind import undoable
+from tests.rescind.adapters.steps import programs
 from tests.rescind.adapters.steps.app import App, Body, describe_error, get_outcome, in_saga
-from tests.rescind.adapters.steps.programs import ACTIVITIES, ATTEMPTS, CONVERTER, PROGRAMS
+from tests.rescind.adapters.steps.programs import CALLS, INFOS, PROGRAMS, RUNNING
+from tests.rescind.sagas import eventually
 
-DOCUMENTED_DIFFERENCES = {"async_completion", "default_activity_id", "invalid_argument", "omitted_argument"}
-"""Each is listed under "Differences from plain Temporal" in docs/guarantees.md."""
+ROOT = Path(__file__).parents[4]
 
-CHEAPEST = {"activity_info", "attempts_exhausted", "non_retryable"}
-TIMEOUTS = {"start_to_close", "start_to_close_in_thread", "schedule_to_close", "heartbeat_timeout"}
-COMMON = {
+DIFFERENCES: dict[str, dict[str, str] | str] = {
+    "Lookups": {"found_by_lookup": "outcome calls infos"},
+    "No blind retry": {"not_safe_to_repeat": "calls infos"},
+    "Final errors": {"rejected_error": "outcome calls infos", "invalid_argument": "outcome"},
+    "Timeouts": {"brief_overrun": "calls"},
+    "Late results": {"brief_overrun_in_thread": "calls infos"},
+    "Cause of a timeout": {"timeout_in_thread_after_an_error": "outcome"},
+    "Cancellation": {"abandon": "outcome"},
+    "Async completion": {"async_completion": "outcome"},
+    "Local activities": {"local": "infos", "local_failure": "infos"},
+    "Process pools": {"process_pool": "outcome"},
+    "Activity IDs": {"default_activity_id": "outcome"},
+    "Omitted arguments": {"omitted_argument": "outcome"},
+}
+"""For each row of the manual's table: the programs that show it and what differs in them, or else its test file."""
+
+EXPECTED = {
+    name: set(aspects.split())
+    for shown in DIFFERENCES.values()
+    if isinstance(shown, dict)
+    for name, aspects in shown.items()
+}
+
+CHEAPEST = {
+    "own_options",
+    "no_heartbeat_timeout",
+    "executor",
+    "non_retryable",
+    "interceptor_reads",
+    "long_message",
+}
+COMMON = {name for name in PROGRAMS if name.startswith("interceptor")} | {
+    *(
+        "attempts_exhausted",
+        "non_retryable_by_policy",
+        "no_time_for_a_retry",
+        "empty_message",
+        "local_failure",
+    ),
+    *("custom_type", "variadic", "defaults", "values_that_json_lacks"),
+    *("wait_for_cancellation", "cancelled_thread", "heartbeat_details", "empty_heartbeat"),
+}
+OTHERS = PROGRAMS.keys() - CHEAPEST - COMMON - {"process_pool", "queued_for_a_thread"}
+ON_ONE_THREAD = {
     "custom_type",
-    "local_failure",
-    "cancelled_call",
+    "attempts_exhausted",
+    "non_retryable",
     "heartbeat_details",
-    "non_retryable_by_policy",
-    "no_time_for_a_retry",
-    "variadic",
-    "defaults",
-    "values_that_json_lacks",
+    "interceptor_reads",
 }
 
 
-async def observe(app: App, program: Body, *, saga: bool) -> Any:
+async def observe(app: App, program: Body, *, saga: bool) -> dict[str, Any]:
     async def body() -> Any:
         try:
             return repr(await program())
@@ -36,36 +80,78 @@ async def observe(app: App, program: Body, *, saga: bool) -> Any:
             return describe_error(error)
 
     handle = await app.start(in_saga(body) if saga else body)
-    return await get_outcome(handle), ATTEMPTS[handle.id]
+    outcome = await get_outcome(handle)
+    await eventually(lambda: not RUNNING[handle.id], within=90)
+    return {"outcome": outcome, "calls": CALLS[handle.id], "infos": INFOS[handle.id]}
 
 
+def configure_worker(kind: str, stack: ExitStack) -> dict[str, Any]:
+    converter = programs.WITH_CODEC if kind == "one thread and a codec" else programs.CONVERTER
+    options: dict[str, Any] = {"interceptors": [programs.Interceptors()]}
+    if kind == "processes":
+        context = multiprocessing.get_context("spawn")
+        manager = stack.enter_context(context.Manager())
+        options["shared_state_manager"] = SharedStateManager.create_from_multiprocessing(manager)
+        executor: Any = ProcessPoolExecutor(1, context)
+    else:
+        size = 100 if kind == "threads" else 1
+        executor = ThreadPoolExecutor(
+            size, initializer=setattr, initargs=(programs.thread_state, "name", "mine")
+        )
+    options["activity_executor"] = stack.enter_context(executor)
+    return {"client_options": {"data_converter": converter}, "worker_options": options, "cache": 200}
+
+
+@pytest.mark.filterwarnings("ignore:Worker max_concurrent_activities")
 @pytest.mark.parametrize(
-    "names",
+    ("worker", "names"),
     [
-        pytest.param(CHEAPEST, id="cheapest"),
-        pytest.param(COMMON, id="common", marks=pytest.mark.ci),
-        pytest.param(PROGRAMS.keys() - CHEAPEST - COMMON - TIMEOUTS, id="others", marks=pytest.mark.release),
-        pytest.param(TIMEOUTS, id="timeouts", marks=pytest.mark.release),
+        pytest.param("threads", CHEAPEST, id="cheapest"),
+        pytest.param("threads", COMMON - CHEAPEST, id="common", marks=pytest.mark.ci),
+        pytest.param("one thread and a codec", ON_ONE_THREAD, id="one thread", marks=pytest.mark.ci),
+        pytest.param("threads", OTHERS, id="others", marks=pytest.mark.release),
+        pytest.param(
+            "one thread and a codec",
+            {"queued_for_a_thread", "timeout_after_an_error"},
+            id="waits",
+            marks=pytest.mark.release,
+        ),
+        pytest.param("processes", {"process_pool"}, id="processes", marks=pytest.mark.release),
     ],
 )
-async def test_results_errors_and_attempts_match(app: App, names: set[str]) -> None:
-    for function in ACTIVITIES:
-        undoable(function, undo=lambda: None, undo_if_unsure=True, idempotent=True)
-    plain, slots = App(app.address, app.namespace, app.dsn), asyncio.Semaphore(4)
+async def test_programs_differ_only_as_listed(app: App, worker: str, names: set[str]) -> None:
+    declared = [programs.process_pool] if worker == "processes" else programs.ACTIVITIES
+    for function in declared:
+        options = {"undo_if_unsure": True, "idempotent": True} | programs.DECLARATIONS[function]
+        undoable(function, undo=lambda: None, **options)
+    activities, plain = [*declared, *programs.UNDECLARED], App(app.address, app.namespace, app.dsn)
+    slots, problems = asyncio.Semaphore(4), []
 
-    async def compare(name: str) -> Any:
+    async def compare(name: str) -> None:
         async with slots:
             modes = ((plain, False), (app, False), (app, True))
-            return await asyncio.gather(
-                *(observe(target, PROGRAMS[name], saga=saga) for target, saga in modes)
+            without, *others = await asyncio.gather(
+                *(observe(on, PROGRAMS[name], saga=saga) for on, saga in modes)
             )
+        for seen, expected in zip(others, (set(), EXPECTED.get(name, set())), strict=True):
+            unexpected = {aspect for aspect in seen if seen[aspect] != without[aspect]} ^ expected
+            problems.extend(f"{name}, {a}:\n  {without[a]!s:.900}\n  {seen[a]!s:.900}" for a in unexpected)
 
-    options = {"client_options": {"data_converter": CONVERTER}, "cache": 200}
-    async with plain.serve(*ACTIVITIES, tools=None, **options), app.serve(*ACTIVITIES, **options):
-        seen = dict(zip(names, await asyncio.gather(*map(compare, names)), strict=True))
-    unexpected = [
-        f"{name}:\n  {without}\n  {with_plugin}\n  {inside}"
-        for name, (without, with_plugin, inside) in seen.items()
-        if with_plugin != without or (inside != without) != (name in DOCUMENTED_DIFFERENCES)
-    ]
-    assert not unexpected, "\n".join(unexpected)
+    with ExitStack() as stack:
+        async with (
+            plain.serve(*activities, tools=None, **configure_worker(worker, stack)),
+            app.serve(*activities, **configure_worker(worker, stack)),
+        ):
+            await asyncio.gather(*map(compare, sorted(names)))
+    assert not problems, "\n".join(problems)
+
+
+@pytest.mark.ci
+def test_manual_lists_exactly_these_differences() -> None:
+    section = (ROOT / "docs/guarantees.md").read_text().partition("## Differences from plain Temporal")[2]
+    rows = re.findall(r"^\| \*\*(.+?)\*\* \|.+\| [A-Z].+ \|$", section.partition("\n## ")[0], re.MULTILINE)
+    assert sorted(rows) == sorted(DIFFERENCES)
+    assert EXPECTED.keys() <= PROGRAMS.keys()
+    assert all(
+        (ROOT / "tests/rescind" / path).exists() for path in DIFFERENCES.values() if isinstance(path, str)
+    )
