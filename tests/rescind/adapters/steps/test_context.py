@@ -291,7 +291,7 @@ async def test_remote_step_is_undone_for_its_own_tenant(app: App) -> None:
 
 
 @pytest.mark.filterwarnings("ignore:Worker max_concurrent_activities")
-@pytest.mark.parametrize(("threads", "pool"), [(None, "mine"), (1, "rescind-tool")])
+@pytest.mark.parametrize(("threads", "pool"), [({}, "mine"), ({"threads": 1}, "rescind-tool")])
 async def test_every_function_runs_in_one_thread_and_inside_interceptors(
     app: App, threads: Any, pool: str
 ) -> None:
@@ -313,6 +313,6 @@ async def test_every_function_runs_in_one_thread_and_inside_interceptors(
     undoable(write, **functions, acts_on=["notes"])
     with ThreadPoolExecutor(1, "mine") as executor:
         options = {"activity_executor": executor, "interceptors": [PropagateTenant()]}
-        async with app.serve(write, worker_options=options, threads=threads):
+        async with app.serve(write, worker_options=options, **threads):
             await app.run(in_saga(lambda: call(write), fail=True))
     assert seen == {(name, "operator", f"{pool}_0") for name in ("write", "state", "system")}
