@@ -86,16 +86,17 @@ def run_temporary_temporal() -> Generator[str]:
     """Run an in-memory Temporal dev server without the Web UI, and yield its address."""
     with tempfile.TemporaryDirectory(prefix="rescind-temporal-") as directory:
         environment = isolated(os.environ, Path(directory))
-        path = temporal.find_program(environment).path
+        path, log = temporal.find_program(environment).path, Path(directory, "log")
 
         def build_program() -> Program:
             port = any_free()
             http_port = any_free([port])
             command = [*_build_dev_server_command(path, port, http_port, environment), "--headless"]
             url = f"http://{LOOPBACK}:{http_port}/api/v1/namespaces/default"
-            return Program("temporal", command, port, lambda: ask(url) is not None, environment)
+            program = Program("temporal", command, port, lambda: ask(url) is not None, environment)
+            return temporal.wait_for_banner(program, log)
 
-        server = _start_server(build_program, Path(directory, "log"))
+        server = _start_server(build_program, log)
         try:
             yield server.service.address
         finally:

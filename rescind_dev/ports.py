@@ -81,9 +81,10 @@ def _reserve(port: int, reservations: contextlib.ExitStack) -> bool:
 
 
 def any_free(given: Collection[int] = ()) -> int:
-    """Return a free port that is not in `given`. It is random, so that concurrent callers rarely collide."""
-    while (port := random.choice(OURS)) in given or not is_free(port):  # noqa: S311 - no secret
-        pass
+    """Return a free port that is neither reserved nor in `given`. It is random, so that callers rarely collide."""
+    with contextlib.ExitStack() as probe:
+        while (port := random.choice(OURS)) in given or not _reserve(port, probe):  # noqa: S311 - no secret
+            pass
     return port
 
 

@@ -140,7 +140,9 @@ class Servers(Generic[Found]):
             partial(self._start_or_abort, build)
             for build in (
                 lambda: self._prepare_postgres(chosen["postgres"], environment),
-                lambda: self._prepare_temporal(server, chosen, environment),
+                lambda: temporal.wait_for_banner(
+                    self._prepare_temporal(server, chosen, environment), self.directory / "log/temporal.log"
+                ),
                 *self._list_extra_programs(chosen, environment),
             )
         ]

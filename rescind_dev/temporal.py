@@ -4,7 +4,7 @@ import re
 import shutil
 import subprocess
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 from importlib.metadata import PackageNotFoundError, distribution
 from pathlib import Path
@@ -146,6 +146,22 @@ def build_durable_program(
     for value in (*ONE_PARTITION, SHORT_IDS, *_EAGER_EXECUTION, _LOOPBACK_HOST_ONLY):
         command += ["--dynamic-config-value", value]
     return Program("temporal", command, ports["temporal"], is_ready, environment)
+
+
+def wait_for_banner(server: Program, log: Path) -> Program:
+    """Count the server as ready only after its banner, which it prints when all of its services have started.
+
+    The frontend responds earlier. On a busy machine the server can still miss its own start deadline and exit, and it
+    is launched again only if it was not ready yet.
+    """
+    offset = log.stat().st_size if log.exists() else 0
+
+    def is_ready() -> bool:
+        with log.open("rb") as output:
+            output.seek(offset)
+            return b"Metrics: " in output.read() and server.ready()
+
+    return replace(server, ready=is_ready)
 
 
 def _build_dev_server_command(

@@ -5,19 +5,14 @@ To repeat scenario `n123` alone, without outages, set `RESCIND_SEED=123 RESCIND_
 
 import os
 from collections.abc import Iterator
-from contextlib import ExitStack
 from pathlib import Path
 from types import MappingProxyType
 from typing import get_args
 
 import pytest
-from typing_extensions import override
 
-from rescind_dev.processes import Program
 from rescind_dev.stack import DevServers
-from rescind_dev.temporal import TemporalProgram
-from tests.support.machine_lock import alone
-from tests.support.stack_fixture import wait_for_banner
+from tests.support.stack_fixture import ExclusivePorts
 from tests.system.model.deployment import count_events, run_scenarios
 from tests.system.model.generator import DEFAULT_SEED, SHORT_RUN_SAGAS, SOAK_SAGAS, draw_run
 from tests.system.model.scenarios import Outage
@@ -30,22 +25,14 @@ SAGAS_PER_ROUND = (
 )
 
 
-class _Servers(DevServers):
+class _Servers(ExclusivePorts, DevServers):
     wanted = MappingProxyType({})  # a developer's own server may need the default port
-
-    @override
-    def _prepare_temporal(
-        self, found: TemporalProgram, port: dict[str, int], environment: dict[str, str]
-    ) -> Program:
-        return wait_for_banner(super()._prepare_temporal(found, port, environment), self.directory)
 
 
 @pytest.fixture
 def servers(tmp_path: Path) -> Iterator[DevServers]:
     """Servers that the test can kill."""
-    with ExitStack() as cleanup:
-        with alone("start"):  # the other test servers choose their ports without a reservation
-            started = cleanup.enter_context(_Servers(tmp_path / "servers", ui_port=0))
+    with _Servers(tmp_path / "servers", ui_port=0) as started:
         yield started
 
 
