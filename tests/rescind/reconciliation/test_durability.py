@@ -2,6 +2,7 @@
 
 import asyncio
 import uuid
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -19,7 +20,7 @@ from rescind._core.protocol._system_workflows import (
 )
 from rescind._core.reconciliation import _activities
 from rescind.ledger import Claimed, EffectAddress, Ledger
-from rescind.reconciliation import ensure_reconciliation, reconciliation_id
+from rescind.reconciliation import Pace, ensure_reconciliation, reconciliation_id
 from tests.rescind.reconciliation.driver import A, B, ReconciliationDriver
 from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.recovery.deployment import Deployment, list_charges, resume
@@ -223,6 +224,29 @@ async def test_waiting_saga_brings_the_next_retry_forward(desk: ReconciliationDr
     await desk.reconciliation(handle).signal(RETRY_NOW_SIGNAL)
 
     await eventually(lambda: not world.things)
+
+
+@pytest.mark.ci
+async def test_continues_as_new_while_a_retry_is_always_due(
+    connect_app: ConnectApp, ledger: Ledger, world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Pace, "before_retry", lambda *_: timedelta())
+    desk = ReconciliationDriver(await connect_app(TOOLS, own_namespace="busy"), ledger, "q", Pager())
+    async with Worker(desk.client, task_queue="q", workflows=[MakeThings]):
+        handle = await desk.leave_unresolved(world, b=["fail"] * 1000)
+        reconciliation = desk.reconciliation(handle)
+        await reconciliation.terminate()
+        params = ReconcileInput(saga=desk.saga(handle), task_queue="q", longest_history=30)
+        first = await desk.client.start_workflow(
+            RECONCILE_WORKFLOW, params, id=reconciliation.id, task_queue=OPERATIONS_QUEUE
+        )
+
+        async def has_continued() -> bool:
+            return (await reconciliation.describe()).run_id != first.result_run_id
+
+        await until(has_continued)
+        world.plan.clear()
+        assert list((await desk.wait_until_closed(handle)).closed) == [B]
 
 
 @pytest.mark.ci
