@@ -1,8 +1,10 @@
 """Sends the decisions of operators to Temporal, for the commands and the console. Failures raise `Stopped`."""
 
 import asyncio
+import os
 import uuid
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, cast
@@ -39,10 +41,12 @@ from rescind._core.recovery._preview_workflow import PREVIEW_UNDO_WORKFLOW, Prev
 from rescind._core.recovery._release_locks import RELEASE_LOCKS_WORKFLOW, ReleaseLocksInput
 from rescind._core.worker._presence import has_workers
 from rescind._core.worker._start_recovery import choose_application_queue
+from rescind._core.worker._versions import lacks_current_version
 from rescind._core.worker._workflow_status import describe_owner_workflow
 from rescind.approvals import Verdict
 from rescind.cli._connection import Server, find_unpolled_task_types, recheck_unpolled_task_types
 from rescind.cli._exit import ExitCode, Stopped
+from rescind.cli._find_saga import open_ledger
 from rescind.ledger import OpenGate, SagaView
 from rescind.reconciliation import Action, Answer
 
@@ -217,9 +221,23 @@ async def _choose_polled_queue(server: Server, operations_queue: str, candidates
     return next(iter(polled or candidates), None)
 
 
+async def _choose_preview_queue(server: Server, target: UndoTarget) -> str | None:
+    """Return the saga's queue, or None if only versions other than the current one serve it.
+
+    The system worker then builds the preview, and has each step checked by the version that would undo it.
+    """
+    with suppress(Stopped):
+        async with open_ledger(server.ledger or os.environ.get("RESCIND_LEDGER_DSN")) as ledger:
+            if await lacks_current_version(server.client, ledger, target.namespace_id, target.queue):
+                return None
+    return target.queue
+
+
 async def fetch_undo_preview(server: Server, target: UndoTarget, step: str | None) -> SagaUndoPreview:
     """Preview the undo of a saga, or of one step and the later steps that used its result."""
-    params = PreviewUndoInput(saga=target.saga, step=step, task_queue=target.queue)
+    params = PreviewUndoInput(
+        saga=target.saga, step=step, task_queue=await _choose_preview_queue(server, target)
+    )
     try:
         async with asyncio.timeout(_PREVIEW_TIMEOUT_SECONDS):
             preview: SagaUndoPreview = await server.client.execute_workflow(

@@ -124,6 +124,17 @@ async def can_reach_workers(
     return any(route.polled_queue == queue and route.deployment_version == current for route in routes)
 
 
+async def lacks_current_version(
+    client: Client, ledger: RouteCalls, namespace_id: str, task_queue: str | None
+) -> bool:
+    """Return whether a task queue has versioned workers, but none that an unpinned workflow can reach."""
+    live = await ledger.list_live_routes(namespace_id, TIMINGS.worker_wait.total_seconds())
+    routes = [route for route in live if route.task_queue == task_queue]
+    return any(route.deployment_version for route in routes) and not any(
+        [await can_reach_workers(client, queue, routes) for queue in {route.polled_queue for route in routes}]
+    )
+
+
 def _format_version(version: WorkerDeploymentVersion) -> str | None:
     return f"{version.deployment_name}.{version.build_id}" if version.build_id else None
 

@@ -24,10 +24,6 @@ __all__ = ["long_deadlines"]
 
 pytestmark = [pytest.mark.ci, pytest.mark.parametrize("release", list_releases("workshop_ledger.sql.gz"))]
 
-PREVIEW_NEEDS_CURRENT_VERSION = pytest.mark.xfail(
-    raises=AssertionError,
-    reason="the preview goes to the saga's task queue, which only a current version serves",
-)
 MATCHES = {
     SagaFilter(reference="order #17: 50%+ off"): {"labelled"},
     SagaFilter(reference="17", workflow_type="Framing"): {"labelled"},
@@ -99,7 +95,7 @@ async def test_undo_uses_the_recorded_before_images_digests_conflicts_and_reason
 
 @pytest.mark.release
 @pytest.mark.timeout(400)
-@pytest.mark.parametrize("is_current", [True, pytest.param(False, marks=PREVIEW_NEEDS_CURRENT_VERSION)])
+@pytest.mark.parametrize("is_current", [True, False])
 async def test_pinned_step_is_undone_by_its_recorded_version(
     release: str, restore: Restore, shelves: dict[str, str], is_current: bool
 ) -> None:
