@@ -101,6 +101,14 @@ groups:
           summary: Sagas are paused after a restore or failover
           runbook: docs/monitoring.md#rescindledgerpaused
 
+      - alert: RescindStartupPending
+        expr: max by (namespace, task) (rescind_startup_pending) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A worker has not finished a startup task
+          runbook: docs/monitoring.md#rescindstartuppending
+
       - alert: RescindMetricsMissing
         expr: absent(rescind_ledger_up)
         for: 5m

@@ -199,6 +199,21 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: rescind_startup_pending{namespace="shop", task="ledger"}
+        values: 0x9 1x29 0x30
+    alert_rule_test:
+      - {alertname: RescindStartupPending, eval_time: 14m}
+      - alertname: RescindStartupPending
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: shop, task: ledger}
+            exp_annotations:
+              summary: A worker has not finished a startup task
+              runbook: docs/monitoring.md#rescindstartuppending
+      - {alertname: RescindStartupPending, eval_time: 60m}
+
+  - interval: 1m
+    input_series:
       - series: rescind_ledger_up{namespace="shop"}
         values: 1x9 stale _x29 1x30
     alert_rule_test:

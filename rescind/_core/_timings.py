@@ -29,6 +29,12 @@ class Timings:
     """The same for a successful quick step, whose request is not in the history."""
     gauge_interval_seconds: float = 15.0
 
+    # A worker's startup
+    startup_wait_seconds: float = 2.0
+    """How long a worker waits for a startup task that does not respond. The task continues in the background."""
+    max_ledger_check_delay_seconds: float = 5.0
+    max_startup_delay_seconds: float = 60.0
+
     # Attempts and lookups
     heartbeat_timeout: timedelta = timedelta(seconds=10)
     """Activities heartbeat three times within this period."""

@@ -80,11 +80,10 @@ def test_worker_without_server_exits_4_and_names_address(idle_application: Appli
 
 
 def test_worker_without_usable_ledger_exits_4_with_cause(idle_application: Application) -> None:
-    """Without a ledger, with one that is away, and with a database that has none, it ends with 4 and says which."""
+    """Without a ledger, with an unknown database, and with a database that has none, it ends with 4 and says which."""
     unset = idle_application.run("worker.py", RESCIND_LEDGER_DSN="")
-    away = idle_application.run(
-        "worker.py", RESCIND_LEDGER_DSN=f"postgresql://nobody@{get_refused_address()}/none"
-    )
+    absent = idle_application.environment["RESCIND_LEDGER_DSN"].replace("/ledger", "/absent")
+    away = idle_application.run("worker.py", RESCIND_LEDGER_DSN=absent)
     admin = idle_application.environment["RESCIND_LEDGER_ADMIN_DSN"]
     empty = idle_application.run("worker.py", RESCIND_LEDGER_DSN=admin.replace("/ledger", "/postgres"))
     assert (unset.code, away.code, empty.code) == (4, 4, 4), (unset, away, empty)

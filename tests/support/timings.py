@@ -27,3 +27,4 @@ def shorten_waits() -> None:
     """Apply the factor in this process."""
     for name in POLLS_AND_BACKOFFS:
         setattr(TIMINGS, name, getattr(Timings(), name) * FACTOR)
+    TIMINGS.startup_wait_seconds = 30  # on a busy machine, a test's first step must not be held and retried

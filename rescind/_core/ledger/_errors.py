@@ -62,6 +62,10 @@ class LedgerUnavailable(LedgerError):
         self.ran = ran
 
 
+class LedgerLoginRejected(LedgerUnavailable):
+    """The server has rejected the DSN's password, role or database. Nothing was changed."""
+
+
 class LedgerNotInstalled(LedgerError):
     """The database has no ledger of a version that this program supports. Nothing was changed."""
 

@@ -123,11 +123,20 @@ class IncompleteEffect:
 
 
 @dataclass(frozen=True, slots=True)
-class _SweepCounts:
-    """The ledger's sweep count `n`, and Temporal's count `behind` while that is higher."""
+class SweepCounts:
+    """The ledger's record of a namespace's sweeps. Times are by the database's clock.
+
+    Attributes:
+        n: The ledger's sweep count.
+        behind: Temporal's count, while that is known to be higher.
+        synced_at: The time of the last sweep or repair.
+        now: The time of this reading.
+    """
 
     n: int
     behind: int | None
+    synced_at: datetime
+    now: datetime
 
 
 class RestoreCalls(LedgerConnection):
@@ -145,14 +154,18 @@ class RestoreCalls(LedgerConnection):
             LedgerBehind: The ledger's count is lower. It rejects all attempts until `bring_in_step` is called.
         """
         watermark = await self._call_for_object(
-            _SweepCounts, "compare_sweep_count", namespace_id, remembered, is_look
+            SweepCounts, "compare_sweep_count", namespace_id, remembered, is_look
         )
         if watermark.behind is not None:
             raise LedgerBehind(
-                f"The ledger is behind Temporal (it recorded {watermark.n} sweeps, but Temporal recorded "
+                f"The ledger is behind Temporal (it recorded {watermark.n} sweeps, but Temporal recorded at least "
                 f"{watermark.behind})"
             )
         return watermark.n
+
+    async def read_sweeps(self, namespace_id: str) -> SweepCounts:
+        """Return the ledger's record of the sweeps, without comparing it."""
+        return await self._call_for_object(SweepCounts, "compare_sweep_count", namespace_id, None, False)  # noqa: FBT003  (SQL arguments are positional)
 
     async def mistrust(self, at: EffectAddress, *, late: float, why: str) -> RecordState | None:
         """Record that a restored ledger may have lost an attempt of an effect.

@@ -47,7 +47,9 @@ begin
     update watermark
     set n = this.n, behind = this.behind, looked_at = case when is_look then clock_timestamp() else looked_at end
     where namespace = namespace_id;
-    return jsonb_build_object('n', this.n, 'behind', case when not needs_repair(namespace_id) then this.behind end);
+    return jsonb_build_object(
+        'n', this.n, 'behind', case when not needs_repair(namespace_id) then this.behind end,
+        'synced_at', greatest(this.looked_at, this.said_at), 'now', clock_timestamp());
 end $$;
 
 -- A sweep that is still running may hold the next count.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from contextlib import suppress
 
 from temporalio.api.enums.v1 import IndexedValueType
 from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest, ListSearchAttributesRequest
@@ -11,6 +12,7 @@ from temporalio.client import Client
 from temporalio.common import SearchAttributeKey
 from temporalio.service import RPCError, RPCStatusCode
 
+from rescind._core._timings import TIMINGS
 from rescind._core.approvals._payloads import WAITS_FOR_ATTRIBUTE
 from rescind._core.contract._errors import RescindError
 from rescind._core.protocol._saga_activities import STATE_ATTRIBUTE
@@ -43,6 +45,10 @@ class SearchAttributesMissing(RescindError):
     """Search attributes are missing from the namespace and could not be registered."""
 
 
+class _ToleratedAbsence(SearchAttributesMissing):
+    """The missing attributes are optional or cannot be listed, which `ensure_search_attributes` only logs."""
+
+
 async def ensure_search_attributes(client: Client) -> None:
     """Register any missing search attributes in the client's namespace. Safe to call concurrently.
 
@@ -53,38 +59,48 @@ async def ensure_search_attributes(client: Client) -> None:
         temporalio.service.RPCError: The server is unavailable.
     """
     try:
-        missing = await _missing_attribute_names(client)
-    except RPCError as error:
-        if error.status not in (RPCStatusCode.PERMISSION_DENIED, RPCStatusCode.UNIMPLEMENTED):
+        await require_search_attributes(client)
+    except SearchAttributesMissing as error:
+        if not isinstance(error, _ToleratedAbsence):
             raise
-        _LOG.warning(
-            "cannot check whether the namespace has the search attributes %s (%s). Without them, searches do not find "
-            "sagas that need an operator or an approval; alerts are unaffected. To register them, run: %s",
-            ", ".join(SEARCH_ATTRIBUTE_NAMES),
-            error.message,
-            _format_register_command(client, list(SEARCH_ATTRIBUTE_NAMES)),
+        _LOG.warning("%s", error)
+
+
+async def require_search_attributes(client: Client) -> None:
+    """Like `ensure_search_attributes`, but raise `SearchAttributesMissing` unless all attributes are available."""
+    missing, command, is_listed = await find_missing_attributes(client)
+    if missing and not is_listed:
+        raise _ToleratedAbsence(
+            f"the namespace {client.namespace!r} cannot be searched by {', '.join(missing)}, and this client may not "
+            f"register search attributes. Ask an administrator to run: {command}"
         )
-        return
     for names in (
         [name for name in missing if name not in _OPTIONAL_ATTRIBUTES],
         [name for name in missing if name in _OPTIONAL_ATTRIBUTES],
     ):
         if names:
-            await _register_attributes(client, names, _format_register_command(client, missing))
+            await _register_attributes(client, names, command)
 
 
-async def try_ensure_search_attributes(client: Client) -> None:
-    """Like `ensure_search_attributes`, but only log a failed registration, because workers run without them."""
+async def find_missing_attributes(client: Client) -> tuple[list[str], str, bool]:
+    """Return the missing attributes, the command that registers them, and whether the server allows listing them.
+
+    Raises:
+        temporalio.service.RPCError: The server is unavailable.
+    """
     try:
-        await ensure_search_attributes(client)
-    except SearchAttributesMissing as error:
-        _LOG.warning("%s", error)
-
-
-async def find_missing_attributes(client: Client) -> tuple[list[str], str]:
-    """Return the missing search attributes and the command that registers them. Raise RPCError if listing fails."""
-    missing = await _missing_attribute_names(client)
-    return missing, _format_register_command(client, missing)
+        missing, is_listed = await _missing_attribute_names(client), True
+    except RPCError as error:  # Temporal Cloud has no OperatorService
+        if error.status not in (RPCStatusCode.PERMISSION_DENIED, RPCStatusCode.UNIMPLEMENTED):
+            raise
+        missing, is_listed = list[str](SEARCH_ATTRIBUTE_NAMES), False
+        for name in SEARCH_ATTRIBUTE_NAMES:
+            with suppress(RPCError):
+                await client.count_workflows(
+                    f"{name} = 'probe'", rpc_timeout=TIMINGS.workflow_describe_timeout
+                )
+                missing.remove(name)
+    return missing, _format_register_command(client, missing), is_listed
 
 
 async def _missing_attribute_names(client: Client) -> list[str]:
@@ -101,21 +117,11 @@ async def _register_attributes(client: Client, missing: list[str], command: str)
     try:
         await client.operator_service.add_search_attributes(request, retry=True)
     except RPCError as error:
-        if error.status is not RPCStatusCode.ALREADY_EXISTS and _OPTIONAL_ATTRIBUTES.issuperset(missing):
-            _LOG.warning(
-                "the namespace %r has no search attribute %s, so the Web UI cannot list which sagas are waiting, "
-                "undone or need an operator. Registration failed: %s. To register manually, run: %s",
-                client.namespace,
-                " and no ".join(missing),
-                error.message,
-                command,
-            )
-            return
         if error.status is not RPCStatusCode.ALREADY_EXISTS:
-            raise SearchAttributesMissing(
+            kind = _ToleratedAbsence if _OPTIONAL_ATTRIBUTES.issuperset(missing) else SearchAttributesMissing
+            raise kind(
                 f"the namespace {client.namespace!r} has no search attribute {' and no '.join(missing)}, and "
-                f"registration failed: {error.message}. Searches do not find reconciliations; alerts are unaffected. "
-                f"Ask an administrator to run: {command}"
+                f"registration failed: {error.message}. Ask an administrator to run: {command}"
             ) from error
     for _ in range(_MAX_REGISTRATION_POLLS):
         if not set(missing) & set(await _missing_attribute_names(client)):

@@ -14,8 +14,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import uuid
-from collections.abc import AsyncGenerator, Coroutine, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from datetime import UTC, datetime, timedelta
 
 from pydantic import JsonValue
@@ -32,7 +32,7 @@ from rescind._core.protocol._payloads import build_undo_spec
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUES
 from rescind._core.recovery._history_scan import HistoryScan
 from rescind._core.recovery._ledger_rebuild import LedgerRebuilder
-from rescind._core.recovery._sweep_workflow import fetch_sweep_count
+from rescind._core.recovery._restore_check import check_for_restore
 from rescind._core.recovery._task_queues import confirm_task_queues, record_task_queue
 from rescind._core.worker._isolation import build_step_isolation
 from rescind._core.worker._ledger import AttemptMemory
@@ -77,7 +77,7 @@ async def repair_ledger(
             except _PauseEnded:
                 continue
             await _wait_for_tool_settings(ledger, namespace_id)
-            await ledger.compare(namespace_id, await fetch_sweep_count(client), is_look=False)
+            await check_for_restore(client, ledger, namespace_id)
             await ledger.finish_repair(namespace_id, status.timeline, who)
     return rebuilder.restored
 
@@ -134,6 +134,28 @@ async def run_in_background(work: Coroutine[None, None, None]) -> AsyncGenerator
             await asyncio.wait([task], timeout=TIMINGS.failover_paused_poll_seconds)
 
 
+@asynccontextmanager
+async def repeat_in_background(*jobs: Callable[[], Awaitable[float | None]]) -> AsyncGenerator[None]:
+    """Call each job again after the seconds that it returns, until it returns None or the block ends.
+
+    The block begins once each job has run, or after a short wait, so that a job that hangs cannot stop a worker.
+    """
+    first_runs = [asyncio.get_running_loop().create_future() for _ in jobs]
+
+    async def repeat(job: Callable[[], Awaitable[float | None]], first_run: asyncio.Future[None]) -> None:
+        delay = await job()
+        first_run.set_result(None)
+        while delay is not None:
+            await asyncio.sleep(delay)
+            delay = await job()
+
+    async with AsyncExitStack() as stack:
+        for job, first_run in zip(jobs, first_runs, strict=True):
+            await stack.enter_async_context(run_in_background(repeat(job, first_run)))
+        await asyncio.wait(first_runs, timeout=TIMINGS.startup_wait_seconds)
+        yield
+
+
 class FailoverWatcher(AttemptMemory):
     """One worker's part in a repair. Add it to the worker's interceptors."""
 
@@ -147,39 +169,21 @@ class FailoverWatcher(AttemptMemory):
 
     @asynccontextmanager
     async def watch(self, client: Client, task_queue: str, *, has_workflows: bool) -> AsyncGenerator[None]:
-        """Watch the ledger during the block. The first check comes before the worker's first step."""
-        if has_workflows and task_queue not in OPERATIONS_QUEUES:
-            await self._record_workflow_queue(client, task_queue)
-        delay = await self._check(task_queue)
+        """Watch the ledger during the block."""
+        can_have_sagas = has_workflows and task_queue not in OPERATIONS_QUEUES
         async with (
-            run_in_background(self._poll(task_queue, delay)),
+            repeat_in_background(lambda: self._check(client, task_queue, can_have_sagas=can_have_sagas)),
             run_in_background(self._repair(client)),
         ):
             yield
 
-    async def _record_workflow_queue(self, client: Client, task_queue: str) -> None:
-        has_warned = False
-        while self._workflow_queue is None:
-            try:
-                await record_task_queue(client, self._runtime.ledger, self._runtime.namespace_id, task_queue)
-                self._workflow_queue = task_queue
-            except LedgerUnavailable as error:
-                if not has_warned:
-                    _LOG.warning(
-                        "The worker of %r starts once the ledger is available: %s", task_queue, error
-                    )
-                    has_warned = True
-                await asyncio.sleep(TIMINGS.failover_paused_poll_seconds)
-
-    async def _poll(self, task_queue: str, delay: float) -> None:
-        while True:
-            await asyncio.sleep(delay)
-            delay = await self._check(task_queue)
-
-    async def _check(self, task_queue: str) -> float:
+    async def _check(self, client: Client, task_queue: str, *, can_have_sagas: bool) -> float:
         """Contribute to a repair if there is one, and return the seconds until the next check."""
         ledger, namespace_id = self._runtime.ledger, self._runtime.namespace_id
         try:
+            if can_have_sagas and self._workflow_queue is None:
+                await record_task_queue(client, ledger, namespace_id, task_queue)
+                self._workflow_queue = task_queue
             status = await ledger.watch_timeline(
                 namespace_id,
                 None if self._is_backing_off else self._name,

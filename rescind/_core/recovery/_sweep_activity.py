@@ -23,6 +23,7 @@ from rescind._core.protocol._system_workflows import reconciliation_id, undo_id
 from rescind._core.reconciliation._alerts import AlertConfig, SweepFinding
 from rescind._core.recovery import _sweep_alerts
 from rescind._core.recovery._progress import ProgressCheck
+from rescind._core.recovery._restore_check import derive_expected_count
 from rescind._core.recovery._sweep_workflow import SweepInput, SweepResult
 from rescind._core.worker._failures import truncated_message
 from rescind._core.worker._runtime import WorkerRuntime
@@ -92,11 +93,13 @@ class Sweeper:
 
     async def run(self) -> SweepResult:
         """Run the sweep. If the ledger is behind Temporal, only report that."""
+        ledger, namespace_id = self.runtime.ledger, self.runtime.namespace_id
+        if self.params.is_count_unreadable:
+            expected = await derive_expected_count(self.client, ledger, namespace_id)
+            self.params = self.params.model_copy(update={"looks": expected})
         params = self.params
         try:
-            self.sweep_count = await self.runtime.ledger.compare(
-                self.runtime.namespace_id, params.looks, is_look=True
-            )
+            self.sweep_count = await ledger.compare(namespace_id, params.looks, is_look=True)
         except LedgerBehind as error:
             return self._skip_sweep(_sweep_alerts.ledger_behind_finding(error))
         if (status := await self.runtime.ledger.watch_timeline(self.runtime.namespace_id)).is_paused:

@@ -16,6 +16,7 @@ from temporalio.common import WorkflowIDReusePolicy
 from temporalio.exceptions import ActivityError, WorkflowAlreadyStartedError
 from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
 
+from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import get_cause_message, truncate_text
 from rescind._core.contract._models import FrozenModel
 from rescind._core.ledger._errors import LedgerBehind
@@ -71,6 +72,8 @@ async def start_sweep_alert(params: SweepAlertInput) -> bool:
             parent_close_policy=ParentClosePolicy.ABANDON,
             cancellation_type=ChildWorkflowCancellationType.ABANDON,
             id_reuse_policy=WorkflowIDReusePolicy.ALLOW_DUPLICATE,
+            # After a change of the codec no worker could finish it, and it would block all later alerts.
+            execution_timeout=params.limit + TIMINGS.worker_wait,
             static_summary=truncate_summary(escape_markdown(params.alert.headline)),
         )
     except WorkflowAlreadyStartedError:

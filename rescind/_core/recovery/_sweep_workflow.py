@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
 from pydantic import Field, SerializerFunctionWrapHandler, model_serializer
 from temporalio import workflow
-from temporalio.api.common.v1 import Payload, Payloads
+from temporalio.api.common.v1 import Payloads
 from temporalio.client import (
     Client,
     Schedule,
@@ -44,11 +43,11 @@ SWEEP_WORKFLOW = "rescind.Sweep"
 SWEEP_ID = "rescind-sweep"
 """The ID of the sweep schedule in each namespace, and the prefix of its workflow IDs."""
 
-_SCHEDULE_UNREADABLE_STATUSES = (
-    RPCStatusCode.NOT_FOUND,
-    RPCStatusCode.PERMISSION_DENIED,
-    RPCStatusCode.UNIMPLEMENTED,
-)
+_NOTE_PREFIX = "kept by Rescind's workers with "
+"""Workers of every release compare the schedule's note to detect changed settings. Do not reword it."""
+
+_SWEEP_TIMEOUT = timedelta(minutes=20)
+"""Longer than all attempts of the activity. A sweep that cannot continue would make the schedule skip all others."""
 
 
 class Sweeping(FrozenModel, extra="forbid"):
@@ -104,6 +103,8 @@ class SweepInput(FrozenModel):
         looks: The sweep count that Temporal recorded.
         asking: The alert state from the previous sweep.
         quiet: The previous sweep, if it was idle and should be deleted.
+        are_settings_unreadable: Whether another codec encoded the settings, so that `sweeping` is a placeholder.
+        is_count_unreadable: Whether another codec encoded the previous sweep's result.
     """
 
     sweeping: Sweeping
@@ -111,6 +112,8 @@ class SweepInput(FrozenModel):
     looks: int | None = None
     asking: SweepAlertState = SweepAlertState()
     quiet: IdleSweepRef | None = None
+    are_settings_unreadable: bool = False
+    is_count_unreadable: bool = False
 
 
 class SweepResult(FrozenModel):
@@ -169,15 +172,18 @@ class SweepWorkflow:
     """Sweeps the unfinished sagas, alerts on findings and passes its cursor to the schedule's next run."""
 
     @workflow.run
-    async def run(self, sweeping: Sweeping) -> SweepResult:
-        """Run one sweep."""
-        last = workflow.get_last_completion_result(SweepResult) or SweepResult()
+    async def run(self, sweeping: Sweeping | None) -> SweepResult:
+        """Run one sweep. The settings and the last result are None if the worker's codec cannot decode them."""
+        decoded = workflow.get_last_completion_result(SweepResult)
+        last = decoded or SweepResult()
         params = SweepInput(
-            sweeping=sweeping,
+            sweeping=sweeping or Sweeping(),
             after=last.next_after,
             looks=last.looks or None,
             asking=last.asking,
             quiet=last.quiet,
+            are_settings_unreadable=sweeping is None,
+            is_count_unreadable=decoded is None and workflow.has_last_completion_result(),
         )
         summary = "check the workflow of each unfinished saga"
         result = await start_internal_activity(SWEEP_ACTIVITY, params, "sweep", summary)
@@ -221,30 +227,52 @@ def _build_schedule(sweeping: Sweeping) -> Schedule:
             sweeping,
             id=SWEEP_ID,
             task_queue=OPERATIONS_QUEUE,
+            execution_timeout=_SWEEP_TIMEOUT,
             static_summary="find and undo sagas whose workflow closed without finishing them",
         ),
         spec=ScheduleSpec(intervals=[ScheduleIntervalSpec(every=sweeping.every)]),
         policy=SchedulePolicy(
             overlap=ScheduleOverlapPolicy.SKIP, catchup_window=max(sweeping.every, timedelta(seconds=10))
         ),
-        # Workers of every release compare this note to detect changed settings. Do not reword it.
-        state=ScheduleState(note=f"kept by Rescind's workers with {sweeping.model_dump_json()}"),
+        state=ScheduleState(note=_NOTE_PREFIX + sweeping.model_dump_json()),
     )
+
+
+async def fetch_sweep_settings(client: Client) -> Sweeping:
+    """Return the settings in the schedule's note, which no codec encodes. Raise `ValueError` if it has another text."""
+    note = (await client.get_schedule_handle(SWEEP_ID).describe()).schedule.state.note or ""
+    if not note.startswith(_NOTE_PREFIX):
+        raise ValueError(
+            "The sweeper's settings were encoded by another codec. Nothing was swept. Restart a worker that maintains "
+            "the schedule."
+        )
+    return Sweeping.model_validate_json(note.removeprefix(_NOTE_PREFIX))
 
 
 async def fetch_sweep_count(client: Client) -> int | None:
     """Return the sweep count that Temporal recorded for the last successful sweep, or None if it has none to show.
 
     Raises:
+        rescind.encryption.EncryptionError: The client's codec cannot decode the count.
         temporalio.service.RPCError: The server is unavailable.
     """
+    try:
+        return await read_sweep_count(client)
+    except RPCError as error:
+        if error.status is RPCStatusCode.PERMISSION_DENIED:
+            return None
+        raise
+
+
+async def read_sweep_count(client: Client) -> int | None:
+    """Like `fetch_sweep_count`, but also raise if the server denies the request."""
     try:
         recent = (await client.get_schedule_handle(SWEEP_ID).describe()).info.recent_actions
         if not recent or not isinstance(recent[-1].action, ScheduleActionExecutionStartWorkflow):
             return None
         return await _sweep_count_from_run(client, recent[-1].action)
     except RPCError as error:
-        if error.status in _SCHEDULE_UNREADABLE_STATUSES:
+        if error.status in (RPCStatusCode.NOT_FOUND, RPCStatusCode.UNIMPLEMENTED):
             return None
         raise
 
@@ -253,24 +281,19 @@ async def _sweep_count_from_run(
     client: Client, sweep_run: ScheduleActionExecutionStartWorkflow
 ) -> int | None:
     """Return the newest count in a sweep's history. An interrupted sweep reports its activity's count later."""
-    count: int | None = None
-    is_unreported = False
+    newest, is_unreported = Payloads(), False
     handle = client.get_workflow_handle(sweep_run.workflow_id, run_id=sweep_run.first_execution_run_id)
     async for event in handle.fetch_history_events():
         match event.WhichOneof("attributes"):
             case "workflow_execution_started_event_attributes":
-                result_payloads = event.workflow_execution_started_event_attributes.last_completion_result
+                newest = event.workflow_execution_started_event_attributes.last_completion_result
             case "activity_task_completed_event_attributes":
                 is_unreported = True
-                continue
             case "workflow_execution_completed_event_attributes":
-                result_payloads, is_unreported = (
-                    event.workflow_execution_completed_event_attributes.result,
-                    False,
-                )
+                newest, is_unreported = event.workflow_execution_completed_event_attributes.result, False
             case _:
                 continue
-        count = await _decode_sweep_count(client, result_payloads) or count
+    count = await _decode_sweep_count(client, newest)
     if is_unreported:
         with suppress(EncryptionError):  # see `_decode_sweep_count`
             run = await read_run(client, sweep_run.workflow_id, sweep_run.first_execution_run_id)
@@ -279,15 +302,16 @@ async def _sweep_count_from_run(
     return count
 
 
-async def _decode_sweep_count(client: Client, result_payloads: Payloads) -> int | None:
-    payloads: Sequence[Payload] = result_payloads.payloads
-    if not payloads:
+async def _decode_sweep_count(client: Client, result: Payloads) -> int | None:
+    if not result.payloads:
         return None
-    converter = get_workflow_converter(client, SWEEP_ID)
+    converter, cause = get_workflow_converter(client, SWEEP_ID), None
     try:
-        result: SweepResult = (await converter.decode(payloads[:1], [SweepResult]))[0]
-    except KeyError as error:  # the payload's encoding is unknown
-        if isinstance(converter.payload_codec, StrictKeyRing):
-            return None  # a client without the keys wrote it, and must not keep workers from starting
-        raise make_missing_key_error(payloads[0]) from error
-    return result.looks
+        decoded: SweepResult | None = (await converter.decode(result.payloads, [SweepResult]))[0]
+    except Exception as error:  # noqa: BLE001  (an application's codec can raise anything)
+        decoded, cause = None, error
+    if decoded:
+        return decoded.looks or None
+    if isinstance(converter.payload_codec, StrictKeyRing):
+        return None  # a client without the keys wrote it, so it is no evidence
+    raise make_missing_key_error(result.payloads[0]) from cause

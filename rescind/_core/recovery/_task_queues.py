@@ -1,6 +1,6 @@
 """Records the task queues that can have sagas, so that a repair need not read the histories of the others.
 
-Only a worker with the plugin runs sagas, and it records its task queue before it polls. A failover can lose that row
+Only a worker with the plugin runs sagas, and it records its task queue when it starts. A failover can lose that row
 too, so the worker first leaves a marker in Temporal: a workflow that no worker runs and that times out at once.
 """
 
@@ -32,18 +32,18 @@ SYSTEM_WORKER_PREFIX = "rescind/"
 
 _MARKER_WORKFLOW = "rescind.TaskQueueMarker"
 
-_MARKER_QUEUE = "rescind-markers"
+MARKER_QUEUE = "rescind-markers"
 
 
 async def record_task_queue(client: Client, ledger: Ledger, namespace_id: str, task_queue: str) -> None:
-    """Record a task queue. Call this before the worker's first poll."""
+    """Record a task queue. Call this when its worker starts, or as soon as the ledger is available."""
     if await ledger.record_task_queue(namespace_id, task_queue, has_marker=False):
         return
     request = StartWorkflowExecutionRequest(
         namespace=client.namespace,
         workflow_id=_make_marker_id(task_queue),
         workflow_type=WorkflowType(name=_MARKER_WORKFLOW),
-        task_queue=TaskQueue(name=_MARKER_QUEUE),
+        task_queue=TaskQueue(name=MARKER_QUEUE),
         workflow_execution_timeout=Duration(seconds=1),
         workflow_id_conflict_policy=WorkflowIdConflictPolicy.WORKFLOW_ID_CONFLICT_POLICY_USE_EXISTING,
         identity=client.identity,

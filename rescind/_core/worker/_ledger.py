@@ -11,7 +11,7 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager, suppress
 from types import TracebackType
-from typing import Any, TypeVar, Unpack
+from typing import Any, LiteralString, TypeVar, Unpack
 
 from pydantic import JsonValue
 from temporalio import activity
@@ -63,21 +63,50 @@ _KEY_ID_SEPARATOR = "~"
 
 _MAX_REMEMBERED_ATTEMPTS = 50_000
 
+_VERSION_FUNCTIONS = frozenset({"serves", "version"})
+
+_UNHELD_FUNCTIONS = frozenset({"compare_sweep_count", "exchange_routes", "read_gauges", "record_task_queue"})
+"""These decide nothing about a saga, so they may run on a ledger that was restored."""
+
 
 class WorkerLedger(ObservedLedger):
     """The ledger client of a worker. Steps use `steps` instead of the inherited methods, which skip the wrappers.
 
     Workflows compute plain digests, against which a reader of the ledger could test guessed requests, so this client
     stores keyed ones.
+
+    Attributes:
+        hold: Why the ledger has not passed the check for a restore, or None. Meanwhile, calls fail as in an outage.
     """
 
     def __init__(self, dsn: str, **options: Any) -> None:
         super().__init__(dsn, **options)
+        self.hold: str | None = None
+        self._is_connected = False
         self._resending = _ResendingStore(self)
         counted: StepStore = (
             CountingStore(self._resending, self._metrics) if self._metrics else self._resending
         )
         self.steps: StepStore = _KeyingStore(_RememberingStore(counted), self)
+
+    async def connect(self) -> None:
+        """Open the client unless it is open. Unlike `async with`, this does not wait for an unreachable server."""
+        if self._is_connected:
+            return
+        if self._metrics:
+            self._metrics.set_gauges({"ledger_up": 0})
+        await self._pool.probe()
+        await self.__aenter__()
+        self._is_connected = True
+
+    async def _call_function(self, decoder: ResultDecoder[T], function: LiteralString, *values: object) -> T:
+        is_exempt = function in (_UNHELD_FUNCTIONS if self._is_connected else _VERSION_FUNCTIONS)
+        if self.hold and not is_exempt:
+            raise LedgerUnavailable(
+                f"This worker holds sagas until it has checked that the ledger was not restored. {self.hold}",
+                ran=False,
+            )
+        return await super()._call_function(decoder, function, *values)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

@@ -16,7 +16,7 @@ from typing import Any, LiteralString, Self, TypeVar, Unpack
 from temporalio import activity
 from temporalio.api.common.v1 import Payload
 from temporalio.client import Client
-from temporalio.common import MetricMeter
+from temporalio.common import MetricGauge, MetricMeter
 from temporalio.converter import PayloadConverter
 from temporalio.runtime import Runtime
 
@@ -64,11 +64,21 @@ GAUGES = {
 }
 
 
+def _get_meter(client: Client) -> MetricMeter:
+    return (client.service_client.config.runtime or Runtime.default()).metric_meter
+
+
+def create_startup_gauge(client: Client, task: str) -> MetricGauge:
+    """Return the gauge that is 1 until a startup task of this process has succeeded."""
+    gauge = _get_meter(client).create_gauge("rescind_startup_pending", "1 until a startup task has succeeded")
+    return gauge.with_additional_attributes({"namespace": client.namespace, "task": task})
+
+
 class WorkerMetrics:
     """The instruments for one namespace. They do nothing unless the client's runtime exports metrics."""
 
     def __init__(self, client: Client, namespace_id: str) -> None:
-        meter = (client.service_client.config.runtime or Runtime.default()).metric_meter
+        meter = _get_meter(client)
         self.namespace_id = namespace_id
         self.is_enabled = meter is not MetricMeter.noop
         meter = meter.with_additional_attributes({"namespace": client.namespace})

@@ -3,9 +3,7 @@
 import asyncio
 import dataclasses
 import gc
-import socket
-from collections.abc import AsyncIterator, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
 from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any
@@ -39,9 +37,8 @@ from temporalio.worker import (
 )
 
 from rescind import PluginConfigurationError, RescindPlugin, Saga, SagaState
-from rescind._core._timings import TIMINGS
 from rescind._core.saga._stack import run_block
-from rescind.ledger import Ledger, LedgerError
+from rescind.ledger import Ledger
 from tests.rescind.sagas import Sagas, eventually, until, until_called
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, Plan
 from tests.rescind.toy_world import MAKE_THING, TOOLS, MakeThing, World
@@ -289,49 +286,6 @@ async def connections(dsn: str, application: str) -> int:
         row = await counted.fetchone()
     assert row is not None
     return int(row[0])
-
-
-@pytest.fixture
-async def client_without_ledger(
-    connect_app: ConnectApp, monkeypatch: pytest.MonkeyPatch
-) -> AsyncIterator[Client]:
-    """A client whose ledger's port refuses connections."""
-    monkeypatch.setattr(TIMINGS, "ledger_startup_seconds", 1)
-    with socket.socket() as closed:
-        closed.bind(("127.0.0.1", 0))
-        yield await connect_app(
-            TOOLS, ledger=f"postgresql://nobody:secret@127.0.0.1:{closed.getsockname()[1]}/ledger"
-        )
-
-
-@pytest.mark.ci
-async def test_worker_with_unreachable_ledger_fails_before_any_task(
-    client_without_ledger: Client, task_queue: str
-) -> None:
-    """The error names the ledger, but not its password."""
-    plan = Plan(world="unused", things=["a"])
-    handle = await client_without_ledger.start_workflow(
-        MakeThings.run, plan, id=task_queue, task_queue=task_queue
-    )
-    with pytest.raises(LedgerError, match=r"127\.0\.0\.1:\d+, database ledger") as refused:
-        async with Worker(client_without_ledger, task_queue=task_queue, workflows=[MakeThings]):
-            await asyncio.Event().wait()
-    assert "secret" not in str(refused.value)
-    assert len((await handle.fetch_history()).events) == 2
-    await handle.terminate()
-
-
-@pytest.mark.ci
-@pytest.mark.parametrize("has_started", [False, True])
-async def test_unreachable_ledger_is_logged_if_the_workers_block_has_exited(
-    client_without_ledger: Client, task_queue: str, has_started: bool, caplog: pytest.LogCaptureFixture
-) -> None:
-    """The SDK drops the error in that case."""
-    with suppress(LedgerError):
-        async with Worker(client_without_ledger, task_queue=task_queue, workflows=[MakeThings]):
-            if has_started:
-                await asyncio.sleep(0)
-    assert "ledger is unreachable" in caplog.text
 
 
 async def test_graceful_shutdown_defaults_to_longest_tool_attempt(client: Client, task_queue: str) -> None:

@@ -7,9 +7,7 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from datetime import timedelta
-from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
 
 import psycopg
 import pytest
@@ -20,7 +18,7 @@ from temporalio.worker import Worker
 
 from rescind._core._timings import TIMINGS
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
-from rescind._core.recovery._failover import FailoverWatcher, repair_ledger
+from rescind._core.recovery._failover import repair_ledger
 from rescind._core.recovery._ledger_rebuild import LedgerRebuilder
 from rescind._core.recovery._sweep_workflow import (
     SWEEP_ACTIVITY,
@@ -35,7 +33,6 @@ from rescind._core.worker._ledger import WorkerLedger
 from rescind._core.worker._origin import describe_activity_queue
 from rescind._core.worker._workflow_status import OPEN_RUNS_QUERY
 from rescind.cli._connection import fetch_namespace_id
-from rescind.ledger import LedgerUnavailable
 from tests.rescind.recovery.bank import TOOLS
 from tests.rescind.recovery.deployment import Deployment, resume
 from tests.rescind.sagas import eventually, until
@@ -290,13 +287,3 @@ async def test_lossless_declaration_after_the_scan_stops_the_replay(
     await until(is_lock_restored)
     monkeypatch.setattr(LedgerRebuilder, "apply", declare_and_apply)
     assert not await is_lock_restored()
-
-
-async def test_worker_that_waits_for_the_ledger_warns_once(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr(TIMINGS, "failover_paused_poll_seconds", 0)
-    record = AsyncMock(side_effect=[LedgerUnavailable("down"), LedgerUnavailable("down"), True])
-    runtime: Any = SimpleNamespace(ledger=SimpleNamespace(record_task_queue=record), namespace_id="ns")
-    await FailoverWatcher(runtime)._record_workflow_queue(AsyncMock(), "us")
-    assert [entry.levelname for entry in caplog.records] == ["WARNING"]

@@ -1,0 +1,148 @@
+"""What a process does when its first worker starts. It runs in the background, and is repeated until it succeeds.
+
+Until the check for a restored ledger has passed, the ledger client fails each call of a saga at once. The saga waits as
+it does in an outage, so it uses neither an attempt nor an activity slot.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+
+from temporalio.client import Client
+
+from rescind._core._timings import TIMINGS
+from rescind._core.ledger._errors import LedgerBehind, LedgerError, LedgerLoginRejected, LedgerUnavailable
+from rescind._core.reconciliation._search_attributes import require_search_attributes
+from rescind._core.recovery._failover import repeat_in_background
+from rescind._core.recovery._restore_check import check_for_restore
+from rescind._core.worker._failures import truncated_message
+from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker._telemetry import create_startup_gauge
+
+_LOG = logging.getLogger(__name__)
+
+start_observers: list[Callable[[Client, str], Awaitable[None]]] = []
+"""Called with the client and its namespace ID before a process uses the ledger. Set only by the pytest fixtures."""
+
+
+class StartupTask:
+    """Work for `repeat_in_background` whose failures appear in the log and in a metric.
+
+    Args:
+        client: The worker's client.
+        name: The task's name in the log and in the metric.
+        work: Does the work once.
+        consequence: What does not work until the task has succeeded.
+        max_delay: The longest wait between attempts, in seconds.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        name: str,
+        work: Callable[[], Awaitable[object]],
+        consequence: str,
+        max_delay: float,
+    ) -> None:
+        self._name, self._work, self._consequence, self._max_delay = name, work, consequence, max_delay
+        self._delay, self._gauge = TIMINGS.ledger_reconnect_seconds, create_startup_gauge(client, name)
+        self._logged: str | None = None
+
+    async def __call__(self) -> float | None:
+        """Make one attempt. Return the seconds until the next, or None after a success."""
+        self._gauge.set(1)
+        slow = asyncio.get_running_loop().call_later(TIMINGS.startup_wait_seconds, self._log_slowness)
+        try:
+            await self._work()
+        except Exception as error:  # noqa: BLE001  (no failure here may stop the worker)
+            self._delay = min(2 * self._delay, self._max_delay)
+            self._log(truncated_message(error))
+            return self._delay
+        finally:
+            slow.cancel()
+        self._gauge.set(0)
+        if self._logged:
+            _LOG.warning("The startup task %r has succeeded.", self._name)
+        return None
+
+    def _log_slowness(self) -> None:
+        self._log(self._logged or "no response yet")
+
+    def _log(self, cause: str) -> None:
+        if cause != self._logged:
+            self._logged = cause
+            _LOG.warning(
+                "The startup task %r has not succeeded: %s. %s The worker retries it; `rescind doctor` suggests fixes.",
+                *(self._name, cause.removesuffix("."), self._consequence),
+            )
+
+
+class Housekeeping:
+    """Connects to the ledger, checks it and registers the search attributes, once for all workers of a plugin."""
+
+    def __init__(self, runtime: WorkerRuntime) -> None:
+        self._runtime, self._worker_count = runtime, 0
+        self._tasks, self._lock = AsyncExitStack(), asyncio.Lock()
+        self._rejection: LedgerError | None = None
+
+    @asynccontextmanager
+    async def keep_running(self, client: Client) -> AsyncGenerator[None]:
+        """Run the tasks during the block.
+
+        Raises:
+            rescind.ledger.LedgerError: The database has rejected the login, or has no usable ledger. If it says so only
+                after the block has begun, the task is retried, because the worker is doing other work by then.
+        """
+        async with self._lock:
+            if not self._worker_count:
+                await self._start(client)
+            self._worker_count += 1
+        try:
+            yield
+        finally:
+            async with self._lock:
+                self._worker_count -= 1
+                if not self._worker_count:
+                    await self._tasks.aclose()
+
+    async def _start(self, client: Client) -> None:
+        for observer in start_observers:
+            await observer(client, self._runtime.namespace_id)
+        ledger = StartupTask(
+            client,
+            "ledger",
+            lambda: self._release_ledger(client),
+            "Sagas wait until the ledger has been checked for a restore; other workflows run.",
+            TIMINGS.max_ledger_check_delay_seconds,
+        )
+        attributes = StartupTask(
+            client,
+            "search_attributes",
+            lambda: require_search_attributes(client),
+            "Searches do not find sagas that wait or need an operator; alerts are unaffected.",
+            TIMINGS.max_startup_delay_seconds,
+        )
+        await self._tasks.enter_async_context(repeat_in_background(ledger, attributes))
+        if rejection := self._rejection:
+            self._rejection = None
+            await self._tasks.aclose()
+            raise rejection
+
+    async def _release_ledger(self, client: Client) -> None:
+        ledger = self._runtime.ledger
+        try:
+            await ledger.connect()
+            await check_for_restore(client, ledger, self._runtime.namespace_id)
+        except Exception as error:
+            is_temporary = isinstance(error, LedgerUnavailable | LedgerBehind)
+            is_rejection = isinstance(error, LedgerLoginRejected) or not is_temporary
+            if isinstance(error, LedgerError) and is_rejection and not self._worker_count:
+                self._rejection = error
+                return
+            source = "" if isinstance(error, LedgerError) else "The sweeper's schedule cannot be read: "
+            ledger.hold = source + truncated_message(error)
+            raise
+        ledger.hold = None

@@ -1,0 +1,77 @@
+"""Detects a ledger that was restored from an older backup, by comparing its sweeps with those in Temporal.
+
+Both count the sweeps. Temporal's count is in a payload, which cannot be decoded after a change of the codec. The time
+of the last sweep then takes its place, as it does for a client that may not describe the schedule.
+"""
+
+import uuid
+from datetime import UTC, datetime, timedelta
+from functools import partial
+
+from temporalio.client import Client
+from temporalio.service import RPCError, RPCStatusCode
+
+from rescind._core.encryption._keys import EncryptionError
+from rescind._core.ledger._client import Ledger
+from rescind._core.recovery._sweep_workflow import SWEEP_WORKFLOW, read_sweep_count
+from rescind._core.recovery._task_queues import MARKER_QUEUE
+from rescind._core.worker._workflow_status import describe_workflow, list_runs
+
+_CLOCK_TOLERANCE = timedelta(seconds=0.5)
+"""Allows for drift since the last sweep. The clocks' present difference is measured."""
+
+
+async def check_for_restore(client: Client, ledger: Ledger, namespace_id: str) -> None:
+    """Compare the ledger with Temporal.
+
+    Raises:
+        rescind.ledger.LedgerBehind: The ledger lacks a sweep. It now rejects all attempts until it is in sync again.
+        temporalio.service.RPCError: The server is unavailable.
+    """
+    await ledger.compare(
+        namespace_id, await fetch_expected_count(client, ledger, namespace_id), is_look=False
+    )
+
+
+async def fetch_expected_count(client: Client, ledger: Ledger, namespace_id: str) -> int | None:
+    """Return a sweep count that a complete ledger has reached, or None if Temporal has no evidence of one."""
+    by_count, by_time = (
+        partial(read_sweep_count, client),
+        partial(derive_expected_count, client, ledger, namespace_id),
+    )
+    for fetch in (by_count, by_time):
+        try:
+            return await fetch()
+        except EncryptionError:
+            continue
+        except RPCError as error:
+            if error.status is not RPCStatusCode.PERMISSION_DENIED:
+                raise
+    return None  # a denial is permanent, so waiting for evidence would stop the sagas indefinitely
+
+
+async def derive_expected_count(client: Client, ledger: Ledger, namespace_id: str) -> int | None:
+    """Return a count above the ledger's if it knows nothing of the last completed sweep, and otherwise None."""
+    query = f"WorkflowType = '{SWEEP_WORKFLOW}' AND ExecutionStatus = 'Completed'"
+    last = await anext(list_runs(client, query), None)
+    if last is None:
+        return None
+    started, sweeps = last.start_time.ToDatetime(UTC), await ledger.read_sweeps(namespace_id)
+    if not sweeps.n:
+        return 1
+    if sweeps.synced_at >= started or sweeps.behind is not None:
+        return None
+    # Temporal's clock is read last, so a slow call can only make the ledger seem newer.
+    synced_at = sweeps.synced_at + (await _read_temporal_clock(client) - sweeps.now)
+    return sweeps.n + 1 if synced_at < started - _CLOCK_TOLERANCE else None
+
+
+async def _read_temporal_clock(client: Client) -> datetime:
+    """Return the start time of a workflow that no worker runs. The API has no call for the server's time."""
+    marker = await client.start_workflow(
+        "rescind.ClockMarker",
+        id=f"rescind-clock/{uuid.uuid4()}",
+        task_queue=MARKER_QUEUE,
+        execution_timeout=timedelta(seconds=1),
+    )
+    return (await describe_workflow(client, marker.id)).start_time
