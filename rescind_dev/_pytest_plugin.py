@@ -23,12 +23,17 @@ TEMPORAL_VARIABLE = "RESCIND_TEST_TEMPORAL_ADDRESS"
 def rescind_test_ledger(pytestconfig: pytest.Config) -> Iterator[str]:
     """Yield the administrator DSN of the test session's ledger.
 
-    The ledger is installed in the database that RESCIND_TEST_LEDGER_DSN names, or else on a temporary server.
+    The ledger is installed in the database that RESCIND_TEST_LEDGER_DSN names, or else on a temporary server. Once a
+    local Temporal server has stopped, its sagas are deleted, so that later tests do not inherit their locks.
     """
     server = import_module("rescind.testing").own_database()
     with _get_or_start_server(LEDGER_VARIABLE, server, pytestconfig) as dsn:
         import_module("rescind.ledger").install(dsn)
-        yield dsn
+        # Parallel test processes that share a ledger cannot tell whose sagas it holds.
+        is_shared = bool(os.environ.get(LEDGER_VARIABLE)) and hasattr(pytestconfig, "workerinput")
+        forget_stopped_servers = import_module("rescind.testing._stopped_servers").forget_stopped_servers
+        with nullcontext() if is_shared else forget_stopped_servers(dsn, pytestconfig.pluginmanager):
+            yield dsn
 
 
 @pytest.fixture(scope="session")
