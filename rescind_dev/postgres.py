@@ -20,20 +20,17 @@ from rescind_dev.ports import LOOPBACK, answers
 from rescind_dev.processes import Program, run
 
 ADMIN = "postgres"
-LEDGER_LOGIN, LEDGER_ROLE = "rescind_ledger_worker", "rescind_worker"
+LEDGER_LOGIN = "rescind_ledger_worker"
+LEDGER_ROLE = "rescind_worker"  # only ledgers from before 0.5.0 have this role
 APP_LOGIN = "app"
 SANDBOX_LOGIN = "sandbox"
 # Callers written for 0.1.0 name no databases and expect these.
 _DEFAULT_DATABASES = MappingProxyType({"app": APP_LOGIN, "sandbox": SANDBOX_LOGIN})
 FURNISH = r"""
-select format('create role %I nologin', name) from (values (:'role')) as wanted (name)
-where name not in (select rolname from pg_roles)
-\gexec
 select format('create role %I login password %L', name, :'password')
 from unnest(string_to_array(:'logins', ',')) as wanted (name)
 where name not in (select rolname from pg_roles)
 \gexec
-grant :"role" to :"login";
 select format('create database %I owner %I', name, owner)
 from unnest(string_to_array(:'databases', ','), string_to_array(:'owners', ',')) as wanted (name, owner)
 where name not in (select datname from pg_database)
@@ -224,8 +221,6 @@ def _create_databases(
     # psql rather than psycopg, so that libpq sees `environment` instead of the user's settings.
     names = {
         "password": password,
-        "role": LEDGER_ROLE,
-        "login": LEDGER_LOGIN,
         "logins": ",".join((LEDGER_LOGIN, *others.values())),
         "databases": ",".join(("ledger", *others)),
         "owners": ",".join((ADMIN, *others.values())),

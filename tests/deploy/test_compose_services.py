@@ -95,7 +95,7 @@ def recreate_databases(servers: Description) -> None:
                 "create database {POSTGRES_DB} owner {POSTGRES_USER}",
             ):
                 admin.execute(statement.format(**services()[name]["environment"]))
-        admin.execute("drop role if exists rescind_ledger_worker, rescind_worker")
+        admin.execute("drop role rescind_ledger_worker")
 
 
 def wait_until_healthy(runner: Runner, name: str, health_check: list[str]) -> None:

@@ -5,6 +5,7 @@ from collections.abc import Callable
 import psycopg
 import pytest
 
+from rescind.cli._doctor import _check_ledger
 from rescind.ledger import EffectAddress, Ledger, install
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import applied
@@ -128,3 +129,18 @@ def test_functions_do_not_run_as_the_installing_superuser(admin_dsn: str) -> Non
     query = "select distinct rolsuper or rolcanlogin from pg_proc, pg_roles r where r.oid = proowner and prosecdef"
     with psycopg.connect(admin_dsn) as connection:
         assert connection.execute(query).fetchall() == [(False,)]
+
+
+@pytest.mark.ci
+async def test_doctor_warns_only_while_a_shared_role_has_access(server: Server) -> None:
+    async def list_warnings() -> list[str]:
+        return [
+            item.subject async for item in _check_ledger(server.dsn("shared", "worker")) if item.is_warning
+        ]
+
+    install(dsn := server.create_database("shared"), workers=["worker"])
+    with psycopg.connect(dsn, autocommit=True) as admin:
+        admin.execute("select rescind.grant_role_access('rescind_worker', 'worker')")
+        assert await list_warnings() == ["shared roles"]
+        admin.execute("select rescind.leave_shared_roles()")
+    assert await list_warnings() == []
