@@ -27,7 +27,6 @@ from rescind._core.contract._errors import get_cause_message
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._keys import make_foreign_saga_id
 from rescind._core.protocol._system_workflows import (
-    OPERATIONS_QUEUE_V5,
     RECONCILE_WORKFLOW,
     ReconcileInput,
     UndoSagaInput,
@@ -52,6 +51,9 @@ from rescind.reconciliation import Action, Answer
 
 _UPDATE_TIMEOUT_SECONDS = 20.0
 _KEEP_TIMEOUT = timedelta(seconds=90)  # longer than the wait for the saga's own workers
+_NEWER_OPERATIONS_QUEUE = choose_operations_queue(5)
+"""Workers of ledger versions before 5 lack some of the system workflows."""
+
 _PREVIEW_TIMEOUT_SECONDS = 150.0  # longer than the timeout of the preview's lookups
 
 
@@ -288,12 +290,12 @@ def find_failure_type(error: WorkflowFailureError) -> str | None:
 async def send_lock_release(server: Server, params: ReleaseLocksInput) -> list[str]:
     """Have a worker verify the operator and release the locks. Return the resources that the saga still held."""
     try:
-        await _require_system_worker(server, OPERATIONS_QUEUE_V5)
+        await _require_system_worker(server, _NEWER_OPERATIONS_QUEUE)
         released: list[str] = await server.client.execute_workflow(
             RELEASE_LOCKS_WORKFLOW,
             params,
             id=f"rescind-release/{uuid.uuid4()}",
-            task_queue=OPERATIONS_QUEUE_V5,
+            task_queue=_NEWER_OPERATIONS_QUEUE,
             result_type=list,
             execution_timeout=timedelta(seconds=_UPDATE_TIMEOUT_SECONDS),
             static_summary="Release locks by force",
@@ -312,7 +314,7 @@ async def send_keep(server: Server, params: KeepSagaInput) -> KeepSagaResult:
     """Have a worker verify the operator, record the decision and terminate the saga's workflow."""
     client = server.client
     try:
-        await _require_system_worker(server, OPERATIONS_QUEUE_V5)
+        await _require_system_worker(server, _NEWER_OPERATIONS_QUEUE)
         queue = await get_saga_task_queue(client, params.saga)
         is_served = queue is not None and "activity" not in await find_unpolled_task_types(
             client, queue, server.ledger
@@ -321,7 +323,7 @@ async def send_keep(server: Server, params: KeepSagaInput) -> KeepSagaResult:
             KEEP_SAGA_WORKFLOW,
             params.model_copy(update={"task_queue": queue if is_served else None}),
             id=f"rescind-keep/{uuid.uuid4()}",
-            task_queue=OPERATIONS_QUEUE_V5,
+            task_queue=_NEWER_OPERATIONS_QUEUE,
             result_type=KeepSagaResult,
             execution_timeout=_KEEP_TIMEOUT,
             static_summary="Stop a saga and keep its effects",

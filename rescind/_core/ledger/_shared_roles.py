@@ -7,11 +7,6 @@ from rescind._core.ledger._pool import ConnectionPool, PooledConnection
 
 SHARED_ROLES = ("rescind_owner", "rescind_worker", "rescind_reader")
 
-SHARED_ROLES_REMEDY = (
-    "Run `rescind ledger install` with --worker or --reader for each of this ledger's logins, and then "
-    "`select rescind.leave_shared_roles()` as the installer (see docs/upgrading.md)."
-)
-
 _QUERY = f"""
 select rolname::text, array(
     select pg_get_userbyid(member)::text from pg_auth_members where roleid = r.oid group by 1 order by 1)

@@ -19,6 +19,7 @@ from rescind._core.ledger._operator_calls import OpenSaga, with_plain_digest
 from rescind._core.ledger._pool import ConnectionPool, PooledConnection
 from rescind._core.ledger._recovery import StalledSaga
 from rescind._core.ledger._results import OpenGate, StoredOrigin
+from rescind._core.ledger._shared_roles import describe_shared_roles
 from rescind._core.ledger._values import StoredJson, decrypt_result
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.protocol._status import SagaStatus
@@ -260,13 +261,17 @@ class BrowseCalls(LedgerConnection):
 
 @dataclass(frozen=True, slots=True)
 class DatabaseSessionInfo:
-    """The role that a DSN logs in as, and the database's current time and durability settings."""
+    """The role that a DSN logs in as, and the database's current time and durability settings.
+
+    `shared_roles` describes the server-wide roles that still have access to the ledger, if there are any.
+    """
 
     name: str
     is_superuser: bool
     now: datetime
     standbys: int
     is_synchronous: bool
+    shared_roles: str | None
 
 
 async def fetch_session_info(dsn: str) -> DatabaseSessionInfo:
@@ -287,4 +292,7 @@ async def fetch_session_info(dsn: str) -> DatabaseSessionInfo:
         [row] = await ConnectionPool(dsn, 1).run(fetch)
     except psycopg.Error as error:
         raise LedgerUnavailable(f"The ledger's database cannot be reached: {error}.", ran=False) from error
-    return DatabaseSessionInfo(*row)
+    name, is_superuser, now, standbys, is_synchronous = row
+    return DatabaseSessionInfo(
+        name, is_superuser, now, standbys, is_synchronous, await describe_shared_roles(dsn)
+    )

@@ -13,6 +13,7 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core.encryption._keys import EncryptionError
 from rescind._core.ledger._client import Ledger
+from rescind._core.ledger._errors import LedgerBehind
 from rescind._core.recovery._sweep_workflow import SWEEP_WORKFLOW, read_sweep_count
 from rescind._core.recovery._task_queues import MARKER_QUEUE
 from rescind._core.worker._workflow_status import describe_workflow, list_runs
@@ -21,19 +22,23 @@ _CLOCK_TOLERANCE = timedelta(seconds=0.5)
 """Allows for drift since the last sweep. The clocks' present difference is measured."""
 
 
-async def check_for_restore(client: Client, ledger: Ledger, namespace_id: str) -> None:
-    """Compare the ledger with Temporal.
+async def check_for_restore(
+    client: Client, ledger: Ledger, namespace_id: str, *, dry_run: bool = False
+) -> None:
+    """Check that the ledger has every sweep that Temporal recorded, even if the client's codec has changed since.
 
     Raises:
-        rescind.ledger.LedgerBehind: The ledger lacks a sweep. It now rejects all attempts until it is in sync again.
+        rescind.ledger.LedgerBehind: The ledger lacks a sweep. Unless `dry_run` is set, it now rejects all attempts
+            until it is in sync again.
         temporalio.service.RPCError: The server is unavailable.
     """
-    await ledger.compare(
-        namespace_id, await fetch_expected_count(client, ledger, namespace_id), is_look=False
-    )
+    expected = await _fetch_expected_count(client, ledger, namespace_id)
+    count = await ledger.compare(namespace_id, None if dry_run else expected, is_look=False)
+    if dry_run and count < (expected or 0):
+        raise LedgerBehind
 
 
-async def fetch_expected_count(client: Client, ledger: Ledger, namespace_id: str) -> int | None:
+async def _fetch_expected_count(client: Client, ledger: Ledger, namespace_id: str) -> int | None:
     """Return a sweep count that a complete ledger has reached, or None if Temporal has no evidence of one."""
     by_count, by_time = (
         partial(read_sweep_count, client),
