@@ -24,7 +24,7 @@ from rescind._core.contract._tool import ATTEMPT_OVERHEAD
 from rescind._core.protocol._payloads import FailedAttempt, ForwardInput
 from rescind._core.protocol._states import RecordState
 from rescind._core.worker._attempt import get_activity_state
-from rescind._core.worker._failures import get_tool_error_type
+from rescind._core.worker._failures import get_tool_error_type, permanent_error, truncated_message
 from rescind.evidence._classification import StatedEvidence
 
 
@@ -49,23 +49,32 @@ def get_info_overrides(params: ForwardInput, attempt: int) -> dict[str, Any]:
     }
 
 
-async def fetch_timeout_type(params: ForwardInput) -> TimeoutType:
-    """Return which timeout ended the previous attempt, which reported no outcome."""
-    if not params.beats_itself:
-        return TimeoutType.START_TO_CLOSE
-    return TimeoutType(
-        (await _fetch_last_failure()).timeout_failure_info.timeout_type or TimeoutType.HEARTBEAT
+async def fetch_unreported_failure(params: ForwardInput) -> ApplicationError:
+    """Return the step's failure if its last attempt was ended by a timeout, a reset, a shutdown or the like."""
+    failure = await _fetch_last_failure()
+    is_sdk_failure = failure.HasField("application_failure_info") and not (
+        failure.application_failure_info.details.payloads  # as the wrapper's own failures have
     )
+    if cause := await _decode_failure(failure) if is_sdk_failure else None:
+        error = permanent_error(truncated_message(cause), type=get_tool_error_type(cause))
+        error.__cause__ = cause
+        return error
+    default = TimeoutType.HEARTBEAT if params.beats_itself else TimeoutType.START_TO_CLOSE
+    return timeout_error(TimeoutType(failure.timeout_failure_info.timeout_type or default), None)
 
 
 async def fetch_previous_error() -> BaseException | None:
     """Return the previous attempt's error, which Temporal makes the cause of a timeout."""
+    failure = await _fetch_last_failure() if activity.info().attempt > 1 else Failure()
+    if failure.HasField("timeout_failure_info"):
+        return await _decode_failure(failure)
+    return (
+        await _decode_failure(failure.cause) if failure.HasField("cause") else None
+    )  # without the wrapper's
+
+
+async def _decode_failure(failure: Failure) -> BaseException | None:
     info = activity.info()
-    failure = await _fetch_last_failure() if info.attempt > 1 else Failure()
-    if not failure.HasField("timeout_failure_info"):
-        if not failure.HasField("cause"):  # the wrapper's failure has the activity's own as its cause
-            return None
-        failure = failure.cause
     context = ActivitySerializationContext(
         namespace=info.namespace,
         workflow_id=info.workflow_id,
@@ -75,7 +84,7 @@ async def fetch_previous_error() -> BaseException | None:
         activity_task_queue=info.task_queue,
         is_local=False,
     )
-    with suppress(Exception):  # the timeout must be reported whatever the codec does
+    with suppress(Exception):  # the step must fail whatever the codec does
         return await activity.client().data_converter.with_context(context).decode_failure(failure)
     return None
 

@@ -27,6 +27,7 @@ from tests.compat.discovery import (
     iter_globals,
     parse_modules,
 )
+from tests.compat.released.samples import gallery  # noqa: F401  (declares a remote step)
 
 _PACKAGES = ("rescind", "activities", "workflows")
 
