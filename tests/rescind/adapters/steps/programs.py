@@ -35,7 +35,7 @@ RUNNING = Counter[str]()
 """By workflow ID: what reached the provider, what `activity.info()` returned, and how many calls have not stopped."""
 
 _PARTICULAR_TO_RUN = ("_id", "_time", "task_token", "task_queue", "workflow_task")
-TIMEOUT = 6 * SECOND
+TIMEOUT, _CATCHES = 6 * SECOND, 601
 thread_state, _tenant = threading.local(), ContextVar("tenant", default=None)
 
 
@@ -384,6 +384,17 @@ def heartbeat_details() -> list[Any]:
     raise ConnectionError("reset")
 
 
+@program(retry_policy=retries(1))
+async def invalid_heartbeat() -> None:
+    activity.heartbeat(object())
+    await asyncio.sleep(60)
+
+
+@program()
+def client_in_thread() -> bool:
+    return bool(activity.client())
+
+
 def _spin(seconds: float, *, heartbeat: bool = False) -> None:
     for _ in range(int(10 * seconds)):
         if heartbeat:
@@ -496,9 +507,10 @@ async def wrong_annotation() -> int:
 @program()
 async def cancellable(seconds: int) -> None:
     await activity.client().get_workflow_handle(activity.info().workflow_id).signal("resume")
-    for _ in range(10 * seconds):
-        activity.heartbeat()
-        await asyncio.sleep(0.1)
+    with suppress(*[asyncio.CancelledError] * (seconds == _CATCHES)):
+        for _ in range(10 * seconds):
+            activity.heartbeat()
+            await asyncio.sleep(0.1)
 
 
 @program()
@@ -550,6 +562,7 @@ PROGRAMS |= {
     "wrong_annotation": lambda: call("wrong_annotation"),
     "concurrent": lambda: asyncio.gather(call(binary, b"ab"), call(binary, b"cd")),
     "wait_for_cancellation": lambda: _cancel(cancellable, "WAIT_CANCELLATION_COMPLETED"),
+    "caught_cancellation": lambda: _cancel(cancellable, "WAIT_CANCELLATION_COMPLETED", _CATCHES),
     "try_cancel": lambda: _cancel(cancellable, "TRY_CANCEL"),
     "cancelled_thread": lambda: _cancel(cancellable_thread, "WAIT_CANCELLATION_COMPLETED"),
     "abandon": _abandon,
