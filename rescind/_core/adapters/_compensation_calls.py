@@ -18,6 +18,7 @@ from rescind._core.adapters._signature import (
     PAYLOAD_WRAPPER_KEY,
     ActivityParameter,
     AdaptedSignature,
+    AnyFunction,
     encode_value,
     get_payload_converter,
 )
@@ -64,6 +65,13 @@ def find_declaration(tool: str) -> Declaration | None:
     """Return the declaration of the tool with this name."""
     local = (item for item in UNDOABLE_ACTIVITIES.values() if item.tool.name == tool)
     return REMOTE_DECLARATIONS.get(tool) or next(local, None)
+
+
+def get_undo_function(tool: AnyTool) -> AnyFunction | None:
+    """Return the function that compensates an `undoable` activity, unless only its name is known."""
+    adapter = get_adapter(tool)
+    undo = adapter._undo if adapter else None  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (it may be a worker's own)
+    return undo if callable(undo) else None
 
 
 class StepUndo:
@@ -173,14 +181,12 @@ class StepUndo:
             return arguments
         declared, adapter = declaration.declared, get_adapter(registered or declaration.tool)
         assert adapter is not None  # noqa: S101  (`undoable` built the tool)
-        undo = adapter._undo  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (the worker's own function)
+        undo = get_undo_function(registered or declaration.tool)
         with suppress(NameError):  # with `undo_args`, its annotations need not be resolvable
-            self._parameters = (
-                list(AdaptedSignature(undo, declared.name).parameters.values()) if callable(undo) else []
-            )
+            self._parameters = list(AdaptedSignature(undo, declared.name).parameters.values()) if undo else []
         values = (
             adapter.derive_undo_arguments(self._request, self._result)
-            if callable(undo) or declared.undo_args
+            if undo or declared.undo_args
             else declared.signature.to_positional(self._request)
         )
         arguments = [encode_value(value, converter) for value in values]

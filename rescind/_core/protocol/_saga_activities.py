@@ -126,6 +126,22 @@ class MatchCompensationResult(FrozenModel):
     is_current: bool = False
 
 
+class CallOptions(FrozenModel):
+    """The options of a workflow's own call that its activity does not carry. See `ForwardInput` for the first three."""
+
+    tries: int
+    beats_itself: bool
+    cancellable: bool
+    schedule_to_close: timedelta | None
+    activity_id: str | None
+
+
+class CompensateInput(UndoInput):
+    """With `options`, the activity has the call's timeouts and retry policy instead of the tool's."""
+
+    options: CallOptions | None = None
+
+
 class RecordOverlappingCallInput(FrozenModel):
     """Records `call` for the steps of `tools` that it may undo.
 

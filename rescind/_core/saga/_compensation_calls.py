@@ -10,7 +10,12 @@ from typing import Any, TypeVar
 
 from pydantic import JsonValue
 from temporalio import workflow
-from temporalio.exceptions import ActivityError, ApplicationError, RetryState
+from temporalio.exceptions import (
+    ActivityError,
+    ApplicationError,
+    CancelledError,
+    RetryState,
+)
 
 from rescind._core.adapters._compensation_calls import (
     CompensationCall,
@@ -19,22 +24,27 @@ from rescind._core.adapters._compensation_calls import (
     find_compensated_tools,
 )
 from rescind._core.adapters._remote import RemoteDeclaration, find_remote_declaration
-from rescind._core.adapters._result_checks import find_returned_failure
 from rescind._core.adapters._signature import decode_value, encode_value, get_set_fields
 from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
-from rescind._core.contract._errors import get_cause_message, raise_if_taken_over
-from rescind._core.contract._models import Grade, Restoration
+from rescind._core.contract._models import Restoration
 from rescind._core.protocol import _saga_activities as activities
 from rescind._core.protocol._keys import shorten_id
-from rescind._core.protocol._payloads import ExplicitUndoResult, StepRef, StoreReportInput, UndoInput
+from rescind._core.protocol._payloads import StepRef, StoreReportInput
 from rescind._core.protocol._report import Outcome, Record, SagaReport, sort_newest_first
 from rescind._core.protocol._saga_activities import COMPENSATED_STATES, MatchedStep
 from rescind._core.protocol._states import CLEARED_STATES, RecordState
 from rescind._core.saga import _call_scope
 from rescind._core.saga._block import SagaBlock
-from rescind._core.saga._concurrency import redeliver_cancellation, run_shielded, wait_shielded
-from rescind._core.saga._intercepted_call import ActivityCallInput, rebuild_activity_error
+from rescind._core.saga._call_as_undo import compensate_if_open
+from rescind._core.saga._concurrency import (
+    await_shielded,
+    raise_if_evicted,
+    redeliver_cancellation,
+    run_shielded,
+    wait_shielded,
+)
+from rescind._core.saga._intercepted_call import ActivityCallInput
 from rescind._core.saga._own_undo import (
     OTHER_RUN_ORIGIN,
     add_reported_grades,
@@ -50,13 +60,14 @@ from rescind._core.saga._registry import (
 from rescind._core.saga._saga import get_current_saga, get_saga_context
 from rescind._core.saga._scheduling import (
     make_activity_error,
-    start_activity_with_undo_options,
     start_internal_activity,
 )
 from rescind._core.saga._state import SagaContext, get_savepoint_scope
 from rescind._core.saga._unwind import make_record_from_effect
 
 HandleT = TypeVar("HandleT")
+
+_WAIT = workflow.ActivityCancellationType.WAIT_CANCELLATION_COMPLETED
 
 _UNDONE_AFTER_COMMIT = Restoration.unverified("the workflow called the compensation after the commit")
 """What the ledger's SQL function `record_explicit_undo` stores."""
@@ -73,6 +84,7 @@ class OutboundCall:
         operation_token: The token of an asynchronous Nexus operation that `send` has started.
         is_cleanup: Whether the call is made while an exception is handled, in an `except` or `finally` clause.
         keeps_options: Whether the call's options hold if it becomes a step's undo. They did not before 0.5.0.
+        is_cancelled: Whether the caller has cancelled it since it became one.
     """
 
     name: str
@@ -85,6 +97,7 @@ class OutboundCall:
     operation_token: str | None = None
     is_cleanup: bool = field(default_factory=_call_scope.is_cleaning_up)
     keeps_options: bool = False
+    is_cancelled: bool = False
 
     @property
     def listed_name(self) -> str:
@@ -122,7 +135,9 @@ class CompensationCalls:
             return None
         saga, declaration = get_current_saga(), call.find_declaration()
         if not (saga and declaration) or get_saga_context(saga).closed:
-            return asyncio.create_task(self._run(call, call.encode(), tools)) if _is_patched(call) else None
+            return (
+                asyncio.create_task(self._stand_in(call, call.encode(), tools)) if _is_patched(call) else None
+            )
         context = get_saga_context(saga)
         needs_approval = not declaration.tool.is_reversible or (
             isinstance(declaration, RemoteDeclaration) and declaration.ask
@@ -150,6 +165,18 @@ class CompensationCalls:
         is_together = record in since_mark and (scope is None or record in scope.records)
         return record if is_together and record.stands and record.changed and not record.running else None
 
+    async def _stand_in(
+        self, call: OutboundCall, encoded: CompensationCall, tools: Mapping[str, Declaration]
+    ) -> Any:
+        try:
+            return await self._run(call, encoded, tools)
+        except asyncio.CancelledError:
+            raise_if_evicted()
+            if not call.keeps_options:
+                raise
+            error = make_activity_error(call.name, "Activity cancelled", RetryState.CANCEL_REQUESTED)
+            raise error from CancelledError("Activity cancelled")
+
     async def _run(
         self, call: OutboundCall, encoded: CompensationCall, tools: Mapping[str, Declaration]
     ) -> Any:
@@ -165,8 +192,8 @@ class CompensationCalls:
                 self._claimed.discard((saga, match.step))
                 await wait_shielded(lambda: saga not in registry.held)
                 found, match = await run_shielded(self._find_match(encoded, tools))
+            call.keeps_options = found.is_current and call.activity is not None
             raise_if_task_cancelled()
-            call.keeps_options = found.is_current
             # Such a call is skipped if its steps are undone, and must not stop an undo that has already begun.
             sagas = {
                 step.saga
@@ -267,7 +294,10 @@ class CompensationCalls:
         if block.is_sealed and context.closed:
             return None
         if match.has_further_arguments:
-            return _skip_or_fail(record, call)
+            has_own_failure = record.state not in CLEARED_STATES and not (
+                context.closed or context.stop_reason
+            )
+            return None if has_own_failure else _skip_or_fail(record, call)
         if known := next((known for known in context.records if known.step == match.step), None):
             return None if known.running else self._undo(block, known, call)
         if record.state is RecordState.APPLIED and not context.closed:
@@ -277,8 +307,9 @@ class CompensationCalls:
     async def _undo(self, block: SagaBlock, record: Record, call: OutboundCall) -> Any:
         context = block.context
         try:
-            result = await run_shielded(
-                run_before_commit(context, _compensate_if_open(context, record, call))
+            undo = run_before_commit(context, compensate_if_open(context, record, call))
+            result = await await_shielded(
+                asyncio.ensure_future(undo), lambda: setattr(call, "is_cancelled", True)
             )
             if result is None:
                 await wait_shielded(lambda: block.has_ended or not context.closed)
@@ -286,12 +317,13 @@ class CompensationCalls:
                     return await self._send_after_seal(context, record, call)
                 if not block.has_ended or block.is_incomplete or block.is_sealed:
                     await _skip_or_fail(record, call)
-        except ActivityError:
+        except (ActivityError, ApplicationError, asyncio.CancelledError):
             self._claimed.discard(
                 (context.saga, record.step)
             )  # the workflow's next attempt must match it again
             raise
-        raise_if_task_cancelled()
+        if not (call.keeps_options and call.activity and call.activity.cancellation_type is _WAIT):
+            raise_if_task_cancelled()
         return decode_value(result.value if result else None, call.result_type, workflow.payload_converter())
 
     async def _send_after_seal(self, context: SagaContext, record: Record, call: OutboundCall) -> Any:
@@ -458,16 +490,6 @@ async def _record_undone(match: MatchedStep) -> None:
         add_reported_grades(match.saga, [_UNDONE_AFTER_COMMIT.grade])
 
 
-async def _compensate_if_open(
-    context: SagaContext, record: Record, call: OutboundCall
-) -> ExplicitUndoResult | None:
-    if context.closed:
-        return None
-    async with context.undo_lock:
-        is_due = record.state is RecordState.APPLIED and not context.closed
-        return await run_as_compensation(context, record, call) if is_due else None
-
-
 async def _skip_or_fail(record: Record, call: OutboundCall) -> None:
     if record.state not in CLEARED_STATES:
         raise make_stuck_error(record, call)
@@ -487,31 +509,3 @@ def raise_if_task_cancelled() -> None:
     """Raise a cancellation that `run_shielded` ignored."""
     if (task := asyncio.current_task()) and task.cancelling():
         raise asyncio.CancelledError
-
-
-async def run_as_compensation(context: SagaContext, record: Record, call: OutboundCall) -> ExplicitUndoResult:
-    """Undo a step of an open saga with the call's arguments. Fail or return as the call would."""
-    spec = record.reversal
-    assert spec is not None  # noqa: S101  (the step has a declaration)
-    params = UndoInput(
-        **context.make_step_ref(record).model_dump(), whole=False, arguments=call.encode().arguments
-    )
-    record.undoings += 1
-    context.set_state(record, RecordState.UNDOING)
-    name, activity_id, summary = str(spec.compensate), f"{record.step}/undo", f"undo: {record.summary}"
-    try:
-        result = await start_activity_with_undo_options(
-            name, params, ExplicitUndoResult, activity_id, summary, reversal=spec, queue=context.task_queue
-        )
-    except ActivityError as error:
-        raise_if_taken_over(error)
-        context.set_state(record, RecordState.STUCK, error=get_cause_message(error))
-        if returned := find_returned_failure(error):
-            return ExplicitUndoResult(
-                grade=Grade.UNVERIFIED, detail="the step is stuck", value=returned["value"]
-            )
-        plain = rebuild_activity_error(error, call.activity) if call.activity else error
-        raise plain from plain.__cause__
-    record.restoration = Restoration(grade=result.grade, detail=result.detail)
-    context.set_state(record, RecordState.UNDONE)
-    return result

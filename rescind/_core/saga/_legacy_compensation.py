@@ -42,11 +42,11 @@ from rescind._core.protocol._saga_activities import (
 )
 from rescind._core.protocol._states import CLEARED_STATES, RecordState
 from rescind._core.saga._block import SagaBlock
+from rescind._core.saga._call_as_undo import run_as_compensation
 from rescind._core.saga._compensation_calls import (
     OutboundCall,
     make_stuck_error,
     raise_if_task_cancelled,
-    run_as_compensation,
 )
 from rescind._core.saga._concurrency import run_shielded, wait_shielded
 from rescind._core.saga._own_undo import move_to_records

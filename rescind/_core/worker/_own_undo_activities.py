@@ -19,6 +19,7 @@ from rescind._core.adapters._compensation_calls import (
     name_arguments,
 )
 from rescind._core.adapters._lookup import parse_baseline
+from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.contract._models import Restoration
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._recovery import EffectOutline, SagaOutline, UndoRequest, WorkflowEffect
@@ -206,7 +207,10 @@ async def _iter_matches(
                 effect.state is not RecordState.ABSENT and undo.matches(call, queue, allow_further=True)
             ):
                 spec = build_undo_spec(declared.tool).model_copy(
-                    update={"queue": call.target, "priority": origin and origin.priority}
+                    update={
+                        "queue": None if is_remote_tool(effect.tool) else call.target,
+                        "priority": origin and origin.priority,
+                    }
                 )
                 yield _describe_step(strip_namespace(effect.saga), effect, spec).model_copy(
                     update={"has_further_arguments": not is_exact, "has_effect_id": undo.passes_effect_id}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from datetime import timedelta
 from functools import partial
 from typing import Any, NoReturn
@@ -19,11 +20,13 @@ from rescind._core.ledger._results import Busy, UndoDone, UndoGo
 from rescind._core.ledger._results import LedgerRefusal as LedgerRefused
 from rescind._core.protocol._keys import make_effect_key
 from rescind._core.protocol._payloads import ExplicitUndoResult, FailedAttempt, StepFacts, UndoInput
+from rescind._core.protocol._saga_activities import CompensateInput
 from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind._core.protocol._system_workflows import SWEEPER_NAME
 from rescind._core.worker import _runtime, _tool_values
-from rescind._core.worker._attempt import get_activity_state
+from rescind._core.worker._attempt import CallCancelled, get_activity_state
 from rescind._core.worker._compensation import Compensation, EffectRemains, UndoBlocked, UndoCalls
+from rescind._core.worker._explicit_undo import ExplicitUndoCalls
 from rescind._core.worker._failures import (
     TooLate,
     attempt_in_flight_error,
@@ -47,8 +50,9 @@ def create_undo_activity(tool: AnyTool, runtime: _runtime.WorkerRuntime) -> Any:
     """Return the wrapper that is registered under the name of the tool's compensation activity."""
 
     @activity.defn(name=get_activity_names(tool)["compensate"])
-    async def compensate(params: UndoInput) -> Restoration:
-        return await _runtime.shield_attempt(_UndoAttempt(tool, runtime, params).run())
+    async def compensate(params: CompensateInput) -> Restoration:
+        attempt = _UndoAttempt(tool, runtime, params)
+        return await _runtime.shield_attempt(attempt.run(), on_cancel=attempt.on_cancel)
 
     return compensate
 
@@ -57,10 +61,17 @@ class _UndoAttempt:
     def __init__(self, tool: AnyTool, runtime: _runtime.WorkerRuntime, params: UndoInput) -> None:
         self.tool, self.runtime, self.params = tool, runtime, params
         self.address = runtime.effect_address(params)
-        self.timeout = tool.undo_timeout * (2 if params.look_first else 1)
+        options = params.options if isinstance(params, CompensateInput) else None
+        self._explicit = ExplicitUndoCalls(tool, runtime, params, options) if options else None
+        self.timeout = (self._explicit or self).tool.undo_timeout * (2 if params.look_first else 1)
         self.deadline = _runtime.compute_attempt_deadline(self.timeout)
         self.max_attempts = params.last_try or tool.undo_retries.tries
-        self._calls = UndoCalls(tool, runtime, params, self.deadline)
+        self._calls = self._explicit or UndoCalls(tool, runtime, params, self.deadline)
+
+    def on_cancel(self) -> None:
+        """Only the workflow's own call can be interrupted."""
+        if self._explicit:
+            self._explicit.cancellation.on_cancel()
 
     async def run(self) -> Restoration:
         async with self.runtime.reserve_thread(self.tool):
@@ -93,7 +104,11 @@ class _UndoAttempt:
 
     async def _validate_and_compensate(self, admission: UndoGo) -> Restoration:
         has_returned = StepFacts.model_validate(admission.facts or {}).undo is not None
-        if admission.tries > self.max_attempts and not has_returned:
+        if self._explicit:
+            if (timeout := await self._explicit.find_expired_limit(admission.tries)) and not has_returned:
+                await self._record_outcome(admission, UndoOutcome.UNMADE, error=timeout.message)
+                raise timeout
+        elif admission.tries > self.max_attempts and not has_returned:
             reason = f"{self.max_attempts} attempts were started and none reported success"
             await self._mark_stuck_without_call(admission, reason, None)
         try:
@@ -160,9 +175,18 @@ class _UndoAttempt:
         not_sent = isinstance(error, TooLate) and not self._calls.has_compensated
         outcome = UndoOutcome.UNMADE if not_sent else UndoOutcome.FAILED
         await self._record_outcome(admission, outcome, error=message)
-        if admission.tries >= self.max_attempts and not not_sent:
-            await self._mark_stuck(f"all {admission.tries} attempts failed, the last with {message}", error)
         evidence = classify_error(error, self.tool.proves)
+        is_exhausted = admission.tries >= self.max_attempts and not not_sent
+        reason = f"all {admission.tries} attempts failed, the last with {message}"
+        if isinstance(error, CallCancelled):
+            raise asyncio.CancelledError
+        if self._explicit and not not_sent:
+            failure = await self._explicit.to_failure(error, evidence.retry_after)
+            if failure.non_retryable and is_exhausted:  # otherwise a rollback makes the remaining attempts
+                await self.runtime.steps.give_up(self.address, _name_versions(reason))
+            raise failure
+        if is_exhausted:
+            await self._mark_stuck(reason, error)
         delay = None if evidence.retry_after is None else timedelta(seconds=evidence.retry_after)
         raise ApplicationError(
             truncated_message(error),

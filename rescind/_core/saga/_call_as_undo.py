@@ -1,0 +1,148 @@
+"""Runs a workflow's own call to a compensation as the undo of its step, with the call's options and errors."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from temporalio import workflow
+from temporalio.common import Priority, RetryPolicy
+from temporalio.exceptions import (
+    ActivityError,
+    ApplicationError,
+    is_cancelled_exception,
+)
+from temporalio.worker import StartActivityInput, StartLocalActivityInput
+
+from rescind._core.adapters._result_checks import find_returned_failure
+from rescind._core.adapters._step_kind import is_remote_tool
+from rescind._core.contract._errors import get_cause_message, raise_if_taken_over
+from rescind._core.contract._models import Grade, Restoration
+from rescind._core.contract._tool import ATTEMPT_OVERHEAD
+from rescind._core.protocol import _saga_activities as activities
+from rescind._core.protocol._payloads import ExplicitUndoResult, UndoInput
+from rescind._core.protocol._report import Record
+from rescind._core.protocol._states import RecordState
+from rescind._core.saga._intercepted_call import ActivityCallInput, rebuild_activity_error
+from rescind._core.saga._scheduling import (
+    start_activity_with_undo_options,
+    start_saga_activity,
+)
+from rescind._core.saga._state import SagaContext
+from rescind._core.saga._step import read_failed_attempt
+
+if TYPE_CHECKING:
+    from rescind._core.saga._compensation_calls import OutboundCall
+
+
+async def compensate_if_open(
+    context: SagaContext, record: Record, call: OutboundCall
+) -> ExplicitUndoResult | None:
+    """Run the call as the step's undo, or return None if a rollback has undone the step or is going to."""
+    if context.closed:
+        return None
+    async with context.undo_lock:
+        # Only the workflow's own call can have failed without stopping the saga.
+        is_retry = (
+            call.keeps_options
+            and record.state in (RecordState.UNDOING, RecordState.STUCK)
+            and not context.stop_reason
+        )
+        if context.closed or not (is_retry or record.state is RecordState.APPLIED):
+            return None
+        if call.keeps_options and call.is_cancelled:
+            raise asyncio.CancelledError
+        try:
+            return await run_as_compensation(context, record, call)
+        except ActivityError as error:
+            if call.keeps_options and is_cancelled_exception(error) and not call.is_cancelled:
+                return None  # the rollback takes over
+            raise
+
+
+async def run_as_compensation(context: SagaContext, record: Record, call: OutboundCall) -> ExplicitUndoResult:
+    """Undo a step of an open saga with the call's arguments. Fail or return as the call would."""
+    spec = record.reversal
+    assert spec is not None  # noqa: S101  (the step has a declaration)
+    params = UndoInput(
+        **context.make_step_ref(record).model_dump(), whole=False, arguments=call.encode().arguments
+    )
+    record.undoings += 1
+    context.set_state(record, RecordState.UNDOING)
+    own = call.activity if call.keeps_options else None
+    name, activity_id, summary = str(spec.compensate), f"{record.step}/undo", f"undo: {record.summary}"
+    try:
+        if own is None:
+            result = await start_activity_with_undo_options(
+                name,
+                params,
+                ExplicitUndoResult,
+                activity_id,
+                summary,
+                reversal=spec,
+                queue=context.task_queue,
+            )
+        else:
+            handle = _start_with_call_options(name, params, activity_id, summary, own, queue=spec.queue)
+            # A rollback waits for the call, so it must not be retried for ever.
+            has_limit = own.schedule_to_close_timeout or (
+                own.retry_policy and own.retry_policy.maximum_attempts
+            )
+            await workflow.wait_condition(
+                lambda: handle.done() or call.is_cancelled or (context.closed and not has_limit)
+            )
+            handle.cancel()
+            result = await handle
+    except ActivityError as error:
+        raise_if_taken_over(error)
+        is_stuck = own is None or read_failed_attempt(error).state is RecordState.STUCK
+        context.set_state(
+            record, RecordState.STUCK if is_stuck else RecordState.UNDOING, error=get_cause_message(error)
+        )
+        if returned := find_returned_failure(error):
+            return ExplicitUndoResult(
+                grade=Grade.UNVERIFIED, detail="the step is stuck", value=returned["value"]
+            )
+        plain = rebuild_activity_error(error, call.activity) if call.activity else error
+        if isinstance(own, StartLocalActivityInput) and isinstance(plain.cause, ApplicationError):
+            raise plain.cause from plain.cause.__cause__  # Temporal does not wrap it
+        raise plain from plain.__cause__
+    record.restoration = Restoration(grade=result.grade, detail=result.detail)
+    context.set_state(record, RecordState.UNDONE)
+    return result
+
+
+def _start_with_call_options(
+    name: str,
+    params: UndoInput,
+    activity_id: str,
+    summary: str,
+    call: ActivityCallInput,
+    *,
+    queue: str | None,
+) -> workflow.ActivityHandle[ExplicitUndoResult]:
+    policy, total = call.retry_policy or RetryPolicy(), call.schedule_to_close_timeout
+    regular = call if isinstance(call, StartActivityInput) else None
+    # The activity only waits for a remote compensation, and so does not receive its heartbeats.
+    heartbeat = regular.heartbeat_timeout if regular and not is_remote_tool(params.tool) else None
+    options = activities.CallOptions(
+        tries=policy.maximum_attempts,
+        beats_itself=heartbeat is not None,
+        cancellable=call.cancellation_type is not workflow.ActivityCancellationType.ABANDON,
+        schedule_to_close=total,
+        activity_id=call.activity_id,
+    )
+    return start_saga_activity(
+        name,
+        activities.CompensateInput(**dict(params), options=options),
+        ExplicitUndoResult,
+        activity_id,
+        call.summary or summary,
+        start_to_close=min(filter(None, (call.start_to_close_timeout, total))) + ATTEMPT_OVERHEAD,
+        retries=replace(policy, maximum_attempts=0),
+        task_queue=queue,
+        schedule_to_start_timeout=call.schedule_to_start_timeout or total,
+        heartbeat_timeout=heartbeat,
+        priority=regular.priority if regular else Priority.default,
+    )

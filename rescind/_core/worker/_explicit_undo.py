@@ -1,0 +1,134 @@
+"""Gives a workflow's own call to a compensation its own timeouts, retries, heartbeats and cancellation."""
+
+from __future__ import annotations
+
+import math
+import time
+from datetime import timedelta
+from typing import Any
+
+from pydantic import JsonValue
+from temporalio import activity
+from temporalio.exceptions import ApplicationError, RetryState, TimeoutType
+
+from rescind._core.adapters._activity_context import override_info
+from rescind._core.adapters._compensation_calls import get_undo_function
+from rescind._core.adapters._signature import is_async
+from rescind._core.adapters._step_kind import is_remote_tool
+from rescind._core.contract._errors import error_if_serializable
+from rescind._core.contract._models import Receipt, Restoration
+from rescind._core.contract._tool import AnyTool
+from rescind._core.protocol._payloads import ForwardInput, UndoInput
+from rescind._core.protocol._saga_activities import CallOptions
+from rescind._core.protocol._states import RecordState
+from rescind._core.worker import _existing_activities, _runtime
+from rescind._core.worker._attempt import (
+    AttemptContext,
+    CancellationRelay,
+    counted_attempt_number,
+    watch_own_heartbeats,
+)
+from rescind._core.worker._backoff import compute_retry_delay
+from rescind._core.worker._compensation import UndoCalls
+from rescind._core.worker._existing_activities import fetch_previous_error, timeout_error
+from rescind._core.worker._failures import to_application_error
+from rescind._temporal_compat import get_activity_definition
+from rescind.evidence import Evidence
+
+
+class _UndoCancellation(CancellationRelay):
+    """Interrupts the compensation if Temporal would interrupt that activity. A remote one runs to its end."""
+
+    def __init__(self, tool: AnyTool, params: ForwardInput) -> None:
+        super().__init__(tool, params)
+        undo = get_undo_function(tool)
+        definition = get_activity_definition(undo) if undo else None
+        is_protected = definition is not None and definition.no_thread_cancel_exception
+        self._is_enabled = undo is not None and (is_async(undo) or not is_protected)
+
+
+class ExplicitUndoCalls(UndoCalls):
+    """Calls the compensation as Temporal would. Lookups share the call's timeout, as they do for a step.
+
+    The worker enforces the limit on attempts and the Schedule-To-Close timeout, because neither may end the
+    verification of a compensation that has returned.
+    """
+
+    def __init__(
+        self, tool: AnyTool, runtime: _runtime.WorkerRuntime, params: UndoInput, options: CallOptions
+    ) -> None:
+        info, timeout = activity.info(), _runtime.get_call_timeout(tool)
+        tool = tool.model_copy(update={"undo_timeout": timeout})
+        super().__init__(tool, runtime, params, _runtime.compute_attempt_deadline(timeout))
+        self._as_step = ForwardInput.model_validate({**dict(params), **dict(options), "request": None})
+        self.cancellation = _UndoCancellation(tool, self._as_step)
+        self._options, self._max_attempts = options, options.tries or math.inf
+        total, elapsed = options.schedule_to_close, info.started_time - info.scheduled_time
+        self._closes_at = time.monotonic() + (total - elapsed).total_seconds() if total else math.inf
+        self._call_ends_at, self._attempts = math.inf, 0
+        self._call_context: AttemptContext | None = None
+
+    async def find_expired_limit(self, recorded_attempts: int) -> ApplicationError | None:
+        """Return the timeout to report if the call has no time left, or its last attempt never reported."""
+        self._attempts = min(
+            recorded_attempts, counted_attempt_number()
+        )  # the ledger also counts earlier calls
+        if time.monotonic() >= self._closes_at:
+            cause = await fetch_previous_error()
+            return timeout_error(TimeoutType.SCHEDULE_TO_CLOSE, RecordState.UNDOING, cause=cause)
+        if self._attempts > self._max_attempts:
+            return timeout_error(
+                await _existing_activities.fetch_timeout_type(self._as_step), RecordState.UNDOING
+            )
+        return None
+
+    async def compensate(
+        self, receipt: Receipt[Any, Any], arguments: list[JsonValue] | None, attempt: int
+    ) -> Restoration:
+        """See base class."""
+        context = self._call_context = self._build_context()
+        context.cancellation, options = self.cancellation, self._options
+        info = _existing_activities.get_info_overrides(self._as_step, self._attempts)
+        info["schedule_to_close_timeout"] = (
+            options.schedule_to_close or activity.info().schedule_to_close_timeout
+        )
+        info["activity_id"] = options.activity_id or activity.info().activity_id
+        try:
+            with (
+                override_info(info),
+                watch_own_heartbeats(context, self.cancellation.on_heartbeat, manual=options.beats_itself),
+            ):
+                return await super().compensate(receipt, arguments, attempt)
+        finally:
+            self._call_context = None
+
+    async def to_failure(self, error: Exception, retry_after: float | None) -> ApplicationError:
+        """Return the attempt's failure, which is final if the call's options allow no retry."""
+        now, is_definite = time.monotonic(), _existing_activities.is_definite_failure(error)
+        is_last = is_definite or self._attempts >= self._max_attempts
+        delay = compute_retry_delay() if retry_after is None else retry_after
+        is_out_of_time = not is_last and now + delay >= self._closes_at
+        can_retry = not (is_last or is_out_of_time)
+        has_timed_out = now >= self._call_ends_at or (
+            is_remote_tool(self.tool.name) and type(error) is TimeoutError
+        )
+        if has_timed_out and not is_definite:
+            is_total = is_out_of_time or now >= self._closes_at
+            kind = TimeoutType.SCHEDULE_TO_CLOSE if is_total else TimeoutType.START_TO_CLOSE
+            cause = None if can_retry else await fetch_previous_error()
+            return timeout_error(kind, RecordState.UNDOING, is_last=not can_retry, cause=cause)
+        evidence = Evidence(nothing_happened=False, try_again=can_retry, retry_after=retry_after)
+        retry_state = RetryState.TIMEOUT if is_out_of_time else None
+        failure = to_application_error(error, evidence, RecordState.UNDOING, retry_state=retry_state)
+        failure.__cause__ = error_if_serializable(error)
+        return failure
+
+    def _next_timeout(self) -> timedelta:
+        limit = super()._next_timeout()
+        if self._call_context is None:
+            return limit
+        self._call_ends_at = min(time.monotonic() + limit.total_seconds(), self._closes_at)
+        return timedelta(seconds=self._call_ends_at - time.monotonic())
+
+    def _build_context(self) -> AttemptContext:
+        return self._call_context or super()._build_context()
