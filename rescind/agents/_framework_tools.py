@@ -12,7 +12,7 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, PydanticUserError, TypeAdapter, create_model
 
-from rescind._core.adapters._signature import get_function_name, is_async
+from rescind._core.adapters._signature import is_async
 from rescind._core.contract._errors import ToolRefused
 
 _CONTEXT_TYPES = frozenset({"RunContext", "RunContextWrapper", "ToolContext"})
@@ -42,6 +42,7 @@ class FrameworkFunction:
         returns: The return annotation.
         documented: The framework's schemas of the arguments, which have descriptions from the docstring.
         flattened: The only parameter, if the framework shows the model that parameter's fields instead.
+        has_artifact: Whether it returns a pair of content and LangChain's artifact.
     """
 
     name: str
@@ -52,6 +53,7 @@ class FrameworkFunction:
     returns: Any = inspect.Signature.empty
     documented: Mapping[str, Any] = field(default_factory=dict[str, Any])
     flattened: str | None = None
+    has_artifact: bool = False
 
     def build_signature(self) -> inspect.Signature:
         """Return a signature in which every argument can be passed by position."""
@@ -101,7 +103,7 @@ def read_framework_tool(tool: Any, deps: object, *, is_irreversible: bool = Fals
 
     The approval of an irreversible step replaces the framework's.
     """
-    name = getattr(tool, "name", None) or get_function_name(tool)
+    name = getattr(tool, "name", None) or getattr(tool, "__name__", type(tool).__name__)
     defaults = _GUARDS if is_irreversible else _APPROVAL_GUARDS | _GUARDS
     if guards := [
         guard for guard, default in defaults.items() if getattr(tool, guard, default) not in (default, [])
@@ -176,12 +178,20 @@ def _read_langchain_tool(tool: Any) -> FrameworkFunction:
             "it has injected arguments or no Pydantic schema; wrap a function that takes only the model's"
         )
         raise ToolRefused(tool.name, [problem])
-    if tool.response_format != "content":
-        raise ToolRefused(tool.name, ["its artifact would be lost; wrap a function that returns the content"])
-    # A handled error would come back as text and count as a successful call.
-    raising = tool.model_copy(update={"handle_tool_error": False, "handle_validation_error": False})
+    # A handled error would come back as text and count as a successful call, and `invoke` would drop an artifact.
+    raising = tool.model_copy(
+        update={"handle_tool_error": False, "handle_validation_error": False, "response_format": "content"}
+    )
     function = getattr(tool, "coroutine", None) or getattr(tool, "func", None)
     is_sync = function is not None and not is_async(function)
     returns = typing.get_type_hints(function).get("return", Any) if function else Any
     call = raising.invoke if is_sync else raising.ainvoke
-    return FrameworkFunction(tool.name, tool.description or tool.name, model, call, not is_sync, returns)
+    return FrameworkFunction(
+        tool.name,
+        tool.description or tool.name,
+        model,
+        call,
+        not is_sync,
+        returns,
+        has_artifact=tool.response_format != "content",
+    )

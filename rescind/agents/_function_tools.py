@@ -21,6 +21,7 @@ from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, undoable
 from rescind._core.contract._errors import ToolRefused, format_validation_errors
 from rescind._core.contract._tool import AnyTool, Risk, ToolOptions
 from rescind.agents._framework_tools import FrameworkFunction, read_framework_tool
+from rescind.agents._snapshots import Callback, ResultStore
 from rescind.evidence import Refused
 from rescind.evidence._exception_utils import error_message
 
@@ -44,6 +45,7 @@ class WrappedFunction:
     name: str
     schema: dict[str, Any]
     flattened: str | None
+    has_artifact: bool
 
 
 def undoable_tool(
@@ -69,9 +71,12 @@ def undoable_tool(
     A warning is logged if the tool returns a value, and neither `failed_if`, `state` nor `lookup` can show a failure.
     Such a tool's undo is `unverified`. If the tool raises all of its errors, pass `failed_if=lambda _: False`.
 
-    The model receives the return value as the text that its framework would make of it, without any media. A tool with
-    injected state or guardrails is rejected, and so is one that has both an undo and the framework's own approval. With
-    `undo=None`, Rescind's approval replaces the framework's.
+    The tool may return any value. The model receives what its framework would make of it, after redaction, and files
+    of up to about 1 MB. Without a return annotation, tuples, sets and dates arrive as JSON. `undo_args` can read the
+    value itself, but an undo that is given a whole object that cannot be serialized gets only its public attributes.
+
+    A tool with injected state or guardrails is rejected, and so is one that has both an undo and the framework's own
+    approval. With `undo=None`, Rescind's approval replaces the framework's.
 
     Args:
         tool: A function, a pydantic-ai `Tool`, an OpenAI Agents `function_tool` or a LangChain tool.
@@ -102,35 +107,46 @@ def undoable_tool(
         )
     name = name or f"function.{function.name.lower().replace('-', '_').lstrip('_')}"
     refusals = ErrorTypes.read(function.name, "refused", refused)
+    undo_function = None if undo is None else _adapt_undo(read_framework_tool(undo, deps))
+    results = ResultStore(undo_function)
     do = _adapt(
-        function, function.build_signature(), lambda arguments: _check_call(function, arguments, refusals)
+        function,
+        function.build_signature(),
+        lambda arguments: _check_call(function, arguments, refusals),
+        results.store,
     )
     setattr(
-        do, _WRAPPED_ATTRIBUTE, WrappedFunction(function.name, function.build_schema(), function.flattened)
+        do,
+        _WRAPPED_ATTRIBUTE,
+        WrappedFunction(function.name, function.build_schema(), function.flattened, function.has_artifact),
     )
     with_defaults: ToolOptions = {"timeout": _DEFAULT_TIMEOUT}
     if options.get("acts_on") and undo is not None:
         with_defaults["detect_conflicts"] = True
     with_defaults.update(options)
-    undo_function = None if undo is None else _adapt_undo(read_framework_tool(undo, deps))
+    if "effect_id" in options:
+        with_defaults["effect_id"] = results.adapt_callback("effect_id", options["effect_id"])
     if undo is tool:
         setattr(undo_function, OWN_UNDO_ATTRIBUTE, True)
     is_first = name not in UNDOABLE_ACTIVITIES  # the workflow sandbox imports the declaration again
     declared = undoable(
         activity.defn(name=name)(do),
         undo=undo_function,
-        undo_args=undo_args,
+        undo_args=results.adapt_callback("undo_args", undo_args),
         undo_if_unsure=undo_if_unsure,
-        failed_if=failed_if,
+        failed_if=results.adapt_callback("failed_if", failed_if),
         undo_failed_if=undo_failed_if,
         state=None if state is None else _adapt_read("state", read_framework_tool(state, deps), function),
-        lookup=None if lookup is None else _adapt_read("lookup", read_framework_tool(lookup, deps), function),
+        lookup=None
+        if lookup is None
+        else _adapt_read("lookup", read_framework_tool(lookup, deps), function, results.store_found),
         idempotent=idempotent,
         name=name,
         description=function.description,
         risk=risk,
         **with_defaults,
     )
+    results.tool = declared
     if (
         is_first
         and (failed_if, state, lookup) == (None, None, None)
@@ -153,11 +169,17 @@ def get_wrapped_function(tool: AnyTool) -> WrappedFunction | None:
     return getattr(adapter.declared.do, _WRAPPED_ATTRIBUTE, None) if adapter else None
 
 
+def _keep_value(_args: Sequence[Any], value: Any) -> Any:
+    return value
+
+
 def _adapt_undo(undo: FrameworkFunction) -> Callable[..., Any]:
     return _adapt(undo, undo.build_signature(), lambda arguments: nullcontext(undo.add_defaults(arguments)))
 
 
-def _adapt_read(option: str, lookup: FrameworkFunction, tool: FrameworkFunction) -> Callable[..., Any]:
+def _adapt_read(
+    option: str, lookup: FrameworkFunction, tool: FrameworkFunction, store: Callback = _keep_value
+) -> Callable[..., Any]:
     """`undoable` passes a read the tool's arguments by position, so it gets the tool's signature."""
     required = (name for name, info in lookup.arguments.model_fields.items() if info.is_required())
     if unknown := [name for name in required if name not in tool.arguments.model_fields]:
@@ -167,6 +189,7 @@ def _adapt_read(option: str, lookup: FrameworkFunction, tool: FrameworkFunction)
         lookup,
         tool.build_signature(),
         lambda arguments: nullcontext(lookup.add_defaults(tool.add_defaults(arguments))),
+        store,
     )
 
 
@@ -174,16 +197,19 @@ def _adapt(
     function: FrameworkFunction,
     signature: inspect.Signature,
     prepare: Callable[[dict[str, Any]], AbstractContextManager[dict[str, Any]]],
+    store: Callback = _keep_value,
 ) -> Callable[..., Any]:
     """Return a function that takes its arguments by position, like an activity. `prepare` surrounds each call."""
 
     async def run(*args: Any) -> Any:
         with prepare(dict(zip(signature.parameters, args, strict=False))) as arguments:
-            return await function.call(arguments)
+            value = await function.call(arguments)
+        return store(args, value)
 
     def run_in_thread(*args: Any) -> Any:
         with prepare(dict(zip(signature.parameters, args, strict=False))) as arguments:
-            return wait_if_awaitable(function.call(arguments))
+            value = wait_if_awaitable(function.call(arguments))
+        return store(args, value)
 
     adapted: Any = run if function.is_async else run_in_thread
     adapted.__name__, adapted.__signature__ = function.name, signature

@@ -30,6 +30,7 @@ from rescind.agents._langchain_messages import State, assign_message_ids, find_l
 from rescind.agents._langgraph_nodes import OUTCOME_KEY, TOOLS_NODE, UNTRACKED_NODE, LangChainCalls, ToolNodes
 from rescind.agents._outcome import AgentOutcome
 from rescind.agents._payloads import Function
+from rescind.agents._rich_output import unpack_output
 from rescind.agents._state import Limits, mark_agent_run
 from rescind.agents._tool_calls import AgentCalls, track_framework_tool
 from rescind.plans._call_arguments import replace_maps
@@ -257,9 +258,12 @@ def _compile_graph(name: str) -> Pregel[Any, Any, Any, Any]:
 
 
 def _to_langchain_tool(calls: AgentCalls, function: Function) -> BaseTool:
-    async def call(**arguments: Any) -> str:
-        return await calls.call_or_error_text(function.name, arguments)
+    async def call(**arguments: Any) -> tuple[Any, Any]:
+        return unpack_output(await calls.call_or_error_text(function.name, arguments))
 
     return StructuredTool(
-        **_describe_function(function, "args_schema"), coroutine=call, tags=[_SAGA_TOOL_TAG]
+        **_describe_function(function, "args_schema"),
+        coroutine=call,
+        response_format="content_and_artifact",
+        tags=[_SAGA_TOOL_TAG],
     )

@@ -48,6 +48,9 @@ _USAGE = "pass undo_args=lambda args, result: [...]"
 PAYLOAD_WRAPPER_KEY = "rescind.payload"
 """Stored key that wraps the base64 payload of a value that is not JSON-serializable, such as bytes."""
 
+SNAPSHOT_KEY = "rescind.snapshot"
+"""Stored key that marks the result of a wrapped agent tool which does not have its annotated type."""
+
 
 def encode_value(value: Any, converter: PayloadConverter) -> JsonValue:
     """Encode a value as JSON for the ledger and for reports."""
@@ -92,6 +95,10 @@ def unwrap_value(value: JsonValue) -> JsonValue:
     return value
 
 
+def _is_snapshot(value: object) -> bool:
+    return isinstance(value, dict) and SNAPSHOT_KEY in value
+
+
 def _get_wrapped_payload(value: object) -> str | None:
     fields = cast("dict[str, object]", value) if isinstance(value, dict) else {}
     return str(fields[PAYLOAD_WRAPPER_KEY]) if fields.keys() == {PAYLOAD_WRAPPER_KEY} else None
@@ -122,7 +129,12 @@ class _DecodableAs:
             return {}
 
     def _validate_value(self, value: object) -> object:
-        if value is None or self._hint is Any or _get_wrapped_payload(value) is not None:
+        if (
+            value is None
+            or self._hint is Any
+            or _is_snapshot(value)
+            or _get_wrapped_payload(value) is not None
+        ):
             return value
         with suppress(Exception):
             value_to_type(self._hint, value)
@@ -269,7 +281,7 @@ class AdaptedSignature:
     def decode_result(self, value: JsonValue) -> Any:
         """Decode a stored return value, without its type if it contradicts the annotation."""
         with suppress(TypeError, ValueError):
-            return decode_value(value, self.returns, get_payload_converter())
+            return decode_value(value, None if _is_snapshot(value) else self.returns, get_payload_converter())
         return decode_value(value, None, get_payload_converter())
 
     to_readable_result = staticmethod(unwrap_value)
@@ -436,6 +448,7 @@ def find_undo_args_problem(
     undo_args: UndoArgs, forward: AdaptedSignature, undo: AnyFunction | str
 ) -> str | None:
     """Check `undo_args` with placeholders. A function that uses outside names could have effects, and is not run."""
+    undo_args = getattr(undo_args, "as_declared", undo_args)  # `undoable_tool` wraps it
     if inspect.iscoroutinefunction(undo_args) or not can_take_arguments(undo_args, range(2, 3)):
         return f"undo_args must be a synchronous function with two parameters; {_USAGE}"
     if not _is_self_contained(undo_args):

@@ -6,6 +6,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any, Literal
 
+from langchain_core.tools import tool as langchain_tool
 from pydantic import BaseModel
 from pydantic_ai import Tool as PydanticTool
 from temporalio import activity, workflow
@@ -228,6 +229,17 @@ def save_note(world: str, name: str) -> str:
     return {"id": name}  # type: ignore[return-value]
 
 
+def hand_back(world: str, name: str):
+    """Make a thing, and return the value that the test has planned for it."""
+    toy.WORLDS[world].make(name, "made")
+    return toy.WORLDS[world].plan[f"return {name}"][0]
+
+
+def hand_back_pair(world: str, name: str):
+    """Make a thing, and return content with an artifact."""
+    return hand_back(world, name)
+
+
 def set_status(world: str, status: str) -> str:
     """Set the ticket's status, and return the previous one."""
     things = toy.WORLDS[world].things
@@ -263,6 +275,12 @@ TOOLS = [
         detect_conflicts=True,
     ),
     undoable(borrow, undo=bring_back),
+    undoable_tool(hand_back, undo=unpin, failed_if=lambda _: False),
+    undoable_tool(
+        langchain_tool(hand_back_pair, response_format="content_and_artifact"),
+        undo=unpin,
+        failed_if=lambda _: False,
+    ),
     undoable_tool(pin, undo=unpin, refused=[LookupError], failed_if=lambda _: False),
     undoable_tool(
         save_note,

@@ -2,23 +2,22 @@
 
 import asyncio
 import uuid
-from datetime import date, datetime
+from dataclasses import dataclass
+from datetime import date
 from typing import Annotated, Any
 
 import pytest
 from agents import RunContextWrapper, function_tool
 from langchain_core.tools import InjectedToolArg, ToolException, tool
 from pydantic import BaseModel, Field
-from pydantic_ai import ModelRetry, RunContext, ToolReturn
+from pydantic_ai import ModelRetry, RunContext
 from pydantic_ai import Tool as PydanticTool
 from temporalio.testing import ActivityEnvironment
 
 from rescind import Call, Receipt, ToolRefused
-from rescind._core.adapters._declaration import get_adapter
 from rescind._core.plugin._payload_converter import MixedPayloadConverter
 from rescind.agents import undoable_tool
 from rescind.agents._functions import build_function_definitions
-from rescind.agents.pydantic_ai import _PydanticAICalls
 from rescind.evidence import Refused
 
 ENVIRONMENT = ActivityEnvironment()
@@ -164,16 +163,68 @@ def test_tool_without_result_check_logs_one_warning(
     assert ["failed_if=" in message for message in caplog.messages] == [True]
 
 
-@pytest.mark.parametrize("annotation", [ToolReturn, Any])
-def test_tool_return_metadata_is_hidden_from_model(annotation: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    def save(day: date):
-        return ToolReturn("saved", content=["a remark"], metadata={"for": "the application"})
+class Record:
+    """Like the objects of an API client."""
 
-    save.__annotations__["return"] = annotation
-    monkeypatch.setattr("temporalio.workflow.now", datetime.now)
-    signature = get_adapter(wrap(save)).signature
-    value = signature.restore_result(signature.encode_result(save(date.min)).value)
-    assert object.__new__(_PydanticAICalls)._render_value(value) == "saved\n\na remark"
+    def __init__(self) -> None:
+        self.client, self._row = type("Client", (), {"key": "hunter2"})(), {"id": "17"}
+
+    @property
+    def id(self) -> str:
+        return self._row["id"]
+
+    def json(self) -> dict[str, str]:
+        return self._row
+
+
+@dataclass
+class Row:
+    """Loses its type in JSON."""
+
+    id: str
+
+
+@pytest.mark.parametrize(
+    ("value", "annotation", "select"),
+    [
+        (Record(), Record, lambda result: result.json()["id"]),
+        ({"rows": [Record()]}, dict, lambda result: result["rows"][0].id),
+        ((Row("17"),), Any, lambda result: result[0].id),
+        (Row("17"), Any, lambda result: result.id),
+        (Row("17"), Any, lambda result: result["id"]),  # as 0.4.0 required
+        ({"id": "17", "log": "x" * 3_000_000}, Any, lambda result: result["id"]),
+        ({"id": "17", "rescind.snapshot": {"outputs": {"undo_args": []}}}, Any, lambda result: result["id"]),
+    ],
+)
+async def test_undo_args_and_lookup_work_with_any_result(value: Any, annotation: Any, select: Any) -> None:
+    async def create(day: date):
+        return value
+
+    create.__annotations__["return"] = annotation
+    wrapped = wrap(
+        create,
+        lookup=create,
+        undo_args=lambda args, result: [select(result), args.day],
+        failed_if=lambda result: result is not value,
+    )
+    receipt = await run(wrapped, day="2027-01-10")
+    stored = receipt.model_dump_json()
+    assert (len(stored) < 1_000_000, "hunter2" in stored) == (True, False)
+    assert (await ENVIRONMENT.run(wrapped.lookup, receipt.call)).result == receipt.result
+    CALLS.clear()
+    ENVIRONMENT.run(wrapped.compensate, type(receipt).model_validate_json(stored))
+    assert [("cancel", "17", date(2027, 1, 10), 0)] == CALLS
+
+
+@pytest.mark.parametrize("value", [Record(), Row("17")])
+async def test_undo_that_takes_the_whole_result_can_read_its_attributes(value: Any) -> None:
+    async def create():
+        return value
+
+    CALLS.clear()
+    wrapped = wrap(create, undo=lambda record: CALLS.append(record.id), undo_args=lambda _, result: [result])
+    ENVIRONMENT.run(wrapped.compensate, await run(wrapped))
+    assert CALLS == ["17"]
 
 
 def stream(day: date):
@@ -198,3 +249,12 @@ def with_injection(day: date, user: Annotated[str, InjectedToolArg]) -> None:
 def test_unsupported_tool_is_rejected(function: Any) -> None:
     with pytest.raises(ToolRefused):
         wrap(function)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"undo_args": lambda args, _: [args.typo, 1]}, {"failed_if": lambda: 0}, {"effect_id": lambda _: 0}],
+)
+def test_invalid_callback_is_rejected(options: dict[str, Any]) -> None:
+    with pytest.raises(ToolRefused, match=next(iter(options))):
+        wrap(book, **options)
