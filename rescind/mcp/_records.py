@@ -30,7 +30,7 @@ _DIGITS = string.digits + string.ascii_lowercase
 _TIME_DIGITS = 9
 _CALL_ID_RETENTION = timedelta(days=1)
 _SECRET_NAME = re.compile(r"KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTH|COOKIE|(^|_)PAT$", re.IGNORECASE)
-_SECRET_VALUE = re.compile(r"://[^/@\s]+@|password\s*=|\bbearer\s", re.IGNORECASE)
+_SECRET_VALUE = re.compile(r"://[^/@\s]+@|://[^/\s:]*:.*@|password\s*=|\bbearer\s", re.IGNORECASE)
 
 
 class StartCommand(BaseModel, frozen=True):

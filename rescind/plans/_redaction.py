@@ -9,9 +9,12 @@ from urllib.parse import unquote
 
 from pydantic import JsonValue
 
+from rescind.evidence._url_passwords import find_url_passwords
+
 _SECRET_NAME_SUFFIXES = ("KEY", "TOKEN", "SECRET", "PASSWORD")
-_URL_PASSWORD = re.compile(r"://[^/@\s:]*:([^/@\s]+)@|[?&](?:ssl)?password=([^&\s]+)")
+_QUERY_PASSWORD = re.compile(r"[?&](?:ssl)?password=(([^&\s]+)[^&]*)")
 _KEYWORD_PASSWORD = re.compile(r"(?<!\S)(?:ssl)?password\s*=\s*(?:'((?:\\.|[^'\\])*)'|((?:\\.|\S)+))")
+_UNQUOTED_PASSWORD = re.compile(r"(?<!\S)(?:ssl)?password\s*=\s*([^'\s].*?)(?=\s+\w+\s*=|$)")
 _ENCRYPTION_KEY = re.compile(r":([^\s,=]+)")
 _MIN_SECRET_CHARS = 8
 """Shorter values would also match ordinary text."""
@@ -50,8 +53,12 @@ def _find_secrets(name: str, value: str) -> list[str]:
     if name.endswith(_SECRET_NAME_SUFFIXES):
         return [value]
     # An error can quote the setting, with its escapes, or the password itself.
-    in_urls = ["".join(groups) for groups in _URL_PASSWORD.findall(value)]
+    in_urls = [
+        *find_url_passwords(value),
+        *(item for pair in _QUERY_PASSWORD.findall(value) for item in pair),
+    ]
     in_keywords = ["".join(groups) for groups in _KEYWORD_PASSWORD.findall(value)]
+    in_keywords += _UNQUOTED_PASSWORD.findall(value)  # with spaces
     unescaped = [re.sub(r"\\(.)", r"\1", password) for password in in_keywords]
     return list(dict.fromkeys([*in_urls, *in_keywords, *map(unquote, in_urls), *unescaped]))
 

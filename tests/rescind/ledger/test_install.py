@@ -1,5 +1,6 @@
 """Installing the ledger: once, again, at once, over a newer one, and by command."""
 
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -63,3 +64,14 @@ def test_install_on_wrong_address_reports_nothing_changed(unreachable_dsn: str) 
     """The error says that nothing was changed."""
     with pytest.raises(LedgerUnavailable, match="Nothing was changed"):
         install(unreachable_dsn)
+
+
+@pytest.mark.ci
+async def test_errors_hide_a_password_that_libpq_reads_as_the_port_and_database() -> None:
+    """No connection is attempted, because the port is not a number."""
+    dsn = "postgresql://127.0.0.1:hunter/horse@127.0.0.1/x"
+    with pytest.raises(LedgerUnavailable) as installation:
+        install(dsn)
+    with pytest.raises(LedgerUnavailable) as opening:
+        await Ledger(dsn).__aenter__()
+    assert not re.search("hunter|horse", f"{installation.value} {opening.value}")

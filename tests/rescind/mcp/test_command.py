@@ -91,7 +91,8 @@ def create_folder(directory: Path, start: StartCommand | None = None) -> Upstrea
 def test_start_command_has_no_credentials(tmp_path: Path) -> None:
     """Settings are recorded for the owner only. Of credentials and headers, only the names are."""
     secrets = dict.fromkeys(("CRM", "GITHUB_TOKEN", "api_key"), "hunter2") | {
-        "DB": "postgresql://me:hunter2@db/app"
+        "DB": "postgresql://me:hunter2@db/app",
+        "CACHE": "redis://:hun ter/2@cache",
     }
     create_folder(
         tmp_path, StartCommand.describe_this_process(secrets | {"PATH": "/bin"}, "lock", secret=["CRM"])

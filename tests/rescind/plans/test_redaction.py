@@ -31,6 +31,11 @@ def test_secrets_in_data(monkeypatch: pytest.MonkeyPatch) -> None:
         ("SOME_DSN", "host=db password={} dbname=shop", "hunter2&hunter2"),
         ("SOME_DSN", "password = '{}' host=db", "hunter2 hunter2"),
         ("SOME_DSN", "postgresql://db/shop?user=app&password={}&sslmode=require", "hunter2hunter2"),
+        ("SOME_DSN", "postgresql://app:{}@db/shop", "my p@ss/word"),
+        ("SOME_DSN", "postgresql://app:p@{}@db/shop", "hunter2hunter2"),  # which libpq reads as the host
+        ("SOME_DSN", '{{"a": "postgresql://me@corp:{}@db/a", "b": "postgresql://app:b@db"}}', "hunter2 h/2"),
+        ("SOME_DSN", "postgresql://db/shop?password={}&sslmode=require", "hunter2 hunter2"),
+        ("SOME_DSN", "host=db password={} dbname=shop", "hunter2 hunter2"),
         ("RESCIND_KEYS", f"new:{'A' * 43}=,old:{{}}= digest:{'C' * 43}=", "B+/" + "b" * 40),
     ],
 )

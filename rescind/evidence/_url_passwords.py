@@ -1,0 +1,23 @@
+"""Finds a URL's password even if it has an unescaped space, `@` or `/`, and hides it in a client's error."""
+
+import re
+from collections.abc import Iterator
+
+_AFTER_USER = re.compile(r"""://[^/\s:]*:(.*?)(?=[\s,;"'][^\s,;"'@]*://|$)""", re.DOTALL)
+"""Extends to the next URL of a list, or to the end."""
+
+
+def find_url_passwords(setting: str) -> Iterator[str]:
+    """Yield everything that can be a password, or a piece of one, in the URLs of a setting."""
+    for rest in _AFTER_USER.findall(setting):
+        yield from (rest[: end.start()] for end in re.finditer("@", rest))
+        # A parser stops at the first delimiter, and its error quotes the other pieces as the host, port or path.
+        yield from re.split("[@/]", rest.rpartition("@")[0])
+
+
+def mask_url_password(message: str, url: str) -> str:
+    """Mask a password that the client may have split. Clients do not quote a well-formed one."""
+    pieces = sorted(filter(None, find_url_passwords(url)), key=len, reverse=True)
+    if not re.search("[ @/]", "".join(pieces)):
+        return message
+    return re.sub(rf"(?<![^\W_])(?:{'|'.join(map(re.escape, pieces))})(?![^\W_])", "***", message)
