@@ -155,9 +155,15 @@ def require_no_mounts(instance: Container, service: str) -> None:
 
 
 def list_remaining_volumes(client: docker.DockerClient, removed: Container) -> list[str]:
-    """Return the volumes that outlived the container. The engine keeps those that another container uses."""
+    """Return the volumes that outlived the container. The engine keeps one that is in use or cannot be deleted."""
     names = [str(mount["Name"]) for mount in get_mounts(removed) if mount.get("Type") == "volume"]
-    users = cast("list[dict[str, Any]]", client.api.containers(all=True) if names else [])
+    try:
+        existing = {volume.name for volume in client.volumes.list()} if names else set[str]()
+        return [name for name in names if name in existing]
+    except APIError as error:
+        if error.status_code not in _UNAVAILABLE_OPERATION_STATUSES:
+            raise
+    users = cast("list[dict[str, Any]]", client.api.containers(all=True))
     used = {mount.get("Name") for user in users for mount in cast("list[Any]", user.get("Mounts") or [])}
     return [name for name in names if name in used]
 

@@ -236,7 +236,7 @@ def _describe_difference(
     """Describe how the service differs from its state before the step, if it does."""
     before = receipt.before_as(DeploymentBeforeImage)
     if removed and (volumes := list_remaining_volumes(client, removed)):
-        return f"the container was removed, but another container uses its volumes: {', '.join(volumes)}"
+        return f"the container was removed, but its volumes are in use or could not be deleted: {', '.join(volumes)}"
     if receipt.result.previous is None:
         return None
     previous = client.containers.get(receipt.result.previous)
