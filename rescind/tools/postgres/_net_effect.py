@@ -10,6 +10,9 @@ from typing import Literal, NamedTuple
 
 from rescind.tools.postgres._statement_parser import Statement, Token
 
+_MAX_STATEMENTS = 1_000
+"""The check takes quadratic time, so a longer script is left to the trial."""
+
 _KIND = (
     r"(?P<kind>table|(?:materialized )?view|sequence|type|domain|schema|extension|role|function|procedure|index"
     r"|trigger|policy|column|constraint)"
@@ -35,7 +38,8 @@ _ANNOTATION_PATTERN = re.compile(
     r"(?P<rest>(?: \(.*\))?) (?:is|to|from|owner to) .*"
 )
 _ON_TABLE_PATTERN = re.compile(rf"\bon (?:only )?{_NAME}")
-_SETTING_PATTERN = re.compile(r"(?:re)?set |select (?:pg_catalog\.)?set_config ")
+_PARTITION_PATTERN = re.compile(rf" partition of {_NAME}")
+_NEUTRAL_PATTERN = re.compile(r"analyze |(?:re)?set |select (?:pg_catalog\.)?set_config ")
 # A query with a function call or a nested write can change anything. So can moving or linking a table.
 _UNPREDICTABLE_PATTERN = re.compile(
     r"(?:insert|update|delete|create (?:\w+ ){0,2}?(?:table|materialized view) [^(]*\bas)\b"
@@ -63,18 +67,24 @@ class _Object(NamedTuple):
 
 
 class _Effect(NamedTuple):
-    """What a statement does to one object. `uses` has the names whose removal with CASCADE also removes a new one."""
+    """What a statement does to one object.
+
+    Attributes:
+        parent: The table of a new index, constraint or partition.
+        uses: The words of a new object's definition, among which are the names that it depends on.
+    """
 
     verb: Literal["create", "change", "drop", "unknown"]
     target: _Object = _Object("", "")
     is_optional: bool = False
     cascades: bool = False
+    parent: str = ""
     uses: frozenset[str] = frozenset()
 
 
 def find_self_removal(script: list[Statement]) -> Statement | None:
     """Return the statement at which the script starts to remove all that it created, if it does nothing else."""
-    if not any("DROP" in statement.shape for statement in script[1:]):
+    if len(script) > _MAX_STATEMENTS or not any("DROP" in statement.shape for statement in script[1:]):
         return None
     alive: list[_Effect] = []
     created: set[tuple[str, str]] = set()
@@ -121,32 +131,34 @@ def _belongs_to(target: _Object, owner: _Object) -> bool:
 
 
 def _remove(alive: list[_Effect], drop: _Effect) -> list[_Effect]:
-    """Return what remains after the drop. An index or a constraint goes with its table or column."""
-    name = drop.target.name
+    """Return what remains after the drop. CASCADE removes a table's foreign keys and columns, but never the table."""
+    dropped = drop.target
 
     def is_removed(effect: _Effect) -> bool:
-        is_dependent = drop.cascades or (
-            effect.target.kind in ("index", "constraint")
-            and drop.target.kind.endswith(("table", "view", "column"))
+        if dropped.matches(effect.target) or _belongs_to(effect.target, dropped):
+            return True
+        if dropped.kind.endswith(("table", "view")) and effect.parent == dropped.name:
+            return True
+        is_on_column = dropped.kind == "column" and effect.parent == dropped.table
+        return dropped.name in effect.uses and (
+            is_on_column or (drop.cascades and effect.target.kind != "table")
         )
-        is_part = drop.target.matches(effect.target) or _belongs_to(effect.target, drop.target)
-        return is_part or (is_dependent and name in effect.uses)
 
     return [effect for effect in alive if not is_removed(effect)]
 
 
 def _iter_effects(statement: Statement, alive: list[_Effect]) -> Iterator[_Effect]:
     text = " ".join(map(_normalize_token, statement.tokens)).replace(" . ", ".").replace(" public.", " ")
-    if _SETTING_PATTERN.match(text) and not (alive and "search_path" in statement.text.lower()):
+    if _NEUTRAL_PATTERN.match(text) and not (alive and "search_path" in statement.text.lower()):
         return
     may_fire = _WRITE_PATTERN.match(text) and any(effect.target.kind == "trigger" for effect in alive)
     if may_fire or _UNPREDICTABLE_PATTERN.match(text):
         yield _Effect("unknown")
     elif match := _CREATE_PATTERN.fullmatch(text):
         target = _build_object(match["kind"] or "index", match["name"] or "", match["rest"] or text)
-        yield _Effect(
-            "create", target, bool(match["optional"]), uses=frozenset(text.split()[2:]) - {target.name}
-        )
+        found = (_ON_TABLE_PATTERN if target.kind == "index" else _PARTITION_PATTERN).search(text)
+        parent, uses = found["name"] if found else "", frozenset(text.split()) - {target.name}
+        yield _Effect("create", target, bool(match["optional"]), parent=parent, uses=uses)
     elif match := _DROP_PATTERN.fullmatch(text):
         for item in _split_list(match["names"]):
             name, _, rest = item.partition(" ")
@@ -172,7 +184,7 @@ def _parse_action(table: str, action: str) -> _Effect:
         kind = "constraint"
     target = _Object(kind, name, table)
     if match["verb"] == "add":
-        return _Effect("create", target, uses=frozenset(action.split()) - {name})
+        return _Effect("create", target, parent=table, uses=frozenset(action.split()) - {name})
     if match["verb"] == "drop":
         return _Effect("drop", target, bool(match["optional"]), cascades=action.endswith(" cascade"))
     return _Effect("change", target)

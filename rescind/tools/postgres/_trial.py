@@ -62,7 +62,7 @@ async def apply_with_trial(
     definitions = await read_table_definitions(observer.cursor)
     applied = await observer.run(up, before)
     statement = find_appended_down(up, down)
-    if statement and await asyncio.to_thread(_is_reverted, before, applied):
+    if statement is not None and await asyncio.to_thread(_is_reverted, before, applied):
         problem = build_self_removal_error(statement)
         raise Refused(f"`up` of the migration {request.name!r} is invalid. Nothing was changed: {problem}")
     settings = await read_script_settings(observer.cursor, f"{request.up}\n{request.down}")

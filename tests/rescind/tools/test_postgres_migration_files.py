@@ -87,6 +87,7 @@ def test_text_inside_a_statement(statement):
         (f"{UP};\nSELECT (1; COMMIT", 2),
         ("\nCREATE TABLE book\xa0(id int)", 2),
         ("-- empty", 1),
+        (f"{UP} PARTITION BY LIST (id); CREATE TABLE p PARTITION OF book DEFAULT;\n{DOWN}", 2),
         (f"{UP};\n/* Down */\n{DOWN};", 3),
         (f"CREATE EXTENSION IF NOT EXISTS citext; {DOWN}; {UP}; CREATE INDEX ON book (id);\n{DOWN}", 2),
         (
@@ -120,6 +121,8 @@ def test_ambiguous_migration_file_is_rejected_with_line_number(up, line):
         f"{UP}; INSERT INTO book SELECT migrate_rows(); {DOWN}",
         f"CREATE TABLE book AS WITH gone AS (DELETE FROM t RETURNING *) TABLE gone; {DOWN}",
         f"{UP}; {DOWN}, other",
+        f"{UP}; CREATE INDEX ON t (book); {DOWN}",
+        f"{UP}; CREATE TABLE kept AS TABLE book; {DOWN} CASCADE",
         "CREATE SCHEMA IF NOT EXISTS s; DROP TABLE s.old",
         f"{UP}; {DOWN}; {UP}",
         f"{DOWN}; {UP}",
