@@ -378,7 +378,8 @@ class Compensation:
         return timedelta(seconds=max(seconds, TIMINGS.min_verify_poll_seconds))
 
     def _describe_remains(self, sighting: Sighting) -> str:
-        problem = sighting.reason or "the lookup still finds the effect"
+        why = sighting.result.why if isinstance(sighting.result, Applied) else sighting.reason
+        problem = truncate_and_escape(why or "the lookup still finds the effect")
         return f"the compensation reported success and is not called again, but {problem}"
 
     def _build_escalation(self, sighting: Sighting, facts: Facts) -> Exception:
