@@ -14,7 +14,8 @@ import pytest
 from rescind.testing import NoTestLedger, own_database, own_temporal
 from rescind_dev import DevServers, postgres
 from rescind_dev.ports import any_free
-from rescind_dev.processes import launch
+from rescind_dev.processes import Program, launch
+from rescind_dev.temporal import wait_for_banner
 
 pytestmark = pytest.mark.release
 
@@ -105,3 +106,12 @@ if os.environ.get("RESCIND_SOAK"):  # not a skip, which CI counts as a failure
         with own_temporal(), own_database() as dsn, psycopg.connect(dsn) as connection:
             assert "conda" in connection.execute("select version()").fetchone()[0]
         assert len(list(tmp_path.glob("rescind/*/complete"))) == 2
+
+
+def test_temporal_is_ready_only_after_the_banner_of_this_start(tmp_path) -> None:
+    log = tmp_path / "log"
+    log.write_text("Metrics: of an earlier start\n")
+    server = wait_for_banner(Program("temporal", [], 0, lambda: True, {}), log)
+    assert not server.ready()
+    log.write_text(log.read_text() * 2)
+    assert server.ready()
