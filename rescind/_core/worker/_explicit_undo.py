@@ -69,7 +69,7 @@ class ExplicitUndoCalls(UndoCalls):
         self._call_context: AttemptContext | None = None
 
     async def find_expired_limit(self, recorded_attempts: int) -> ApplicationError | None:
-        """Return the timeout to report if the call has no time left, or its last attempt never reported."""
+        """Return the failure to report if the call has no time left, or its last attempt never reported."""
         self._attempts = min(
             recorded_attempts, counted_attempt_number()
         )  # the ledger also counts earlier calls
@@ -77,9 +77,7 @@ class ExplicitUndoCalls(UndoCalls):
             cause = await fetch_previous_error()
             return timeout_error(TimeoutType.SCHEDULE_TO_CLOSE, RecordState.UNDOING, cause=cause)
         if self._attempts > self._max_attempts:
-            return timeout_error(
-                await _existing_activities.fetch_timeout_type(self._as_step), RecordState.UNDOING
-            )
+            return await _existing_activities.fetch_unreported_failure(self._as_step)
         return None
 
     async def compensate(

@@ -105,9 +105,9 @@ class _UndoAttempt:
     async def _validate_and_compensate(self, admission: UndoGo) -> Restoration:
         has_returned = StepFacts.model_validate(admission.facts or {}).undo is not None
         if self._explicit:
-            if (timeout := await self._explicit.find_expired_limit(admission.tries)) and not has_returned:
-                await self._record_outcome(admission, UndoOutcome.UNMADE, error=timeout.message)
-                raise timeout
+            if (failure := await self._explicit.find_expired_limit(admission.tries)) and not has_returned:
+                await self._record_outcome(admission, UndoOutcome.UNMADE, error=failure.message)
+                raise failure
         elif admission.tries > self.max_attempts and not has_returned:
             reason = f"{self.max_attempts} attempts were started and none reported success"
             await self._mark_stuck_without_call(admission, reason, None)
