@@ -1,15 +1,48 @@
 """A new run gets True from Rescind's patches, and a step needs its saga's locks whatever the answer."""
 
+import asyncio
+from contextlib import suppress
+from datetime import timedelta
 from typing import Any
 
 import pytest
 from temporalio import workflow
+from temporalio.service import RPCError
 
 from tests.rescind.conftest import NewWorker
 from tests.rescind.saga import scripted
-from tests.rescind.saga.scripted import COMMIT, FINAL_COMMIT, WAIT, WORKER, saga, start, step
-from tests.rescind.sagas import Sagas, until, until_called
+from tests.rescind.saga.scripted import BUG, COMMIT, FINAL_COMMIT, WAIT, WORKER, catch, saga, start, step
+from tests.rescind.sagas import Handle, Sagas, until, until_called
 from tests.rescind.toy_world import World
+
+NEEDS_PATCH = catch(saga(step("a"), WAIT, BUG), saga(step("b"), COMMIT, key="next"))
+"""Without a patch, the first saga stays applied until the workflow ends."""
+
+
+@pytest.mark.ci
+async def test_query_that_runs_new_code_leaves_patches_active(
+    sagas: Sagas, world: World, new_worker: NewWorker
+) -> None:
+    """The query is queued before the signal and polled after it, so its history ends with an unhandled event."""
+    async with new_worker(**WORKER):
+        handle = await start(sagas, world, NEEDS_PATCH)
+        await sagas.until(handle, "workflow_task_completed", 2)
+    query = asyncio.create_task(handle.query("rescind_report"))
+    await asyncio.wait([query], timeout=0.5)  # the server does not show a queued query
+    await scripted.resume(handle)
+    async with new_worker(**WORKER, max_cached_workflows=10):
+        assert (await query)["steps"]
+        await handle.result()
+    assert world.log == ["make a", "unmake a", "make b"]
+
+
+@pytest.mark.ci
+async def test_activation_callback_cannot_decline_rescinds_patches(
+    sagas: Sagas, world: World, new_worker: NewWorker
+) -> None:
+    async with new_worker(**WORKER, patch_activation_callback=lambda _: False):
+        await scripted.finish(await start(sagas, world, NEEDS_PATCH))
+    assert world.log == ["make a", "unmake a", "make b"]
 
 
 async def is_waiting_for(sagas: Sagas, lock: str, count: int = 1) -> bool:
@@ -38,3 +71,29 @@ async def test_step_takes_the_declared_locks_if_every_patch_is_inactive(
         assert world.log == ["make a"]
         assert (await scripted.finish(holder), await waiter.result()) == ([], [])
     assert world.log == ["make a", "make b"]
+
+
+@pytest.mark.release
+@pytest.mark.timeout(900)
+async def test_none_of_300_queried_sagas_acts_under_a_lock_with_a_cache_of_4(
+    sagas: Sagas, world: World, new_worker: NewWorker
+) -> None:
+    async def query_until_waiting() -> Handle:
+        guest = saga(["call", "guest"], COMMIT, locks=[world.name], lock_timeout=3600)
+        handle = await start(sagas, world, ["log", "quote"], guest)
+        while (await sagas.events(handle)).count("activity_task_scheduled") < 2:
+            with suppress(RPCError):
+                await handle.query("__stack_trace", rpc_timeout=timedelta(seconds=3))
+        return handle
+
+    async with new_worker(**WORKER, max_cached_workflows=4):
+        holder = await start(sagas, world, saga(step("a"), WAIT, locks=[world.name]))
+        await until_called(world, "make a")
+        for _ in range(10):
+            guests = await asyncio.gather(*(query_until_waiting() for _ in range(30)))
+            await until(lambda: is_waiting_for(sagas, world.name, 30))
+            for guest in guests:  # each one asked on entry, so it got no wrong answer either
+                assert "rescind-locks" in str((await guest.describe()).search_attributes)
+                await guest.terminate()
+        await holder.terminate()
+    assert list(world.things) == ["a"]
