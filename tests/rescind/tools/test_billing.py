@@ -165,6 +165,14 @@ async def test_stored_server_error_gets_no_new_key(
     assert await statuses(sandbox, call) == []
 
 
+async def test_server_error_that_only_a_retry_sees_leaves_the_step_in_doubt(sandbox: FakeProviders) -> None:
+    call = await for_new_customer(sandbox)
+    for fault in ("drop_before", "error_before"):
+        await sandbox.inject_fault("stripe.create_invoice", fault)
+    async with open_step(CREATE_INVOICE, call.request, sandbox.environment) as step:
+        assert (await step.run_and_settle()).state is RecordState.IN_DOUBT
+
+
 async def test_retry_after_idempotency_key_expiry_creates_no_second_invoice(sandbox: FakeProviders) -> None:
     """Stripe does not know the key any more, and the next attempt makes no second invoice."""
     call, attempts = await for_new_customer(sandbox), AttemptRunner()
