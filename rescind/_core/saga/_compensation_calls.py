@@ -84,6 +84,7 @@ class OutboundCall:
         operation_token: The token of an asynchronous Nexus operation that `send` has started.
         is_cleanup: Whether the call is made while an exception is handled, in an `except` or `finally` clause.
         keeps_options: Whether the call's options hold if it becomes a step's undo. They did not before 0.5.0.
+        is_partial_undo: Whether it matches a step but adds arguments, so that `undoable_only` allows it.
         is_cancelled: Whether the caller has cancelled it since it became one.
     """
 
@@ -97,6 +98,7 @@ class OutboundCall:
     operation_token: str | None = None
     is_cleanup: bool = field(default_factory=_call_scope.is_cleaning_up)
     keeps_options: bool = False
+    is_partial_undo: bool = False
     is_cancelled: bool = False
 
     @property
@@ -338,7 +340,11 @@ class CompensationCalls:
         if saga := get_current_saga():
             if call.find_declaration():
                 return  # as a step, it is rejected by the saga, which is ending
-            get_saga_context(saga).track_call(call.listed_name)
+            call.is_partial_undo = bool(match and match.has_further_arguments and call.activity)
+            if call.is_partial_undo:
+                get_saga_context(saga).add_untracked_calls([call.listed_name])
+            else:
+                get_saga_context(saga).track_call(call.listed_name)
         elif call.find_declaration():
             track_unjoined_call(call.listed_name)
         if match and match.state in (RecordState.ABSENT, RecordState.RESOLVED):

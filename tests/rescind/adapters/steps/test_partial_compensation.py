@@ -184,6 +184,13 @@ async def test_exact_call_across_tasks_children_and_savepoints_is_the_undo(app: 
 @pytest.mark.ci
 async def test_call_with_a_further_argument_is_never_a_second_undo(app: App) -> None:
     """After a `ValueError`, the rollback is still running when the call is made."""
+
+    async def in_a_strict_saga() -> None:
+        async with Saga(undoable_only=True) as saga:
+            await charge(700)
+            await refund(700, "own")
+            await saga.commit()
+
     once, twice, late = (None, [700, -700]), (None, [700, 700, -700, -700]), {"error": ValueError}
     cases = {
         "after the block": (refund_after_the_block(700, "own"), *once),
@@ -192,6 +199,7 @@ async def test_call_with_a_further_argument_is_never_a_second_undo(app: App) -> 
         "failed child": (refund_a_step_of("failed child", 700, "own"), *once),
         "equal steps": (refund_equal_steps_after_the_block(700, "own", **late), *twice),
         "equal steps, exact": (refund_equal_steps_after_the_block(700, **late), *twice),
+        "undoable only": (in_a_strict_saga, *once),
         "still applied": (charge_and_refund(700, "own"), INCOMPLETE, [700, 300, -700, -300]),
     }
     await check(app, cases)
