@@ -8,7 +8,7 @@ import pytest
 from temporalio import activity, workflow
 from temporalio.exceptions import ApplicationError, FailureError
 
-from rescind import Retries, undoable, undoable_remote
+from rescind import Retries, Saga, undoable, undoable_remote
 from tests.rescind.adapters.steps.app import (
     SECOND,
     App,
@@ -39,6 +39,7 @@ CASES: dict[str, tuple[str, dict[str, Any]]] = {
     "called again": ("fail ok", ONCE),
     "local": ("fail", ONCE),
     "missed heartbeat": ("hang", {"heartbeat_timeout": SECOND, "start_to_close_timeout": 3 * SECOND} | ONCE),
+    "cancelled": ("beat", {"heartbeat_timeout": 20 * SECOND, "cancellation_type": WAIT}),
 }
 
 
@@ -111,3 +112,19 @@ async def test_own_call_behaves_as_in_plain_temporal(app: App, names: list[str],
     )
     async with app.serve(hold, free, operations=is_remote, cache=100):
         assert await run_all(is_plain=False) == plain
+
+
+@pytest.mark.ci
+async def test_rollback_takes_over_from_a_call_that_is_retried_without_limit(app: App) -> None:
+    async def body() -> str | None:
+        owner = workflow.info().workflow_id
+        async with Saga() as saga:
+            await call(hold, owner, "beat ok")
+            own = call(free, owner, "beat ok", retry_policy=retries(0), heartbeat_timeout=20 * SECOND)
+            await workflow.wait_condition(lambda: workflow.instance().is_resumed)
+            await saga.rollback()
+        return await own or saga.report().outcome
+
+    undoable(hold, undo=free, idempotent=True)
+    async with app.serve(hold, free):
+        assert await app.run(body) == "undone"
