@@ -44,7 +44,7 @@ DIFFERENCES: dict[str, dict[str, str] | str] = {
     "End of a workflow": "saga/test_block_exits.py",
     "Workflow failures": "saga/test_arguments.py",
     "Missing declarations": "adapters/steps/test_mistakes.py",
-    "Child sagas and remote steps": "saga/test_child.py",
+    "Restarts and remote steps": "saga/test_child.py",
 }
 """For each row of the manual's table: the programs that show it and what differs in them, or else its test file."""
 
