@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from rescind.evidence import Refused
+from rescind.evidence._url_passwords import mask_url_password
 
 _WATCHDOG_SCRIPT = Path(__file__).with_name("_watchdog.py")
 _WATCHDOG_GRACE_SECONDS = 3.0
@@ -25,7 +26,7 @@ _INHERITED_GIT_VARIABLES = frozenset(
 _MIN_GIT_VERSION = (2, 32)
 """The first version that supports GIT_CONFIG_GLOBAL, which is used to ignore user configuration."""
 
-_URL_CREDENTIALS_PATTERN = re.compile(r"(?<=://)[^/@\s]+(?=@)")
+_URL_CREDENTIALS_PATTERN = re.compile(r"(?<=://)(?:[^/\s:]*:[^']*|[^/\s]+)(?=@)")
 
 
 class GitFailed(Exception):
@@ -121,12 +122,8 @@ class GitRunner:
         )
 
     def _redact_url(self, stderr: str) -> str:
-        redacted = stderr.replace(self.url, self.alias)
-        return "; ".join(
-            line.strip()
-            for line in _URL_CREDENTIALS_PATTERN.sub("***", redacted).splitlines()
-            if line.strip()
-        )
+        lines = mask_url_password(stderr.replace(self.url, self.alias), self.url).splitlines()
+        return "; ".join(_URL_CREDENTIALS_PATTERN.sub("***", line).strip() for line in lines if line.strip())
 
 
 def _should_inherit_env_var(name: str) -> bool:

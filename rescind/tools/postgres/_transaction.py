@@ -21,6 +21,7 @@ from pydantic import BaseModel
 
 from rescind import Absent, Applied, Grade, Restoration, Result, Retries, Unknown, time_left
 from rescind.evidence import Conflict, NothingHappened, Refused
+from rescind.evidence._url_passwords import mask_url_password
 from rescind.evidence.postgres import proves_uncommitted
 from rescind.tools._settings import settings
 from rescind.tools.postgres._event_triggers import read_event_triggers, suspend_new_event_triggers
@@ -263,6 +264,7 @@ async def _connect_to_database(database: str) -> Connection:
             "the worker"
         ) from None
     except psycopg.Error as error:
+        error.args = (mask_url_password(str(error), dsn),)
         raise _classify_uncommitted_error(database, error) from error
     await connection.set_isolation_level(psycopg.IsolationLevel.READ_COMMITTED)
     return connection

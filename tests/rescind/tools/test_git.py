@@ -194,6 +194,14 @@ def test_unknown_or_missing_remote_is_rejected_without_its_address(
     assert "secret-place" not in str(caught.value)
 
 
+@pytest.mark.parametrize("password", ["hush hush", "hush/hush", "hush@hush hush"])
+def test_error_hides_an_unescaped_password(password: str, closed_address: str, monkeypatch) -> None:
+    known_as(monkeypatch, f"http://me:{password}@{closed_address}/app.git")
+    with pytest.raises((Refused, NothingHappened)) as caught:
+        create_branch(asked())
+    assert "hush" not in str(caught.value)
+
+
 def test_remote_without_atomic_push_is_rejected_with_setting_to_fix(bare: Path) -> None:
     """It is refused with what to set there, and nothing is pushed."""
     before = snapshot(bare)

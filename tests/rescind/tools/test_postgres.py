@@ -285,11 +285,14 @@ async def test_lookup_waits_for_open_transaction_with_same_key(database: str) ->
         assert await lookup == Absent()
 
 
+@pytest.mark.parametrize(
+    "login", ["me:hush", "127.0.0.1:hush/hush"]
+)  # libpq reads the second as a host and port
 async def test_unreachable_server_reports_no_effect_without_password(
-    closed_address: str, monkeypatch: pytest.MonkeyPatch
+    login: str, closed_address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nothing happened, another attempt makes sense, and no password is shown."""
-    monkeypatch.setenv("RESCIND_DATABASES", json.dumps({"app": f"postgresql://me:hush@{closed_address}/app"}))
+    monkeypatch.setenv("RESCIND_DATABASES", json.dumps({"app": f"postgresql://{login}@{closed_address}/app"}))
     with pytest.raises(NothingHappened) as caught:
         await rename_table(renaming())
     assert "hush" not in str(caught.value)
