@@ -142,7 +142,7 @@ def leaves_an_effect(cell_call: Trouble, tool: Subject) -> bool:
     if tool in AT_MOST_ONCE:
         # A huge answer takes longer than its client waits, at times.
         return cell_call.fault in (None, Fault.THROTTLED)
-    return True
+    return (tool, cell_call.fault) != (Subject.INVOICE, Fault.ERROR_BEFORE)  # Stripe replays that error
 
 
 def _pairs(tool: Subject) -> Iterator[Cell]:
