@@ -11,12 +11,13 @@ create or replace function describe_unresolved(saga_id text, row_limit int) retu
         select e.key, e.seq, e.tool, e.version, e.request, e.before, e.state, e.error, e.undo_try, e.origin,
             e.conflict_saga, is_conflict_cleared(e) as is_conflict_cleared,
             e.undo_try - coalesce(e.undo_unmade, 0) as undo_tries, escalated.since,
-            is_committed_duplicate((select s from saga as s where s.id = saga_id), e) as is_committed_duplicate,
+            is_committed_duplicate(s, e) as is_committed_duplicate,
             case when e.state = 'in_doubt' then 'in_doubt'
+                 when is_committed_duplicate(s, e) then 'untried'
                  when escalated.outcome in ('conflict', 'final') then escalated.outcome
                  when e.undo_try > 0 or escalated.outcome in ('no_worker', 'failed') then 'failed'
                  else 'untried' end as how
-        from effect as e join escalated using (key)
+        from effect as e join escalated using (key) join saga as s on s.id = e.saga
         where e.saga = saga_id and e.state in ('stuck', 'in_doubt')
     )
     select jsonb_build_object(
@@ -84,8 +85,9 @@ begin
     become.state := resolved_state(was.state, verdict);
     if is_committed_duplicate(entered, was) then  -- the decision concerns only the second effect
         become.state := case when verdict in ('done', 'waive') then 'applied' end;
-        become.dirty := verdict = 'waive';
-        become.error := case when become.dirty then 'the step took effect twice, and ' || who || ' kept both effects' end;
+        become.facts := was.facts - 'late_attempt' - case verdict when 'done' then 'other_results' else '' end;
+        become.dirty := was.dirty and verdict = 'waive';
+        become.error := case verdict when 'waive' then who || ' kept what a late attempt added to this step' end;
     end if;
     if become.state is null then
         return rejection('not_fitting', 'effect', was.state);
@@ -100,6 +102,7 @@ begin
         become := with_facts(become, '{"is_confirmed": true}');
     elsif become.state = 'resolved' then
         become.dirty := false;
+        become.facts := was.facts - 'other_results';
         -- A manual undo counts as residue if the lookup still finds the effect.
         become.restoration := jsonb_build_object(
             'grade', case when verdict = 'done' and not disagrees then 'equivalent' else 'residue' end,

@@ -6,8 +6,9 @@ begin
         select encode(sha256(coalesce(
             string_agg(convert_to(octet_length(key) || ':' || key || ',', 'utf8'), ''::bytea order by key),
             ''::bytea)), 'hex')
-        from effect
-        where saga = saga_id and (state = 'applied' or (state = 'stuck' and dirty)));  -- see `is_committed_duplicate`
+        from effect as e
+        where saga = saga_id and (state = 'applied'
+            or (state = 'stuck' and is_committed_duplicate((select s from saga as s where s.id = saga_id), e))));
 end $$;
 
 create or replace function seal(saga_id text, caller_epoch int, keys_digest text) returns jsonb
@@ -19,8 +20,8 @@ begin
     if this.state not in ('open', 'sealed', 'committed') then
         return rejection('saga_not_open', 'saga', this.state);
     elsif this.state = 'open' and exists (
-        select from effect
-        where saga = saga_id and (dirty or state in ('intended', 'undoing', 'stuck', 'in_doubt'))
+        select from effect as e
+        where saga = saga_id and (may_be_duplicated(e) or state in ('intended', 'undoing', 'stuck', 'in_doubt'))
     ) then
         return rejection('unsettled', 'saga', this.state);
     elsif standing_keys_digest(saga_id) <> keys_digest then

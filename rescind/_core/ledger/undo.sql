@@ -90,7 +90,9 @@ begin
     if is_undo_requested(was) then
         null;  -- the saga keeps its state
     -- A caller in a later epoch of a committed saga has claimed it for a partial undo.
-    elsif (this.state = 'committed' and this.epoch = 0) or (this.state = 'sealed' and not whole) then
+    elsif (this.state = 'committed' and this.epoch = 0) or (this.state = 'sealed' and not whole)
+        or (is_committed_duplicate(this, was) and not whole)
+    then
         return rejection('saga_committed', 'saga', this.state);
     elsif whole and this.state in ('open', 'sealed') then
         this.state := 'unwinding';
@@ -195,6 +197,7 @@ declare
     was effect := known_effect(saga_id, effect_key);
     become effect := was;
     is_last boolean := attempt_n = was.undo_try;
+    other_results jsonb := case when was.dirty then was.facts -> 'other_results' end;
 begin
     if try_outcome = 'undone' and not is_last and exists (
         select from journal
@@ -208,8 +211,14 @@ begin
     end if;
     if try_outcome = 'undone' and was.state in ('undoing', 'stuck') then
         become.state := case when was.dirty then 'applied' else 'undone' end;
-        become.dirty := false;
-        become.facts := was.facts - 'undo';
+        become.facts := was.facts - 'undo' - 'other_results';
+        become.dirty := coalesce(jsonb_array_length(other_results) > 1, false);
+        if other_results is not null then
+            become.result := nullif(other_results -> 0, 'null');
+        end if;
+        if become.dirty then
+            become := with_facts(become, jsonb_build_object('other_results', other_results - 0));
+        end if;
         if was.before is not null and restoration_body ->> 'grade' <> 'nothing' then
             become := with_facts(become, jsonb_build_object('undone_turn', nextval('turn')));
         end if;

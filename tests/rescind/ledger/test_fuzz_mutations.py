@@ -53,7 +53,7 @@ STEP_RULES: dict[str, Rule] = {
     ),
     "a seal does not look at what is unsettled": (
         "saga.sql",
-        "where saga = saga_id and (dirty or state in ('intended', 'undoing', 'stuck', 'in_doubt'))",
+        "where saga = saga_id and (may_be_duplicated(e) or state in ('intended', 'undoing', 'stuck', 'in_doubt'))",
         "where false",
     ),
     "an undo may be followed by a begin": ("forward.sql", "if this.state <> 'open' then", "if false then"),

@@ -41,16 +41,9 @@ def test_reopened_saga_passes_only_for_woken_workers_own_step(
     assert (not verdict.problems) is right
 
 
-@pytest.mark.parametrize(
-    ("tool", "is_duplicate", "right"),
-    [
-        ("s3.create_bucket", True, True),
-        ("s3.create_bucket", False, False),
-        ("git.create_branch", True, False),
-    ],
-)
-def test_completed_saga_may_escalate_only_a_duplicate_of_the_stopped_step(tool, is_duplicate, right):
-    effect = replace(row(RecordState.STUCK), tool=tool, dirty=is_duplicate)
+@pytest.mark.parametrize(("tool", "right"), [("s3.create_bucket", True), ("git.create_branch", False)])
+def test_completed_saga_may_escalate_only_the_stopped_step(tool, right):
+    effect = replace(row(RecordState.STUCK), tool=tool)
     escalated = replace(view(tool, SagaState.COMMITTED), effects=(effect,))
     verdict = judge(Ended(replace(WOKEN, doomed=False), "COMPLETED", view=escalated), [BUCKET], [BUCKET])
     assert (not verdict.problems) is right

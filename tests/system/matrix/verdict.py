@@ -117,13 +117,11 @@ def _problems(ended: Ended, world: str, view: SagaView | None, seen: Sequence[st
     states = [effect.state for effect in view.effects]
     match ended.closed:
         case "COMPLETED" if ended.cell.trouble is Trouble.STOPPED and RecordState.STUCK in states:
-            stuck = {
-                (TOOLS[each.tool], each.dirty) for each in view.effects if each.state is RecordState.STUCK
-            }
+            stuck = {TOOLS[each.tool] for each in view.effects if each.state is RecordState.STUCK}
             wanted = [
                 (world == "as after", f"it COMPLETED and the world is {world}: {seen}"),
                 (view.state is not SagaState.UNWINDING, "it COMPLETED and a late report unwinds it"),
-                (stuck == {(ended.cell.step, True)}, f"it COMPLETED with the stuck steps {stuck}"),
+                (stuck == {ended.cell.step}, f"it COMPLETED with the stuck steps {stuck}"),
             ]
         case "COMPLETED":
             wanted = [

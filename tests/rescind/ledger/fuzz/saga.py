@@ -148,7 +148,10 @@ class FuzzedSaga(Forward):
             verdict = OperatorAction.DONE
         else:
             verdict = OperatorAction.CONFIRM if step.world.stands() else OperatorAction.ABSENT
-        if verdict is OperatorAction.DONE:
+        is_committed = view.state in {SagaState.SEALED, SagaState.COMMITTED} and row.key not in view.part
+        if verdict is OperatorAction.DONE and is_committed and row.state is RecordState.STUCK:
+            step.world.made = min(step.world.made, 1)  # only the duplicate is removed
+        elif verdict is OperatorAction.DONE:
             step.world.mend_by_hand()
         answer = await self.ledger.resolve(self.at(step, view.epoch), verdict, who="anna", result={})
         if isinstance(answer, Wait):
