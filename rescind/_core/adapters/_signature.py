@@ -344,7 +344,7 @@ def get_function_name(function: AnyFunction) -> str:
 
 
 def is_same_function(registered: AnyFunction, declared: AnyFunction) -> bool:
-    """Return whether a worker's activity is the declared one: itself, decorated, bound, or overridden in a subclass.
+    """Return whether a worker's activity is the declared one, perhaps bound to an instance or decorated.
 
     Names are compared, because the workflow sandbox can import a module again.
     """
@@ -354,10 +354,7 @@ def is_same_function(registered: AnyFunction, declared: AnyFunction) -> bool:
         named: Any = function if hasattr(function, "__qualname__") else type(function)
         return named.__module__, named.__qualname__
 
-    owner, method = getattr(registered, "__self__", registered), get_function_name(declared)
-    classes = (owner if isinstance(owner, type) else type(owner)).__mro__
-    candidates = [registered, *classes, *(getattr(cls, method) for cls in classes if method in vars(cls))]
-    return identify(declared) in map(identify, candidates)
+    return identify(registered) == identify(declared)
 
 
 def is_async(function: AnyFunction) -> bool:

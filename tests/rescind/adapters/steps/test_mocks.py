@@ -7,7 +7,7 @@ import pytest
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind import Repeat, ToolRefused, undoable
+from rescind import Repeat, undoable
 from rescind._core.adapters._undoable import build_undoable_tools
 from tests.rescind.adapters.steps.app import SECOND, App, call, in_saga
 
@@ -20,7 +20,7 @@ class Provider:
         raise AssertionError
 
 
-class Regional(Provider):
+class Fake(Provider):
     """Overrides it."""
 
     @activity.defn
@@ -48,14 +48,23 @@ async def test_only_mocks_run(app: App, mocks_lookup: bool) -> None:
     assert set(calls) == {f"mock {name}" for name in names}
 
 
-def test_mock_needs_a_mock_of_the_compensation() -> None:
-    undoable(Provider.charge, undo=lambda: None)
-    with pytest.raises(ToolRefused):
-        build_undoable_tools([activity.defn(name="charge")(lambda: None)])
+async def test_step_without_its_lookup_is_not_repeated_or_reported_as_undone(app: App) -> None:
+    calls = []
+
+    @activity.defn(name="charge")
+    async def other() -> None:
+        calls.append("charge")
+        if len(calls) > 1:
+            raise ConnectionError
+
+    undoable(Provider.charge, undo=lambda: calls.append("undo"), lookup=lambda: calls.append("lookup"))
+    async with app.serve(other):
+        outcomes = [await app.run(in_saga(lambda: call("charge"), fail=True)) for _ in range(2)]
+    assert (outcomes, calls) == (["UndoIncomplete"] * 2, ["charge"] * 2)
 
 
-def test_bound_decorated_or_overridden_activity_is_no_mock() -> None:
+def test_bound_or_decorated_activity_is_no_mock_but_an_override_is() -> None:
     undoable(Provider.charge, undo=lambda: None, lookup=lambda: None)
     bound = Provider().charge
-    for function in (bound, Regional().charge, functools.wraps(bound)(lambda: None)):
-        assert build_undoable_tools([function])[0].lookup
+    functions = (bound, functools.wraps(bound)(lambda: None), Fake().charge)
+    assert [bool(build_undoable_tools([each])[0].lookup) for each in functions] == [True, True, False]
