@@ -14,7 +14,7 @@ import functools
 import inspect
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from concurrent.futures import Executor, ThreadPoolExecutor
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
@@ -26,6 +26,7 @@ from rescind._core.adapters._signature import AnyFunction, get_function_name, is
 from rescind._core.worker._attempt import get_activity_state
 from rescind._core.worker._failures import TooLate, sanitize_error_messages
 from rescind._temporal_compat import get_activity_name
+from rescind.evidence import NothingHappened
 
 ADAPTED_WRAPPER_ATTRIBUTE = "rescind_is_adapted"
 """Set on the activities that wrap the functions of an `undoable` declaration."""
@@ -121,17 +122,31 @@ class ApplicationCaller:
         """Run a synchronous function with the current context. The wait for a thread counts towards its time.
 
         Raises:
-            TooLate: No thread became free in that time.
+            NothingHappened: No thread became free in that time.
         """
-        context = contextvars.copy_context()
+        context, started, loop = contextvars.copy_context(), Future[None](), asyncio.get_running_loop()
 
         def run() -> Any:
-            if time.monotonic() > self.ends_at:
-                raise TooLate("no thread became free within the timeout; the call was not made")
+            if not started.set_running_or_notify_cancel():
+                return None
+            if time.monotonic() > self.ends_at:  # the event loop was blocked or the worker suspended
+                raise TooLate("the thread started after the timeout; the call was not made")
             try:
                 return context.run(function, *args)
             except StopIteration as error:  # asyncio would never wake the awaiting task
                 raise RuntimeError("the tool was interrupted by StopIteration") from error
 
-        chosen = executor if isinstance(executor, ThreadPoolExecutor) else self.executor
-        return await asyncio.get_running_loop().run_in_executor(chosen, run)
+        result = loop.run_in_executor(
+            executor if isinstance(executor, ThreadPoolExecutor) else self.executor, run
+        )
+        timer = loop.call_later(self.ends_at - time.monotonic(), lambda: started.cancel() and result.cancel())
+        try:
+            return await result
+        except asyncio.CancelledError:
+            if not started.cancelled():
+                raise
+            # Like a timeout in Temporal, this uses up one of a call's attempts.
+            error_type = NothingHappened if self.attempt.cancellation else TooLate
+            raise error_type("no thread became free within the timeout; the call was not made") from None
+        finally:
+            timer.cancel()

@@ -114,7 +114,7 @@ class UndoCalls:
         assert self.tool.compensate is not None  # noqa: S101  (registered only for tools with a compensation)
         compensate, context = with_fault_injection(self.tool.compensate), self._build_context()
         context.explicit_undo = explicit = None if arguments is None else ExplicitUndoCall(arguments)
-        context.undo_reason = self.reason
+        context.undo_reason, context.is_compensation = self.reason, True
         extend = functools.partial(
             self.runtime.ledger.extend_undo, self.runtime.effect_address(self.params), attempt
         )

@@ -84,19 +84,20 @@ class _OuterInbound(WrapperInterceptor):
         start_activity_state()
         super().init(InfoOverrideInterceptor(outbound, **self._root.info))
 
-    async def intercept(self, call: ExecuteActivityInput) -> Any:
-        params = call.args[0] if call.args else None
-        current_ticket.set(Ticket())
+    async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
         try:
-            with (
-                correct_backoff() if isinstance(params, (ForwardInput, *_ADMITTED_INPUTS)) else nullcontext()
-            ):
-                async with admit_attempt() if isinstance(params, _ADMITTED_INPUTS) else nullcontext():
-                    return await self._execute_with_headers(call, params)
+            return await super().execute_activity(input)
         except ApplicationError as failure:
             if any(isinstance(detail, FailedAttempt) for detail in failure.details):
                 drop_engine_frames(failure)
             raise
+
+    async def intercept(self, call: ExecuteActivityInput) -> Any:
+        params = call.args[0] if call.args else None
+        current_ticket.set(Ticket())
+        with correct_backoff() if isinstance(params, (ForwardInput, *_ADMITTED_INPUTS)) else nullcontext():
+            async with admit_attempt() if isinstance(params, _ADMITTED_INPUTS) else nullcontext():
+                return await self._execute_with_headers(call, params)
 
     async def _execute_with_headers(self, call: ExecuteActivityInput, params: object) -> Any:
         if isinstance(params, ForwardInput):

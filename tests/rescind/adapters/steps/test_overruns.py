@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -42,6 +43,10 @@ class Bank:
     def refund(self) -> None:
         self.book("refund")
 
+    @activity.defn(name="refund")
+    async def refund_in_thread(self) -> None:
+        await asyncio.to_thread(self.refund)
+
     def find(self) -> bool | None:
         return self.log.count("charge") > self.log.count("refund") or None
 
@@ -56,8 +61,15 @@ async def read_saga(app: App, handle: Handle) -> Any:
         return await ledger.show(saga.id)
 
 
-@pytest.mark.parametrize("slow", ["charge", "refund"])
-async def test_thread_is_in_flight_until_it_has_stopped(app: App, slow: str) -> None:
+@pytest.mark.parametrize(
+    ("slow", "refund"),
+    [
+        ("charge", "refund"),
+        ("refund", "refund"),
+        pytest.param("refund", "refund_in_thread", marks=pytest.mark.ci),
+    ],
+)
+async def test_thread_is_in_flight_until_it_has_stopped(app: App, slow: str, refund: str) -> None:
     bank = Bank(slow, undo_timeout=SECOND if slow == "refund" else 60 * SECOND)
 
     async def is_waiting() -> bool:
@@ -66,7 +78,7 @@ async def test_thread_is_in_flight_until_it_has_stopped(app: App, slow: str) -> 
         failures = [each.last_failure.application_failure_info.type for each in pending if each.attempt > 3]
         return failures == ["InFlight"]
 
-    async with app.serve(bank.charge, bank.refund, cache=10):
+    async with app.serve(bank.charge, getattr(bank, refund), cache=10):
         handle = await app.start(
             in_saga(lambda: charge(1) if slow == "charge" else call("charge"), fail=True)
         )
@@ -75,6 +87,22 @@ async def test_thread_is_in_flight_until_it_has_stopped(app: App, slow: str) -> 
         finally:
             bank.release.set()
         assert (await get_outcome(handle), bank.log) == ("Later", ["charge", "refund"])
+
+
+@pytest.mark.ci
+@pytest.mark.filterwarnings("ignore:Worker max_concurrent_activities")
+async def test_call_that_gets_no_thread_times_out_without_an_effect(app: App) -> None:
+    bank, reserve = Bank("charge"), activity.defn(name="reserve")(lambda: bank.book("reserve"))
+    undoable(reserve, undo=lambda: None)
+    with ThreadPoolExecutor(1) as executor:
+        executor.submit(bank.book, "charge")
+        async with app.serve(reserve, worker_options={"activity_executor": executor}):
+            try:
+                options = {"start_to_close_timeout": SECOND, "retry_policy": retries(1)}
+                assert await app.run(in_saga(lambda: call("reserve", **options))) == "ActivityError"
+            finally:
+                bank.release.set()
+    assert bank.log == ["charge"]
 
 
 @pytest.mark.ci
