@@ -6,13 +6,15 @@ function that replaces one of the SDK's uses its parameter names, and passes on 
 """
 
 import asyncio
+import copy
 import functools
 import inspect
 import logging
 import pkgutil
+import threading
 import warnings
-from collections.abc import Callable, Container, Iterator, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Container, Generator, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol
 
 import temporalio
@@ -49,6 +51,8 @@ _ARGUMENT_COUNTS = {
     f"{_BRIDGE_WORKER}.poll_workflow_activation": 1,
     f"{_BRIDGE_WORKER}.request_workflow_eviction": 2,
     _ACTIVITY_CONTEXT: 0,
+    "temporalio.activity:_Context.set": 1,
+    "temporalio.activity:_Context.reset": 1,
     f"{_THREAD_RAISER}.raise_in_thread": 2,
     f"{_THREAD_RAISER}.active_thread": 1,
     f"{_THREAD_RAISER}.shielded": 1,
@@ -261,6 +265,22 @@ def create_thread_interrupter() -> tuple[
     raiser = pkgutil.resolve_name(_THREAD_RAISER)()
     pkgutil.resolve_name(_ACTIVITY_CONTEXT)().shield_thread_cancel_exception = raiser.shielded
     return raiser.active_thread, raiser.raise_in_thread
+
+
+@contextmanager
+def hide_activity_cancellation() -> Generator[None]:
+    """Make `activity.is_cancelled()` and the like report no cancellation in the block.
+
+    Only a cancellation ends an activity's retries, but a compensation that stopped for it would be called again.
+    """
+    context = copy.copy(pkgutil.resolve_name(_ACTIVITY_CONTEXT)())
+    context.cancelled_event = type(context.cancelled_event)(threading.Event(), asyncio.Event())
+    context.cancellation_details = type(context.cancellation_details)()
+    token = context.set(context)
+    try:
+        yield
+    finally:
+        context.reset(token)
 
 
 def redirect_failures_to_awaiters(*, query: str, header: str) -> None:

@@ -25,7 +25,7 @@ _is_blocking = ContextVar("rescind_is_blocking", default=False)
 
 
 async def call_application(function: AnyFunction, args: Sequence[Any], *, is_forward: bool = False) -> Any:
-    """Call a function of a declaration. `is_forward` means that the workflow has called it, and can cancel it."""
+    """Call a function of a declaration. `is_forward` means that it is the step's activity."""
     attempt = get_current_attempt()
     if attempt and attempt.caller:
         return await attempt.caller.call(function, args, is_forward=is_forward)

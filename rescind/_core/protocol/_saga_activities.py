@@ -127,11 +127,10 @@ class MatchCompensationResult(FrozenModel):
 
 
 class CallOptions(FrozenModel):
-    """The options of a workflow's own call that its activity does not carry. See `ForwardInput` for the first three."""
+    """The options of a workflow's own call that its activity does not carry. See `ForwardInput` for the first two."""
 
     tries: int
     beats_itself: bool
-    cancellable: bool
     schedule_to_close: timedelta | None
     activity_id: str | None
 

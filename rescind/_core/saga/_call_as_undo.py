@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from temporalio import workflow
@@ -11,6 +12,7 @@ from temporalio.common import Priority, RetryPolicy
 from temporalio.exceptions import (
     ActivityError,
     ApplicationError,
+    RetryState,
     is_cancelled_exception,
 )
 from temporalio.worker import StartActivityInput, StartLocalActivityInput
@@ -21,7 +23,7 @@ from rescind._core.contract._errors import get_cause_message, raise_if_taken_ove
 from rescind._core.contract._models import Grade, Restoration
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD
 from rescind._core.protocol import _saga_activities as activities
-from rescind._core.protocol._payloads import ExplicitUndoResult, UndoInput
+from rescind._core.protocol._payloads import ExplicitUndoResult, UndoInput, UndoSpec
 from rescind._core.protocol._report import Record
 from rescind._core.protocol._states import RecordState
 from rescind._core.saga._intercepted_call import ActivityCallInput, rebuild_activity_error
@@ -56,7 +58,8 @@ async def compensate_if_open(
         try:
             return await run_as_compensation(context, record, call)
         except ActivityError as error:
-            if call.keeps_options and is_cancelled_exception(error) and not call.is_cancelled:
+            was_stopped = is_cancelled_exception(error) or error.retry_state is RetryState.CANCEL_REQUESTED
+            if call.keeps_options and was_stopped and not call.is_cancelled:
                 return None  # the rollback takes over
             raise
 
@@ -84,15 +87,9 @@ async def run_as_compensation(context: SagaContext, record: Record, call: Outbou
                 queue=context.task_queue,
             )
         else:
-            handle = _start_with_call_options(name, params, activity_id, summary, own, queue=spec.queue)
-            # A rollback waits for the call, so it must not be retried for ever.
-            has_limit = own.schedule_to_close_timeout or (
-                own.retry_policy and own.retry_policy.maximum_attempts
-            )
-            await workflow.wait_condition(
-                lambda: handle.done() or call.is_cancelled or (context.closed and not has_limit)
-            )
-            handle.cancel()
+            handle = _start_with_call_options(name, params, activity_id, summary, own, undo=spec)
+            await workflow.wait_condition(lambda: handle.done() or call.is_cancelled or context.closed)
+            handle.cancel()  # ends the retries, but the worker lets a running attempt finish
             result = await handle
     except ActivityError as error:
         raise_if_taken_over(error)
@@ -120,16 +117,16 @@ def _start_with_call_options(
     summary: str,
     call: ActivityCallInput,
     *,
-    queue: str | None,
+    undo: UndoSpec,
 ) -> workflow.ActivityHandle[ExplicitUndoResult]:
     policy, total = call.retry_policy or RetryPolicy(), call.schedule_to_close_timeout
+    own_timeout = min(filter(None, (call.start_to_close_timeout, total))) + ATTEMPT_OVERHEAD
     regular = call if isinstance(call, StartActivityInput) else None
     # The activity only waits for a remote compensation, and so does not receive its heartbeats.
     heartbeat = regular.heartbeat_timeout if regular and not is_remote_tool(params.tool) else None
     options = activities.CallOptions(
         tries=policy.maximum_attempts,
         beats_itself=heartbeat is not None,
-        cancellable=call.cancellation_type is not workflow.ActivityCancellationType.ABANDON,
         schedule_to_close=total,
         activity_id=call.activity_id,
     )
@@ -139,9 +136,10 @@ def _start_with_call_options(
         ExplicitUndoResult,
         activity_id,
         call.summary or summary,
-        start_to_close=min(filter(None, (call.start_to_close_timeout, total))) + ATTEMPT_OVERHEAD,
+        # The rollback would repeat an attempt that a shorter timeout had cut off.
+        start_to_close=max(own_timeout, timedelta(seconds=undo.start_to_close)),
         retries=replace(policy, maximum_attempts=0),
-        task_queue=queue,
+        task_queue=undo.queue,
         schedule_to_start_timeout=call.schedule_to_start_timeout or total,
         heartbeat_timeout=heartbeat,
         priority=regular.priority if regular else Priority.default,

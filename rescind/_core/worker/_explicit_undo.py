@@ -1,4 +1,4 @@
-"""Gives a workflow's own call to a compensation its own timeouts, retries, heartbeats and cancellation."""
+"""Gives a workflow's own call to a compensation its own retries and errors. Nothing interrupts it."""
 
 from __future__ import annotations
 
@@ -12,8 +12,6 @@ from temporalio import activity
 from temporalio.exceptions import ApplicationError, RetryState, TimeoutType
 
 from rescind._core.adapters._activity_context import override_info
-from rescind._core.adapters._compensation_calls import get_undo_function
-from rescind._core.adapters._signature import is_async
 from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.contract._errors import error_if_serializable
 from rescind._core.contract._models import Receipt, Restoration
@@ -22,36 +20,20 @@ from rescind._core.protocol._payloads import ForwardInput, UndoInput
 from rescind._core.protocol._saga_activities import CallOptions
 from rescind._core.protocol._states import RecordState
 from rescind._core.worker import _existing_activities, _runtime
-from rescind._core.worker._attempt import (
-    AttemptContext,
-    CancellationRelay,
-    counted_attempt_number,
-    watch_own_heartbeats,
-)
+from rescind._core.worker._attempt import counted_attempt_number
 from rescind._core.worker._backoff import compute_retry_delay
 from rescind._core.worker._compensation import UndoCalls
 from rescind._core.worker._existing_activities import fetch_previous_error, timeout_error
 from rescind._core.worker._failures import to_application_error
-from rescind._temporal_compat import get_activity_definition
+from rescind._temporal_compat import hide_activity_cancellation
 from rescind.evidence import Evidence
 
 
-class _UndoCancellation(CancellationRelay):
-    """Interrupts the compensation if Temporal would interrupt that activity. A remote one runs to its end."""
-
-    def __init__(self, tool: AnyTool, params: ForwardInput) -> None:
-        super().__init__(tool, params)
-        undo = get_undo_function(tool)
-        definition = get_activity_definition(undo) if undo else None
-        is_protected = definition is not None and definition.no_thread_cancel_exception
-        self._is_enabled = undo is not None and (is_async(undo) or not is_protected)
-
-
 class ExplicitUndoCalls(UndoCalls):
-    """Calls the compensation as Temporal would. Lookups share the call's timeout, as they do for a step.
+    """Calls the compensation with the call's options. Lookups share the call's timeout, as they do for a step.
 
-    The worker enforces the limit on attempts and the Schedule-To-Close timeout, because neither may end the
-    verification of a compensation that has returned.
+    The worker enforces the limit on attempts and the Schedule-To-Close timeout, because neither may end a
+    running compensation or its verification.
     """
 
     def __init__(
@@ -61,12 +43,10 @@ class ExplicitUndoCalls(UndoCalls):
         tool = tool.model_copy(update={"undo_timeout": timeout})
         super().__init__(tool, runtime, params, _runtime.compute_attempt_deadline(timeout))
         self._as_step = ForwardInput.model_validate({**dict(params), **dict(options), "request": None})
-        self.cancellation = _UndoCancellation(tool, self._as_step)
         self._options, self._max_attempts = options, options.tries or math.inf
         total, elapsed = options.schedule_to_close, info.started_time - info.scheduled_time
         self._closes_at = time.monotonic() + (total - elapsed).total_seconds() if total else math.inf
         self._call_ends_at, self._attempts = math.inf, 0
-        self._call_context: AttemptContext | None = None
 
     async def find_expired_limit(self, recorded_attempts: int) -> ApplicationError | None:
         """Return the failure to report if the call has no time left, or its last attempt never reported."""
@@ -84,21 +64,14 @@ class ExplicitUndoCalls(UndoCalls):
         self, receipt: Receipt[Any, Any], arguments: list[JsonValue] | None, attempt: int
     ) -> Restoration:
         """See base class."""
-        context = self._call_context = self._build_context()
-        context.cancellation, options = self.cancellation, self._options
+        options = self._options
         info = _existing_activities.get_info_overrides(self._as_step, self._attempts)
         info["schedule_to_close_timeout"] = (
             options.schedule_to_close or activity.info().schedule_to_close_timeout
         )
         info["activity_id"] = options.activity_id or activity.info().activity_id
-        try:
-            with (
-                override_info(info),
-                watch_own_heartbeats(context, self.cancellation.on_heartbeat, manual=options.beats_itself),
-            ):
-                return await super().compensate(receipt, arguments, attempt)
-        finally:
-            self._call_context = None
+        with override_info(info), hide_activity_cancellation():
+            return await super().compensate(receipt, arguments, attempt)
 
     async def to_failure(self, error: Exception, retry_after: float | None) -> ApplicationError:
         """Return the attempt's failure, which is final if the call's options allow no retry."""
@@ -107,10 +80,7 @@ class ExplicitUndoCalls(UndoCalls):
         delay = compute_retry_delay() if retry_after is None else retry_after
         is_out_of_time = not is_last and now + delay >= self._closes_at
         can_retry = not (is_last or is_out_of_time)
-        has_timed_out = now >= self._call_ends_at or (
-            is_remote_tool(self.tool.name) and type(error) is TimeoutError
-        )
-        if has_timed_out and not is_definite:
+        if type(error) is TimeoutError and (now >= self._call_ends_at or is_remote_tool(self.tool.name)):
             is_total = is_out_of_time or now >= self._closes_at
             kind = TimeoutType.SCHEDULE_TO_CLOSE if is_total else TimeoutType.START_TO_CLOSE
             cause = None if can_retry else await fetch_previous_error()
@@ -123,10 +93,5 @@ class ExplicitUndoCalls(UndoCalls):
 
     def _next_timeout(self) -> timedelta:
         limit = super()._next_timeout()
-        if self._call_context is None:
-            return limit
-        self._call_ends_at = min(time.monotonic() + limit.total_seconds(), self._closes_at)
-        return timedelta(seconds=self._call_ends_at - time.monotonic())
-
-    def _build_context(self) -> AttemptContext:
-        return self._call_context or super()._build_context()
+        self._call_ends_at = time.monotonic() + limit.total_seconds()
+        return limit

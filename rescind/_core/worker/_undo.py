@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from datetime import timedelta
 from functools import partial
 from typing import Any, NoReturn
@@ -24,7 +23,7 @@ from rescind._core.protocol._saga_activities import CompensateInput
 from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind._core.protocol._system_workflows import SWEEPER_NAME
 from rescind._core.worker import _runtime, _tool_values
-from rescind._core.worker._attempt import CallCancelled, get_activity_state
+from rescind._core.worker._attempt import get_activity_state
 from rescind._core.worker._compensation import Compensation, EffectRemains, UndoBlocked, UndoCalls
 from rescind._core.worker._explicit_undo import ExplicitUndoCalls
 from rescind._core.worker._failures import (
@@ -51,8 +50,7 @@ def create_undo_activity(tool: AnyTool, runtime: _runtime.WorkerRuntime) -> Any:
 
     @activity.defn(name=get_activity_names(tool)["compensate"])
     async def compensate(params: CompensateInput) -> Restoration:
-        attempt = _UndoAttempt(tool, runtime, params)
-        return await _runtime.shield_attempt(attempt.run(), on_cancel=attempt.on_cancel)
+        return await _runtime.shield_attempt(_UndoAttempt(tool, runtime, params).run())
 
     return compensate
 
@@ -67,11 +65,6 @@ class _UndoAttempt:
         self.deadline = _runtime.compute_attempt_deadline(self.timeout)
         self.max_attempts = params.last_try or tool.undo_retries.tries
         self._calls = self._explicit or UndoCalls(tool, runtime, params, self.deadline)
-
-    def on_cancel(self) -> None:
-        """Only the workflow's own call can be interrupted."""
-        if self._explicit:
-            self._explicit.cancellation.on_cancel()
 
     async def run(self) -> Restoration:
         async with self.runtime.reserve_thread(self.tool):
@@ -178,8 +171,6 @@ class _UndoAttempt:
         evidence = classify_error(error, self.tool.proves)
         is_exhausted = admission.tries >= self.max_attempts and not not_sent
         reason = f"all {admission.tries} attempts failed, the last with {message}"
-        if isinstance(error, CallCancelled):
-            raise asyncio.CancelledError
         if self._explicit and not not_sent:
             failure = await self._explicit.to_failure(error, evidence.retry_after)
             if failure.non_retryable and is_exhausted:  # otherwise a rollback makes the remaining attempts

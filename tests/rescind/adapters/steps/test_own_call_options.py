@@ -25,21 +25,17 @@ CALLS: dict[str, list[Any]] = defaultdict(list)
 
 ENDED: dict[str, tuple[Any, ...]] = {}
 
-WAIT = workflow.ActivityCancellationType.WAIT_CANCELLATION_COMPLETED
 ONCE = {"retry_policy": retries(1)}
 CASES: dict[str, tuple[str, dict[str, Any]]] = {
     "more attempts": ("fail fail fail ok", {"retry_policy": retries(0), "activity_id": "mine"}),
     "fewer attempts": ("fail", ONCE),
     "final type": ("fail", {"retry_policy": retries(3, non_retryable_error_types=["Busy"])}),
-    "timeout": ("hang", {"start_to_close_timeout": SECOND} | ONCE),
     "no time for a retry": (
         "fail",
         {"schedule_to_close_timeout": 30 * SECOND, "retry_policy": retries(0, initial_interval=40 * SECOND)},
     ),
     "called again": ("fail ok", ONCE),
     "local": ("fail", ONCE),
-    "missed heartbeat": ("hang", {"heartbeat_timeout": SECOND, "start_to_close_timeout": 3 * SECOND} | ONCE),
-    "cancelled": ("beat", {"heartbeat_timeout": 20 * SECOND, "cancellation_type": WAIT}),
 }
 
 
@@ -55,13 +51,6 @@ async def free(owner: str, script: str) -> str:
     CALLS[owner].append((info.activity_id == "mine", info.attempt, info.heartbeat_timeout or None))
     if word == "fail":
         raise ApplicationError("try later", 7, type="Busy")
-    if word == "hang":
-        await asyncio.sleep(4)
-    if word == "beat":
-        await activity.client().get_workflow_handle(owner).signal(RunBody.resume)
-    while word == "beat":
-        activity.heartbeat()
-        await asyncio.sleep(0.05)
     return word
 
 
@@ -78,9 +67,6 @@ async def run_case(app: App, name: str, *, is_plain: bool) -> tuple[Any, ...]:
                 handle = workflow.start_local_activity(free, args=[owner, script], **limit | options)
             else:
                 handle = call(free, owner, script, **options)
-            if name == "cancelled":
-                await workflow.wait_condition(lambda: workflow.instance().is_resumed)
-                handle.cancel()
             try:
                 results.append(await handle)
             except FailureError as error:
@@ -115,16 +101,38 @@ async def test_own_call_behaves_as_in_plain_temporal(app: App, names: list[str],
 
 
 @pytest.mark.ci
-async def test_rollback_takes_over_from_a_call_that_is_retried_without_limit(app: App) -> None:
-    async def body() -> str | None:
-        owner = workflow.info().workflow_id
-        async with Saga() as saga:
-            await call(hold, owner, "beat ok")
-            own = call(free, owner, "beat ok", retry_policy=retries(0), heartbeat_timeout=20 * SECOND)
-            await workflow.wait_condition(lambda: workflow.instance().is_resumed)
-            await saga.rollback()
-        return await own or saga.report().outcome
+@pytest.mark.parametrize("stop", ["rollback", "rollback, then an error", "cancel", "timeout"])
+async def test_attempt_that_has_started_runs_to_its_end(app: App, stop: str) -> None:
+    events = list[str]()
 
-    undoable(hold, undo=free, idempotent=True)
-    async with app.serve(hold, free):
+    @activity.defn
+    async def release(owner: str, script: str) -> None:
+        events.append("sent" if activity.info().heartbeat_timeout else "sent by the rollback")
+        if len(events) > 1:
+            return
+        await activity.client().get_workflow_handle(owner).signal(RunBody.resume)
+        for _ in range(25):  # long enough for the timeout, and for a heartbeat to fetch the cancellation
+            activity.heartbeat()
+            await asyncio.sleep(0.1)
+        events.append("cancelled" if activity.is_cancelled() else "ended")
+        if "error" in script:
+            raise ApplicationError("try later")
+
+    async def body() -> str:
+        owner, limit = workflow.info().workflow_id, SECOND * (1 if stop == "timeout" else 60)
+        async with Saga() as saga:
+            await call(hold, owner, stop)
+            options = {"heartbeat_timeout": 2 * SECOND, "start_to_close_timeout": limit}
+            own = call(release, owner, stop, retry_policy=retries(5), **options)
+            await workflow.wait_condition(lambda: workflow.instance().is_resumed)
+            if stop == "cancel":
+                own.cancel()
+            if "rollback" not in stop:
+                await workflow.wait([own])
+            await saga.rollback()
+        return saga.report().outcome if stop == "cancel" else await own or saga.report().outcome
+
+    undoable(hold, undo=release, idempotent=True)
+    async with app.serve(hold, release):
         assert await app.run(body) == "undone"
+    assert events == ["sent", "ended", *["sent by the rollback"] * ("error" in stop)]
