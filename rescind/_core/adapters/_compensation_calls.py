@@ -8,30 +8,44 @@ import inspect
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, TypeAlias
+from enum import Enum, auto
+from string import Formatter
+from typing import Any, TypeAlias, cast
 
 from pydantic import BaseModel, JsonValue
 
 from rescind._core.adapters._declaration import get_adapter
+from rescind._core.adapters._detection import ID_FIELD
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS, RemoteDeclaration
 from rescind._core.adapters._signature import (
     PAYLOAD_WRAPPER_KEY,
     ActivityParameter,
     AdaptedSignature,
-    AnyFunction,
     encode_value,
     get_payload_converter,
 )
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, UndoableActivity
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._tool import AnyTool
+from rescind._core.protocol._locks import render_resources
 
 Declaration: TypeAlias = UndoableActivity | RemoteDeclaration
 
 ArgumentDigests: TypeAlias = Mapping[str, Sequence[str]]
 """The hashes of the texts and numbers in a call's arguments, by the hash of their path. The ledger stores them."""
 
+_Path: TypeAlias = tuple[int | str, ...]
+
 _NUMBER = re.compile(r"[-+]?[\d.,]+(e[-+]?\d+)?")
+
+
+class Overlap(Enum):
+    """Whether a call that is not a step's undo can undo some of the step."""
+
+    NONE = auto()
+    POSSIBLE = auto()
+    """It appears to name another effect, but nothing proves that."""
+    PRESUMED = auto()
 
 
 class CompensationCall(FrozenModel):
@@ -67,13 +81,6 @@ def find_declaration(tool: str) -> Declaration | None:
     return REMOTE_DECLARATIONS.get(tool) or next(local, None)
 
 
-def get_undo_function(tool: AnyTool) -> AnyFunction | None:
-    """Return the function that compensates an `undoable` activity, unless only its name is known."""
-    adapter = get_adapter(tool)
-    undo = adapter._undo if adapter else None  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (it may be a worker's own)
-    return undo if callable(undo) else None
-
-
 class StepUndo:
     """The call that a step's undo would make, given the step's stored request and result.
 
@@ -97,12 +104,15 @@ class StepUndo:
         self._request = request if isinstance(request, dict) else {}
         self._result = result.get("value") if isinstance(result, dict) else None
         self._own = _list_texts(self._request) | _list_texts(self._result)
+        self._issued = self._own - _list_texts(self._request)
+        self._declared = declaration if isinstance(declaration, RemoteDeclaration) else declaration.declared
+        self._registered, self._has_result = registered, result is not None
         self._arguments: list[JsonValue] | None = None
         self._passed: dict[int, JsonValue] = {}
         self._defaulted_fields: dict[int, set[str]] = {}
         if isinstance(request, dict):
             with suppress(Exception):  # the error of `undo_args` is reported by the undo
-                self._arguments = self._derive_arguments(registered)
+                self._arguments = self._derive_arguments()
 
     def matches(self, call: CompensationCall, queue: str | None, *, allow_further: bool = False) -> bool:
         """Return whether the call has the undo's target and arguments.
@@ -128,60 +138,110 @@ class StepUndo:
     @property
     def passes_effect_id(self) -> bool:
         """Whether the undo passes a value that only the call's result supplies, or the declared `effect_id`."""
-        return bool(self._list_ids()[0])
+        name = self._identify(self._request, self._result)
+        return any(text == name or text in self._issued for _, text in self._list_passed())
 
-    def is_for_other_effect(self, call: ArgumentDigests) -> bool:
-        """Return whether a call names another effect, so that it cannot undo any part of this step.
+    def compare(self, call: CompensationCall) -> Overlap:
+        """Decide by `effect_id`, then by `acts_on`, then by the values. Without a result, the answer is provisional."""
+        is_shared = _shares_resource(self._declaration, call, self._request)
+        name = self._identify(self._request, self._result) if self._has_result else None
+        if is_shared is False or (name and self._identify(*self._substitute(call)) not in (None, name)):
+            return Overlap.NONE
+        if not self._has_result and (not is_shared or self._declared.options.get("effect_id")):
+            return Overlap.POSSIBLE
+        return Overlap.PRESUMED if is_shared else self.compare_digests(call.digest_arguments())
 
-        The call must replace the declared `effect_id`, or else every value that the undo takes from the result alone.
-        If the undo takes none, the call must have no value in common with it.
-
-        A smaller amount looks like another ID. So a number counts as an ID only if it is declared as one, or if it
-        comes from the result and the call has nothing else in common with the undo.
-        """
-        passed = self._list_passed()
+    def compare_digests(self, call: ArgumentDigests) -> Overlap:
+        """Like `compare`, for a recorded call. An `effect_id` can rule it out only if the undo passes that very ID."""
+        passed, given = self._list_passed(), {digest for digests in call.values() for digest in digests}
         if any(PAYLOAD_WRAPPER_KEY in path for path, _ in passed):  # it may hide an ID and an amount
-            return False
-        known = {_hash(text) for text in self._own.union(text for _, text in passed)}
-        shared = {path for path, _ in passed if not known.isdisjoint(call.get(_hash(path), ()))}
-        replaced = {path for path, _ in passed if _hash(path) in call} - shared
-        ids, is_declared = self._list_ids()
-        if ids:
-            is_id = is_declared or not shared or any(not _NUMBER.fullmatch(text) for _, text in ids)
-            return is_id and all(path in replaced for path, _ in ids)
-        names = [text.lower() for path, text in passed if path in replaced and not _NUMBER.fullmatch(text)]
-        return not shared and any(
-            own.lower() in name for name in names for own in self._own
-        )  # not a constant
+            return Overlap.PRESUMED
+
+        def replaces(values: list[tuple[str, str]]) -> bool:
+            return bool(values) and all(
+                _hash(path) in call and _hash(text) not in given for path, text in values
+            )
+
+        if self._declared.options.get("effect_id"):
+            name = self._identify(self._request, self._result)
+            return (
+                Overlap.NONE if replaces([item for item in passed if item[1] == name]) else Overlap.PRESUMED
+            )
+        fields = _list_resource_fields(self._declaration.tool)
+        if fields and given.issuperset(map(_hash, _list_texts([self._request.get(name) for name in fields]))):
+            return Overlap.PRESUMED
+        ids, is_named = self._choose_ids(passed)
+        is_amount = not is_named and all(_NUMBER.fullmatch(text) for _, text in ids)
+        aliases = {_hash(text) for text in self._issued}  # such as the ID of the payment's charge
+        if not replaces(passed if is_amount and ids else ids) or any(
+            aliases.intersection(call[_hash(path)]) for path, _ in ids
+        ):
+            return Overlap.PRESUMED
+        return Overlap.POSSIBLE if is_amount or given.intersection(map(_hash, self._own)) else Overlap.NONE
 
     def _list_passed(self) -> list[tuple[str, str]]:
         return [
             item for position, value in self._passed.items() for item in _iter_values(value, str(position))
         ]
 
-    def _list_ids(self) -> tuple[list[tuple[str, str]], bool]:
-        """Return the passed values that identify the effect, with their paths, and whether `effect_id` says so."""
-        declaration, passed = self._declaration, self._list_passed()
-        declared = declaration if isinstance(declaration, RemoteDeclaration) else declaration.declared
-        identify: Callable[[Any, Any], object] | None = declared.options.get("effect_id")
+    def _choose_ids(self, passed: list[tuple[str, str]]) -> tuple[list[tuple[str, str]], bool]:
+        """Return the passed values that a call for another effect must replace, and whether they are named as IDs."""
+        fields = list(_iter_values(self._result, ""))
+        named = {text for path, text in fields if ID_FIELD.search(path.rpartition(".")[2])}
+        if ids := [item for item in passed if (".id", item[1]) in fields]:
+            return ids, True
+        if issued := [item for item in passed if item[1] in self._issued]:
+            if named.isdisjoint(text for _, text in issued):
+                return issued + [item for item in passed if item[1] in named], False
+            return [
+                item for item in issued if item[1] in named or not item[1].isalpha()
+            ], True  # not a status
+        own = [item for item in passed if any(text.lower() in item[1].lower() for text in self._own)]
+        texts = [item for item in own if not _NUMBER.fullmatch(item[1])]
+        if any(path == "0" for path, _ in texts):  # an amount never comes before the name of what it refunds
+            return texts, False
+        return (passed if own else []), False
+
+    def _identify(self, request: dict[str, JsonValue], result: JsonValue) -> str | None:
+        identify: Callable[[Any, Any], object] | None = self._declared.options.get("effect_id")
         with suppress(Exception):  # the step has reported an error of the author's function
             name = identify and identify(
-                declared.decode_arguments(self._request), declared.decode_result(self._result)
+                self._declared.decode_arguments(request), self._declared.decode_result(result)
             )
-            if name is not None and (ids := [item for item in passed if item[1] == str(name)]):
-                return ids, True
-        issued = self._own - _list_texts(self._request)
-        return [item for item in passed if item[1] in issued], False
+            return None if name is None else str(name)
+        return None
 
-    def _derive_arguments(self, registered: AnyTool | None) -> list[JsonValue]:
+    def _substitute(self, call: CompensationCall) -> tuple[dict[str, JsonValue], JsonValue]:
+        """Return the step's request and result with the call's values in place of those that the undo passes."""
+        step: JsonValue = {"request": self._request, "value": self._result}
+        passed = {
+            path: value for at, item in self._passed.items() for path, value in _iter_fields(item, (at,))
+        }
+        given = {
+            path: value for at, item in enumerate(call.arguments) for path, value in _iter_fields(item, (at,))
+        }
+        changed: Any = step
+        for path, own in passed.items():
+            other = given.get(path)
+            if other in (None, "", own) or isinstance(other, list):  # two lists can share an item
+                continue
+            for place in (place for place, value in _iter_fields(step, ()) if value == own):
+                trial: Any = _replace_field(step, place, other)  # an equal value need not be the source
+                derived = StepUndo(self._declaration, trial["request"], trial, self._registered)._passed  # noqa: SLF001  (the same class)
+                if (path, other) in _iter_fields(derived.get(cast("int", path[0])), path[:1]):
+                    changed = _replace_field(changed, place, other)
+        return changed["request"], changed["value"]
+
+    def _derive_arguments(self) -> list[JsonValue]:
         declaration, converter = self._declaration, get_payload_converter()
         if isinstance(declaration, RemoteDeclaration):
             arguments = declaration.derive_undo_arguments(self._request, self._result)
             self._passed = dict(enumerate(arguments))
             return arguments
-        declared, adapter = declaration.declared, get_adapter(registered or declaration.tool)
+        declared, adapter = declaration.declared, get_adapter(self._registered or declaration.tool)
         assert adapter is not None  # noqa: S101  (`undoable` built the tool)
-        undo = get_undo_function(registered or declaration.tool)
+        bound = adapter._undo  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (it may be a worker's own)
+        undo = bound if callable(bound) else None
         with suppress(NameError):  # with `undo_args`, its annotations need not be resolvable
             self._parameters = list(AdaptedSignature(undo, declared.name).parameters.values()) if undo else []
         values = (
@@ -223,6 +283,24 @@ class StepUndo:
         return arguments
 
 
+def _list_resource_fields(tool: AnyTool) -> set[str]:
+    return {field for template in tool.acts_on for _, field, _, _ in Formatter().parse(template) if field}
+
+
+def _shares_resource(declaration: Declaration, call: CompensationCall, request: JsonValue) -> bool | None:
+    """Return whether a call names one of the step's resources, or None unless its arguments fill all of `acts_on`."""
+    tool = declaration.tool
+    fields = _list_resource_fields(tool)
+    if not fields or not fields <= (arguments := name_arguments(call, declaration)).keys():
+        return None
+    called, own = (
+        [f"{name.strip('/')}/" for name in render_resources(tool, values)] for values in (arguments, request)
+    )
+    return not len(called) == len(own) == len(tool.acts_on) or any(
+        first.startswith(second) or second.startswith(first) for first in called for second in own
+    )
+
+
 def name_arguments(call: CompensationCall, declaration: Declaration) -> dict[str, JsonValue]:
     """Return the call's arguments by parameter name, or none if the compensation's parameters are not declared."""
     undo = None if isinstance(declaration, RemoteDeclaration) else declaration.declared.undo
@@ -253,6 +331,18 @@ def _iter_values(value: JsonValue, path: str) -> Iterator[tuple[str, str]]:
             yield from _iter_values(item, path)
     elif value not in (None, "") and not isinstance(value, bool):
         yield path, str(value)
+
+
+def _iter_fields(value: JsonValue, path: _Path) -> Iterator[tuple[_Path, JsonValue]]:
+    if isinstance(value, dict):
+        for name, item in value.items():
+            yield from _iter_fields(item, (*path, name))
+    else:
+        yield path, value
+
+
+def _replace_field(value: Any, path: _Path, new: JsonValue) -> Any:
+    return value | {path[0]: _replace_field(value[path[0]], path[1:], new)} if path else new
 
 
 def _list_texts(value: JsonValue) -> set[str]:

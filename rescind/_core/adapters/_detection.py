@@ -33,7 +33,7 @@ ID_PREFIX = "id:"
 PREVIOUS_VALUE_PREFIX = "previous:"
 """Marks the fingerprint of a setter that is its own undo, which cannot remove what an earlier call did."""
 
-_ID_FIELD = re.compile(r"(?:^|_)(?:id|ref|reference|number)$|I[dD]$")
+ID_FIELD = re.compile(r"(?:^|_)(?:id|ref|reference|number)$|I[dD]$")
 _TOKEN = re.compile(r"(?=.*[A-Za-z])\S{5,200}")
 _WORD = re.compile(r"[^\W_]+")
 
@@ -82,7 +82,7 @@ def _is_id(
     is_token = isinstance(value, str) and bool(_TOKEN.fullmatch(value))
     is_derived = is_token and not argument_words.isdisjoint(_WORD.findall(str(value)))
     is_opaque = is_token and any(map(str.isdigit, str(value)))
-    is_named = bool(_ID_FIELD.search(field))
+    is_named = bool(ID_FIELD.search(field))
     if is_passed:
         return is_named or is_derived or is_opaque
     if field and not is_named:

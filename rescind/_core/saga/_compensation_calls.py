@@ -291,7 +291,7 @@ class CompensationCalls:
             return None
         block, record = _call_scope.find_block(match.saga), make_record_from_effect(match, OTHER_RUN_ORIGIN)
         if block is None or is_undone:
-            return _skip_or_fail(record, call)
+            return _skip_or_fail(record, call, match)
         context = block.context
         if block.is_sealed and context.closed:
             return None
@@ -299,7 +299,7 @@ class CompensationCalls:
             has_own_failure = record.state not in CLEARED_STATES and not (
                 context.closed or context.stop_reason
             )
-            return None if has_own_failure else _skip_or_fail(record, call)
+            return None if has_own_failure else _skip_or_fail(record, call, match)
         if known := next((known for known in context.records if known.step == match.step), None):
             return None if known.running else self._undo(block, known, call)
         if record.state is RecordState.APPLIED and not context.closed:
@@ -496,10 +496,17 @@ async def _record_undone(match: MatchedStep) -> None:
         add_reported_grades(match.saga, [_UNDONE_AFTER_COMMIT.grade])
 
 
-async def _skip_or_fail(record: Record, call: OutboundCall) -> None:
+async def _skip_or_fail(record: Record, call: OutboundCall, match: MatchedStep | None = None) -> None:
     if record.state not in CLEARED_STATES:
         raise make_stuck_error(record, call)
-    workflow.logger.info(f"{call.name} was not run again: the saga has already undone {record.step}")
+    message = f"{call.name} was not run again: the saga has already undone {record.step}"
+    if match and match.has_further_arguments and not match.has_effect_id:
+        workflow.logger.warning(
+            f"{message}. If the call's further arguments name another effect, that effect remains. To tell such "
+            "calls apart, pass the effect's ID in undo_args"
+        )
+    else:
+        workflow.logger.info(message)
 
 
 def make_stuck_error(record: Record, call: OutboundCall) -> ActivityError:

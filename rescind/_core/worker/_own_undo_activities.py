@@ -4,30 +4,27 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
-from string import Formatter
 from typing import Any, cast
 
-from pydantic import JsonValue
 from temporalio import activity
 
 from rescind._core.adapters._compensation_calls import (
     ArgumentDigests,
     CompensationCall,
+    Overlap,
     StepUndo,
     find_compensated_tools,
     find_declaration,
-    name_arguments,
 )
 from rescind._core.adapters._lookup import parse_baseline
 from rescind._core.adapters._step_kind import is_remote_tool
-from rescind._core.contract._models import Restoration
+from rescind._core.contract._models import Grade, Restoration
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._recovery import EffectOutline, SagaOutline, UndoRequest, WorkflowEffect
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._results import OutstandingEffectRow, RecordedStep, UndoGo
 from rescind._core.protocol import _saga_activities as specs
 from rescind._core.protocol._keys import SagaId, make_effect_key, parse_saga_id
-from rescind._core.protocol._locks import render_resources
 from rescind._core.protocol._payloads import (
     BeginUnwindResult,
     StepResult,
@@ -133,61 +130,56 @@ async def _iter_pages(
 async def _iter_overlapped_keys(
     runtime: WorkerRuntime, params: specs.RecordOverlappingCallInput
 ) -> AsyncIterator[tuple[list[str], ArgumentDigests | None]]:
-    """Yield the steps that the call may undo. Those without a result come with its digests, for a later comparison."""
+    """Yield the steps that the call may undo. Its digests come with those whose undo may still go ahead."""
     if params.only_key:
         yield [params.only_key], None
         return
     call, digests = params.call, params.call.digest_arguments()
     declarations = find_compensated_tools(call.service, call.name)
-    arguments = {tool: name_arguments(call, declared) for tool, declared in declarations.items()}
     found = _iter_matches(runtime, params.root, params.tools, call)
     matches = {match.key: match.state async for match in found}
     has_match = any(state in OUTSTANDING_STATES for state in matches.values())
 
-    def may_overlap(effect: WorkflowEffect) -> bool:
+    def compare(effect: WorkflowEffect) -> Overlap:
         is_repeat = effect.state is RecordState.UNDONE and effect.key.startswith(params.undone_prefixes)
         if not (is_repeat or effect.state in OUTSTANDING_STATES) or (has_match and effect.key not in matches):
-            return False
+            return Overlap.NONE
         if (declared := declarations.get(effect.tool)) is None:
-            return True
+            return Overlap.PRESUMED
         undo = StepUndo(declared, effect.request, effect.result, runtime.catalogue.get(effect.tool))
-        return not (
-            undo.is_for_other_effect(digests)
-            or _names_other_resources(declared.tool, arguments[effect.tool], effect.request)
-        )
+        return undo.compare(call)
 
     async for page in _iter_pages(runtime, params.root, params.tools):
-        effects = [effect for effect in page if may_overlap(effect)]
-        if keys := [effect.key for effect in effects if effect.result is not None]:
-            yield keys, None
-        if keys := [effect.key for effect in effects if effect.result is None]:
-            yield keys, digests
+        overlaps = {effect.key: compare(effect) for effect in page}
+        for kind, kept in ((Overlap.PRESUMED, None), (Overlap.POSSIBLE, digests)):
+            if keys := [key for key, overlap in overlaps.items() if overlap is kind]:
+                yield keys, kept
 
 
 def drop_unrelated_overlap(tool: AnyTool, admission: UndoGo) -> UndoGo:
-    """Ignore the calls that were recorded before the step had a result, if it shows that all were for other effects."""
+    """Let the undo go ahead if all recorded calls appear to be for other effects. Record any doubt about that."""
     facts = dict(admission.facts) if isinstance(admission.facts, dict) else {}
     declared = find_declaration(tool.name)
     calls = cast("list[ArgumentDigests | None]", facts.get("overlapping_arguments"))
     if not (calls and declared):
         return admission
     undo = StepUndo(declared, admission.request, admission.result, tool)
-    is_unrelated = all(call and undo.is_for_other_effect(call) for call in calls)
-    return replace(admission, facts=facts | {"overlapping_call": None}) if is_unrelated else admission
+    overlaps = {undo.compare_digests(call) if call else Overlap.PRESUMED for call in calls}
+    if Overlap.PRESUMED in overlaps:
+        return admission
+    doubtful = facts["overlapping_call"] if Overlap.POSSIBLE in overlaps else None
+    return replace(admission, facts=facts | {"overlapping_call": None, "doubtful_call": doubtful})
 
 
-def _names_other_resources(tool: AnyTool, arguments: dict[str, JsonValue], request: JsonValue) -> bool:
-    """Return whether a call's arguments fill all of the tool's `acts_on`, and with none of the step's resources."""
-    fields = {field for template in tool.acts_on for _, field, _, _ in Formatter().parse(template) if field}
-    if not fields or not fields <= arguments.keys():
-        return False
-    called, own = (
-        [f"{name.strip('/')}/" for name in render_resources(tool, values)] for values in (arguments, request)
+def add_overlap_doubt(tool: AnyTool, admission: UndoGo, restoration: Restoration) -> Restoration:
+    """Grade an undo as unverified if the workflow's own call may have undone some of the step already."""
+    name = admission.facts.get("doubtful_call") if isinstance(admission.facts, dict) else None
+    if not name or tool.undoes_remainder or restoration.grade in (Grade.NOTHING, Grade.RESIDUE):
+        return restoration
+    return Restoration.unverified(
+        f"the workflow also called {name}, and nothing proves that this call was for another effect, so check that "
+        "the step was not undone twice. Declare effect_id= to tell such calls apart"
     )
-    is_shared = any(
-        first.startswith(second) or second.startswith(first) for first in called for second in own
-    )
-    return len(called) == len(own) == len(tool.acts_on) and not is_shared
 
 
 async def _iter_matches(

@@ -36,7 +36,7 @@ from rescind._core.worker._failures import (
     truncated_message,
 )
 from rescind._core.worker._isolation import admit_undo, attribute_conflict
-from rescind._core.worker._own_undo_activities import drop_unrelated_overlap
+from rescind._core.worker._own_undo_activities import add_overlap_doubt, drop_unrelated_overlap
 from rescind._core.worker._versions import add_version_note
 from rescind.evidence import Conflict, classify_error
 from rescind.evidence._classification import StatedEvidence
@@ -142,6 +142,7 @@ class _UndoAttempt:
                 failure = permanent_error(message, RecordState.STUCK, type=get_tool_error_type(error))
                 raise failure from error_if_serializable(error)
             await self._handle_failure(admission, error)
+        restoration = add_overlap_doubt(self.tool, admission, restoration)
         state = await self._record_outcome(admission, UndoOutcome.UNDONE, restoration.model_dump(mode="json"))
         if state is RecordState.APPLIED:
             message = "the effect was applied twice; the compensation will run again"

@@ -9,6 +9,7 @@ from pydantic import BaseModel
 from rescind import undoable, undoable_remote
 from rescind._core.adapters._compensation_calls import (
     CompensationCall,
+    Overlap,
     StepUndo,
     find_compensated_tools,
     name_arguments,
@@ -81,49 +82,83 @@ def test_call_matches_only_with_the_arguments_of_the_undo(
     ] == exact + further
 
 
+def check_overlaps(undo: StepUndo, *expected: list[Any]) -> None:
+    """The lists hold the calls for which there is no overlap, a possible one, and a presumed one."""
+    calls = [arguments for group in expected for arguments in group]
+    assert (
+        *([call for call in calls if undo.compare(make_call(*call)) is kind] for kind in Overlap),
+    ) == expected
+
+
+def pass_result(_: Any, paid: Any) -> list[Any]:
+    return [paid]
+
+
+def pass_both(args: Any, paid: Any) -> list[Any]:
+    return [args.account, paid]
+
+
 @pytest.mark.parametrize(
-    ("undo_args", "result", "unrelated", "related"),
+    ("undo_args", "result", "overlaps"),
     [
+        (pass_result, "p1", ([["p2"]], [["p2", 700], ["ada"]], [["p1", 100], ["p2", "p1"], [None, 100], []])),
+        (pass_result, 41, ([], [[42]], [[41, 100], ["41"]])),
+        (pass_result, None, ([], [], [["p2"]])),
+        (lambda _, paid: [f"/{paid}"], "p1", ([["/p2"]], [], [["/p1", 100]])),
+        (pass_both, "p1", ([["bob", "p2"]], [["ada", "p2"]], [["bob", "p1"]])),
+        (pass_both, "6.80", ([], [["bob", "1.00"]], [["ada", "1.00"]])),
+        (pass_result, {"id": 41, "net": 680}, ([], [[{"id": 42, "net": 680}]], [[{"id": 41, "net": 1}]])),
         (
-            lambda _, paid: [paid],
-            "pay-1",
-            [["pay-2"], ["pay-2", 700]],
-            [["pay-1", 100], [None, 100], ["ada"], []],
+            pass_result,
+            {"payment_id": "p1", "status": "paid"},
+            ([], [[{"payment_id": "p2", "status": "paid"}]], [[{"payment_id": "p1", "status": "open"}]]),
         ),
-        (lambda _, paid: [paid], 41, [[42]], [[41, 100], ["41"]]),
-        (lambda _, paid: [paid], None, [], [["pay-2"]]),
-        (lambda _, paid: [f"/{paid}"], "pay-1", [["/pay-2"]], [["/pay-1", 100]]),
-        (lambda args, paid: [args.account, paid], "pay-1", [["ada", "pay-2"]], [["bob", "pay-1"]]),
-        (lambda args, net: [args.account, net], "6.80", [["bob", "1.00"]], [["ada", "1.00"]]),
-        (
-            lambda _, paid: [paid],
-            {"id": "a", "net": 680},
-            [[{"id": "b", "net": 1}]],
-            [[{"id": "a", "net": 1}]],
-        ),
-        (lambda _, paid: [paid], {"id": "a", "cents": 700}, [[{"id": "b", "cents": 700}]], []),
-        (lambda _, seats: [seats], ["1a", "1b"], [[["2a"]]], [[["2a", "1b"]], [[]]]),
-        (lambda _, paid: [_Refund(paid)], 41, [[{"payment": 42, "reason": "own"}]], [[{"payment": 41}]]),
-        (lambda args, _: [args.account, args.cents], "ok", [["bob", 100]], [["ada", 100], ["bob", 700]]),
-        (lambda args, _: [args.cents, "rollback"], "ok", [], [[100, "own"]]),
+        (pass_result, {"id": "ada", "status": "paid"}, ([], [], [[{"id": "ada", "status": "open"}]])),
+        (lambda _, paid: [paid["id"]], {"id": "p1", "charge": "c1"}, ([["p2"]], [], [["c1", 100]])),
+        (pass_result, ["1a", "1b"], ([[["2a"]]], [], [[["2a", "1b"]], [[]]])),
+        (lambda args, _: [args.account, args.cents], "ok", ([["bob", 100]], [["bob", 700]], [["ada", 100]])),
+        (lambda args, _: [args.cents, args.account], "ok", ([[1, "bob"]], [], [[700, "bob"], [1, "ada"]])),
+        (lambda args, _: [args.cents, "main"], "ok", ([], [], [[100, "main"]])),
+        (lambda args, _: [args.cents], "ok", ([], [[100]], [[700, "own"]])),
     ],
 )
-def test_call_names_another_effect_only_if_it_cannot_be_a_partial_undo(
-    undo_args: Any, result: Any, unrelated: Any, related: Any
+def test_call_names_another_effect_only_if_it_replaces_the_id(
+    undo_args: Any, result: Any, overlaps: Any
 ) -> None:
     undoable(Accounts.charge, undo="refund", undo_args=undo_args)
-    calls, undo = [make_call(*arguments) for arguments in unrelated + related], build_undo(result=result)
-    assert [
-        call.arguments for call in calls if undo.is_for_other_effect(call.digest_arguments())
-    ] == unrelated
+    check_overlaps(build_undo(result=result), *overlaps)
 
 
-def test_declared_effect_id_tells_a_number_from_an_amount() -> None:
-    undoable(
-        Accounts.charge, undo="refund", undo_args=lambda _, paid: [paid], effect_id=lambda _, paid: paid["id"]
-    )
-    calls, undo = [{"id": 42, "net": 680}, {"id": 41, "net": 1}], build_undo(result={"id": 41, "net": 680})
-    assert [undo.is_for_other_effect(make_call(call).digest_arguments()) for call in calls] == [True, False]
+BY_ACCOUNT = {"acts_on": ["accounts/{account}"]}
+
+
+@pytest.mark.parametrize(
+    ("options", "result", "unrelated", "related"),
+    [
+        (BY_ACCOUNT, "p1", [["bob", "p1"]], [["ada", "p2"]]),
+        (BY_ACCOUNT | {"undo": "refund"}, "p1", [["bob", "p2"]], [["ada", "p2"]]),
+        (
+            BY_ACCOUNT | {"effect_id": lambda _, paid: f"pay/{paid}"},
+            41,
+            [["ada", 42]],
+            [["ada", 41, "own"], ["ada"]],
+        ),
+        ({"effect_id": lambda args, _: f"of/{args.account}"}, "p1", [["bob", "p1"]], [["ada", "p2"]]),
+        ({"effect_id": lambda *_: None}, "p1", [], [["bob", "p2"]]),
+        ({"effect_id": lambda args, _: f"of/{args.cents}"}, 700, [], [["ada", 100]]),
+    ],
+)
+def test_declaration_decides_which_effect_a_call_names(
+    options: Any, result: Any, unrelated: Any, related: Any
+) -> None:
+    undoable(Accounts.charge, undo_args=pass_both, **{"undo": Accounts.refund} | options)
+    check_overlaps(build_undo(result=result), unrelated, [], related)
+
+
+def test_call_is_not_ruled_out_by_the_id_of_a_missing_result() -> None:
+    undoable(Accounts.charge, undo="refund", undo_args=pass_result, effect_id=lambda _, paid: f"pay/{paid}")
+    (declaration,) = find_compensated_tools(None, "refund").values()
+    assert StepUndo(declaration, REQUEST, None).compare(make_call("p1", 100)) is Overlap.POSSIBLE
 
 
 def test_call_matches_only_on_the_queue_of_the_step_if_that_is_known() -> None:

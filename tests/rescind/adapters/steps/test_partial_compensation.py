@@ -10,7 +10,7 @@ from temporalio import activity, workflow
 from temporalio.client import WorkflowUpdateFailedError
 from temporalio.exceptions import ActivityError, ApplicationError
 
-from rescind import Grade, Outcome, Saga, SagaReport, StepFailed, get_saga_report, undoable
+from rescind import Grade, Outcome, Restoration, Saga, SagaReport, StepFailed, get_saga_report, undoable
 from rescind._core.ledger._report import build_report_from_ledger
 from rescind.cli._connection import fetch_namespace_id
 from rescind.ledger import Ledger
@@ -248,6 +248,30 @@ async def test_call_concerns_only_the_step_whose_result_it_names(app: App) -> No
         assert await run("a", ["pay-old"], (100, 600)) == ("Later", [("pay-old", 700), ("pay-a", 700)])
         assert await run("slow", ["pay-old"]) == ("Later", [("pay-old", 700), ("pay-slow", 700)])
         assert await run("slow", ["pay-slow", 100]) == (INCOMPLETE, [("pay-slow", 100)])
+
+
+@pytest.mark.ci
+async def test_undo_is_unverified_after_a_call_that_only_appears_to_name_another_effect(app: App) -> None:
+    @activity.defn
+    async def pay(order: str) -> str:
+        return "9 EUR"
+
+    @activity.defn
+    async def repay(order: str, amount: str) -> Restoration:
+        return Restoration.exact()
+
+    async def run(order: str) -> list[Grade]:
+        async def body() -> None:
+            await call(pay, "a")
+            await call(repay, order, "3 EUR")
+
+        handle = await app.start(in_saga(body, fail=True))
+        assert await get_outcome(handle) == "Later"
+        return list((await get_saga_report(handle)).grades)
+
+    undoable(pay, undo=repay, undo_args=lambda args, amount: [args.order, amount], idempotent=True)
+    async with app.serve(pay, repay, cache=100):
+        assert await asyncio.gather(run("a"), run("b")) == [[Grade.UNVERIFIED], [Grade.EXACT]]
 
 
 async def test_other_call_runs_as_written_and_the_undo_is_escalated(app: App) -> None:
