@@ -75,6 +75,11 @@ def _raise_saga_failure(report: SagaReport, error: BaseException) -> NoReturn:
             report,
         ) from error_if_serializable(error)
     undone = f"{_format_undone_count(report.tally.undone)}{_format_residue(report)}{_format_untracked_calls(report)}"
+    if report.outcome is Outcome.LEFT:
+        message = (
+            f"{message}. The undo is NOT complete, because an operator left an effect in place. {undone}"
+        )
+        raise UndoIncomplete(message, report) from error_if_serializable(error)
     # A retry of the workflow gets new sagas only if they have keys.
     can_retry = bool(parse_saga_id(report.saga).key) and _is_retryable(error)
     raise SagaUndone(f"{message}. {undone}", report, non_retryable=not can_retry) from error_if_serializable(
@@ -290,8 +295,8 @@ class SagaBlock:
 
     @property
     def is_incomplete(self) -> bool:
-        """Whether the unwind has left steps for an operator."""
-        return self._unwound is not None and self._unwound[0].outcome is Outcome.INCOMPLETE
+        """Whether the unwind has left steps for an operator, or one that an operator has waived."""
+        return self._unwound is not None and self._unwound[0].outcome in (Outcome.INCOMPLETE, Outcome.LEFT)
 
     async def wait_until_ended(self) -> None:
         """Wait for the seal or unwind, ignoring cancellation. Raise the error of an unwind in the background."""

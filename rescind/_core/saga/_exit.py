@@ -274,7 +274,7 @@ async def send_failure_notices(
     notifiers: Iterable[FailureNotifier | str], reference: str | None, report: SagaReport
 ) -> None:
     """Run the notifiers concurrently if the saga failed. A notifier that exhausts its retries is only logged."""
-    if report.outcome not in (Outcome.UNDONE, Outcome.INCOMPLETE):
+    if report.outcome not in (Outcome.UNDONE, Outcome.INCOMPLETE, Outcome.LEFT):
         return
     steps = [step.model_copy(update={"result": None}) for step in report.steps]
     saga = parse_saga_id(report.saga)

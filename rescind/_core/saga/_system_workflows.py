@@ -19,7 +19,14 @@ from rescind._core.contract._errors import TAKEN_OVER_FAILURE_TYPE, SagaTakenOve
 from rescind._core.protocol._formatting import escape_markdown
 from rescind._core.protocol._keys import MAX_ID_BYTES
 from rescind._core.protocol._payloads import truncate_summary
-from rescind._core.protocol._report import Record, SagaReport, StepCounts, StepReport, count_by_status
+from rescind._core.protocol._report import (
+    Outcome,
+    Record,
+    SagaReport,
+    StepCounts,
+    StepReport,
+    count_by_status,
+)
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import (
     RECONCILE_WORKFLOW,
@@ -118,6 +125,7 @@ def _apply_undo_report(context: SagaContext, report: SagaReport) -> None:
     workflow_only = (record for record in context.records if record.state in _WORKFLOW_ONLY_STATES)
     unlisted = [record for record in workflow_only if record.step not in listed]
     context.unlisted_grades.update(context.list_grades(), report.grades)
+    context.counts_waivers = report.outcome is Outcome.LEFT
     context.records = [
         _copy_report_to_record(by_step.get(step.step), step) for step in report.steps
     ] + unlisted

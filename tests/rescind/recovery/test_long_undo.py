@@ -12,8 +12,8 @@ from temporalio.worker import Worker
 
 from rescind._core._timings import TIMINGS
 from rescind._core.ledger._recovery import EffectFilter, SagaOutline
-from rescind._core.protocol._states import SagaState
-from rescind.ledger import Ledger
+from rescind._core.protocol._states import OperatorAction, SagaState
+from rescind.ledger import EffectAddress, Ledger
 from rescind.recovery import undo_id
 from tests.rescind.continued_workflows import WORKFLOWS, MakeInStages, Stages
 from tests.rescind.sagas import Handle, Sagas, eventually, get_undone_things
@@ -143,6 +143,25 @@ async def test_conflict_in_paged_undo_is_reported_and_rest_is_undone(
     assert report.counts is not None
     assert (report.counts.steps, report.counts.standing, report.counts.undone) == (45, 1, 44)
     assert sizes[:6] == [45, 11, 11, 11, 5, 45]
+
+
+async def test_step_that_is_waived_during_a_paged_undo_is_not_reported_as_undone(
+    paging: Sagas, world: World
+) -> None:
+    world.plan["unmake t10"] = ["held"]
+    handle = await paging.start(MakeInStages.run, stages(world, steps=45, each_run=45, wait=True))
+    await eventually(lambda: "t45" in world.things)
+    world.things["t44"] = "somebody else"
+    await handle.signal(MakeInStages.go)
+    await eventually(lambda: "unmake t10" in world.log)
+    (stuck,) = (effect for effect in (await paging.view(handle)).effects if effect.state == "stuck")
+    at = EffectAddress(await paging.saga_id(handle), 0, stuck.key, stuck.seq)
+    await paging.ledger.resolve(at, OperatorAction.WAIVE, who="anna", note="it stays")
+    world.release("unmake t10")
+    assert ((await paging.failure(handle)).type, (await paging.report(handle)).outcome) == (
+        "UndoIncomplete",
+        "left",
+    )
 
 
 async def test_terminated_undo_workflow_resumes_without_repeating_undos(paging: Sagas, world: World) -> None:
