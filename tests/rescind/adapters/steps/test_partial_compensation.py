@@ -182,7 +182,9 @@ async def test_exact_call_across_tasks_children_and_savepoints_is_the_undo(app: 
 
 
 @pytest.mark.ci
-async def test_call_with_a_further_argument_is_never_a_second_undo(app: App) -> None:
+async def test_call_with_a_further_argument_is_never_a_second_undo(
+    app: App, caplog: pytest.LogCaptureFixture
+) -> None:
     """After a `ValueError`, the rollback is still running when the call is made."""
 
     async def in_a_strict_saga() -> None:
@@ -203,6 +205,7 @@ async def test_call_with_a_further_argument_is_never_a_second_undo(app: App) -> 
         "still applied": (charge_and_refund(700, "own"), INCOMPLETE, [700, 300, -700, -300]),
     }
     await check(app, cases)
+    assert any(item.levelname == "WARNING" and "undo_args" in item.getMessage() for item in caplog.records)
 
 
 @pytest.mark.ci
