@@ -42,7 +42,7 @@ _PENDING_BY_RESOLVER = {
     "_apply_resolve_activity": "_pending_activities",
     "_apply_resolve_child_workflow_execution": "_pending_child_workflows",
 }
-_EVENT_SOURCES = ("_signals", "_pending_timers", "_pending_nexus_operations", *_PENDING_BY_RESOLVER.values())
+_PENDING_COMMANDS = ("_pending_timers", "_pending_nexus_operations", *_PENDING_BY_RESOLVER.values())
 _PLAIN_ENCODINGS = (b"json/plain", b"binary/null")
 _THREAD_RAISER = "temporalio.worker._activity:_ThreadExceptionRaiser"
 _ACTIVITY_CONTEXT = "temporalio.activity:_Context.current"
@@ -66,7 +66,7 @@ _ARGUMENT_COUNTS = {
     f"{_INSTANCE_MODULE}:_ChildWorkflowHandle._resolve_failure": 2,
 }
 _INSTANCE_ATTRIBUTES = {
-    _INSTANCE_CLASS: (*_EVENT_SOURCES, "_updates", "_ready"),
+    _INSTANCE_CLASS: (*_PENDING_COMMANDS, "_signals", "_updates", "_ready", "_tasks"),
     f"{_INSTANCE_MODULE}:_ActivityHandle": ("_input",),
     "temporalio.worker:Worker": ("_shutdown_event", "_shutdown_complete_event", "_bridge_worker"),
 }
@@ -379,7 +379,19 @@ def can_receive_events(*, ignored_updates: Container[str]) -> bool:
     """Return whether the current workflow has a message handler or a pending command. The SDK cannot list either."""
     instance = pkgutil.resolve_name(_CURRENT_RUNTIME)()
     has_updates = any(name not in ignored_updates for name in instance._updates)  # noqa: SLF001  (see the docstring)
-    return has_updates or any(getattr(instance, source) for source in _EVENT_SOURCES)
+    return has_updates or bool(instance._signals) or has_pending_commands()  # noqa: SLF001  (see the docstring)
+
+
+def has_pending_commands() -> bool:
+    """Return whether the current workflow has a pending activity, timer, child workflow or Nexus operation."""
+    instance = pkgutil.resolve_name(_CURRENT_RUNTIME)()
+    return any(getattr(instance, pending) for pending in _PENDING_COMMANDS)
+
+
+def is_other_task_cancelled() -> bool:
+    """Return whether another task of the current workflow is being cancelled. `all_tasks` would visit every run's."""
+    tasks = pkgutil.resolve_name(_CURRENT_RUNTIME)()._tasks  # noqa: SLF001  (see the docstring)
+    return any(task is not asyncio.current_task() for task in filter(asyncio.Task[Any].cancelling, tasks))
 
 
 def has_runnable_tasks() -> bool:

@@ -26,8 +26,9 @@ from rescind._core.saga import _exit, _unwind
 from rescind._core.saga._concurrency import is_workflow_cancelled, raise_if_evicted, run_shielded
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._scheduling import start_internal_activity
-from rescind._core.saga._state import SagaContext, SavepointScope, set_savepoint_scope
+from rescind._core.saga._state import SagaContext, SavepointScope, get_savepoint_scope, set_savepoint_scope
 from rescind._core.saga._step import raise_if_cancelled
+from rescind._temporal_compat import has_pending_commands, has_runnable_tasks
 
 _UNDO_ORDER_PAGE = 200
 """The dependencies of this many steps fit in one payload."""
@@ -58,7 +59,7 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
         """Open the savepoint. Nothing is scheduled or written."""
         self._scope = SavepointScope(self._context.saga)
         set_savepoint_scope(self._scope)
-        self._context.open_savepoints += 1
+        self._context.open_savepoints.append(self._scope)
         return self
 
     async def __aexit__(
@@ -71,7 +72,7 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
             return
         raise_if_evicted()
         cause = None if error is None else _exit.classify_exit(error, committed=False)
-        self._context.open_savepoints -= 1
+        self._context.open_savepoints.remove(scope)
         set_savepoint_scope(scope.previous)
         if isinstance(cause, BaseException) and not _is_workflow_cancellation(cause):
             scope.rolled_back = True
@@ -139,44 +140,14 @@ async def undo_abandoned_steps(context: SagaContext, *, patch: Patch) -> None:
     This runs before anything can replace those steps. If one cannot be undone, the saga is stopped.
     """
     await wait_for_rollbacks(context)
-    await _undo_abandoned_steps(context, patch)
-
-
-def start_undo_of_abandoned_steps(context: SagaContext) -> None:
-    """Like `undo_abandoned_steps`, for continue-as-new, which waits for the saga's `rollbacks` only afterwards."""
-    patch = Patch.UNDO_CANCELLED_STEPS
-    if context.committed or context.closed or is_workflow_cancelled():
-        return
-    if (context.get_abandoned_steps() or _may_have_cancelled_steps(context, patch)) and patch.is_active():
-        context.rollbacks.append(asyncio.ensure_future(_undo_abandoned_steps(context, patch)))
-
-
-def _may_have_cancelled_steps(context: SagaContext, patch: Patch) -> bool:
-    if context.has_running_cancelled_step() or context.list_cancelled_steps():
-        return True
-    if (
-        patch is Patch.UNDO_BEFORE_STEP
-    ):  # the search below is too slow to precede each of 500 concurrent steps
-        return False
-    # A cancellation needs iterations of the event loop to pass through `asyncio.wait_for` or a task group.
-    return context.is_busy and any(
-        task.cancelling() for task in asyncio.all_tasks() - {asyncio.current_task()}
-    )
-
-
-async def _undo_abandoned_steps(context: SagaContext, patch: Patch) -> None:
     if context.committed or is_workflow_cancelled():
         return
     cancelled: list[Record] = []
-    if (
-        not context.closed
-        and _may_have_cancelled_steps(context, patch)
-        and Patch.UNDO_CANCELLED_STEPS.is_active()
-    ):
-        # Conditions are checked once no task can run. By then, a cancelled savepoint holds the lock for its rollback.
-        await workflow.wait_condition(
-            lambda: context.closed or not (context.has_running_cancelled_step() or context.undo_lock.locked())
-        )
+    if not context.closed and context.may_have_cancelled_steps() and Patch.UNDO_CANCELLED_STEPS.is_active():
+        scope = get_savepoint_scope(context.saga)
+        await workflow.wait_condition(lambda: not _is_cancelling(context, scope))
+        while _is_cancelling(context, scope):  # another condition has woken a task at the same time
+            await workflow.wait_condition(lambda: not _is_cancelling(context, scope))
         cancelled = context.list_cancelled_steps()
     abandoned = list(
         {record.step: record for record in (*context.get_abandoned_steps(), *cancelled)}.values()
@@ -192,6 +163,16 @@ async def _undo_abandoned_steps(context: SagaContext, patch: Patch) -> None:
             "the other steps are undone when the saga block exits"
         )
     raise_if_cancelled()
+
+
+def _is_cancelling(context: SagaContext, own: SavepointScope | None) -> bool:
+    """Return whether a cancelled step or savepoint has yet to end. As a wait condition, it runs once no task can."""
+    if context.closed or context.undo_lock.locked() or context.has_running_cancelled_step():
+        return not context.closed
+    if (own and own.is_cancelled) or not any(scope.is_cancelled for scope in context.open_savepoints):
+        return False  # the cleanup of a savepoint must not wait for it
+    # In an idle workflow, the savepoint has ignored its cancellation, and may be waiting for the caller.
+    return has_pending_commands() or has_runnable_tasks()
 
 
 async def _roll_back_steps(

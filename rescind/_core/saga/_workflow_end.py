@@ -39,7 +39,7 @@ from rescind._core.saga._registry import (
     has_saga,
 )
 from rescind._core.saga._saga import Saga, saga_of_this_workflow
-from rescind._core.saga._savepoint import start_undo_of_abandoned_steps, wait_for_rollbacks
+from rescind._core.saga._savepoint import wait_for_rollbacks
 from rescind._core.saga._state import (
     SagaContext,
     get_inherited_checkpoint,
@@ -261,8 +261,6 @@ def pass_sagas_to_next_run(command: ContinueAsNewInput) -> None:
     if registry := find_registry():
         candidates = dict.fromkeys((registry.unkeyed, *enclosing_blocks.get()))
         blocks = [block for block in candidates if block and block.can_continue]
-        for block in blocks:
-            start_undo_of_abandoned_steps(block.context)
         if all(task.done() for block in blocks for task in block.context.rollbacks):
             _add_saga_headers(command, registry, blocks)
         else:  # the SDK reads the input only when the exception has left the interceptors

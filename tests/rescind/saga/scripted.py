@@ -199,10 +199,12 @@ class Interpreter:
     async def spawn(self, *script: Any) -> None:
         self.task = asyncio.create_task(self.run(*script))
 
-    async def cancel(self) -> None:
+    async def cancel(self, *if_too_late: Any) -> None:
         """Cancel the task of `spawn` or `start_call`, and do not await it."""
         self.task.add_done_callback(lambda task: task.cancelled() or task.exception())
-        self.caught += [] if self.task.cancel() else ["too late"]
+        if not self.task.cancel():
+            self.caught.append("too late")
+            await self.run(*if_too_late)
 
     async def after_result(self, iterations: int) -> None:
         """Continue this many iterations of the event loop after the SDK has resolved the only pending command."""
@@ -223,6 +225,15 @@ class Interpreter:
         async with asyncio.TaskGroup() as group:
             for instruction in script:
                 group.create_task(self.run(instruction))
+
+    async def wait_for(self, *script: Any) -> None:
+        await asyncio.wait_for(self.run(*script), 60)
+
+    async def unserved(self) -> None:
+        """Await a plain activity that no worker runs."""
+        await workflow.execute_activity(
+            "none", task_queue="none", start_to_close_timeout=timedelta(seconds=60)
+        )
 
     async def timeout(self, *script: Any) -> None:
         """Run the script under an `asyncio.timeout` that expires when `WAIT` is released."""

@@ -7,6 +7,7 @@ import pytest
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.saga.scripted import (
     COMMIT,
+    FAIL,
     WAIT,
     WORKER,
     firm_step,
@@ -24,6 +25,7 @@ task_queue = define_task_queue(**WORKER, max_cached_workflows=0)
 
 CANCEL, CALL = ["cancel"], ["call", "loser"]
 CONTINUE = ["continue_as_new", saga(COMMIT)]
+NEXT, UNDO = ["run", step("next"), COMMIT], ["undo", "add_scripted_thing#1"]
 CI = pytest.mark.ci
 
 
@@ -35,8 +37,9 @@ CI = pytest.mark.ci
         pytest.param(["spawn", firm_step("loser")], COMMIT, id="tool", marks=CI),
         pytest.param(["spawn", savepoint(CALL)], COMMIT, id="savepoint", marks=CI),
         pytest.param(["spawn", ["child", saga(CALL, COMMIT)]], COMMIT, id="child", marks=CI),
-        pytest.param(["spawn", CALL], ["run", step("next"), COMMIT], id="next-step"),
-        pytest.param(["spawn", ["group", CALL]], CONTINUE, id="continue-as-new"),
+        pytest.param(["spawn", CALL], NEXT, id="next-step"),
+        pytest.param(["spawn", ["group", ["wait_for", CALL]]], NEXT, id="nested-next-step", marks=CI),
+        pytest.param(["spawn", ["group", CALL]], ["run", UNDO, CONTINUE], id="undo-and-continue"),
     ],
 )
 async def test_loser_that_takes_effect_is_undone_before_the_saga_continues(
@@ -54,6 +57,42 @@ async def test_loser_that_takes_effect_is_undone_before_the_saga_continues(
     calls = [call for call in world.log if "make" in call]
     assert calls[:3] == ["make winner", "make loser", "unmake loser"]
     assert set(world.things) - {"next"} == {"winner"}
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("then", [COMMIT, NEXT], ids=["commit", "next-step"])
+@pytest.mark.parametrize(
+    "body", [["unserved"], ["catch", ["unserved"], ["call", "cleanup"], FAIL]], ids=["activity", "cleanup"]
+)
+async def test_cancelled_savepoint_is_rolled_back_before_the_saga_continues(
+    sagas: Sagas, world: World, body: Any, then: Any
+) -> None:
+    await run(sagas, world, saga(["spawn", savepoint(CALL, ["set"], body)], WAIT, ["log", "-"], CANCEL, then))
+    calls = [call for call in world.log if "make" in call]
+    assert calls[-1] == ("make next" if then is NEXT else "unmake loser")
+    assert list(world.things) == ["next"] * (then is NEXT)
+
+
+@pytest.mark.ci
+async def test_savepoint_that_ignores_its_cancellation_can_wait_for_the_next_step(
+    sagas: Sagas, world: World
+) -> None:
+    ignore = savepoint(["catch", ["wait", "never"], WAIT], ["set", "left"])
+    script = saga(["spawn", ignore], ["idle", 1], CANCEL, step("next"), ["set"], ["wait", "left"], COMMIT)
+    assert (await run(sagas, world, script), list(world.things)) == (["CancelledError"], ["next"])
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("iterations", range(7))
+async def test_continue_as_new_is_refused_instead_of_waiting_for_a_cancelled_call(
+    sagas: Sagas, world: World, iterations: int
+) -> None:
+    """Signals that arrived during the wait would be lost."""
+    script = saga(
+        ["spawn", CALL], ["after_result", iterations], ["cancel", COMMIT], ["catch", CONTINUE], COMMIT
+    )
+    outcome = (await run(sagas, world, script), list(world.things))
+    assert outcome in ((["SagaRefused"], []), (["too late", "SagaRefused"], ["loser"]))
 
 
 @pytest.mark.ci

@@ -108,7 +108,7 @@ BLOCKERS: dict[str, tuple[Callable[[], SagaContext], set[str]]] = {
     "throttled step": (throttled, {"commit", "continue"}),
     "abandoned step": (lambda: with_abandoned_step("applied"), {"continue"}),
     "abandoned step without an effect": (lambda: with_abandoned_step("absent"), set()),
-    "open savepoint": (lambda: make_context(open_savepoints=1), {"commit", "continue"}),
+    "open savepoint": (lambda: make_context(open_savepoints=[object()]), {"commit", "continue"}),
     "committed": (lambda: make_context(committed=True), {"step", "continue"}),
     "rolled back": (lambda: make_context(closed=True), ALL),
     "stopped": (lambda: make_context(stop_reason="a rollback failed"), ALL),
