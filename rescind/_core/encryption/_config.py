@@ -25,7 +25,15 @@ from temporalio.converter import (
     WorkflowSerializationContext,
 )
 
-from rescind._core.encryption._keys import DIGEST_KEY_ID, EncryptionError, KeyRing, StrictKeyRing, parse_keys
+from rescind._core.encryption._keys import (
+    DIGEST_KEY_ID,
+    EncryptionError,
+    KeyRing,
+    KeysMissing,
+    StrictKeyRing,
+    is_encrypted,
+    parse_keys,
+)
 
 _SWITCH_VALUES = {"": None, "1": True, "true": True, "0": False, "false": False}
 
@@ -107,6 +115,15 @@ def get_key_fingerprints(codec: PayloadCodec | None) -> tuple[str, ...]:
     if isinstance(codec, StrictKeyRing):
         return codec.fingerprints
     return codec.key_ring.fingerprints if isinstance(codec, _LayeredCodec) and codec.inner is None else ()
+
+
+def require_keys(codec: PayloadCodec | None, undecodable: Sequence[Payload]) -> None:
+    """Raise `KeysMissing` if Rescind encrypted a payload and the codec has no keys, as opposed to different ones."""
+    if any(map(is_encrypted, undecodable)) and not isinstance(codec, KeyRing | StrictKeyRing | _LayeredCodec):
+        raise KeysMissing(
+            "This namespace is encrypted, and this process has no keys, so it runs neither sagas nor sweeps. Set "
+            "RESCIND_KEYS. To turn encryption off, keep the keys and set RESCIND_ENCRYPT=0."
+        )
 
 
 def _read_switch() -> bool | None:

@@ -33,6 +33,10 @@ class EncryptionError(ValueError):
     """A key is missing, wrong or malformed. No data was changed."""
 
 
+class KeysMissing(EncryptionError):
+    """The namespace uses Rescind's encryption, and this process has no keys at all."""
+
+
 def parse_keys(keys: str) -> dict[str, bytes]:
     """Parse `ID:BASE64` entries that are separated by spaces or commas. Errors never quote a key."""
     parsed: dict[str, bytes] = {}

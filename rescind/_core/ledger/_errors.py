@@ -63,7 +63,7 @@ class LedgerUnavailable(LedgerError):
 
 
 class LedgerLoginRejected(LedgerUnavailable):
-    """The server has rejected the DSN's password, role or database. Nothing was changed."""
+    """The server or libpq has rejected the DSN's login, database or options. Nothing was changed."""
 
 
 class LedgerNotInstalled(LedgerError):

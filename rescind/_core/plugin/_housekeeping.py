@@ -12,8 +12,10 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 
 from temporalio.client import Client
+from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
+from rescind._core.encryption._keys import KeysMissing
 from rescind._core.ledger._errors import LedgerBehind, LedgerError, LedgerLoginRejected, LedgerUnavailable
 from rescind._core.reconciliation._search_attributes import require_search_attributes
 from rescind._core.recovery._failover import repeat_in_background
@@ -86,7 +88,7 @@ class Housekeeping:
     def __init__(self, runtime: WorkerRuntime) -> None:
         self._runtime, self._worker_count = runtime, 0
         self._tasks, self._lock = AsyncExitStack(), asyncio.Lock()
-        self._rejection: LedgerError | None = None
+        self._rejection: Exception | None = None
 
     @asynccontextmanager
     async def keep_running(self, client: Client) -> AsyncGenerator[None]:
@@ -95,6 +97,7 @@ class Housekeeping:
         Raises:
             rescind.ledger.LedgerError: The database has rejected the login, or has no usable ledger. If it says so only
                 after the block has begun, the task is retried, because the worker is doing other work by then.
+            KeysMissing: The namespace is encrypted and the process has no keys. The same applies.
         """
         async with self._lock:
             if not self._worker_count:
@@ -139,10 +142,10 @@ class Housekeeping:
         except Exception as error:
             is_temporary = isinstance(error, LedgerUnavailable | LedgerBehind)
             is_rejection = isinstance(error, LedgerLoginRejected) or not is_temporary
-            if isinstance(error, LedgerError) and is_rejection and not self._worker_count:
+            if isinstance(error, LedgerError | KeysMissing) and is_rejection and not self._worker_count:
                 self._rejection = error
                 return
-            source = "" if isinstance(error, LedgerError) else "The sweeper's schedule cannot be read: "
+            source = "The sweeper's schedule cannot be read: " if isinstance(error, RPCError) else ""
             ledger.hold = source + truncated_message(error)
             raise
         ledger.hold = None

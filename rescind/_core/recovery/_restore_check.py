@@ -11,7 +11,7 @@ from functools import partial
 from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind._core.encryption._keys import EncryptionError
+from rescind._core.encryption._keys import EncryptionError, KeysMissing
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._errors import LedgerBehind
 from rescind._core.recovery._sweep_workflow import SWEEP_WORKFLOW, read_sweep_count
@@ -30,6 +30,7 @@ async def check_for_restore(
     Raises:
         rescind.ledger.LedgerBehind: The ledger lacks a sweep. Unless `dry_run` is set, it now rejects all attempts
             until it is in sync again.
+        rescind.encryption.EncryptionError: The sweeps are encrypted, and the client has no keys at all.
         temporalio.service.RPCError: The server is unavailable.
     """
     expected = await _fetch_expected_count(client, ledger, namespace_id)
@@ -47,6 +48,8 @@ async def _fetch_expected_count(client: Client, ledger: Ledger, namespace_id: st
     for fetch in (by_count, by_time):
         try:
             return await fetch()
+        except KeysMissing:
+            raise
         except EncryptionError:
             continue
         except RPCError as error:

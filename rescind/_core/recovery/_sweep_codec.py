@@ -14,6 +14,7 @@ from temporalio.api.common.v1 import Payload
 from temporalio.client import Client
 from temporalio.converter import DataConverter, PayloadCodec, SerializationContext, WithSerializationContext
 
+from rescind._core.encryption._config import require_keys
 from rescind._core.encryption._keys import StrictKeyRing
 from rescind._core.recovery._sweep_workflow import SWEEP_ID
 
@@ -54,6 +55,7 @@ class _SweepCodec(PayloadCodec, WithSerializationContext):
         except Exception as error:
             if not self.is_sweep:
                 raise
+            require_keys(codec, payloads)  # a result in plain text would let other workers without keys start
             _LOG.warning("The sweeper continues without a value that another codec or key encoded: %r", error)
             return [Payload(metadata={"encoding": b"binary/null"}) for _ in payloads]
         return decoded

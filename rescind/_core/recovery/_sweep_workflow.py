@@ -27,7 +27,7 @@ from temporalio.common import RetryPolicy
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core.contract._models import FrozenModel
-from rescind._core.encryption._config import get_workflow_converter
+from rescind._core.encryption._config import get_workflow_converter, require_keys
 from rescind._core.encryption._keys import EncryptionError, StrictKeyRing, make_missing_key_error
 from rescind._core.protocol._payloads import ActivitySpec
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
@@ -314,4 +314,5 @@ async def _decode_sweep_count(client: Client, result: Payloads) -> int | None:
         return decoded.looks or None
     if isinstance(converter.payload_codec, StrictKeyRing):
         return None  # a client without the keys wrote it, so it is no evidence
+    require_keys(converter.payload_codec, result.payloads)
     raise make_missing_key_error(result.payloads[0]) from cause

@@ -14,6 +14,7 @@ from temporalio.worker import Worker
 
 from rescind import RescindPlugin
 from rescind._core._timings import TIMINGS
+from rescind._core.ledger._pool import _is_login_rejected
 from rescind.cli._doctor import _check_ledger
 from rescind.ledger import Ledger, LedgerError
 from rescind.recovery import SWEEP_ID, Sweeping
@@ -138,7 +139,16 @@ async def test_failing_schedule_and_attributes_are_retried(
 
 
 @pytest.mark.parametrize(
-    "change", [{"password": "wrong"}, {"dbname": "missing"}, {"dbname": "postgres"}, {"connect_timeout": "x"}]
+    "change",
+    [
+        {"password": "wrong"},
+        {"dbname": "missing"},
+        {"dbname": "postgres"},
+        {"connect_timeout": "x"},
+        {"sslmode": "requier"},
+        {"host": "localhost", "port": "abc"},
+        {"port": "99999"},
+    ],
 )
 async def test_configuration_that_cannot_work_fails_before_any_task(
     connect_app: ConnectApp, ledger_dsn: str, task_queue: str, change: dict[str, Any]
@@ -152,6 +162,12 @@ async def test_configuration_that_cannot_work_fails_before_any_task(
             await asyncio.Event().wait()
     assert len((await handle.fetch_history()).events) == 2
     await handle.terminate()
+
+
+@pytest.mark.parametrize(("first", "is_final"), [("no pg_hba.conf entry", True), ("too many clients", False)])
+def test_rejection_without_tls_does_not_hide_a_temporary_error(first: str, is_final: bool) -> None:
+    cause = f"failed: FATAL: {first} connection failed: FATAL: no pg_hba.conf entry for host, no encryption"
+    assert _is_login_rejected(cause) is is_final
 
 
 @pytest.mark.parametrize("has_started", [False, True])
