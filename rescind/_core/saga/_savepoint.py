@@ -166,8 +166,9 @@ async def undo_abandoned_steps(context: SagaContext, *, patch: Patch) -> None:
 
 
 def _is_cancelling(context: SagaContext, own: SavepointScope | None) -> bool:
-    """Return whether a cancelled step or savepoint has yet to end. As a wait condition, it runs once no task can."""
-    if context.closed or context.undo_lock.locked() or context.has_running_cancelled_step():
+    """Return whether a cancelled step or savepoint, or an undo, has yet to end. Call it once no task can run."""
+    is_undoing = context.undo_lock.locked() or not all(task.done() for task in context.rollbacks)
+    if context.closed or is_undoing or context.unrecorded_calls or context.has_running_cancelled_step():
         return not context.closed
     if (own and own.is_cancelled) or not any(scope.is_cancelled for scope in context.open_savepoints):
         return False  # the cleanup of a savepoint must not wait for it

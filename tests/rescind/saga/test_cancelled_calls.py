@@ -74,6 +74,15 @@ async def test_cancelled_savepoint_is_rolled_back_before_the_saga_continues(
 
 
 @pytest.mark.ci
+async def test_next_step_waits_for_the_compensation_that_a_cancelled_task_calls(
+    sagas: Sagas, world: World
+) -> None:
+    loser = ["spawn", CALL, ["set"], ["catch", ["wait", "never"], ["compensate", "loser"]]]
+    await run(sagas, world, saga(loser, WAIT, CANCEL, NEXT))
+    assert [call for call in world.log if "make" in call] == ["make loser", "unmake loser", "make next"]
+
+
+@pytest.mark.ci
 async def test_savepoint_that_ignores_its_cancellation_can_wait_for_the_next_step(
     sagas: Sagas, world: World
 ) -> None:
