@@ -115,6 +115,8 @@ class ResultStore:
         vars(arguments).update(zip(signature.parameters, args, strict=False))
         data: JsonValue = None
         files: list[int] = []
+        if _is_stream(value):  # encoding would consume it
+            return _StoredValue(self._take_snapshot(arguments, value, _to_text(value), files), value)
         with suppress(Exception):
             value = _exhaust(value)
             files = [number for number, part in enumerate(list_parts(value)) if _is_file(part)]
@@ -190,6 +192,13 @@ class ResultStore:
         with suppress(ValueError):  # some built-in functions have none
             adapted.__signature__ = inspect.signature(callback)  # which `undoable` checks
         return adapted
+
+
+def _is_stream(value: object) -> bool:
+    """Return whether this is an iterator that offers more than its items, such as a cursor or a file."""
+    if not issubclass(type(value), Iterator) or inspect.isgenerator(value):
+        return False
+    return any(not name.startswith("_") for name in dir(value))
 
 
 def _exhaust(value: object) -> object:

@@ -1,7 +1,10 @@
 """`undoable_tool` keeps what each framework's tool accepts, and rejects what an activity cannot provide."""
 
 import asyncio
+import io
+import sqlite3
 import uuid
+from contextlib import closing
 from dataclasses import dataclass
 from datetime import date
 from typing import Annotated, Any
@@ -163,6 +166,21 @@ def test_tool_without_result_check_logs_one_warning(
     assert ["failed_if=" in message for message in caplog.messages] == [True]
 
 
+async def test_callbacks_receive_an_unread_cursor() -> None:
+    with closing(sqlite3.connect(":memory:")) as database:
+
+        async def create(day: date):
+            return database.execute("select '17' union all select '18'")
+
+        wrapped = wrap(
+            create,
+            failed_if=lambda cursor: cursor.fetchone() is None,
+            undo_args=lambda args, cursor: [cursor.fetchone()[0], args.day],
+        )
+        ENVIRONMENT.run(wrapped.compensate, await run(wrapped, day="2027-01-10"))
+    assert CALLS[-1][:2] == ("cancel", "17")
+
+
 class Record:
     """Like the objects of an API client."""
 
@@ -188,6 +206,7 @@ class Row:
     ("value", "annotation", "select"),
     [
         (Record(), Record, lambda result: result.json()["id"]),
+        (io.StringIO("17"), Any, lambda result: result.getvalue()),
         ({"rows": [Record()]}, dict, lambda result: result["rows"][0].id),
         ((Row("17"),), Any, lambda result: result[0].id),
         (Row("17"), Any, lambda result: result.id),
