@@ -1,11 +1,12 @@
 """Recognizes a script whose later statements only remove what its earlier ones created.
 
 That is what a file does if its down section has an unknown heading. Only the statements count, never the comments.
-Any statement that is not understood may have a lasting effect, so a script that has one is accepted.
+Any statement that is not understood may have a lasting effect, so a script that has one is left to the trial.
 """
 
 import re
 from collections.abc import Iterator
+from itertools import takewhile
 from typing import Literal, NamedTuple
 
 from rescind.tools.postgres._statement_parser import Statement, Token
@@ -41,10 +42,12 @@ _ON_TABLE_PATTERN = re.compile(rf"\bon (?:only )?{_NAME}")
 _PARTITION_PATTERN = re.compile(rf" partition of {_NAME}")
 _NEUTRAL_PATTERN = re.compile(r"analyze |(?:re)?set |select (?:pg_catalog\.)?set_config ")
 # A query with a function call or a nested write can change anything. So can moving or linking a table.
+# A replaced view may have existed, and a temporary table is no part of what a script leaves.
 _UNPREDICTABLE_PATTERN = re.compile(
     r"(?:insert|update|delete|create (?:\w+ ){0,2}?(?:table|materialized view) [^(]*\bas)\b"
     r"(?=.*\b(?:select|values|set|where|with) .*\w \()"
     r"|alter table .*\b(?:rename|set schema|inherit|[ad]\w+ partition)\b"
+    r"|create (?:or replace view|temp|temporary) "
 )
 
 
@@ -82,8 +85,11 @@ class _Effect(NamedTuple):
     uses: frozenset[str] = frozenset()
 
 
-def find_self_removal(script: list[Statement]) -> Statement | None:
-    """Return the statement at which the script starts to remove all that it created, if it does nothing else."""
+def find_self_removal(script: list[Statement], *, in_trial: bool = False) -> Statement | None:
+    """Return the statement at which the script starts to remove all that it created, if it does nothing else.
+
+    A trial sees what function calls did and what remains, so with `in_trial` neither counts.
+    """
     if len(script) > _MAX_STATEMENTS or not any("DROP" in statement.shape for statement in script[1:]):
         return None
     alive: list[_Effect] = []
@@ -91,7 +97,7 @@ def find_self_removal(script: list[Statement]) -> Statement | None:
     dropped_first: set[tuple[str, str]] = set()
     first_removal = None
     for statement in script:
-        for effect in _iter_effects(statement, alive):
+        for effect in _iter_effects(statement, alive, in_trial=in_trial):
             target = effect.target
             if effect.verb == "create":
                 alive.append(effect)
@@ -104,7 +110,19 @@ def find_self_removal(script: list[Statement]) -> Statement | None:
                 dropped_first.add((target.kind, target.name))
             else:
                 return None
-    return first_removal if all(map(_is_shared, alive)) and dropped_first <= created else None
+    return first_removal if (in_trial or all(map(_is_shared, alive))) and dropped_first <= created else None
+
+
+def find_repeated_drop(up: list[Statement], down: list[Statement]) -> Statement | None:
+    """Return the first of the drops that end `up`, if `down` drops one of their objects again."""
+    tail = list(takewhile(lambda statement: _list_targets([statement], "drop"), reversed(up)))
+    repeated = _list_targets(tail, "drop") & (_list_targets(down, "drop") - _list_targets(down, "create"))
+    return tail[-1] if repeated and len(tail) < len(up) else None
+
+
+def _list_targets(script: list[Statement], verb: str) -> set[tuple[str, ...]]:
+    effects = (effect for statement in script for effect in _iter_effects(statement, [], in_trial=True))
+    return {effect.target[:3] for effect in effects if effect.verb == verb}
 
 
 def _is_shared(creation: _Effect) -> bool:
@@ -147,12 +165,12 @@ def _remove(alive: list[_Effect], drop: _Effect) -> list[_Effect]:
     return [effect for effect in alive if not is_removed(effect)]
 
 
-def _iter_effects(statement: Statement, alive: list[_Effect]) -> Iterator[_Effect]:
+def _iter_effects(statement: Statement, alive: list[_Effect], *, in_trial: bool) -> Iterator[_Effect]:
     text = " ".join(map(_normalize_token, statement.tokens)).replace(" . ", ".").replace(" public.", " ")
     if _NEUTRAL_PATTERN.match(text) and not (alive and "search_path" in statement.text.lower()):
         return
     may_fire = _WRITE_PATTERN.match(text) and any(effect.target.kind == "trigger" for effect in alive)
-    if may_fire or _UNPREDICTABLE_PATTERN.match(text):
+    if not in_trial and (may_fire or _UNPREDICTABLE_PATTERN.match(text)):
         yield _Effect("unknown")
     elif match := _CREATE_PATTERN.fullmatch(text):
         target = _build_object(match["kind"] or "index", match["name"] or "", match["rest"] or text)

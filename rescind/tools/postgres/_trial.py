@@ -19,8 +19,10 @@ from rescind.tools.postgres._introspection import (
 from rescind.tools.postgres._logical_schema import describe_unrestored_objects
 from rescind.tools.postgres._migration_file import Script, build_self_removal_error, find_appended_down
 from rescind.tools.postgres._migration_models import Migrate, MigrationMarker, Touched, Trial
+from rescind.tools.postgres._net_effect import find_repeated_drop, find_self_removal
 from rescind.tools.postgres._observer import Observer, Snapshot
 from rescind.tools.postgres._session import read_script_settings
+from rescind.tools.postgres._statement_parser import Statement
 from rescind.tools.postgres._table_content import MAX_ROWS_VARIABLE
 from rescind.tools.postgres._table_diff import WHOLE_ROWS, TableDiff, describe_data, diff_tables
 from rescind.tools.postgres._transaction import Cursor, fetch_one, format_database_error
@@ -28,6 +30,8 @@ from rescind.tools.postgres._undo_migration import MigrationUndo
 
 UNDO_TIMEOUT_SECONDS = 60
 """Time limit for `down`. The step's `timeout` applies to `up` and the trial."""
+
+_HELPER_PREFIXES = ("the extension ", "the schema ", "the type ", "the function ")
 
 
 @dataclass(slots=True)
@@ -61,12 +65,13 @@ async def apply_with_trial(
     before = await observer.lock_and_read()
     definitions = await read_table_definitions(observer.cursor)
     applied = await observer.run(up, before)
-    statement = find_appended_down(up, down)
-    if statement is not None and await asyncio.to_thread(_is_reverted, before, applied):
-        problem = build_self_removal_error(statement)
-        raise Refused(f"`up` of the migration {request.name!r} is invalid. Nothing was changed: {problem}")
+    _reject_self_removal(request, await asyncio.to_thread(_find_reversal, up, down, before, applied))
     settings = await read_script_settings(observer.cursor, f"{request.up}\n{request.down}")
     undone = await _try_down(observer, request, down, applied)
+    appended = find_appended_down(up, down) if _has_drop(down) else None
+    if appended is not None and undone is not None:
+        is_down_done = await asyncio.to_thread(_is_reverted, applied, undone)
+        _reject_self_removal(request, appended if is_down_done else None)
     findings = await asyncio.to_thread(_compare_data, before, applied, undone)
     may_lose = bool(findings.lost or findings.at_risk)
     if undone and request.restores == "exact" and not may_lose:
@@ -252,6 +257,30 @@ def _record_trial(before: Snapshot, applied: Snapshot, undone: Snapshot | None, 
         sequences=applied.sequences,
         harmless=findings.harmless,
     )
+
+
+def _reject_self_removal(request: Migrate, statement: Statement | None) -> None:
+    if statement is not None:
+        problem = build_self_removal_error(statement)
+        raise Refused(f"`up` of the migration {request.name!r} is invalid. Nothing was changed: {problem}")
+
+
+def _has_drop(script: Script) -> bool:
+    return any("DROP" in statement.shape.split() for statement in script)
+
+
+def _find_reversal(up: Script, down: Script, before: Snapshot, applied: Snapshot) -> Statement | None:
+    """Return the statement from which `up` reversed its own work, apart from helpers such as a table's enum type."""
+    repeated = find_appended_down(up, down) or find_repeated_drop(up, down)
+    statement = repeated or find_self_removal(up, in_trial=True)
+    if repeated or not _has_drop(down):  # otherwise the helpers may be what the migration is for
+        changes = {
+            name: change
+            for name, change in applied.changes.items()
+            if name in before.schema or not name.startswith(_HELPER_PREFIXES)
+        }
+        applied = replace(applied, changes=changes)
+    return statement if statement and _is_reverted(before, applied) else None
 
 
 def _is_reverted(before: Snapshot, applied: Snapshot) -> bool:

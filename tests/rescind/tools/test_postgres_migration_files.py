@@ -125,6 +125,8 @@ def test_ambiguous_migration_file_is_rejected_with_line_number(up, line):
         f"{UP}; CREATE TABLE kept AS TABLE book; {DOWN} CASCADE",
         "CREATE SCHEMA IF NOT EXISTS s; DROP TABLE s.old",
         f"{UP}; {DOWN}; {UP}",
+        "CREATE EXTENSION IF NOT EXISTS citext; CREATE TEMP TABLE t (); DROP TABLE t",
+        "CREATE OR REPLACE VIEW v AS TABLE t; DROP VIEW v",
         f"{DOWN}; {UP}",
         f"{UP}; SET search_path = old; {DOWN}",
         "CREATE VIEW v AS TABLE t; DELETE FROM v; DROP VIEW v",
@@ -150,6 +152,30 @@ async def test_up_that_ends_with_its_down_is_rejected(database, up, down):
     with pytest.raises(Refused, match="line 3 "):
         await apply(f"{up};\n-- Rollback (run manually)\n{down};", down)
     assert snapshot(database) == before
+
+
+SEEDED = f"{UP}; INSERT INTO book VALUES (abs(1))"
+
+
+@pytest.mark.parametrize(
+    ("start", "down"),
+    [
+        (SEEDED, "SELECT 1"),
+        (f"CREATE EXTENSION IF NOT EXISTS citext; {SEEDED}", f"{DOWN} CASCADE"),
+        (f"CREATE TYPE kind AS ENUM (); DO $$ BEGIN {UP}; END $$", f"{DOWN}; DROP TYPE kind"),
+        (f"CREATE TABLE other (); {UP}", DOWN),
+    ],
+)
+async def test_up_that_the_trial_sees_dropping_its_table_is_rejected(database, start, down):
+    before = snapshot(database)
+    with pytest.raises(Refused, match="line 2 "):
+        await apply(f"{start};\n{DOWN};", down)
+    assert snapshot(database) == before
+
+
+async def test_up_that_adds_a_type_with_a_scratch_table_is_applied(database):
+    await apply(f"CREATE TYPE kind AS ENUM (); {SEEDED}; {DOWN}", "DROP TYPE kind")
+    assert run(database, "SELECT to_regtype('kind') IS NOT NULL") == [(True,)]
 
 
 def test_down_is_required_without_a_down_section():
