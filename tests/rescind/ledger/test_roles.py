@@ -1,5 +1,6 @@
 """What the roles of workers and readers may do, and everything else that they may not."""
 
+import subprocess
 from collections.abc import Callable
 
 import psycopg
@@ -7,6 +8,7 @@ import pytest
 
 from rescind.cli._doctor import _check_ledger
 from rescind.ledger import EffectAddress, Ledger, install
+from rescind_dev.postgres import binaries
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import applied
 
@@ -129,6 +131,17 @@ def test_functions_do_not_run_as_the_installing_superuser(admin_dsn: str) -> Non
     query = "select distinct rolsuper or rolcanlogin from pg_proc, pg_roles r where r.oid = proowner and prosecdef"
     with psycopg.connect(admin_dsn) as connection:
         assert connection.execute(query).fetchall() == [(False,)]
+
+
+@pytest.mark.ci
+def test_installer_takes_a_restored_ledger_from_the_superuser(server: Server, admin_dsn: str) -> None:
+    dump = subprocess.check_output([binaries() / "pg_dump", "--format=custom", admin_dsn])
+    dsn = server.create_database("restored")
+    subprocess.run([binaries() / "pg_restore", "--no-owner", "--no-acl", "-d", dsn], input=dump, check=True)
+    install(dsn, workers=["restored_worker"])
+    test_functions_do_not_run_as_the_installing_superuser(dsn)
+    with psycopg.connect(server.dsn("restored", "restored_worker")) as worker:
+        worker.execute("select rescind.compare_sweep_count('n', null, true)")
 
 
 @pytest.mark.ci
