@@ -6,13 +6,18 @@ from collections.abc import Iterator
 _AFTER_USER = re.compile(r"""://[^/\s:]*:(.*?)(?=[\s,;"'][^\s,;"'@]*://|$)""", re.DOTALL)
 """Extends to the next URL of a list, or to the end."""
 
+_PORT = re.compile(r"(?:^|@[\w.-]+:)\d+(?=/)")
+
 
 def find_url_passwords(setting: str) -> Iterator[str]:
     """Yield everything that can be a password, or a piece of one, in the URLs of a setting."""
     for rest in _AFTER_USER.findall(setting):
         yield from (rest[: end.start()] for end in re.finditer("@", rest))
         # A parser stops at the first delimiter, and its error quotes the other pieces as the host, port or path.
-        yield from re.split("[@/]", rest.rpartition("@")[0])
+        pieces, *paths = _PORT.split(rest.rpartition("@")[0], maxsplit=1)
+        yield from re.split("[@/]", pieces)
+        for path in paths:  # its words are probably ordinary ones, so they count only together with the `@`
+            yield from (f"{path[start.end() :]}@" for start in re.finditer("[/?&](?!$)", path))
 
 
 def mask_url_password(message: str, url: str) -> str:
@@ -20,4 +25,5 @@ def mask_url_password(message: str, url: str) -> str:
     pieces = sorted(filter(None, find_url_passwords(url)), key=len, reverse=True)
     if not re.search("[ @/]", "".join(pieces)):
         return message
-    return re.sub(rf"(?<![^\W_])(?:{'|'.join(map(re.escape, pieces))})(?![^\W_])", "***", message)
+    alternatives = "|".join(map(re.escape, pieces))
+    return re.sub(rf"(?<![^\W_])(?:{alternatives})(?:(?<=@)|(?![^\W_]))", "***", message)

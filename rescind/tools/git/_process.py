@@ -26,7 +26,10 @@ _INHERITED_GIT_VARIABLES = frozenset(
 _MIN_GIT_VERSION = (2, 32)
 """The first version that supports GIT_CONFIG_GLOBAL, which is used to ignore user configuration."""
 
-_URL_CREDENTIALS_PATTERN = re.compile(r"(?<=://)(?:[^/\s:]*:[^']*|[^/\s]+)(?=@)")
+_URL_CREDENTIALS_PATTERN = re.compile(
+    r"(?<=://)(?:[^/\s:]*:(?:(?!\d+/)[^']*|[^']*(?=@[^'\s]*')|\S*)|[^/\s]+)(?=@)"
+)
+"""What looks like a port and a path extends past a space only in a quoted URL."""
 
 
 class GitFailed(Exception):

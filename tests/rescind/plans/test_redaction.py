@@ -6,6 +6,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from pydantic import JsonValue
 
+from rescind.evidence._url_passwords import mask_url_password
 from rescind.plans._redaction import has_redaction_marker, redact_secrets
 
 
@@ -70,3 +71,13 @@ def test_secret_that_contains_another_is_redacted_whole(monkeypatch: pytest.Monk
     monkeypatch.setenv("SHORT_PASSWORD", "hunter22")
     monkeypatch.setenv("LONG_PASSWORD", "hunter22-Xy81k")
     assert redact_secrets("hunter22-Xy81k, hunter22") == "[LONG_PASSWORD], [SHORT_PASSWORD]"
+
+
+def test_path_after_a_port_is_redacted_only_as_a_password(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("APP_IMAGE", "https://registry.local:5000/team/production@sha256:ab")
+    monkeypatch.setenv("APP_DSN", dsn := "postgresql://app:1234/hunter2hunter2@db/shop")
+    assert redact_secrets("deployed to production") == "deployed to production"
+    for quoted in (dsn, "1234/hunter2hunter2", 'database "hunter2hunter2@db/shop"'):
+        assert "hunter2" not in f"{redact_secrets(quoted)} {mask_url_password(quoted, dsn)}"
+    message = 'port 5432 failed: database "customers" does not exist'
+    assert mask_url_password(message, "postgresql://db:5432/customers?user=me@corp") == message

@@ -27,6 +27,7 @@ from rescind.tools.git import (
     delete_branch,
     find_branch,
 )
+from rescind.tools.git._process import _URL_CREDENTIALS_PATTERN
 from tests.rescind.tools.attempts import ATTEMPT_SECONDS, AttemptRunner
 from tests.support.faults import Fault
 from tests.support.faults.git import GitFaults
@@ -194,12 +195,18 @@ def test_unknown_or_missing_remote_is_rejected_without_its_address(
     assert "secret-place" not in str(caught.value)
 
 
-@pytest.mark.parametrize("password", ["hush hush", "hush/hush", "hush@hush hush"])
+@pytest.mark.parametrize("password", ["hush hush", "hush/hush", "hush@hush hush", "12/hush hush"])
 def test_error_hides_an_unescaped_password(password: str, closed_address: str, monkeypatch) -> None:
     known_as(monkeypatch, f"http://me:{password}@{closed_address}/app.git")
     with pytest.raises((Refused, NothingHappened)) as caught:
         create_branch(asked())
     assert "hush" not in str(caught.value)
+
+
+def test_error_keeps_a_link_before_a_mail_address() -> None:
+    line = "see https://git.corp:8443/docs/branches or mail admin@corp.com"
+    assert _URL_CREDENTIALS_PATTERN.sub("***", line) == line
+    assert "hush" not in _URL_CREDENTIALS_PATTERN.sub("***", "'http://me:1/a hush@proxy' http://me:1/hush@b")
 
 
 def test_remote_without_atomic_push_is_rejected_with_setting_to_fix(bare: Path) -> None:
