@@ -129,7 +129,11 @@ def format_step_note(step: StepReport) -> str:
         received, required = len(step.waits.given), step.waits.people
         progress = f" ({received} of {required} approvers)" if required > 1 else ""
         return f"waits for approval{progress} until {step.waits.until.astimezone():%Y-%m-%d %H:%M}"
-    if step.state is RecordState.RESOLVED and step.restoration and step.restoration.detail:
+    if (
+        step.state in (RecordState.UNDONE, RecordState.RESOLVED)
+        and step.restoration
+        and step.restoration.detail
+    ):
         return step.restoration.detail
     if step.error and step.state is not RecordState.APPLIED:
         return step.error

@@ -132,6 +132,13 @@ class Record(BaseModel):
         """Whether the step is known to be applied, absent, undone or resolved."""
         return self.state is RecordState.APPLIED or self.state in CLEARED_STATES
 
+    def change_state(self, state: RecordState, error: str | None = None) -> None:
+        """Keep the error of the step's call, but drop that of an escalation or undo which is now past."""
+        was_escalated = self.state in (RecordState.STUCK, RecordState.IN_DOUBT)
+        is_resumed = state in (RecordState.APPLIED, RecordState.UNDOING, RecordState.UNDONE)
+        is_past = (was_escalated and is_resumed) or self.state is state is RecordState.UNDOING
+        self.state, self.error = state, error or (None if is_past else self.error)
+
 
 def has_no_outstanding_effect(record: Record) -> bool:
     """Return whether the step leaves nothing to undo."""

@@ -135,8 +135,8 @@ def _apply_undo_report(context: SagaContext, report: SagaReport) -> None:
 def _copy_report_to_record(record: Record | None, step: StepReport) -> Record:
     if record is None:
         record = Record(step=step.step, seq=(0,), tool=step.tool, summary=step.summary)
-    record.state, record.changed, record.restoration = step.state, step.changed, step.restoration
-    record.error = step.error or record.error
+    record.change_state(step.state, step.error)
+    record.changed, record.restoration = step.changed, step.restoration
     return record
 
 

@@ -151,10 +151,11 @@ def _render_step_row(record: Record) -> str:
 def _format_step_note(record: Record) -> str:
     if record.waits:
         return "waits for approval"
-    if record.error and record.state is not RecordState.APPLIED:
+    detail = record.restoration and record.restoration.detail
+    if record.error and record.state is not RecordState.APPLIED and not (detail and record.settled):
         return record.error
-    if record.restoration and record.restoration.detail:
-        return record.restoration.detail
+    if detail:
+        return detail
     if not record.changed and not record.is_saga:
         return "changed nothing"
     return "recovered by lookup" if record.recovered else ""

@@ -20,6 +20,7 @@ from rescind._core.protocol._formatting import (
 )
 from rescind._core.protocol._payloads import build_undo_spec
 from rescind._core.protocol._report import PendingApproval, Record, StepCounts
+from rescind._core.protocol._states import RecordState
 from rescind._core.saga._ui_details import render_step_table
 from tests.rescind.toy_world import MAKE_THING
 
@@ -128,3 +129,13 @@ def test_summary_in_approval_digests_is_that_of_earlier_releases() -> None:
 def test_timeline_label_is_short_and_begins_with_its_action() -> None:
     label = format_timeline_label("undo: " + "x" * 200, key="k" * 80)
     assert (label[:7], label[-3:], len(label)) == ("undo: x", "k…)", 64)
+
+
+@pytest.mark.parametrize(
+    ("state", "kept"), [("stuck", None), ("in_doubt", None), ("undoing", None), ("applied", "earlier")]
+)
+def test_undone_step_keeps_only_the_error_of_its_call(state: str, kept: str | None) -> None:
+    record = Record(step="a#1", seq=(1,), tool="a", summary="a", state=RecordState(state), error="earlier")
+    record.change_state(RecordState.UNDOING)
+    record.change_state(RecordState.UNDONE)
+    assert record.error == kept
