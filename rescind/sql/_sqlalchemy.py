@@ -1,0 +1,75 @@
+"""A transaction of a SQLAlchemy session, which the application's function cannot commit or replace."""
+
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from typing import Any, cast
+
+from sqlalchemy import Connection, Engine, event, text
+from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession
+from sqlalchemy.orm import Session
+
+from rescind.evidence import Refused
+from rescind.sql._transaction import ENDED_MESSAGE, Transaction, enter, require_kind, resolve
+
+
+class _SessionTransaction:
+    def __init__(self, db: Session | AsyncSession, stack: AsyncExitStack) -> None:
+        self.db, self.was_ended, self._stack, self._is_committing = db, False, stack, False
+
+    def begin(self, session: Session) -> None:
+        """Take the session's connection, and watch everything that could end its transaction."""
+        self._connection = connection = session.connection()
+        if isinstance(session.bind, Connection) or getattr(connection.connection, "autocommit", False):
+            raise Refused(
+                "the session is in autocommit mode or bound to a shared connection, so it has no transaction of its "
+                'own. Nothing was changed. Pass engine.execution_options(isolation_level="READ COMMITTED")'
+            )
+        event.listen(connection, "commit", self._on_commit)
+        event.listen(connection, "rollback", self._on_rollback)
+        event.listen(session, "after_begin", self._on_begin)
+        self._stack.callback(
+            event.remove, session, "after_begin", self._on_begin
+        )  # a scoped session is reused
+
+    def _on_commit(self, connection: Connection) -> None:
+        if not self._is_committing:
+            self.was_ended = True
+            connection.connection.rollback()  # SQLAlchemy assumes that a failed commit has done so
+            raise Refused(ENDED_MESSAGE)
+
+    def _on_rollback(self, _: Connection) -> None:
+        self.was_ended = True
+
+    def _on_begin(self, _: Session, __: object, connection: Connection) -> None:
+        if connection is not self._connection:
+            event.listen(connection, "commit", self._on_commit)  # the function may swallow the error
+            self.was_ended = True
+            raise Refused(ENDED_MESSAGE)
+
+    async def fetch_row(self, statement: str, **parameters: object) -> Sequence[Any] | None:
+        def run(_: object = None) -> Sequence[Any] | None:
+            return self._connection.execute(text(statement), parameters).first()
+
+        return await self.db.run_sync(run) if isinstance(self.db, AsyncSession) else run()
+
+    async def flush(self) -> None:
+        await resolve(self.db.flush())
+
+    async def commit(self) -> None:
+        self._is_committing = True
+        await resolve(self.db.commit())
+
+
+async def begin_session(stack: AsyncExitStack, source: object, *, is_async: bool) -> Transaction | None:
+    """Begin a transaction if `source` is an engine or a session. Return None for anything else, such as a factory."""
+    if isinstance(source, Engine | AsyncEngine):
+        source = Session(source) if isinstance(source, Engine) else AsyncSession(source)
+    if not isinstance(source, Session | AsyncSession):
+        return None
+    require_kind(source, is_async_client=isinstance(source, AsyncSession), is_async=is_async)
+    transaction = _SessionTransaction(await enter(stack, source), stack)  # closing it rolls back
+    if isinstance(source, AsyncSession):
+        await source.run_sync(transaction.begin)
+    else:
+        transaction.begin(source)
+    return cast("Transaction", transaction)

@@ -1,0 +1,92 @@
+"""The marker table and the statements on it. Casts are spelled out, because `:name` is a parameter."""
+
+import re
+
+DEFAULT_TABLE = "rescind_steps"
+
+_TABLE_NAME = re.compile(r"(?:[\w-]{1,63}\.)?[\w-]{1,56}", re.ASCII)
+
+_DDL = """\
+create table {table} (
+    key text primary key,
+    state text not null,
+    call text,
+    result bytea,
+    created_at timestamptz not null default clock_timestamp(),
+    updated_at timestamptz not null default clock_timestamp()
+);
+
+-- The row with the empty key records the newest marker that was deleted.
+create or replace function {function}() returns trigger language plpgsql as $$
+declare
+    newest timestamptz = clock_timestamp();
+begin
+    if tg_op = 'DELETE' then
+        select max(created_at) into newest from deleted;
+    end if;
+    if newest is not null then
+        execute 'insert into ' || cast(tg_relid as regclass) || ' as marker (key, state, created_at)
+            values ($1, $2, $3) on conflict (key) do update set created_at = greatest(marker.created_at, $3)'
+        using '', 'purged', newest;
+    end if;
+    return null;
+end $$;
+
+create trigger record_delete after delete on {table} referencing old table as deleted
+for each statement execute function {function}();
+
+create trigger record_truncate after truncate on {table}
+for each statement execute function {function}();
+"""
+
+# The settings last for this transaction, and keep a stricter value. They apply to the insert's own wait.
+CLAIM = """
+insert into {table} as marker (key, state, call)
+select :key, 'open', :call
+where (
+    select count(set_config(name, cast(ceil(1000 * extract(epoch from least(
+        nullif(cast(current_setting(name) as interval), '0'), make_interval(secs => :seconds)))) as text), true))
+    from (values ('lock_timeout'), ('idle_in_transaction_session_timeout')) as timeouts (name)
+) > 0
+and (current_setting('synchronous_commit') <> 'off' or set_config('synchronous_commit', 'on', true) = 'on')
+on conflict (key) do update set state = case marker.state when 'open' then 'broken' else marker.state end
+returning state, call, result, cast(extract(epoch from created_at) as float8), cast(pg_current_xact_id() as text),
+    (pg_identify_object(cast('pg_class' as regclass), tableoid, 0)).identity,
+    (select concat('PostgreSQL ', system_identifier, ', database ', oid, ', table ', marker.tableoid)
+     from pg_control_system(), pg_database where datname = current_database())
+"""
+"""Locks a step's marker, after any transaction that holds it. A committed `open` marker reads as `broken`."""
+
+SET_STATE = """
+update {table} set state = :state, result = :result, updated_at = clock_timestamp()
+where key = :key and cast(pg_current_xact_id() as text) = :transaction returning true
+"""
+
+READ_TRANSACTION = "select cast(pg_current_xact_id_if_assigned() as text)"
+
+READ_PURGED_UNTIL = "select cast(extract(epoch from created_at) as float8) from {table} where key = ''"
+
+
+def quote_table(table: str, suffix: str = "") -> str:
+    """Return `name` or `schema.name` as SQL. Raise `ValueError` for anything else."""
+    if not _TABLE_NAME.fullmatch(table):
+        raise ValueError(
+            f"the table name {table!r} is invalid; pass `name` or `schema.name`, unquoted, with a name of at most 56 "
+            "letters, digits, underscores and hyphens"
+        )
+    return ".".join(f'"{part}"' for part in f"{table}{suffix}".split("."))
+
+
+def marker_table_ddl(table: str = DEFAULT_TABLE) -> str:
+    """Return the SQL script that creates the marker table, for the application's migrations.
+
+    It needs PostgreSQL 13 or later. Its triggers record purges, so that a deleted marker is not taken for a step that
+    never ran. Workers need `SELECT`, `INSERT` and `UPDATE` on the table.
+
+    Args:
+        table: `name` or `schema.name`. Case is preserved.
+
+    Raises:
+        ValueError: The name is invalid.
+    """
+    return _DDL.format(table=quote_table(table), function=quote_table(table, "_purged"))

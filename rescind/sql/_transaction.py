@@ -1,0 +1,145 @@
+"""Opens a transaction on whatever the application passes as its database.
+
+The code is async. For a synchronous client it never suspends, so it can run in an activity's thread without a loop.
+"""
+
+import inspect
+import re
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+)
+from typing import Any, Protocol, cast
+
+import psycopg
+from psycopg.rows import tuple_row
+from psycopg_pool import AsyncConnectionPool, ConnectionPool
+
+from rescind.evidence import Refused
+
+_MAX_FACTORY_DEPTH = 5
+
+ENDED_MESSAGE = (
+    "the function tried to commit, roll back or close its transaction, or to start another one. Nothing was changed. "
+    "Return to commit, raise an exception to roll back, and use a savepoint to roll back a part"
+)
+
+
+class Transaction(Protocol):
+    """An open transaction. `db` is the session or connection that the application's function receives."""
+
+    db: Any
+
+    @property
+    def was_ended(self) -> bool:
+        """Whether the client library has rolled the transaction back."""
+        ...
+
+    async def fetch_row(self, statement: str, **parameters: object) -> Sequence[Any] | None:
+        """Run a statement with `:name` parameters, and return its first row."""
+
+    async def flush(self) -> None:
+        """Send the changes that the client has buffered."""
+
+    async def commit(self) -> None:
+        """Commit. Otherwise the transaction is rolled back."""
+
+
+async def resolve(value: Any) -> Any:
+    """Return the value, or its result if it is awaitable."""
+    return await value if inspect.isawaitable(value) else value
+
+
+async def enter(stack: AsyncExitStack, manager: Any) -> Any:
+    """Enter a synchronous or async context manager."""
+    is_async = hasattr(manager, "__aenter__")
+    return await stack.enter_async_context(manager) if is_async else cast("Any", stack.enter_context(manager))
+
+
+def require_kind(client: object, *, is_async_client: bool, is_async: bool) -> None:
+    """Raise `Refused` unless the client and the step's functions are both async or both synchronous."""
+    if is_async_client != is_async:
+        raise Refused(
+            f"the database gives a {type(client).__name__}, which does not suit the step's functions. Nothing was "
+            f"changed. Define them with `{'def' if is_async else 'async def'}`, or pass another client"
+        )
+
+
+class _PsycopgTransaction:
+    """A transaction block, in which psycopg itself rejects `commit()` and `rollback()`, also in autocommit mode."""
+
+    def __init__(self, db: Any) -> None:
+        self.db, self._exit = db, AsyncExitStack()
+
+    async def begin(self, stack: AsyncExitStack) -> Transaction:
+        self._block = await enter(await enter(stack, self._exit), self.db.transaction(force_rollback=True))
+        return self
+
+    @property
+    def was_ended(self) -> bool:
+        return bool(self.db.closed and not self.db.broken)
+
+    async def fetch_row(self, statement: str, **parameters: object) -> Sequence[Any] | None:
+        # The connection's own factories may use other placeholders or rows.
+        kind: Any = psycopg.AsyncCursor if isinstance(self.db, psycopg.AsyncConnection) else psycopg.Cursor
+        cursor = kind(self.db, row_factory=tuple_row)
+        await resolve(
+            cursor.execute(re.sub(r"(?<= ):(\w+)", r"%(\1)s", statement), parameters, prepare=False)
+        )
+        return cast("Sequence[Any] | None", await resolve(cursor.fetchone()))
+
+    async def flush(self) -> None:
+        pass
+
+    async def commit(self) -> None:
+        self._block.force_rollback = False
+        await self._exit.aclose()
+        await resolve(self.db.commit())  # the block is only a savepoint if the factory has run a statement
+
+
+@asynccontextmanager
+async def open_transaction(database: object, *, is_async: bool) -> AsyncGenerator[Transaction]:
+    """Begin a transaction, and release its connection afterwards."""
+    async with AsyncExitStack() as stack:
+        yield await _begin(stack, database, is_async=is_async)
+
+
+async def _begin(stack: AsyncExitStack, source: Any, *, is_async: bool) -> Transaction:
+    is_managed = False
+    for _ in range(_MAX_FACTORY_DEPTH):
+        kind = type(cast("object", source))
+        if issubclass(kind, psycopg.Connection | psycopg.AsyncConnection):
+            require_kind(source, is_async_client=hasattr(kind, "__aenter__"), is_async=is_async)
+            return await _PsycopgTransaction(source if is_managed else await enter(stack, source)).begin(
+                stack
+            )
+        if any(base.__module__.startswith("sqlalchemy.") for base in kind.__mro__):
+            from rescind.sql._sqlalchemy import begin_session  # noqa: PLC0415  (an extra)
+
+            if transaction := await begin_session(stack, source, is_async=is_async):
+                return transaction
+        if issubclass(kind, ConnectionPool | AsyncConnectionPool):
+            source = source.connection()
+        elif issubclass(kind, AbstractAsyncContextManager | AbstractContextManager):
+            require_kind(source, is_async_client=hasattr(kind, "__aenter__"), is_async=is_async)
+            source, is_managed = await enter(stack, source), True
+        elif callable(source):
+            require_kind(
+                source, is_async_client=is_async or inspect.iscoroutinefunction(source), is_async=is_async
+            )
+            source = await resolve(source())
+        else:
+            break
+    raise Refused(
+        f"the database gives a {type(source).__name__}. Nothing was changed. Pass a SQLAlchemy engine or sessionmaker, "
+        "a psycopg pool, or a function that returns one of them, a new session or a new connection"
+    )
+
+
+def get_sqlstate(error: BaseException) -> str | None:
+    """Return the SQLSTATE of an error from psycopg, psycopg2 or asyncpg, also inside SQLAlchemy's wrapper."""
+    original = getattr(error, "orig", error)
+    return getattr(original, "sqlstate", None) or getattr(original, "pgcode", None)

@@ -1,0 +1,159 @@
+"""A debit on each kind of client, with hooks through which a test changes what its functions do."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from datetime import timedelta
+from decimal import Decimal
+from typing import Any
+
+import psycopg
+from pydantic import BaseModel
+from sqlalchemy import text
+from temporalio import workflow
+from temporalio.common import RetryPolicy
+from temporalio.exceptions import ActivityError
+
+from rescind import Saga, SagaReport, Sensitive
+from rescind.sql import undoable_transaction
+from rescind.sql._transaction import resolve
+
+SCHEMA = """
+create table accounts (name text primary key, cents int not null check (cents >= 0));
+create table tickets (id serial primary key, seat int unique deferrable initially deferred);
+insert into accounts values ('ada', 100);
+"""
+
+Hook = Callable[[Any], Awaitable[Any]]
+
+
+@dataclass
+class Bank:
+    """The client that the steps use, and what their functions do after changing the balance."""
+
+    client: Any = None
+    hooks: dict[str, list[Hook]] = field(default_factory=dict)
+    calls: list[str] = field(default_factory=list)
+
+
+BANK = Bank()
+
+
+@dataclass
+class Debited:
+    """A result that needs its type to be decoded."""
+
+    balance: Decimal
+
+
+async def execute(db: Any, statement: str) -> Any:
+    """Run a statement on any client. For a synchronous one, this never suspends."""
+    is_psycopg = isinstance(db, psycopg.BaseConnection)
+    return await resolve(db.execute(statement if is_psycopg else text(statement)))
+
+
+async def change_balance(db: Any, role: str, name: str, cents: int) -> Any:
+    BANK.calls.append(role)
+    changed = await execute(
+        db, f"update accounts set cents = cents + {cents} where name = '{name}' returning cents"
+    )
+    (balance,) = await resolve(changed.fetchone())
+    hooks = BANK.hooks.get(role)
+    return (hooks and await hooks.pop(0)(db)) or (Debited(Decimal(balance)) if role == "do" else None)
+
+
+def run_blocking(coroutine: Any) -> Any:
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        return stop.value
+    raise AssertionError("the coroutine was suspended")
+
+
+async def debit_async(db: Any, name: Sensitive[str], cents: int) -> Debited:
+    """Take money from an account."""
+    return await change_balance(db, "do", name, -cents)
+
+
+async def credit_async(db: Any, name: str, cents: int) -> None:
+    await change_balance(db, "undo", name, cents)
+
+
+def debit_sync(db: Any, name: Sensitive[str], cents: int) -> Debited:
+    return run_blocking(change_balance(db, "do", name, -cents))
+
+
+def credit_sync(db: Any, name: str, cents: int) -> None:
+    run_blocking(change_balance(db, "undo", name, cents))
+
+
+STEPS = {
+    "async": undoable_transaction(lambda: BANK.client, debit_async, undo=credit_async),
+    "sync": undoable_transaction(lambda: BANK.client, debit_sync, undo=credit_sync),
+    "locked": undoable_transaction(
+        lambda: BANK.client,
+        debit_async,
+        undo=credit_async,
+        activity_name="debit_locked",
+        acts_on=("debits/{cents}",),
+        lock=True,
+    ),
+}
+ACTIVITIES = [activity for step in STEPS.values() for activity in step.activities]
+
+
+class Plan(BaseModel):
+    """The call, and how its saga ends."""
+
+    step: str = "async"
+    name: str = "ada"
+    cents: int = 30
+    attempts: int = 3
+    seconds: float = 20
+    ending: str = "rollback"
+    waits: bool = False
+
+
+class Ended(BaseModel):
+    """What the workflow saw."""
+
+    balance: Decimal | None = None
+    error: str | None = None
+    report: SagaReport | None = None
+
+
+@workflow.defn
+class Debit:
+    """Debits once, and then commits, rolls back, or calls the compensation itself."""
+
+    is_released = False
+
+    @workflow.run
+    async def run(self, plan: Plan) -> Ended:
+        step, ended = STEPS[plan.step], Ended()
+        options: dict[str, Any] = {
+            "args": [plan.name, plan.cents],
+            "start_to_close_timeout": timedelta(seconds=plan.seconds),
+            "retry_policy": RetryPolicy(timedelta(milliseconds=50), maximum_attempts=plan.attempts),
+        }
+        async with Saga() as saga:
+            try:
+                ended.balance = (await workflow.execute_activity(step.do, **options)).balance
+            except ActivityError as error:
+                ended.error = getattr(error.cause, "type", None) and str(error.cause.type)
+            await workflow.wait_condition(lambda: self.is_released or not plan.waits)
+            if plan.ending == "own call":
+                await workflow.execute_activity(step.undo, **options)
+            if plan.ending == "commit":
+                await saga.commit()
+            else:
+                ended.report = await saga.rollback()
+        return ended
+
+    @workflow.signal
+    def release(self) -> None:
+        self.is_released = True
+
+
+async def hang(_: Any) -> None:
+    await asyncio.Event().wait()

@@ -1,0 +1,224 @@
+"""What a step's functions may do in their transaction, and what happens if they do something else."""
+
+import dataclasses
+import functools
+from contextlib import suppress
+
+import psycopg
+import pytest
+from psycopg.rows import dict_row
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
+from temporalio.exceptions import ApplicationError
+from temporalio.testing import ActivityEnvironment
+
+from rescind import Grade, Outcome, Restoration, ToolRefused
+from rescind.evidence import Conflict
+from rescind.sql import marker_table_ddl, undoable_transaction
+from rescind.sql._transaction import resolve
+from tests.rescind.sql.bank import BANK, credit_async, credit_sync, debit_sync, execute
+from tests.rescind.sql.conftest import Site, every_client
+
+
+class Base(DeclarativeBase):
+    """The ORM's registry."""
+
+
+class Ticket(Base):
+    """A row that the ORM inserts."""
+
+    __tablename__ = "tickets"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    seat: Mapped[int]
+
+
+def run_sql(*statements: str, then: Exception | None = None, swallow: bool = False):
+    async def hook(db) -> None:
+        for statement in statements:
+            with suppress(Exception if swallow else ()):
+                await execute(db, statement)
+        if then:
+            raise then
+
+    return hook
+
+
+def call_method(name: str, *, swallow: bool = False):
+    async def hook(db) -> None:
+        with suppress(Exception if swallow else ()):
+            await resolve(getattr(db, name)())
+
+    return hook
+
+
+async def return_object(_: object) -> object:
+    return object()
+
+
+def raise_sqlstate(state: str):
+    return run_sql(f"do $$ begin raise sqlstate '{state}'; end $$")
+
+
+@every_client
+async def test_step_returns_typed_result_and_is_undone_once(site: Site, kind: str) -> None:
+    await site.use(kind)
+    assert (await site.run(ending="commit")).balance == 70
+    for ending in ("rollback", "own call"):
+        ended = await site.run(ending=ending)
+        assert (ended.balance, ended.report.outcome, site.balance) == (40, Outcome.UNDONE, 70)
+        assert Grade.UNVERIFIED not in ended.report.grades
+    assert BANK.calls == ["do", "do", "undo", "do", "undo"]
+
+
+@pytest.mark.release
+@every_client
+async def test_failed_function_has_no_effect_and_is_not_retried(site: Site, kind: str) -> None:
+    await site.use(kind)
+    violation = "UniqueViolation" if "pool" in kind else "IntegrityError"
+    for hook, error in [
+        (run_sql("insert into tickets (seat) values (1), (1)"), violation),  # deferred until COMMIT
+        (run_sql(then=ApplicationError("no", type="Declined", non_retryable=True)), "Declined"),
+        (run_sql("select 1 / 0", swallow=True), "Refused"),
+        (return_object, "Refused"),
+        *((call_method(name), "Refused") for name in ("commit", "rollback", "close")),
+    ]:
+        BANK.hooks["do"], BANK.calls[:] = [hook], []
+        handle = await site.start()
+        assert ((await handle.result()).error, BANK.calls, site.balance) == (error, ["do"], 100)
+        assert await site.sagas.states(handle) == ["absent"]
+    assert site.sql("select * from rescind_steps") == []
+
+
+@pytest.mark.parametrize("kind", ["engine", "async sessions"])
+async def test_session_cannot_commit_after_swallowing_the_error(site: Site, kind: str) -> None:
+    async def insist(db) -> None:
+        for _ in range(3):
+            await call_method("commit", swallow=True)(db)
+            await call_method("rollback", swallow=True)(db)
+            await run_sql(*["update accounts set cents = 1"] * 2, swallow=True)(db)
+
+    await site.use(kind, pool_size=1)
+    BANK.hooks["do"] = [insist]
+    assert ((await site.run()).error, site.balance) == ("Refused", 100)
+    assert ((await site.run(ending="commit")).balance, site.balance) == (
+        70,
+        70,
+    )  # nothing was left in the pool
+
+
+@pytest.mark.release
+@every_client
+@pytest.mark.parametrize("role", ["do", "undo"])
+@pytest.mark.parametrize(
+    "statements",
+    [["commit"], ["commit", "select 1 / 0"], ["rollback", "update accounts set cents = 1", "commit"]],
+    ids=["commit", "commit and fail", "second transaction"],
+)
+async def test_transaction_ended_with_sql_is_escalated(site: Site, kind: str, role: str, statements) -> None:
+    await site.use(kind)
+    BANK.hooks[role] = [run_sql(*statements)]
+    handle = await site.start()
+    await site.until_state(handle, "in_doubt" if role == "do" else "stuck")
+    assert (BANK.calls.count(role), site.sql("select state in ('open', 'broken') from rescind_steps")) == (
+        1,
+        [(True,)],
+    )
+
+
+@pytest.mark.parametrize("kind", ["engine", "async pool"])
+async def test_contention_is_retried_within_one_attempt(site: Site, kind: str) -> None:
+    await site.use(kind)
+    BANK.hooks["do"] = [raise_sqlstate("40001"), raise_sqlstate("40P01")]
+    assert ((await site.run(attempts=1, ending="commit")).balance, site.balance) == (70, 70)
+
+
+async def test_savepoints_and_pending_objects_work(site: Site) -> None:
+    async def use_session(db: Session) -> None:
+        with suppress(Exception), db.begin_nested():
+            await execute(db, "update accounts set cents = -1")
+        with db.begin_nested():
+            db.add(Ticket(seat=1))
+        db.add(Ticket(seat=2))
+
+    async def use_connection(db: psycopg.Connection) -> None:
+        with suppress(psycopg.Error), db.transaction():
+            db.execute("update accounts set cents = -1")
+
+    await site.use("engine")
+    BANK.client = scoped_session(sessionmaker(BANK.client))
+    BANK.hooks["do"] = [use_session, use_connection]
+    await site.run(ending="commit")
+    await site.use("pool")
+    await site.run(ending="commit")
+    assert (site.balance, site.sql("select seat from tickets order by 1")) == (40, [(1,), (2,)])
+
+
+async def test_conflict_goes_to_an_operator(site: Site) -> None:
+    BANK.hooks["undo"] = [run_sql(then=Conflict("the account is closed"))]
+    await site.until_state(await site.start(), "stuck")
+    assert site.balance == 70
+
+
+async def test_sensitive_argument_is_masked_in_errors(site: Site) -> None:
+    await site.use("engine")
+    ended = await site.run(cents=101)
+    assert (ended.error, "'ada'" in ended.report.model_dump_json()) == ("IntegrityError", False)
+
+
+async def test_unusable_database_is_refused_before_the_function_runs(site: Site) -> None:
+    await site.use("engine", isolation_level="AUTOCOMMIT")
+    errors = [(await site.run()).error]
+    await site.use("async pool")
+    errors.append((await site.run(step="sync")).error)
+    site.sql("drop table rescind_steps")
+    ended = await site.run()
+    assert ([*errors, ended.error], BANK.calls) == (["Refused"] * 3, [])
+    assert "rescind_steps" in ended.report.steps[0].model_dump_json()
+
+
+def test_activities_take_effect_once_outside_a_saga(site: Site) -> None:
+    def connect() -> psycopg.Connection:
+        db = psycopg.connect(site.admin, row_factory=dict_row, cursor_factory=psycopg.RawCursor)
+        db.execute('set search_path = public, "Odd-One"')  # leaves a transaction open
+        return db
+
+    def withdraw(db: psycopg.Connection, cents: int) -> int:
+        db.execute("set local search_path = public")
+        return db.execute("update accounts set cents = cents - $1 returning cents", [cents]).fetchone()[
+            "cents"
+        ]
+
+    def deposit(db: psycopg.Connection, cents: int):
+        withdraw(db, -cents)
+        return Restoration.exact()
+
+    site.sql('create schema "Odd-One";' + marker_table_ddl("Odd-One.Marks"))
+    step, environment = (
+        undoable_transaction(connect, withdraw, undo=deposit, table="Marks"),
+        ActivityEnvironment(),
+    )
+    assert [environment.run(step.do, 30) for _ in range(2)] == [70, 70]
+    with pytest.raises(ApplicationError) as reused:
+        environment.run(step.do, 31)
+    assert reused.value.non_retryable
+    assert [environment.run(step.undo, cents=10) for _ in range(2)] == [Restoration.exact()] * 2
+    environment.info = dataclasses.replace(environment.info, activity_id="next")
+    assert (environment.run(step.do, 30), site.balance) == (50, 50)
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"database": "postgresql://"},
+        {"database": Session()},
+        {"undo": credit_async},
+        {"undo": None},
+        {"do": lambda: None},
+        {"do": functools.partial(debit_sync)},
+        {"table": "steps; drop table accounts"},
+        {"lookup": credit_sync},
+        {"no_such_option": 1},
+    ],
+)
+def test_invalid_declaration_is_rejected(changes) -> None:
+    with pytest.raises(ToolRefused):
+        undoable_transaction(**{"database": Session, "do": debit_sync, "undo": credit_sync} | changes)
