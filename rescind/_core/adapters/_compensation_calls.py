@@ -27,7 +27,6 @@ from rescind._core.adapters._signature import (
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, UndoableActivity
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._tool import AnyTool
-from rescind._core.protocol._locks import render_resources
 
 Declaration: TypeAlias = UndoableActivity | RemoteDeclaration
 
@@ -293,11 +292,14 @@ def _shares_resource(declaration: Declaration, call: CompensationCall, request: 
     fields = _list_resource_fields(tool)
     if not fields or not fields <= (arguments := name_arguments(call, declaration)).keys():
         return None
-    called, own = (
-        [f"{name.strip('/')}/" for name in render_resources(tool, values)] for values in (arguments, request)
-    )
-    return not len(called) == len(own) == len(tool.acts_on) or any(
-        first.startswith(second) or second.startswith(first) for first in called for second in own
+    own = request if isinstance(request, dict) else {}
+    if tool.resolve_resources or any(None in (arguments[name], own.get(name)) for name in fields):
+        return True
+    paths = [template.removeprefix("/").split("/") for template in tool.acts_on]
+    return any(  # one path may be the parent of the other
+        all(a.format_map(arguments) == b.format_map(own) for a, b in zip(first, second, strict=False))
+        for first in paths
+        for second in paths
     )
 
 
