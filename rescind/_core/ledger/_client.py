@@ -149,6 +149,7 @@ class SettleOptions(TypedDict, total=False):
     result: JsonValue
     note: str | None
     fingerprint: str | None
+    fenced_at: float | None
 
 
 class UndoBeginOptions(TypedDict):
@@ -408,14 +409,16 @@ class Ledger(
         note: str | None = None,
         *,
         fingerprint: str | None = None,
+        fenced_at: float | None = None,
     ) -> RecordState | Wait:
         """Record the lookup's verdict on a fenced effect. An outcome that was recorded first wins and is returned.
 
-        The verdict is `APPLIED`, `ABSENT` or `IN_DOUBT`. `ABSENT` returns `Wait` while an attempt may be in flight.
+        The verdict is `APPLIED`, `ABSENT` or `IN_DOUBT`. `ABSENT` returns `Wait` if an attempt could still take effect
+        at `fenced_at`, which is the `clock` of the fence that preceded the lookup, or otherwise now.
         Raises `IllegalTransition` if the effect is not fenced.
         """
         args = (verdict.value, encode_optional_jsonb(result), truncate_message(note))
-        options = _encode_options(fingerprint=fingerprint)
+        options = _encode_options(fingerprint=fingerprint, fenced_at=fenced_at)
         response = await self._call_function(
             _DECODE_SETTLE, "settle", at.saga, at.epoch, at.key, *args, options
         )

@@ -208,6 +208,7 @@ class Fenced:
     """New attempts are blocked, and the in-flight deadline of earlier ones passes in `wait` seconds.
 
     `quiet` is the number of seconds since that deadline, or None if no attempt has an unknown outcome.
+    `clock` is the ledger's time in seconds since the epoch.
     """
 
     state: RecordState
@@ -219,6 +220,7 @@ class Fenced:
     origin: StoredOrigin = None
     version: int = field(default=0, compare=False)
     unproven: tuple[int, ...] = field(default=(), compare=False)
+    clock: float | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,6 +34,7 @@ begin
     return jsonb_build_object(
         'state', become.state, 'result', become.result, 'request', become.request, 'before', become.before,
         'origin', become.origin, 'version', become.version, 'unproven', become.unproven,
+        'clock', extract(epoch from clock_timestamp()),
         'wait', case when become.unproven = '{}' then 0 else seconds_until(become.landing) end,
         'quiet', case when isfinite(become.landing) then extract(epoch from clock_timestamp() - become.landing) end);
 end $$;
@@ -45,6 +46,8 @@ declare
     entered saga := enter(saga_id, caller_epoch);
     was effect := known_effect(saga_id, effect_key);
     become effect := was;
+    -- A request that landed between the lookup and this call is not covered by the lookup's answer.
+    looked_at timestamptz := coalesce(to_timestamp((options ->> 'fenced_at')::float8), clock_timestamp());
 begin
     if verdict not in ('applied', 'absent', 'in_doubt') then
         raise '"%" is not a valid verdict for settling an effect. Nothing was changed.', verdict
@@ -54,7 +57,7 @@ begin
             using errcode = 'RS003';
     elsif was.state not in ('intended', 'in_doubt') then
         return jsonb_build_object('answer', 'settled', 'state', was.state);
-    elsif verdict = 'absent' and was.landing > clock_timestamp() then
+    elsif verdict = 'absent' and was.landing > looked_at then
         return jsonb_build_object('answer', 'wait', 'wait', seconds_until(was.landing));
     end if;
     become.state := verdict;

@@ -143,6 +143,7 @@ async def _fence_and_settle(tool: AnyTool, runtime: WorkerRuntime, params: StepR
         result=tag_result_version(tool, serialized.value, fenced.version),
         note=verdict.reason,
         fingerprint=verdict.fingerprint,
+        fenced_at=fenced.clock,
     )
     if isinstance(settled, Wait):
         raise attempt_in_flight_error(settled.wait)

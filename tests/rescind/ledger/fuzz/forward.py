@@ -171,18 +171,19 @@ class Forward:
     async def settled(self, step: Step, epoch: int) -> RecordState:
         """Fence one effect and settle it, by a lookup where its tool has one."""
         at = self.at(step, epoch)
-        fenced = await self.ledger.fence(at)
-        if fenced.state not in {RecordState.INTENDED, RecordState.IN_DOUBT}:
-            return fenced.state
-        if self.rng.random() < 0.5:  # else too early, and told so
-            await asyncio.sleep(fenced.wait)
         while True:
-            verdict = RecordState.ABSENT
+            fenced = await self.ledger.fence(at)
+            if fenced.state not in {RecordState.INTENDED, RecordState.IN_DOUBT}:
+                return fenced.state
+            if fenced.wait and self.rng.random() < 0.5:  # else too early, and told so
+                await asyncio.sleep(fenced.wait)
+                continue
+            verdict, result = RecordState.ABSENT, None
             if step.world.repeat is Repeat.NEVER:
                 verdict = RecordState.IN_DOUBT
             elif step.world.stands():
-                verdict = RecordState.APPLIED
-            state = await self.ledger.settle(at, verdict, {} if verdict is RecordState.APPLIED else None)
+                verdict, result = RecordState.APPLIED, {}
+            state = await self.ledger.settle(at, verdict, result, fenced_at=fenced.clock)
             if not isinstance(state, Wait):
                 return state
             await asyncio.sleep(state.wait)
