@@ -223,10 +223,11 @@ def _open_running_writes(lock: WriteLock) -> Roster:
 async def _fail_killed_activity(connection: Connection, workflow_id: str, task_token: bytes) -> None:
     """Make Temporal retry the activity now. If this fails, the activity's timeout has the same effect."""
     client, execution = connection.client, WorkflowExecution(workflow_id=workflow_id)
-    try:
+    with suppress(RPCError):  # an undo runs in another workflow, and the session's may have ended
         await client.workflow_service.reset_sticky_task_queue(
             ResetStickyTaskQueueRequest(namespace=client.namespace, execution=execution)
         )
+    try:
         await client.get_async_activity_handle(task_token=task_token).fail(ApplicationError(_KILLED))
     except RPCError as error:
         _LOG.debug("The activity of a killed proxy could not be failed: %s", error)
