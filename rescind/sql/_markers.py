@@ -206,7 +206,6 @@ class Change:
 
     async def _run_until_uncontended(self) -> bytes:
         for remaining in reversed(range(_MAX_TRANSACTIONS)):
-            self._unconfirmed, self._has_sent_commit = None, False
             try:
                 return await self._run_transaction()
             except CancelledError:  # raised at any point of a thread, so the lookup must decide
@@ -223,6 +222,7 @@ class Change:
         raise AssertionError("the last transaction returns or raises")
 
     async def _run_transaction(self) -> bytes:
+        self._unconfirmed, self._has_sent_commit = None, False
         is_undo = self._final_state == "undone"
         origin = remembered(Origin) if is_undo else None
         if is_undo and origin is None:

@@ -6,12 +6,7 @@ The code is async. For a synchronous client it never suspends, so it can run in 
 import inspect
 import re
 from collections.abc import AsyncGenerator, Sequence
-from contextlib import (
-    AbstractAsyncContextManager,
-    AbstractContextManager,
-    AsyncExitStack,
-    asynccontextmanager,
-)
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any, Protocol, cast
 
 import psycopg
@@ -56,7 +51,7 @@ async def resolve(value: Any) -> Any:
 async def enter(stack: AsyncExitStack, manager: Any) -> Any:
     """Enter a synchronous or async context manager."""
     is_async = hasattr(manager, "__aenter__")
-    return await stack.enter_async_context(manager) if is_async else cast("Any", stack.enter_context(manager))
+    return await stack.enter_async_context(manager) if is_async else stack.enter_context(manager)
 
 
 def require_kind(client: object, *, is_async_client: bool, is_async: bool) -> None:
@@ -111,8 +106,9 @@ async def _begin(stack: AsyncExitStack, source: Any, *, is_async: bool) -> Trans
     is_managed = False
     for _ in range(_MAX_FACTORY_DEPTH):
         kind = type(cast("object", source))
+        is_async_manager = hasattr(kind, "__aenter__")
         if issubclass(kind, psycopg.Connection | psycopg.AsyncConnection):
-            require_kind(source, is_async_client=hasattr(kind, "__aenter__"), is_async=is_async)
+            require_kind(source, is_async_client=is_async_manager, is_async=is_async)
             return await _PsycopgTransaction(source if is_managed else await enter(stack, source)).begin(
                 stack
             )
@@ -123,8 +119,8 @@ async def _begin(stack: AsyncExitStack, source: Any, *, is_async: bool) -> Trans
                 return transaction
         if issubclass(kind, ConnectionPool | AsyncConnectionPool):
             source = source.connection()
-        elif issubclass(kind, AbstractAsyncContextManager | AbstractContextManager):
-            require_kind(source, is_async_client=hasattr(kind, "__aenter__"), is_async=is_async)
+        elif is_async_manager or hasattr(source, "__enter__"):
+            require_kind(source, is_async_client=is_async_manager, is_async=is_async)
             source, is_managed = await enter(stack, source), True
         elif callable(source):
             require_kind(
