@@ -26,6 +26,14 @@ async def test_locks_admit_one_saga_at_a_time(sagas: Sagas, world: World) -> Non
     assert world.log == ["make a", "unmake a", "make c"]
 
 
+async def test_declared_lock_is_held_before_the_first_step(sagas: Sagas, world: World) -> None:
+    """What a saga reads before its first step must still be true when the step runs."""
+    holder = await start(sagas, world, saga(WAIT, COMMIT, locks=[world.name]))
+    await sagas.until(holder, "activity_task_completed")
+    assert await run(sagas, world, saga(step("a"), COMMIT, lock_timeout=0)) == "SagaUndone"
+    assert (await finish(holder), world.log) == ([], [])
+
+
 async def test_once_rejects_a_saga_whose_workflow_id_has_completed_one(sagas: Sagas, world: World) -> None:
     """A second saga of the same run is rejected too, even while the first one's check is running."""
     once = [catch(saga(["call", name], COMMIT, once=True)) for name in "ab"]
