@@ -65,6 +65,15 @@ class Fate:
         return [(step.tool, step.state.value) for step in steps if step.state is not RecordState.STUCK]
 
     @property
+    def has_server_error(self) -> bool:
+        """Whether Stripe stored a server error for the invoice, after which the request may still take effect."""
+        return (
+            any("stored server error" in (step.error or "") for step in self.report.left)
+            if self.report
+            else False
+        )
+
+    @property
     def problems(self) -> list[str]:
         """Why it is neither all done nor all undone, nor in doubt where that is allowed."""
         name = self.order.order
@@ -76,7 +85,8 @@ class Fate:
             case "SagaUndone":
                 right = undone and not self.mails and not self.left
             case "UndoIncomplete":
-                right = undone and len(self.mails) <= 1 and self.left in ([], [("email.send", "in_doubt")])
+                allowed = "billing.create_invoice" if self.has_server_error else "email.send"
+                right = undone and len(self.mails) <= 1 and self.left in ([], [(allowed, "in_doubt")])
             case _:
                 right = False
         said = [(step.step, step.state.value, step.error) for step in self.report.left] if self.report else []
@@ -106,7 +116,7 @@ class Storm:
 
     @property
     def doubtful(self) -> int:
-        """How many orders are undone but for a mail of which nobody can tell."""
+        """How many orders are undone except for a step that is in doubt."""
         return sum(bool(fate.left) for fate in self.fates)
 
     def effects(self, tool: str, state: str) -> int:
@@ -120,7 +130,7 @@ class Storm:
         return (
             f"{len(self.fates)} orders in {self.seconds:.0f} s ({len(self.fates) / self.seconds:.1f} a second): "
             f"{ends['COMPLETED']} done, {ends['SagaUndone']} undone, {reconciled} undone by their reconciliation, "
-            f"{self.doubtful} with only their mail in doubt; {self.hit} of {self.calls} calls misbehaved "
+            f"{self.doubtful} with one step in doubt; {self.hit} of {self.calls} calls misbehaved "
             f"({self.hit / max(1, self.calls):.0%}), {self.killed} workers killed"
         )
 

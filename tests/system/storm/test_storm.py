@@ -16,7 +16,7 @@ ORDERS = 1000 if os.environ.get("RESCIND_SOAK") else 50
 async def test_orders_in_the_storm(
     stack_environment: dict[str, str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """No order is half done, only mails are in doubt, and the world's counts equal the ledger's exactly."""
+    """No order is half done, and the world's counts equal the ledger's exactly."""
     came = await storm(ORDERS, stack_environment, tmp_path)
     with capsys.disabled():
         sys.stdout.write(f"\n{came.summary()}\n")
@@ -29,7 +29,7 @@ async def test_orders_in_the_storm(
     assert (confirmed, invoiced, mailed) == (done, done, done)
     by_ledger = {tool: came.effects(tool, "applied") for tool, _, _ in came.ledger}
     assert by_ledger == {"crm.set_status": done, "billing.create_invoice": done, "email.send": done}
-    assert came.effects("email.send", "in_doubt") == came.doubtful
+    assert sum(came.effects(tool, "in_doubt") for tool in by_ledger) == came.doubtful
     states = {effect for _, effect, _ in came.ledger}
     assert states <= {"applied", "absent", "undone", "in_doubt"}
     assert (came.verified.sagas, came.verified.differences) == (len(came.fates), [])
