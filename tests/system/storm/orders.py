@@ -68,9 +68,7 @@ class Fate:
     def has_server_error(self) -> bool:
         """Whether Stripe stored a server error for the invoice, after which the request may still take effect."""
         return (
-            any("stored server error" in (step.error or "") for step in self.report.left)
-            if self.report
-            else False
+            any("server error" in (step.error or "") for step in self.report.left) if self.report else False
         )
 
     @property
