@@ -128,9 +128,8 @@ def test_nothing_is_created(
     """What it would create and cost is shown first, and whoever does not say yes gets nothing."""
     monkeypatch.delenv("RESCIND_STRIPE_API_BASE", raising=False)
     monkeypatch.setenv("RESCIND_STRIPE_API_KEY", key)
-    monkeypatch.setenv(
-        "RESCIND_AWS_SHOWN_WITHIN", "1"
-    )  # otherwise the command leaves its default in this process
+    # Otherwise the command leaves its default in this process.
+    monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "1")
     monkeypatch.setenv("COLUMNS", "300")
     ran = CliRunner().invoke(app, [words, "--folder", str(tmp_path / "none")], input="n\n")
     assert (ran.exit_code, said in ran.output) == (code, True), ran.output

@@ -67,8 +67,9 @@ class Fate:
     @property
     def has_server_error(self) -> bool:
         """Whether Stripe stored a server error for the invoice, after which the request may still take effect."""
-        return (
-            any("server error" in (step.error or "") for step in self.report.left) if self.report else False
+        steps = self.report.left if self.report else []
+        return any(
+            step.tool == "billing.create_invoice" and "server error" in (step.error or "") for step in steps
         )
 
     @property
