@@ -26,6 +26,7 @@ from rescind._core.adapters._signature import (
 )
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, UndoableActivity
 from rescind._core.contract._models import FrozenModel
+from rescind._core.contract._resources import fill_resource_templates
 from rescind._core.contract._tool import AnyTool
 
 Declaration: TypeAlias = UndoableActivity | RemoteDeclaration
@@ -292,14 +293,11 @@ def _shares_resource(declaration: Declaration, call: CompensationCall, request: 
     fields = _list_resource_fields(tool)
     if not fields or not fields <= (arguments := name_arguments(call, declaration)).keys():
         return None
-    own = request if isinstance(request, dict) else {}
-    if tool.resolve_resources or any(None in (arguments[name], own.get(name)) for name in fields):
-        return True
-    paths = [template.removeprefix("/").split("/") for template in tool.acts_on]
-    return any(  # one path may be the parent of the other
-        all(a.format_map(arguments) == b.format_map(own) for a, b in zip(first, second, strict=False))
-        for first in paths
-        for second in paths
+    called, own = fill_resource_templates(tool, arguments), fill_resource_templates(tool, request)
+    return not len(called) == len(own) == len(tool.acts_on) or any(
+        first[: len(second)] == second[: len(first)]  # one path may be the parent of the other
+        for _, first in called
+        for _, second in own
     )
 
 

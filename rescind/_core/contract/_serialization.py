@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import hashlib
 import typing
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -214,3 +215,11 @@ def _prune_members(value: JsonValue, groups: dict[int | str, list[_Problem]]) ->
         for name, member in value.items()
         if not any(((), kind) in groups.get(name, []) for kind in _UNKNOWN_FIELD_ERRORS)
     }
+
+
+def request_digest(tool: str, request: JsonValue) -> str:
+    """Hash a tool's name with a request, so that a key cannot be used for another request.
+
+    Digests are stored, so this must not change.
+    """
+    return hashlib.sha256(to_json([tool, request])).hexdigest()

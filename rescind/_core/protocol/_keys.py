@@ -134,11 +134,6 @@ def approval_digest(tool: str, request: JsonValue, key: str) -> str:
     return hashlib.sha256(to_json([tool, request, key])).hexdigest()
 
 
-def request_digest(tool: str, request: JsonValue) -> str:
-    """Hash a tool's name with a request, so that a key cannot be used for another request."""
-    return hashlib.sha256(to_json([tool, request])).hexdigest()
-
-
 def seal_digest(keys: Iterable[str]) -> str:
     """Hash the applied keys, in any order. Sealing compares this digest with the ledger's."""
     ordered = sorted(key.encode() for key in set(keys))

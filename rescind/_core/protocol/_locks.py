@@ -7,13 +7,12 @@ from typing import TypeAlias
 from urllib.parse import quote, unquote
 
 from pydantic import JsonValue
-from pydantic_core import to_json, to_jsonable_python
 from temporalio.common import RetryPolicy
 
 from rescind._core.contract._models import FrozenModel
-from rescind._core.contract._sensitive import find_sensitive_names
+from rescind._core.contract._resources import fill_resource_templates
 from rescind._core.contract._tool import AnyTool
-from rescind._core.protocol._keys import request_digest, shorten_id
+from rescind._core.protocol._keys import shorten_id
 from rescind._core.protocol._labels import SagaLabels
 from rescind._core.protocol._payloads import ActivitySpec, SagaRef
 
@@ -38,7 +37,6 @@ _MAX_PATH_VALUE_BYTES = 1024
 _EMPTY_SEGMENT = '""'
 _RESERVED_CHARACTER = re.compile(r"[%/\x00-\x1f\x7f]")
 _ESCAPED_CHARACTER = re.compile(r"%(?:25|2F|[01][0-9A-F]|7F)")
-_FIELD_PLACEHOLDER = re.compile(r"\{(\w+)\}")
 
 
 class LockRequest(SagaRef):
@@ -184,23 +182,7 @@ def _simplify_path(levels: list[str]) -> list[str]:
 
 def render_resources(tool: AnyTool, request: JsonValue) -> tuple[str, ...]:
     """Fill the tool's `acts_on` templates from a serialized request, skipping those with a field that is None."""
-    names: list[str] = []
-    for template in () if tool.resolve_resources else tool.acts_on:
-        values = {
-            field: _format_field(tool, request, field) for field in _FIELD_PLACEHOLDER.findall(template)
-        }
-        if None not in values.values():
-            segments = [part.format_map(values) for part in template.removeprefix("/").split("/")]
-            names.append("/" * template.startswith("/") + "/".join(map(_escape_value, segments)))
-    return tuple(names)
-
-
-def _format_field(tool: AnyTool, request: JsonValue, name: str) -> str | None:
-    field, given = tool.request_type.model_fields[name], request if isinstance(request, dict) else {}
-    key = name if name in given else field.serialization_alias or name
-    value = given[key] if key in given else to_jsonable_python(field.default, fallback=lambda _: None)
-    if value is not None and name in find_sensitive_names(tool.request_type):
-        return request_digest("", value)[:16]  # names appear in messages
-    if isinstance(value, dict | list):
-        return to_json(value).decode()
-    return None if value is None else str(value)
+    return tuple(
+        "/" * template.startswith("/") + "/".join(map(_escape_value, segments))
+        for template, segments in fill_resource_templates(tool, request)
+    )

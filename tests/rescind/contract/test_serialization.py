@@ -15,9 +15,9 @@ from rescind import Request, Result
 from rescind._core.contract._serialization import (
     dump_request,
     find_round_trip_problems,
+    request_digest,
     strip_computed_fields,
 )
-from rescind._core.protocol._keys import request_digest
 
 
 class Guests(RootModel[frozenset[str]]):
