@@ -6,7 +6,8 @@ from collections.abc import Iterator
 _AFTER_USER = re.compile(r"""://[^/\s:]*:(.*?)(?=[\s,;"'][^\s,;"'@]*://|$)""", re.DOTALL)
 """Extends to the next URL of a list, or to the end."""
 
-_PORT = re.compile(r"(?:^|@[\w.-]+:)\d+(?=/)")
+_PORT = re.compile(r"(?:^|@[\w.-]+:)(\d+)(?=/)")
+_MAX_PORT = 65535
 
 
 def find_url_passwords(setting: str) -> Iterator[str]:
@@ -14,10 +15,12 @@ def find_url_passwords(setting: str) -> Iterator[str]:
     for rest in _AFTER_USER.findall(setting):
         yield from (rest[: end.start()] for end in re.finditer("@", rest))
         # A parser stops at the first delimiter, and its error quotes the other pieces as the host, port or path.
-        pieces, *paths = _PORT.split(rest.rpartition("@")[0], maxsplit=1)
+        pieces, path = rest.rpartition("@")[0], ""
+        if (port := _PORT.search(pieces)) and float(port[1]) <= _MAX_PORT:
+            pieces, path = pieces[: port.start()], pieces[port.end() :]
         yield from re.split("[@/]", pieces)
-        for path in paths:  # its words are probably ordinary ones, so they count only together with the `@`
-            yield from (f"{path[start.end() :]}@" for start in re.finditer("[/?&](?!$)", path))
+        # A path's words are probably ordinary ones, so they count only together with the `@`.
+        yield from (f"{path[start.end() :]}@" for start in re.finditer("[/?&](?!$)", path))
 
 
 def mask_url_password(message: str, url: str) -> str:

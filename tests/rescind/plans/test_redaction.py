@@ -81,3 +81,9 @@ def test_path_after_a_port_is_redacted_only_as_a_password(monkeypatch: pytest.Mo
         assert "hunter2" not in f"{redact_secrets(quoted)} {mask_url_password(quoted, dsn)}"
     message = 'port 5432 failed: database "customers" does not exist'
     assert mask_url_password(message, "postgresql://db:5432/customers?user=me@corp") == message
+
+
+def test_digits_that_are_no_port_are_part_of_the_password(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("APP_DSN", dsn := "postgresql://app:20240915/Spring@db/shop")
+    message = 'invalid port number: "20240915"'
+    assert "20240915" not in f"{redact_secrets(message)} {mask_url_password(message, dsn)}"
