@@ -24,6 +24,7 @@ from rescind._core.adapters._signature import SNAPSHOT_KEY, is_async
 from rescind._core.contract._models import Absent, Applied, Unknown
 from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES
+from rescind.agents._streams import BufferedStream, is_stream, open_for_callback
 
 Callback = Callable[[Any, Any], Any]
 
@@ -115,8 +116,11 @@ class ResultStore:
         vars(arguments).update(zip(signature.parameters, args, strict=False))
         data: JsonValue = None
         files: list[int] = []
-        if _is_stream(value):  # encoding would consume it
-            return _StoredValue(self._take_snapshot(arguments, value, _to_text(value), files), value)
+        if is_stream(value):
+            stream = BufferedStream.read(value)
+            return _StoredValue(
+                self._take_snapshot(arguments, stream, _to_data(stream.items, _to_text), files), stream
+            )
         with suppress(Exception):
             value = _exhaust(value)
             files = [number for number, part in enumerate(list_parts(value)) if _is_file(part)]
@@ -133,7 +137,7 @@ class ResultStore:
         outputs: dict[str, Any] = {}
         for name, callback in self._callbacks.items():
             with suppress(Exception):  # it runs again on the stored data, and the step reports that error
-                output = callback(arguments, value)
+                output = callback(arguments, open_for_callback(value))
                 items = output if name == "undo_args" else [output]
                 outputs[name] = [_encode_output(item, arguments) for item in items]
         snapshot = Snapshot(text=_to_text(value), files=files, outputs=outputs)
@@ -175,7 +179,9 @@ class ResultStore:
             return callback  # `undoable` reports it
 
         def judge(stored: object) -> Any:
-            return callback(stored.original if isinstance(stored, _StoredValue) else stored)
+            return callback(
+                open_for_callback(stored.original) if isinstance(stored, _StoredValue) else stored
+            )
 
         def derive(arguments: Any, stored: Any) -> Any:
             snapshot = Snapshot.read(stored)
@@ -192,13 +198,6 @@ class ResultStore:
         with suppress(ValueError):  # some built-in functions have none
             adapted.__signature__ = inspect.signature(callback)  # which `undoable` checks
         return adapted
-
-
-def _is_stream(value: object) -> bool:
-    """Return whether this is an iterator that offers more than its items, such as a cursor or a file."""
-    if not issubclass(type(value), Iterator) or inspect.isgenerator(value):
-        return False
-    return any(not name.startswith("_") for name in dir(value))
 
 
 def _exhaust(value: object) -> object:

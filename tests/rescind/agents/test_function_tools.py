@@ -170,7 +170,7 @@ async def test_callbacks_receive_an_unread_cursor() -> None:
     with closing(sqlite3.connect(":memory:")) as database:
 
         async def create(day: date):
-            return database.execute("select '17' union all select '18'")
+            return database.execute("select '17'")
 
         wrapped = wrap(
             create,
@@ -179,6 +179,41 @@ async def test_callbacks_receive_an_unread_cursor() -> None:
         )
         ENVIRONMENT.run(wrapped.compensate, await run(wrapped, day="2027-01-10"))
     assert CALLS[-1][:2] == ("cancel", "17")
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        list,
+        lambda cursor: cursor.fetchall(),
+        lambda cursor: cursor.description,
+        lambda cursor: isinstance(cursor, sqlite3.Cursor),
+    ],
+)
+async def test_no_callback_uses_up_the_cursor_of_another(read) -> None:
+    with closing(sqlite3.connect(":memory:")) as database:
+
+        async def create(day: date):
+            return database.execute("select '17'")
+
+        wrapped = wrap(
+            create,
+            failed_if=lambda cursor: not read(cursor),
+            undo_args=lambda args, rows: [*(row[0] for row in rows), args.day],
+        )
+        ENVIRONMENT.run(wrapped.compensate, await run(wrapped, day="2027-01-10"))
+    assert CALLS[-1][:2] == ("cancel", "17")
+
+
+async def test_cursor_method_that_is_not_replayed_is_no_sign_of_failure() -> None:
+    with closing(sqlite3.connect(":memory:")) as database:
+
+        async def create(day: date):
+            return database.execute("select '17'")
+
+        with pytest.raises(Exception, match="fetchmany") as raised:
+            await run(wrap(create, failed_if=lambda cursor: not cursor.fetchmany()), day="2027-01-10")
+    assert not isinstance(raised.value, Refused)
 
 
 class Record:
@@ -207,6 +242,7 @@ class Row:
     [
         (Record(), Record, lambda result: result.json()["id"]),
         (io.StringIO("17"), Any, lambda result: result.getvalue()),
+        (io.BytesIO(b"17"), Any, lambda result: result.read().decode()),
         ({"rows": [Record()]}, dict, lambda result: result["rows"][0].id),
         ((Row("17"),), Any, lambda result: result[0].id),
         (Row("17"), Any, lambda result: result.id),
