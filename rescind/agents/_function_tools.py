@@ -70,6 +70,7 @@ def undoable_tool(
     Call this at import time. Pass the result to `RescindPlugin`, and to the agent's saga tools instead of the original.
     A warning is logged if the tool returns a value, and neither `failed_if`, `state` nor `lookup` can show a failure.
     Such a tool's undo is `unverified`. If the tool raises all of its errors, pass `failed_if=lambda _: False`.
+    A cursor or file can be read only once, so return its contents if several of the callbacks need them.
 
     The tool may return any value. The model receives what its framework would make of it, after redaction, and files
     of up to about 1 MB. Without a return annotation, tuples, sets and dates arrive as JSON. `undo_args` can read the

@@ -24,7 +24,6 @@ from rescind._core.adapters._signature import SNAPSHOT_KEY, is_async
 from rescind._core.contract._models import Absent, Applied, Unknown
 from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES
-from rescind.agents._streams import BufferedStream, is_stream, open_for_callback
 
 Callback = Callable[[Any, Any], Any]
 
@@ -116,11 +115,8 @@ class ResultStore:
         vars(arguments).update(zip(signature.parameters, args, strict=False))
         data: JsonValue = None
         files: list[int] = []
-        if is_stream(value):
-            stream = BufferedStream.read(value)
-            return _StoredValue(
-                self._take_snapshot(arguments, stream, _to_data(stream.items, _to_text), files), stream
-            )
+        if _is_stream(value):  # encoding would consume it
+            return _StoredValue(self._take_snapshot(arguments, value, _to_text(value), files), value)
         with suppress(Exception):
             value = _exhaust(value)
             files = [number for number, part in enumerate(list_parts(value)) if _is_file(part)]
@@ -137,7 +133,7 @@ class ResultStore:
         outputs: dict[str, Any] = {}
         for name, callback in self._callbacks.items():
             with suppress(Exception):  # it runs again on the stored data, and the step reports that error
-                output = callback(arguments, open_for_callback(value))
+                output = callback(arguments, value)
                 items = output if name == "undo_args" else [output]
                 outputs[name] = [_encode_output(item, arguments) for item in items]
         snapshot = Snapshot(text=_to_text(value), files=files, outputs=outputs)
@@ -179,9 +175,13 @@ class ResultStore:
             return callback  # `undoable` reports it
 
         def judge(stored: object) -> Any:
-            return callback(
-                open_for_callback(stored.original) if isinstance(stored, _StoredValue) else stored
-            )
+            value = stored.original if isinstance(stored, _StoredValue) else stored
+            has_failed = callback(value)
+            if has_failed and self._callbacks and _is_stream(value):  # a used-up cursor looks like a failure
+                raise ValueError(
+                    "undo_args or effect_id may have read the tool's cursor or file first; return its contents instead"
+                )
+            return has_failed
 
         def derive(arguments: Any, stored: Any) -> Any:
             snapshot = Snapshot.read(stored)
@@ -198,6 +198,13 @@ class ResultStore:
         with suppress(ValueError):  # some built-in functions have none
             adapted.__signature__ = inspect.signature(callback)  # which `undoable` checks
         return adapted
+
+
+def _is_stream(value: object) -> bool:
+    """Return whether this is an iterator that offers more than its items, such as a cursor or a file."""
+    if not issubclass(type(value), Iterator) or inspect.isgenerator(value):
+        return False
+    return any(not name.startswith("_") for name in dir(value))
 
 
 def _exhaust(value: object) -> object:

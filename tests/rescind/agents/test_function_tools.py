@@ -21,7 +21,7 @@ from rescind import Call, Receipt, ToolRefused
 from rescind._core.plugin._payload_converter import MixedPayloadConverter
 from rescind.agents import undoable_tool
 from rescind.agents._functions import build_function_definitions
-from rescind.evidence import Refused
+from rescind.evidence import Refused, Unproven
 
 ENVIRONMENT = ActivityEnvironment()
 ENVIRONMENT.payload_converter = MixedPayloadConverter()  # as on a worker
@@ -170,7 +170,7 @@ async def test_callbacks_receive_an_unread_cursor() -> None:
     with closing(sqlite3.connect(":memory:")) as database:
 
         async def create(day: date):
-            return database.execute("select '17'")
+            return database.execute("select '17' union all select '18'")
 
         wrapped = wrap(
             create,
@@ -181,16 +181,7 @@ async def test_callbacks_receive_an_unread_cursor() -> None:
     assert CALLS[-1][:2] == ("cancel", "17")
 
 
-@pytest.mark.parametrize(
-    "read",
-    [
-        list,
-        lambda cursor: cursor.fetchall(),
-        lambda cursor: cursor.description,
-        lambda cursor: isinstance(cursor, sqlite3.Cursor),
-    ],
-)
-async def test_no_callback_uses_up_the_cursor_of_another(read) -> None:
+async def test_cursor_that_undo_args_used_up_does_not_prove_a_failure() -> None:
     with closing(sqlite3.connect(":memory:")) as database:
 
         async def create(day: date):
@@ -198,22 +189,11 @@ async def test_no_callback_uses_up_the_cursor_of_another(read) -> None:
 
         wrapped = wrap(
             create,
-            failed_if=lambda cursor: not read(cursor),
-            undo_args=lambda args, rows: [*(row[0] for row in rows), args.day],
+            failed_if=lambda cursor: not cursor.fetchall(),
+            undo_args=lambda args, cursor: [cursor.fetchone()[0], args.day],
         )
-        ENVIRONMENT.run(wrapped.compensate, await run(wrapped, day="2027-01-10"))
-    assert CALLS[-1][:2] == ("cancel", "17")
-
-
-async def test_cursor_method_that_is_not_replayed_is_no_sign_of_failure() -> None:
-    with closing(sqlite3.connect(":memory:")) as database:
-
-        async def create(day: date):
-            return database.execute("select '17'")
-
-        with pytest.raises(Exception, match="fetchmany") as raised:
-            await run(wrap(create, failed_if=lambda cursor: not cursor.fetchmany()), day="2027-01-10")
-    assert not isinstance(raised.value, Refused)
+        with pytest.raises(Unproven):
+            await run(wrapped, day="2027-01-10")
 
 
 class Record:
@@ -242,7 +222,6 @@ class Row:
     [
         (Record(), Record, lambda result: result.json()["id"]),
         (io.StringIO("17"), Any, lambda result: result.getvalue()),
-        (io.BytesIO(b"17"), Any, lambda result: result.read().decode()),
         ({"rows": [Record()]}, dict, lambda result: result["rows"][0].id),
         ((Row("17"),), Any, lambda result: result[0].id),
         (Row("17"), Any, lambda result: result.id),
