@@ -17,6 +17,8 @@ from typing_extensions import Unpack
 
 from rescind._core.adapters._activity_context import wait_if_awaitable
 from rescind._core.adapters._declaration import OWN_UNDO_ATTRIBUTE, ErrorTypes, get_adapter
+from rescind._core.adapters._signature import AdaptedSignature
+from rescind._core.adapters._undo_arguments import match_arguments
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, undoable
 from rescind._core.contract._errors import ToolRefused, format_validation_errors
 from rescind._core.contract._tool import AnyTool, Risk, ToolOptions
@@ -52,7 +54,7 @@ def undoable_tool(
     tool: object,
     *,
     undo: object,
-    undo_args: Callable[[Any, Any], Sequence[Any]] | None = None,
+    undo_args: Callable[[Any, Any], object] | None = None,
     undo_if_unsure: bool = False,
     failed_if: Callable[[Any], object] | None = None,
     undo_failed_if: Callable[[Any], object] | None = None,
@@ -82,7 +84,8 @@ def undoable_tool(
     Args:
         tool: A function, a pydantic-ai `Tool`, an OpenAI Agents `function_tool` or a LangChain tool.
         undo: The compensation, in any of these forms. None makes the tool irreversible, as for `undoable`.
-        undo_args: As for `undoable`. By default, `undo` receives the tool's arguments of the same names.
+        undo_args: As for `undoable`. By default, `undo` receives the tool's arguments of the same names, and the
+            result for one required parameter that is left over.
         undo_if_unsure: As for `undoable`.
         failed_if: As for `undoable`. The model still receives the value, such as "Error: the note exists".
         undo_failed_if: As for `undoable`.
@@ -129,6 +132,15 @@ def undoable_tool(
         with_defaults["effect_id"] = results.adapt_callback("effect_id", options["effect_id"])
     if undo is tool:
         setattr(undo_function, OWN_UNDO_ATTRIBUTE, True)
+    if undo_function and undo_args is None:
+        matched = match_arguments(
+            name,
+            AdaptedSignature(do, name),
+            undo_function,
+            has_failed_if=bool(failed_if),
+            undo_if_unsure=undo_if_unsure,
+        )
+        undo_args = matched if matched.result_name else None  # a snapshot must store what the undo receives
     is_first = name not in UNDOABLE_ACTIVITIES  # the workflow sandbox imports the declaration again
     declared = undoable(
         activity.defn(name=name)(do),

@@ -21,6 +21,7 @@ from pydantic_core import from_json, to_json
 
 from rescind._core.adapters._declaration import get_adapter
 from rescind._core.adapters._signature import SNAPSHOT_KEY, is_async
+from rescind._core.adapters._undo_arguments import call_undo_args
 from rescind._core.contract._models import Absent, Applied, Unknown
 from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES
@@ -133,8 +134,10 @@ class ResultStore:
         outputs: dict[str, Any] = {}
         for name, callback in self._callbacks.items():
             with suppress(Exception):  # it runs again on the stored data, and the step reports that error
-                output = callback(arguments, value)
-                items = output if name == "undo_args" else [output]
+                if name == "undo_args":
+                    items = call_undo_args(callback, arguments, value, self._declared.undo)
+                else:
+                    items = [callback(arguments, value)]
                 outputs[name] = [_encode_output(item, arguments) for item in items]
         snapshot = Snapshot(text=_to_text(value), files=files, outputs=outputs)
         snapshot.data = _to_data(value, _to_text) if data is None else data

@@ -250,8 +250,6 @@ class StepUndo:
             else declared.signature.to_positional(self._request)
         )
         arguments = [encode_value(value, converter) for value in values]
-        names = [item.name for item in self._parameters]
-        unmatched = [names.index(name) for name in names if name not in declared.signature.parameters]
         for position, (value, encoded) in enumerate(zip(values, arguments, strict=True)):
             if isinstance(encoded, dict):
                 self._defaulted_fields[position] = {
@@ -261,7 +259,7 @@ class StepUndo:
                         _list_texts(encoded.get(name))
                     )  # else the step may have supplied it
                 }
-            if declared.undo_args or position not in unmatched:
+            if position not in adapter.defaulted_positions:
                 self._passed[position] = self._drop_defaulted(position, encoded)
         return arguments
 

@@ -1,4 +1,4 @@
-"""Maps the arguments and result of an existing activity to a tool's request and result, and to its undo's arguments."""
+"""Maps the arguments and result of an existing activity to a tool's request and result."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from types import SimpleNamespace
-from typing import Annotated, Any, Self, cast
+from typing import Annotated, Any, cast
 
 from pydantic import (
     GetCoreSchemaHandler,
@@ -40,10 +40,6 @@ from rescind._temporal_compat import get_activity_definition
 AnyFunction = Callable[..., Any]
 
 _NO_DEFAULT: Any = inspect.Parameter.empty
-
-UndoArgs = Callable[[Any, Any], Sequence[Any]]
-
-_USAGE = "pass undo_args=lambda args, result: [...]"
 
 PAYLOAD_WRAPPER_KEY = "rescind.payload"
 """Stored key that wraps the base64 payload of a value that is not JSON-serializable, such as bytes."""
@@ -158,6 +154,11 @@ class ActivityParameter:
     kind: Any
     default: Any
     is_variadic: bool = False
+
+    @property
+    def is_required(self) -> bool:
+        """Whether every call must pass it."""
+        return self.default is _NO_DEFAULT
 
     @property
     def field(self) -> str:
@@ -412,71 +413,3 @@ class CallArguments(SimpleNamespace):
 
     def __len__(self) -> int:
         return len(vars(self))
-
-
-def match_by_name(activity_name: str, forward: AdaptedSignature, undo: AnyFunction) -> UndoArgs:
-    """Return an `undo_args` that passes arguments by name, or raise `ToolRefused` if they do not fit."""
-    parameters = AdaptedSignature(undo, activity_name).parameters.values()
-    for item in parameters:
-        source = forward.parameters.get(item.name)
-        if source is None and (item.default is _NO_DEFAULT or item.is_variadic):
-            problem = "which the activity does not take"
-        elif source and (
-            source.is_variadic != item.is_variadic or not _are_compatible(source.kind, item.kind)
-        ):
-            problem = "which has another type in the activity"
-        else:
-            continue
-        message = f"the undo {get_function_name(undo)} takes {item.name!r}, {problem}; {_USAGE}"
-        raise ToolRefused(activity_name, [message])
-
-    def build(args: CallArguments, _: object) -> list[Any]:
-        values = ((item, vars(args).get(item.name, item.default)) for item in parameters)
-        return [arg for item, value in values for arg in (value if item.is_variadic else [value])]
-
-    return build
-
-
-def _are_compatible(first: Any, second: Any) -> bool:
-    return Any in (first, second) or first == second
-
-
-def find_undo_args_problem(
-    undo_args: UndoArgs, forward: AdaptedSignature, undo: AnyFunction | str
-) -> str | None:
-    """Check `undo_args` with placeholders. A function that uses outside names could have effects, and is not run."""
-    undo_args = getattr(undo_args, "as_declared", undo_args)  # `undoable_tool` wraps it
-    if inspect.iscoroutinefunction(undo_args) or not can_take_arguments(undo_args, range(2, 3)):
-        return f"undo_args must be a synchronous function with two parameters; {_USAGE}"
-    if not _is_self_contained(undo_args):
-        return None
-    args = CallArguments(**dict.fromkeys(forward.parameters, _Placeholder()))
-    try:
-        count = len(undo_args(args, _Placeholder()))
-    except Exception as error:  # noqa: BLE001  (most errors only show that real values are needed)
-        if isinstance(error, AttributeError) and error.obj is args:
-            return (
-                f"undo_args reads args.{error.name}, but the parameters are ({', '.join(forward.parameters)})"
-            )
-        return None
-    if isinstance(undo, str) or can_take_arguments(undo, range(count, count + 1)):
-        return None
-    return f"undo_args returns {count} arguments, which the undo {get_function_name(undo)} does not accept"
-
-
-def _is_self_contained(function: AnyFunction) -> bool:
-    if not inspect.isfunction(function) or function.__closure__:
-        return False
-    return not inspect.getclosurevars(function).globals
-
-
-class _Placeholder:
-    """Has every attribute and item, but cannot decide a branch or a loop."""
-
-    __iter__ = __bool__ = None
-
-    def __getattr__(self, _: str) -> Self:
-        return self
-
-    def __getitem__(self, _: object) -> Self:
-        return self

@@ -279,13 +279,11 @@ def _has_arguments(
             return False
         return all(encode_value(value, converter) == arg for value, arg in zip(expected, given, strict=False))
     parameters = list(AdaptedSignature(declared.undo, declared.name).parameters.values())
-    optional = {
-        position for position, item in enumerate(parameters) if item.name not in declared.signature.parameters
-    }
+    optional = adapter.defaulted_positions
     if must_be_whole and any(
         _may_limit_undo(arg) and arg != fields.get(item.name) and arg != encode_value(item.default, converter)
         for position, (item, arg) in enumerate(zip(parameters, given, strict=False))
-        if position >= len(expected) or (position in optional and not declared.undo_args)
+        if position >= len(expected) or position in optional
     ):
         return False
     return all(
@@ -293,7 +291,7 @@ def _has_arguments(
         if position < len(given)
         else value == parameters[position].default
         for position, value in enumerate(expected)
-        if declared.undo_args or position not in optional
+        if position not in optional
     )
 
 

@@ -180,9 +180,9 @@ def _no_activity() -> None: ...
         (
             send_again,
             call_back_number,
-            "takes 'id', which has another type in the activity; pass undo_args=lambda",
+            "takes 'id', which has another type in the activity; correct it, or pass undo_args=lambda",
         ),
-        (send_again, call_back, "takes 'to', which the activity does not take; pass undo_args"),
+        (send_again, lambda _to, _by: None, "takes '_to' and '_by', which the activity does not take"),
         (
             _no_activity,
             call_back,

@@ -87,6 +87,16 @@ async def test_call_and_undo(form: str) -> None:
     assert "The day of arrival" in definition.model_dump_json()
 
 
+@pytest.mark.parametrize("undo_args", [None, lambda _, result: result])
+async def test_undo_receives_the_whole_result(undo_args: Any) -> None:
+    def cancel_booking(booking: str) -> None:
+        CALLS.append(booking)
+
+    wrapped = wrap(book, undo=cancel_booking, undo_args=undo_args)
+    ENVIRONMENT.run(wrapped.compensate, await run(wrapped, guest={"name": "Ada"}, day="2027-01-10"))
+    assert CALLS[-1] == "booking-17"
+
+
 async def test_errors_for_the_model() -> None:
     """A tool's own rejection had no effect. One that wraps another error may have had one."""
     wrapped = wrap(tool(book).model_copy(update={"handle_tool_error": True}))

@@ -49,7 +49,6 @@ def declare_payment(name: str, client: httpx.Client, **options: Any) -> list[Any
         undo=refund,
         lookup=find_payment,
         idempotent=True,
-        undo_args=lambda a, r: [a.user, r],
         **options,
     )
     return [charge, refund]

@@ -1,0 +1,219 @@
+"""Builds a compensation's arguments from a call's arguments and result: by matching names, or with `undo_args`."""
+
+from __future__ import annotations
+
+import inspect
+import typing
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from enum import Enum
+from types import NoneType, UnionType
+from typing import Any, Self, cast
+
+from pydantic import BaseModel
+
+from rescind._core.adapters._signature import (
+    ActivityParameter,
+    AdaptedSignature,
+    AnyFunction,
+    CallArguments,
+    can_take_arguments,
+    get_function_name,
+)
+from rescind._core.contract._errors import ToolRefused
+
+UndoArgs = Callable[[Any, Any], object]
+
+_USAGE = "pass undo_args=lambda args, result: [...]"
+
+_SINGLE_VALUES = (str, bytes, bytearray, memoryview, Mapping, BaseModel, Enum)
+"""Types that can be iterated, but are one argument."""
+
+
+def call_undo_args(undo_args: UndoArgs, args: CallArguments, result: object, undo: object) -> list[Any]:
+    """Return the compensation's arguments.
+
+    A collection is unpacked, unless the compensation's first parameter is annotated with its class. A plain list or
+    tuple is the usual way to return several arguments, so it must also be the call's own result or argument.
+    """
+    returned = undo_args(args, result)
+    is_calls_own = any(returned is value for value in (result, *vars(args).values()))
+    if (is_calls_own or type(returned) not in (list, tuple)) and _takes_whole(undo, returned):
+        return [returned]
+    return _to_argument_list(returned)
+
+
+def _takes_whole(undo: Any, value: object) -> bool:
+    with suppress(
+        Exception
+    ):  # the undo is only a name, has no parameter, or its annotation cannot be checked
+        first, *others = AdaptedSignature(undo, "").parameters.values()
+        classes = tuple(typing.get_origin(member) or member for member in _list_members(first.kind))
+        is_alone = not any(item.is_required for item in others)
+        return is_alone and object not in classes and isinstance(value, classes)
+    return False
+
+
+def _to_argument_list(returned: object) -> list[Any]:
+    is_several = isinstance(returned, Iterable | CallArguments | _Placeholder) and not isinstance(
+        returned, _SINGLE_VALUES
+    )
+    return list(cast("Iterable[Any]", returned)) if is_several else [returned]
+
+
+@dataclass(frozen=True)
+class MatchedArguments:
+    """The default `undo_args`.
+
+    Attributes:
+        parameters: The compensation's parameters that are passed.
+        result_name: The parameter that receives the call's result, if any.
+        defaulted: The positions of the parameters that stay at their defaults.
+    """
+
+    parameters: tuple[ActivityParameter, ...]
+    result_name: str | None
+    defaulted: frozenset[int]
+
+    def __call__(self, args: CallArguments, result: object) -> list[Any]:
+        given = vars(args) | ({self.result_name: result} if self.result_name else {})
+        values = ((item, given.get(item.name, item.default)) for item in self.parameters)
+        return [arg for item, value in values for arg in (value if item.is_variadic else [value])]
+
+
+def match_arguments(
+    activity_name: str,
+    forward: AdaptedSignature,
+    undo: AnyFunction,
+    *,
+    has_failed_if: bool,
+    undo_if_unsure: bool,
+) -> MatchedArguments:
+    """Match parameters with the activity's by name. One required parameter that is left over receives the result.
+
+    Raises:
+        ToolRefused: A parameter has another type in the activity, cannot hold the result, or has no source.
+    """
+    parameters = list(AdaptedSignature(undo, activity_name).parameters.values())
+    unmatched = [item for item in parameters if item.name not in forward.parameters]
+    required = [item.name for item in unmatched if item.is_required]
+    for item in parameters:
+        source = forward.parameters.get(item.name)
+        if source and (source.is_variadic != item.is_variadic or not _are_compatible(source.kind, item.kind)):
+            problem = f"{item.name!r}, which has another type in the activity"
+        elif source is None and item.is_variadic:
+            problem = f"{item.name!r}, which the activity does not take"
+        elif item.name in required[1:]:
+            names = " and ".join(map(repr, required))
+            problem = f"{names}, which the activity does not take, and only one can receive its result"
+        elif [item.name] == required and (
+            why := _find_result_problem(
+                item.kind, forward.returns, has_failed_if=has_failed_if, undo_if_unsure=undo_if_unsure
+            )
+        ):
+            problem = f"{item.name!r}, which the activity does not take, and {why}"
+        else:
+            continue
+        raise ToolRefused(
+            activity_name, [f"the undo {get_function_name(undo)} takes {problem}; correct it, or {_USAGE}"]
+        )
+    defaulted = [item for item in unmatched if not item.is_required]
+    while required and parameters[-1] in defaulted:  # as `lambda args, result: [result]` omits them
+        parameters.pop()
+    positions = frozenset(position for position, item in enumerate(parameters) if item in defaulted)
+    return MatchedArguments(tuple(parameters), next(iter(required), None), positions)
+
+
+def _are_compatible(first: Any, second: Any) -> bool:
+    return Any in (first, second) or first == second
+
+
+def _find_result_problem(kind: Any, returns: Any, *, has_failed_if: bool, undo_if_unsure: bool) -> str | None:
+    """Describe why a parameter cannot receive the result. `failed_if` may rule out a part of a union."""
+    fits, name = [_can_hold(kind, member) for member in _list_members(returns)], inspect.formatannotation
+    if returns is NoneType:
+        return "the activity returns None"
+    if not (any(fits) if has_failed_if else all(fits)):
+        return f"its type {name(kind)} cannot hold the activity's result, which is {name(returns)}"
+    if undo_if_unsure and not _can_hold(kind, NoneType):
+        return f"its type {name(kind)} cannot hold the result None, which undo_if_unsure passes"
+    return None
+
+
+def _can_hold(kind: Any, value_type: Any) -> bool:
+    """Return False only if the annotations show that some value of `value_type` is not a `kind`."""
+    holders = _list_members(kind)
+    return all(any(_is_subtype(member, holder) for holder in holders) for member in _list_members(value_type))
+
+
+def _list_members(hint: Any) -> list[Any]:
+    """Return the alternatives of a type, without its aliases, `NewType` and `Literal`."""
+    origin, args = typing.get_origin(hint), typing.get_args(hint)
+    if origin in (typing.Union, UnionType):
+        return [member for arg in args for member in _list_members(arg)]
+    if origin is typing.Literal:
+        return [type(cast("object", arg)) for arg in args]
+    named = None if origin else getattr(hint, "__supertype__", getattr(hint, "__value__", None))
+    return _list_members(named) if named else [hint]
+
+
+def _is_subtype(member: Any, holder: Any) -> bool:
+    if Any in (member, holder) or member is object or member == holder or (member, holder) == (int, float):
+        return True
+    if typing.is_typeddict(holder):
+        holder = dict
+    try:
+        is_subclass = issubclass(typing.get_origin(member) or member, typing.get_origin(holder) or holder)
+    except TypeError:  # such as a protocol or a type variable
+        return True
+    # Only classes are compared, because an alias among the type arguments can be recursive.
+    pairs = zip(typing.get_args(member), typing.get_args(holder), strict=False)
+    return is_subclass and all(
+        _is_subtype(*pair) for pair in pairs if all(isinstance(arg, type) for arg in pair)
+    )
+
+
+def find_undo_args_problem(
+    undo_args: UndoArgs, forward: AdaptedSignature, undo: AnyFunction | str
+) -> str | None:
+    """Check `undo_args` with placeholders. A function that uses outside names could have effects, and is not run."""
+    undo_args = getattr(undo_args, "as_declared", undo_args)  # `undoable_tool` wraps it
+    if inspect.iscoroutinefunction(undo_args) or not can_take_arguments(undo_args, range(2, 3)):
+        return f"undo_args must be a synchronous function with two parameters; {_USAGE}"
+    if not _is_self_contained(undo_args):
+        return None
+    args = CallArguments(**dict.fromkeys(forward.parameters, _Placeholder()))
+    try:
+        values = call_undo_args(undo_args, args, _Placeholder(), undo)
+    except Exception as error:  # noqa: BLE001  (most errors only show that real values are needed)
+        if isinstance(error, AttributeError) and error.obj is args:
+            return (
+                f"undo_args reads args.{error.name}, but the parameters are ({', '.join(forward.parameters)})"
+            )
+        return None
+    count = len(values)
+    if isinstance(undo, str) or can_take_arguments(undo, range(count, count + 1)):
+        return None
+    return (
+        f"undo_args returns {count} argument{'s' * (count != 1)}, which the undo {get_function_name(undo)} does not "
+        "accept; return a list with one value for each parameter"
+    )
+
+
+def _is_self_contained(function: AnyFunction) -> bool:
+    if not inspect.isfunction(function) or function.__closure__:
+        return False
+    return not inspect.getclosurevars(function).globals
+
+
+class _Placeholder:
+    """Has every attribute and item, but cannot decide a branch or a loop."""
+
+    __iter__ = __bool__ = None
+
+    def __getattr__(self, _: str) -> Self:
+        return self
+
+    def __getitem__(self, _: object) -> Self:
+        return self
