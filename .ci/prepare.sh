@@ -18,6 +18,10 @@ install_packages() {
   command -v promtool >/dev/null || missing+=(prometheus)
   command -v npm >/dev/null || missing+=(nodejs npm)
   [ ! -x /usr/bin/python3 ] || /usr/bin/python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
+  if [ "${is_release_check:-}" ]; then  # for the field trial
+    command -v redis-server >/dev/null || missing+=(redis-server)
+    [ -x /usr/sbin/slapd ] || missing+=(slapd)
+  fi
   [ ${#missing[@]} -eq 0 ] && return
   as_root apt-get update -qq
   as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null

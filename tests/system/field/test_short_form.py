@@ -1,8 +1,7 @@
 """The shortest declaration of a payment is safe with httpx, if requests and responses get lost or arrive late."""
 
-import itertools
 from datetime import timedelta
-from typing import Any, get_args
+from typing import Any
 
 import httpx
 import pytest
@@ -11,13 +10,11 @@ from temporalio import activity
 from rescind import idempotency_key, undoable
 from tests.system.field.proxy import FaultyProxy
 from tests.system.field.trial import (
-    FAULTS,
-    Case,
-    Ending,
     Operation,
     Run,
+    assert_faults_were_injected,
     assert_none,
-    format_table,
+    build_cases,
     run_trial,
 )
 
@@ -68,20 +65,13 @@ async def runs(stack_environment: dict[str, str]) -> list[Run]:
             Operation(name, (), proxy, lambda _: None, count_payments, applied=1)
             for name in (SHORT_FORM, CONTROL)
         ]
-        cases = [
-            Case(operation, fault, ending)
-            for operation, fault, ending in itertools.product(operations, FAULTS, get_args(Ending))
-            if FAULTS[fault].write == 1 or ending == "later failure"
-        ]
         with (
             httpx.Client(base_url=url.copy_with(port=proxy.port), trust_env=False) as client,
             httpx.Client(base_url=url, trust_env=False, timeout=60) as provider,
         ):
             activities = declare_payment(SHORT_FORM, client)
             activities += declare_payment(CONTROL, client, max_provider_delay=timedelta(0))
-            runs = await run_trial(cases, activities, stack_environment)
-    print(format_table(runs))  # noqa: T201 - the result, shown by `pytest -s`
-    return runs
+            return await run_trial(build_cases(operations), activities, stack_environment)
 
 
 @pytest.mark.xfail(raises=AssertionError, reason="An unstated `max_provider_delay` is still zero.")
@@ -100,5 +90,4 @@ def test_delay_of_zero_leaves_a_late_payment_behind(runs: list[Run]) -> None:
 
 
 def test_every_fault_was_injected(runs: list[Run]) -> None:
-    assert {run.case.fault for run in runs} == set(FAULTS)
-    assert_none(run for run in runs if not run.was_injected)
+    assert_faults_were_injected(runs)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, Literal
+from typing import Any, Literal, get_args
 
 from temporalio import workflow
 from temporalio.client import Client
@@ -115,6 +115,17 @@ class RunCalls:
             await saga.commit()
 
 
+def build_cases(
+    operations: Iterable[Operation], endings: Sequence[Ending] = get_args(Ending), **options: Any
+) -> list[Case]:
+    """Cross the operations with the faults and endings. A compensation's fault needs a later failure."""
+    return [
+        Case(operation, fault, ending, **options)
+        for operation, fault, ending in itertools.product(operations, FAULTS, endings)
+        if FAULTS[fault].write == 1 or ending == "later failure"
+    ]
+
+
 async def run_trial(cases: Sequence[Case], activities: list[Any], environment: dict[str, str]) -> list[Run]:
     """Run the cases on one worker with a sweeper, in a namespace and a ledger of their own."""
     admin_dsn, dsn = create_database(environment)
@@ -138,7 +149,9 @@ async def run_trial(cases: Sequence[Case], activities: list[Any], environment: d
             workflow_runner=UnsandboxedWorkflowRunner(),
         )
         async with worker, client_with_sweeper(client), Ledger(dsn, connections=2) as ledger:
-            return await asyncio.gather(*map(run, random.Random(1).sample(cases, len(cases))))
+            runs = await asyncio.gather(*map(run, random.Random(1).sample(cases, len(cases))))
+    print(_format_table(runs))  # noqa: T201 - the result, shown by `pytest -s`
+    return runs
 
 
 async def _run_case(client: Client, ledger: Ledger, case: Case) -> Run:
@@ -221,7 +234,13 @@ def assert_none(runs: Iterable[Run]) -> None:
     assert not lines, lines
 
 
-def format_table(runs: Sequence[Run]) -> str:
+def assert_faults_were_injected(runs: Sequence[Run]) -> None:
+    """Fail if the proxy missed a write, or a late request did not reach the server."""
+    assert {run.case.fault for run in runs} == set(FAULTS)
+    assert_none(run for run in runs if run.case.fault != "no fault" and not run.was_injected)
+
+
+def _format_table(runs: Sequence[Run]) -> str:
     """Return the number of each verdict by operation, as Markdown."""
     counts = Counter((run.case.operation.name, run.verdict) for run in runs)
     rows = [["Operation", *map(str.capitalize, VERDICTS)], ["---", *["---:"] * len(VERDICTS)]]
