@@ -17,6 +17,7 @@ from typing_extensions import Unpack
 
 from rescind._core.adapters._activity_context import wait_if_awaitable
 from rescind._core.adapters._declaration import OWN_UNDO_ATTRIBUTE, ErrorTypes, get_adapter
+from rescind._core.adapters._methods import describe_unbound, iter_methods
 from rescind._core.adapters._signature import AdaptedSignature
 from rescind._core.adapters._undo_arguments import match_arguments
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, undoable
@@ -109,6 +110,9 @@ def undoable_tool(
         raise ToolRefused(
             function.name, ["providers reject this name; use up to 64 letters, digits, _ and -"]
         )
+    callbacks = {"undo_args": undo_args, "failed_if": failed_if, "undo_failed_if": undo_failed_if, **options}
+    for option, method in iter_methods(callbacks):
+        raise ToolRefused(function.name, [describe_unbound(option, method)])
     name = name or f"function.{function.name.lower().replace('-', '_').lstrip('_')}"
     refusals = ErrorTypes.read(function.name, "refused", refused)
     undo_function = None if undo is None else _adapt_undo(read_framework_tool(undo, deps))

@@ -16,6 +16,7 @@ from pydantic import BaseModel, JsonValue
 
 from rescind._core.adapters._declaration import get_adapter
 from rescind._core.adapters._detection import ID_FIELD
+from rescind._core.adapters._methods import MissingInstanceError
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS, RemoteDeclaration
 from rescind._core.adapters._signature import (
     PAYLOAD_WRAPPER_KEY,
@@ -85,6 +86,7 @@ class StepUndo:
     """The call that a step's undo would make, given the step's stored request and result.
 
     It matches no call, and rules out none, if it cannot be built: `undo_args` may need a result that the step lacks.
+    `needs_worker` is True if `undo_args` is a method that needs the worker's instance.
 
     Args:
         declaration: The step's declaration.
@@ -106,13 +108,19 @@ class StepUndo:
         self._own = _list_texts(self._request) | _list_texts(self._result)
         self._issued = self._own - _list_texts(self._request)
         self._declared = declaration if isinstance(declaration, RemoteDeclaration) else declaration.declared
+        if adapter := get_adapter(registered or declaration.tool):
+            self._declared = adapter.declared  # whose methods are bound
+        self.needs_worker = False
         self._registered, self._has_result = registered, result is not None
         self._arguments: list[JsonValue] | None = None
         self._passed: dict[int, JsonValue] = {}
         self._defaulted_fields: dict[int, set[str]] = {}
         if isinstance(request, dict):
             with suppress(Exception):  # the error of `undo_args` is reported by the undo
-                self._arguments = self._derive_arguments()
+                try:
+                    self._arguments = self._derive_arguments()
+                except MissingInstanceError:
+                    self.needs_worker = True
 
     def matches(self, call: CompensationCall, queue: str | None, *, allow_further: bool = False) -> bool:
         """Return whether the call has the undo's target and arguments.

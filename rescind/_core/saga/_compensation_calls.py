@@ -274,7 +274,8 @@ class CompensationCalls:
                     else declared.build_request(earlier.args, converter)
                 )
                 result: JsonValue = {"value": encode_value(_get_result(handle), converter)}
-                if request and StepUndo(declared, get_set_fields(request), result).matches(
+                undo = StepUndo(declared, get_set_fields(request) if request else None, result)
+                if undo.needs_worker or undo.matches(
                     call, earlier.target, allow_further=match.has_further_arguments
                 ):
                     return True
