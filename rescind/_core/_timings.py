@@ -48,6 +48,8 @@ class Timings:
     """How far an attempt's in-flight deadline is moved at least, while its code runs beyond its timeout."""
     max_lease_seconds: float = 300
     """How far at most, which bounds the wait if its worker then dies."""
+    default_provider_delay_seconds: float = 30
+    """How long after an unknown outcome "not found" proves nothing, without `max_provider_delay`."""
     default_verify_seconds: float = 60
     """How long a lookup may still find an effect after its compensation returned, without `verify_within`."""
     min_verify_poll_seconds: float = 0.5

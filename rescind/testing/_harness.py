@@ -419,10 +419,10 @@ class StepHarness:
     async def expire_in_flight(self) -> None:
         """Expire the step's in-flight deadlines. Of `max_provider_delay`, wait only as much as the lookup needs."""
         is_awaited, self._is_effect_unrecorded = self._is_effect_unrecorded, False
-        if is_awaited and self.tool.lookup and self.tool.late_for and self.called_at:
+        if is_awaited and self.tool.lookup and self.tool.provider_delay and self.called_at:
             with suppress(ApplicationError):
                 await self.poll_lookup(
-                    stale=Absent, until=self.called_at + self.tool.late_for.total_seconds()
+                    stale=Absent, until=self.called_at + self.tool.provider_delay.total_seconds()
                 )
             self._watch_next_lookup()
         await self.runtime.expire_in_flight(self._saga_id)
@@ -487,6 +487,7 @@ class StepHarness:
 
         async def run() -> Any:
             state = start_activity_state()
+            state.can_be_late = False
             if isinstance(argument, UndoInput):  # a worker's interceptor does this
                 state.origin = await self.runtime.fetch_origin(argument)
             resource_scope.set(self._scope)

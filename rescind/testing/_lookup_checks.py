@@ -60,7 +60,7 @@ async def check_lookup(trial: ToolCheckContext) -> str:
 
 async def _wait_until_found(step: StepHarness, lags: list[str]) -> LookupResult:
     """Return the lookup's first result other than `Absent`. Add to `lags` if it came later than declared."""
-    called_at, declared = step.called_at or time.monotonic(), step.tool.late_for.total_seconds()
+    called_at, declared = step.called_at or time.monotonic(), step.tool.provider_delay.total_seconds()
     if watch := step.runtime.lookup_watch:
         watch.is_polling = True  # a snapshot would give the provider time to catch up
     result, stale_at = await step.poll_lookup(stale=Absent, until=called_at + declared + _GRACE_SECONDS)

@@ -27,4 +27,5 @@ def shorten_waits() -> None:
     """Apply the factor in this process."""
     for name in POLLS_AND_BACKOFFS:
         setattr(TIMINGS, name, getattr(Timings(), name) * FACTOR)
+    TIMINGS.default_provider_delay_seconds = 0  # a test of late requests restores it
     TIMINGS.startup_wait_seconds = 30  # on a busy machine, a test's first step must not be held and retried

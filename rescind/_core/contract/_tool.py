@@ -15,6 +15,7 @@ from pydantic import AliasChoices, BaseModel, Field, ValidationError, model_vali
 from temporalio.common import RetryPolicy
 from typing_extensions import Unpack
 
+from rescind._core._timings import TIMINGS
 from rescind._core.contract._activity_checks import (
     check_tool_activities,
     find_unknown_options,
@@ -86,6 +87,13 @@ class _AliasedModel(BaseModel, frozen=True):
         }
         changes = {names.get(name, name): value for name, value in (update or {}).items()}
         return super().model_copy(update=changes, deep=deep)
+
+
+class _UnstatedDelay(timedelta):
+    """The value of an omitted `max_provider_delay`. It equals zero, and only its type tells it from a stated zero."""
+
+    def __repr__(self) -> str:
+        return repr(timedelta())
 
 
 class Retries(_AliasedModel, frozen=True, extra="forbid"):
@@ -177,7 +185,8 @@ class Tool(
         retry_in_flight: After a heartbeat timeout, run the lookup and retry without waiting for the earlier attempt's
             deadline. If that attempt is still running, the step can take effect twice. An undo removes both effects.
         late_for: How long after the client has given up the provider may still apply a request, or the lookup may
-            not show it yet. The constructor also accepts it as `max_provider_delay`.
+            not show it yet. If it is omitted, "not found" is trusted 30 seconds after an attempt with an unknown
+            outcome, and the attribute reads as zero. The constructor also accepts it as `max_provider_delay`.
         timeout: The total time for one attempt's provider calls. Async activities are cancelled when it expires;
             synchronous activities must pass `rescind.time_left()` to their client.
         retries: The retry settings of the forward activity.
@@ -208,6 +217,8 @@ class Tool(
             default, or `max_provider_delay` if that is longer. Setting it also has the lookup verify a `Tool` whose
             compensation only starts the undo.
         undoes_remainder: The compensation undoes only what remains, so it may follow the workflow's own call to it.
+        authoritative_lookup: The lookup neither lags nor forgets. If it does not find the effect just before the undo,
+            the compensation is skipped.
         undo_if_unsure: If a call's outcome is unknown and no lookup finds its effect, run the compensation. It must
             be harmless if nothing happened, and accept a result with default field values.
         stands_if: A `(field, value)` pair that marks a request's effect as permanent. Such a request counts as approved
@@ -233,7 +244,7 @@ class Tool(
     retriable: bool = False
     repeat: Repeat | None = None
     late_for: timedelta = Field(
-        default=timedelta(0), validation_alias=AliasChoices("late_for", "max_provider_delay")
+        default=_UnstatedDelay(), validation_alias=AliasChoices("late_for", "max_provider_delay")
     )
     timeout: timedelta = timedelta(seconds=15)
     retries: Retries = Retries(tries=4)
@@ -258,6 +269,7 @@ class Tool(
     system: Callable[[Any], Awaitable[str] | str] | None = None
     verify_within: timedelta | None = None
     undoes_remainder: bool = False
+    authoritative_lookup: bool = False
 
     @overload
     def __init__(
@@ -342,6 +354,12 @@ class Tool(
         return self.repeat or (Repeat.LOOKED_UP if self.lookup else Repeat.NEVER)
 
     @property
+    def provider_delay(self) -> timedelta:
+        """The `max_provider_delay` option with its default applied."""
+        is_unstated = isinstance(self.late_for, _UnstatedDelay)
+        return timedelta(seconds=TIMINGS.default_provider_delay_seconds) if is_unstated else self.late_for
+
+    @property
     def start_to_close(self) -> timedelta:
         """The Start-To-Close timeout of a forward attempt: `timeout` plus Rescind's overhead."""
         return self.timeout + ATTEMPT_OVERHEAD
@@ -406,16 +424,23 @@ def _check_dependent_options(tool: Tool[Any, Any]) -> Iterator[str]:
             yield f"{option} needs a tool that changes resources; name them in acts_on, or remove {option}"
     if tool.resolve_resources and (tool.lock or tool.detect_conflicts is not None):
         yield "resolve_resources excludes lock and detect_conflicts, which use acts_on; remove one of them"
-    if tool.retry_in_flight and (tool.repeats is not Repeat.LOOKED_UP or tool.late_for):
-        yield "retry_in_flight needs a lookup, and excludes max_provider_delay and other values of repeat"
-    if tool.absence_only_lookup and tool.lookup is None:
-        yield "absence_only_lookup needs a lookup; pass lookup=... or remove the option"
-    if tool.verify_within is not None and (tool.lookup is None or tool.verify_within < _ZERO_DURATION):
-        yield "verify_within needs a lookup and must not be negative; pass lookup=... or remove the option"
+    yield from _check_lookup_options(tool)
     if tool.effect_id and (tool.detect_conflicts is False or inspect.iscoroutinefunction(tool.effect_id)):
         yield "effect_id must be a synchronous function, and excludes detect_conflicts=False"
     if tool.upgrade and (tool.version == 1 or inspect.iscoroutinefunction(tool.upgrade)):
         yield "upgrade must be a synchronous function, and version must be greater than 1"
+
+
+def _check_lookup_options(tool: Tool[Any, Any]) -> Iterator[str]:
+    if tool.retry_in_flight and (tool.repeats is not Repeat.LOOKED_UP or tool.late_for):
+        yield "retry_in_flight needs a lookup, and excludes max_provider_delay and other values of repeat"
+    for option in ("absence_only_lookup", "authoritative_lookup"):
+        if getattr(tool, option) and tool.lookup is None:
+            yield f"{option} needs a lookup; pass lookup=... or remove the option"
+    if tool.authoritative_lookup and tool.undo_if_unsure:
+        yield "authoritative_lookup trusts a lookup that finds nothing, and undo_if_unsure does not; remove one of them"
+    if tool.verify_within is not None and (tool.lookup is None or tool.verify_within < _ZERO_DURATION):
+        yield "verify_within needs a lookup and must not be negative; pass lookup=... or remove the option"
 
 
 def find_callback_problems(effect_id: object, system: object) -> Iterator[str]:
@@ -524,6 +549,7 @@ class ToolOptions(ReadOnlyToolOptions, total=False):
     system: Callable[[Any], Awaitable[str] | str] | None
     verify_within: timedelta | None
     undoes_remainder: bool
+    authoritative_lookup: bool
 
 
 AnyTool = Tool[Any, Any]

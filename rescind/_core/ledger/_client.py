@@ -138,6 +138,7 @@ class FinishOptions(TypedDict, total=False):
     changed: bool
     found: bool
     late: float
+    is_answered: bool
     error: str | None
     fingerprint: str | None
     facts: dict[str, JsonValue] | None
@@ -361,6 +362,7 @@ class Ledger(
         changed: bool = True,
         found: bool = False,
         late: float = 0,
+        is_answered: bool = False,
         error: str | None = None,
         fingerprint: str | None = None,
         facts: dict[str, JsonValue] | None = None,
@@ -374,7 +376,8 @@ class Ledger(
             result: The tool's result, if the effect was applied.
             changed: False if the external state already matched the request.
             found: True if the lookup found the effect and this attempt sent no call.
-            late: Seconds in which the provider may still act, if the outcome is unknown.
+            late: Seconds in which the provider may still act on this request, or on a copy of it.
+            is_answered: The outcome is unknown, but the attempt has no request that is still on its way.
             error: A human-readable error message.
             fingerprint: A hash of the result, if an equal call with an equal result is the same external effect.
             facts: Evidence to keep for the undo. It is not encrypted.
@@ -388,7 +391,7 @@ class Ledger(
             list(at.seq),
             attempt,
             *args,
-            _encode_options(fingerprint=fingerprint, facts=facts),
+            _encode_options(fingerprint=fingerprint, facts=facts, is_answered=is_answered or None),
         )
 
     async def fetch_step(self, at: EffectAddress) -> RecordedStep | None:

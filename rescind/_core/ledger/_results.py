@@ -93,6 +93,7 @@ class Go:
         proven: Whether all earlier attempts are known to have had no effect.
         before: The before-image stored by an earlier attempt.
         tries: The number of attempts that may have made a call, including this one.
+        unanswered_for: With `ask`, the seconds since the deadline of the latest attempt whose request may still arrive.
     """
 
     attempt: int
@@ -100,6 +101,7 @@ class Go:
     proven: bool
     before: StoredJson
     tries: int = field(default=1, compare=False)
+    unanswered_for: float | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,6 +210,7 @@ class Fenced:
     """New attempts are blocked, and the in-flight deadline of earlier ones passes in `wait` seconds.
 
     `quiet` is the number of seconds since that deadline, or None if no attempt has an unknown outcome.
+    `unanswered_for` is the same for the attempts whose requests may still arrive.
     `clock` is the ledger's time in seconds since the epoch.
     """
 
@@ -221,6 +224,7 @@ class Fenced:
     version: int = field(default=0, compare=False)
     unproven: tuple[int, ...] = field(default=(), compare=False)
     clock: float | None = field(default=None, compare=False)
+    unanswered_for: float | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,7 +250,8 @@ class UndoGo:
     the attempts that may have called the compensation, including this one. If `conflict` names a saga, report a
     conflict instead of compensating. `found` means that a lookup found the effect of one of the `unproven` attempts,
     and `dirty` that a second effect is on record. If `is_unprotected`, another saga could rely on the effect unnoticed.
-    If `is_baseline_stale`, another saga has undone the same effect since the step began.
+    If `is_baseline_stale`, another saga has undone the same effect since the step began. `unanswered_for` is as in
+    `Fenced`, and `copy_wait` is what remains of a stated provider delay, counted from when the call returned.
     """
 
     attempt: int
@@ -263,6 +268,8 @@ class UndoGo:
     dirty: bool = field(default=False, compare=False)
     is_baseline_stale: bool = field(default=False, compare=False)
     is_unprotected: bool = field(default=False, compare=False)
+    unanswered_for: float | None = field(default=None, compare=False)
+    copy_wait: float = field(default=0, compare=False)
     facts: dict[str, StoredJson] | None = field(default=None, compare=False)
     reason: StoredJson = field(default=None, compare=False)
 

@@ -144,7 +144,8 @@ begin
             'answer', 'go', 'attempt', become.undo_try, 'tries', become.undo_try - coalesce(become.undo_unmade, 0),
             'request', was.request, 'before', was.before, 'origin', was.origin, 'conflict', become.conflict_saga,
             'result', was.result, 'unproven', was.unproven, 'tool', was.tool, 'version', was.version,
-            'found', was.found, 'dirty', was.dirty, 'facts', was.facts,
+            'found', was.found, 'dirty', was.dirty, 'facts', was.facts, 'unanswered_for', seconds_unanswered(was),
+            'copy_wait', seconds_until(coalesce((was.facts ->> 'copy_deadline')::timestamptz, '-infinity')),
             'is_baseline_stale', case when was.before is null or was.facts ? 'undo' then false else is_baseline_stale(was) end,
             'reason', coalesce(own_reason, case when not this.undo_reason ? 'is_partial' then this.undo_reason end),
             'is_unprotected', was.fingerprint is not null and used_paths(was) is null and was.detects_conflicts is null);

@@ -46,6 +46,8 @@ class Action(Enum):
     COMPENSATE = auto()
     UNDONE = auto()
     VERIFY_LATER = auto()
+    WAIT = auto()
+    """Decide again once no request can arrive any more."""
     ESCALATE = auto()
 
 
@@ -77,7 +79,8 @@ class Facts:
         keeps_failing: So many attempts have failed that another is unlikely to return.
         has_conflict: Another saga wrote or relies on the same resource.
         has_overlap: The workflow made a call to the compensation that may have undone some or all of the step.
-        was_escalated: The undo failed before, and an operator may have finished it.
+        may_be_gone: The undo was escalated, the provider rejected it, or the lookup is declared authoritative.
+        may_land: A request of the step may still take effect, because the provider's delay has not passed.
         may_have_duplicate: Another attempt may have had an effect of its own.
         is_overdue: The time for verifying the compensation has passed.
     """
@@ -88,7 +91,8 @@ class Facts:
     keeps_failing: bool = False
     has_conflict: bool = False
     has_overlap: bool = False
-    was_escalated: bool = False
+    may_be_gone: bool = False
+    may_land: bool = False
     may_have_duplicate: bool = False
     is_overdue: bool = False
 
@@ -106,7 +110,8 @@ def decide(declared: Declared, facts: Facts) -> Action:
     6. Outcome unknown: The lookup finds nothing, or only what existed before the call. -> No effect
     7. Undo due: The call only found what existed before it. -> No effect
     8. Undo due: Another saga relies on the effect, or it may have existed before the call. -> Escalate
-    9. Undo due: The lookup finds nothing, after an overlapping call or an escalation. -> Undone
+    9. Undo due: The lookup finds nothing, and it is authoritative, or there was an overlapping call, an escalation or
+       a rejected compensation. -> Undone
     10. Undo due: There was no overlapping call. -> Compensate
     11. Compensation returned: The lookup finds a second effect of the step. -> Compensate
     12. Compensation returned: The lookup finds nothing new. Or no lookup can tell, and no attempt may have left a
@@ -115,11 +120,14 @@ def decide(declared: Declared, facts: Facts) -> Action:
         -> Verify later
     14. Any: No other rule matches. -> Escalate
 
+    While a request may still arrive, the rules that rely on not finding its effect wait: 3, 6, 9, rule 2 unless the
+    call is idempotent, rule 4 unless the lookup finds the effect, and rule 12 if there is a lookup.
+
     A provider may reject the repeat of a call that worked. So if the lookup finds the effect, rule 2 stops applying
     after four failed attempts or a non-retryable error.
 
     An overlapping call is the workflow's own call to the compensation that may have undone some of the step. It does
-    not count with `undoes_remainder`. Likewise, an earlier escalation does not count in rule 9 with `undo_if_unsure`.
+    not count with `undoes_remainder`. With `undo_if_unsure`, rule 9 applies only after an overlapping call.
     """
     if facts.finding is Finding.OTHER_SYSTEM:
         return Action.ESCALATE
@@ -130,7 +138,17 @@ def decide(declared: Declared, facts: Facts) -> Action:
             action = _decide_undo(declared, facts)
         case Stage.COMPENSATED:
             action = _decide_verification(facts)
+    if facts.may_land and _relies_on_absence(declared, facts, action):
+        return Action.WAIT
     return action or Action.ESCALATE
+
+
+def _relies_on_absence(declared: Declared, facts: Facts, action: Action | None) -> bool:
+    if facts.stage is not Stage.OUTCOME_UNKNOWN:
+        return action is Action.UNDONE and facts.finding is not Finding.NO_LOOKUP
+    if action is Action.RETRY:
+        return not declared.is_idempotent
+    return action is not None and facts.finding is not Finding.OWN_EFFECT
 
 
 def _decide_outcome(declared: Declared, facts: Facts) -> Action | None:
@@ -158,7 +176,7 @@ def _decide_undo(declared: Declared, facts: Facts) -> Action | None:
     if facts.has_conflict or facts.finding is Finding.UNCLEAR_OWNER:
         return None
     may_undo_twice = facts.has_overlap and not declared.undoes_remainder
-    may_be_gone = may_undo_twice or (facts.was_escalated and not declared.undo_if_unsure)
+    may_be_gone = may_undo_twice or (facts.may_be_gone and not declared.undo_if_unsure)
     if may_be_gone and facts.finding is Finding.NOTHING:
         return Action.UNDONE
     return None if may_undo_twice else Action.COMPENSATE

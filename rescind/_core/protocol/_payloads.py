@@ -511,6 +511,7 @@ class StepFacts(FrozenModel):
         is_confirmed: An operator has confirmed that the step took effect.
         overlapping_call: The compensation's name, if the workflow called it in a way that may overlap the step.
         was_seen: The lookup found the effect just before an undo attempt that failed.
+        copy_deadline: When a stated provider delay ends, counted from the moment when the call returned.
         undo: Set once the compensation has returned.
     """
 
@@ -518,6 +519,7 @@ class StepFacts(FrozenModel):
     is_confirmed: bool = False
     overlapping_call: str | None = None
     was_seen: bool = False
+    copy_deadline: datetime | None = None
     undo: ReturnedCompensation | None = None
 
 

@@ -47,12 +47,13 @@ class FinishRemoteInput(SagaRef):
 
     `contradicts_lookup` means that the call reported a failure, so an effect that a lookup finds may be another's.
     `rejected_event_id` is the history event that started a rejected attempt. If that was the call's first attempt, the
-    call had no effect.
+    call had no effect. `failed_event_id` is the same for a non-retryable error, and then no request is on its way.
     """
 
     step: StepRef
     contradicts_lookup: bool = False
     rejected_event_id: int = 0
+    failed_event_id: int = 0
     attempt: int
     outcome: AttemptOutcome
     result: JsonValue = None

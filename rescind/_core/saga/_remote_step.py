@@ -317,6 +317,9 @@ class RemoteStep:
             step=StepRef(**step),
             contradicts_lookup=self._declared.needs_baseline and self._has_failed_definitely,
             rejected_event_id=self._rejected_event_id,
+            failed_event_id=self._error.started_event_id
+            if isinstance(self._error, ActivityError) and self._has_failed_definitely
+            else 0,
             attempt=began.attempt,
             outcome=outcome,
             result=result,

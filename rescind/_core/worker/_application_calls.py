@@ -40,9 +40,14 @@ _run_function = ContextVar[_Execute]("rescind_run_function")
 class WrapperInterceptor(ActivityInboundInterceptor):
     """An interceptor of Rescind's, which always sees a step's wrapper. Subclasses override `intercept`."""
 
+    can_be_late = True
+    """False for an interceptor that injects the faults, and so knows that no request arrives late."""
+
     def init(self, outbound: ActivityOutboundInterceptor) -> None:
         """Join the activity's list of such interceptors."""
-        get_activity_state().wrapper_interceptors.append(self)
+        state = get_activity_state()
+        state.wrapper_interceptors.append(self)
+        state.can_be_late &= self.can_be_late
         super().init(outbound)
 
     async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)

@@ -12,6 +12,7 @@ from typing import Any
 
 from pydantic import JsonValue
 from temporalio import activity
+from temporalio.exceptions import ApplicationError
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import ExplicitUndoCall
@@ -25,7 +26,7 @@ from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._results import UndoGo
 from rescind._core.protocol._evidence import Action, Facts, Finding, Stage, decide
 from rescind._core.protocol._payloads import ReturnedCompensation, StepFacts, UndoInput, parse_origin
-from rescind._core.worker import _lookup
+from rescind._core.worker import _late_requests, _lookup
 from rescind._core.worker._attempt import AttemptContext, forbid_before_image
 from rescind._core.worker._failures import POSSIBLE_DUPLICATE_MESSAGE
 from rescind._core.worker._isolation import format_conflict
@@ -33,7 +34,9 @@ from rescind._core.worker._lookup import NO_SIGHTING, Sighting
 from rescind._core.worker._runtime import WorkerRuntime, with_fault_injection
 from rescind._core.worker._threads import keep_in_flight, wait_for_threads
 from rescind._core.worker._versions import add_version_note
-from rescind.evidence import Conflict, Refused
+from rescind.evidence import Conflict, Refused, classify_error
+from rescind.evidence._classification import StatedEvidence
+from rescind.evidence._exception_utils import iter_leaf_errors
 
 _LEDGER_WRITE_RESERVE = timedelta(seconds=1)
 """Time that follow-up calls in an attempt leave for recording the outcome."""
@@ -44,7 +47,7 @@ _RESOLVE_ADVICE = "Check the provider, undo by hand what the step left, and run 
 
 
 class EffectRemains(Exception):
-    """The compensation has returned, and the lookup is to be repeated after `delay`."""
+    """The lookup does not confirm the undo yet, and is to be repeated after `delay`."""
 
     def __init__(self, message: str, delay: timedelta) -> None:
         super().__init__(message)
@@ -73,6 +76,22 @@ class PossibleDuplicate(Refused):
         )
 
 
+def is_non_retryable(tool: AnyTool, error: Exception) -> bool:
+    """Return True if the tool explicitly ruled out a retry. Client library errors may be transient and do not."""
+    leaves = list(iter_leaf_errors(error))
+    if any(map(get_step_kind(tool).is_rejection, leaves)):
+        return True
+    explicit = [leaf for leaf in leaves if isinstance(leaf, StatedEvidence | ApplicationError)]
+    return any(not classify_error(leaf, None).try_again for leaf in explicit)
+
+
+def _is_rejection(tool: AnyTool, error: Exception) -> bool:
+    """Return whether the provider has declined the compensation, for another reason than a conflict."""
+    evidence = classify_error(error, tool.proves)
+    is_declined = is_non_retryable(tool, error) or (evidence.nothing_happened and not evidence.try_again)
+    return is_declined and not isinstance(error, Conflict)
+
+
 class UndoCalls:
     """Calls a tool's functions within the time of one undo attempt."""
 
@@ -82,6 +101,7 @@ class UndoCalls:
         self.reason: UndoReason | None = None
         self.explicit_value: JsonValue = None
         self.has_compensated = False
+        self.has_found_nothing = False
         self._deadline, self._started, self._has_called = deadline, time.monotonic(), False
 
     def now(self) -> datetime:
@@ -173,7 +193,8 @@ class Compensation:
         self._was_seen = self._facts.was_seen or not self._is_adapted
         # An earlier release recorded no system, and a step that was rebuilt from its history has lost it.
         self._is_system_unknown = self._tool.system is not None and not (self._origin and self._origin.system)
-        self._was_recreated = False
+        self._was_recreated = self._was_rejected = False
+        self._admitted_at = time.monotonic()
         self._is_explicit = calls.params.arguments is not None
         self._extra_attempts = max(0, len(admission.unproven) - admission.found)
         may_duplicate = (
@@ -201,22 +222,52 @@ class Compensation:
             facts = self._collect_facts(sighting)
             match decide(_lookup.read_declaration(self._tool), facts):
                 case Action.COMPENSATE:
-                    await self._compensate(sighting)
-                    sighting = await self._look_up()
+                    sighting = await self._compensate_and_look_up(sighting)
                 case Action.NO_EFFECT:
                     return Restoration.nothing("the effect existed before the call, so it was left in place")
                 case Action.UNDONE:
                     return await self._grade(sighting)
                 case Action.VERIFY_LATER:
                     raise EffectRemains(self._describe_remains(sighting), self._compute_delay())
+                case Action.WAIT:
+                    raise self._build_wait(sighting)
                 case _:
                     raise self._build_escalation(sighting, facts)
+
+    async def _compensate_and_look_up(self, sighting: Sighting) -> Sighting:
+        """Raise the compensation's error, unless it is the provider's way of saying that the effect is gone."""
+        is_missing = sighting.finding is Finding.NOTHING and not self._is_explicit
+        self._calls.has_found_nothing = is_missing
+        try:
+            await self._compensate(sighting)
+        except Exception as error:
+            if not (is_missing and _is_rejection(self._tool, error)):
+                raise
+            self._was_rejected, sighting = True, await self._look_up()
+            action = decide(_lookup.read_declaration(self._tool), self._collect_facts(sighting))
+            if action not in (Action.UNDONE, Action.WAIT):
+                raise
+            return sighting
+        return await self._look_up()
+
+    def _compute_wait(self, sighting: Sighting) -> float:
+        # Before the compensation, the lookup may also lag behind the request that returned.
+        is_keyed = self._returned is not None and sighting.before is None
+        drops_copies = is_keyed and get_step_kind(self._tool).is_idempotent(self._tool)
+        return _late_requests.compute_undo_wait(self._tool, self._admission, drops_copies=drops_copies)
+
+    def _build_wait(self, sighting: Sighting) -> EffectRemains:
+        seconds = self._compute_wait(sighting) - (time.monotonic() - self._admitted_at)
+        seconds = max(seconds, TIMINGS.min_verify_poll_seconds)
+        message = f"the undo is not confirmed yet, because {_late_requests.describe_wait(seconds)}"
+        return EffectRemains(message, timedelta(seconds=seconds))
 
     @property
     def _is_verified(self) -> bool:
         """Whether the lookup runs after the compensation. A `Tool` otherwise checks its own work."""
         tool, admission = self._tool, self._admission
-        may_have_second = bool(admission.unproven) and tool.repeats is Repeat.LOOKED_UP
+        has_open_request = bool(admission.unproven) or self._facts.copy_deadline is not None
+        may_have_second = has_open_request and tool.repeats is Repeat.LOOKED_UP
         return not admission.dirty and (self._is_adapted or tool.verify_within is not None or may_have_second)
 
     async def _look_up(self) -> Sighting:
@@ -229,12 +280,17 @@ class Compensation:
                 if self._returned.was_recreated
                 else sighting
             )
-        if not (self._is_adapted or (self._calls.params.look_first and self._tool.lookup)):
+        looks_first = self._calls.params.look_first or self._tool.authoritative_lookup
+        if not (self._is_adapted or (looks_first and self._tool.lookup)):
             return NO_SIGHTING
         sighting = await self._calls.look_up(
             self._receipt.call, share=1 if self._calls.params.look_first else 0.5
         )
         self._was_seen |= isinstance(sighting.result, Applied) and not sighting.is_unchanged
+        if sighting.error and self._tool.authoritative_lookup and not self._is_explicit:
+            raise RuntimeError(
+                f"the compensation was not called, because {sighting.reason}"
+            ) from sighting.error
         return sighting
 
     def _collect_facts(self, sighting: Sighting) -> Facts:
@@ -243,6 +299,7 @@ class Compensation:
                 stage=Stage.COMPENSATED,
                 finding=self._compare_with_compensated(sighting, self._returned),
                 may_have_duplicate=self._may_have_duplicate,
+                may_land=self._compute_wait(sighting) > 0,
                 is_overdue=self._seconds_to_verify <= 0,
             )
         return Facts(
@@ -250,8 +307,15 @@ class Compensation:
             finding=self._compare_with_result(sighting),
             has_conflict=self._admission.conflict is not None,
             has_overlap=self._facts.overlapping_call is not None and not self._is_explicit,
-            was_escalated=self._calls.params.look_first and not self._is_system_unknown,
+            may_be_gone=(self._calls.params.look_first or self._trusts_absence)
+            and not self._is_system_unknown,
+            may_land=self._compute_wait(sighting) > 0,
         )
+
+    @property
+    def _trusts_absence(self) -> bool:
+        """Whether the author or the provider confirms a lookup that finds nothing. The workflow's own call runs."""
+        return self._was_rejected or (self._tool.authoritative_lookup and not self._is_explicit)
 
     def _compare_with_result(self, sighting: Sighting) -> Finding:
         finding, receipt = sighting.finding, self._receipt
@@ -265,7 +329,8 @@ class Compensation:
                 finding, self._was_recreated = sighting.finding, True
             elif may_lag or sighting.finding is not Finding.NOTHING:
                 return Finding.UNCLEAR_OWNER
-        return Finding.INCONCLUSIVE if finding is Finding.NOTHING and may_lag else finding
+        is_doubtful = finding is Finding.NOTHING and may_lag and not self._trusts_absence
+        return Finding.INCONCLUSIVE if is_doubtful else finding
 
     def _compare_with_compensated(self, sighting: Sighting, returned: ReturnedCompensation) -> Finding:
         if sighting.now and sighting.now.lookup == "empty":
@@ -324,10 +389,11 @@ class Compensation:
     async def _grade(self, sighting: Sighting) -> Restoration:
         returned = self._returned
         if returned is None:
-            if self._was_seen:
+            if self._was_seen or self._tool.authoritative_lookup:
                 return Restoration.nothing("the lookup no longer finds the effect")
+            outcome = "was rejected" if self._was_rejected else "was not called"
             return Restoration.unverified(
-                "the lookup does not find the effect, so the compensation was not called"
+                f"the lookup does not find the effect, and the compensation {outcome}"
             )
         if self._is_system_unknown and returned.restoration.grade is Grade.NOTHING:
             return Restoration.unverified(

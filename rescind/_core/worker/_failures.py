@@ -51,6 +51,10 @@ class TooLate(NothingHappened):
     """The worker started an attempt too late to meet its deadline. No call was made; the attempt is not counted."""
 
 
+class InFlight(TooLate):
+    """An earlier attempt's request may still arrive. No call was made; the attempt is not counted."""
+
+
 @contextmanager
 def convert_base_exceptions() -> Generator[None]:
     """Convert a tool's `BaseException` to RuntimeError, so that the attempt is recorded and the worker survives.
@@ -144,15 +148,20 @@ def get_tool_error_type(error: BaseException) -> str:
     return type(error).__name__
 
 
-def attempt_in_flight_error(wait: float) -> ApplicationError:
-    """Build the failure that waits for an earlier attempt. It retries early, because that attempt may report."""
+def compute_poll_delay(wait: float) -> float:
+    """Return when to look again during a wait. That is before its end, because the attempt may report or land."""
     backoff = min(wait / 60, activity.info().attempt if activity.in_activity() else wait)
-    delay = min(wait + _RETRY_MARGIN_SECONDS, max(TIMINGS.in_flight_poll_seconds, backoff))
+    return min(wait + _RETRY_MARGIN_SECONDS, max(TIMINGS.in_flight_poll_seconds, backoff))
+
+
+def attempt_in_flight_error(wait: float, message: str | None = None) -> ApplicationError:
+    """Build the failure that waits for an earlier attempt."""
     return ApplicationError(
-        f"an earlier attempt has not reported and may be in flight for up to {wait:.1f} s; nothing was sent",
+        message
+        or f"an earlier attempt has not reported and may be in flight for up to {wait:.1f} s; nothing was sent",
         FailedAttempt(state=None),
-        type="InFlight",
-        next_retry_delay=timedelta(seconds=delay),
+        type=InFlight.__name__,
+        next_retry_delay=timedelta(seconds=compute_poll_delay(wait)),
     )
 
 

@@ -30,6 +30,7 @@ from rescind._core.protocol._payloads import (
 from rescind._core.protocol._states import RecordState
 from rescind._core.worker._attempt import AttemptContext, forbid_before_image, get_activity_state
 from rescind._core.worker._failures import attempt_in_flight_error, lookup_failed_error
+from rescind._core.worker._late_requests import compute_default_wait, describe_wait
 from rescind._core.worker._lookup import (
     NO_SIGHTING,
     Sighting,
@@ -212,7 +213,13 @@ async def _decide_outcome(
         reason = f"{problem}; {_format_operator_hint(tool, params, call)}"
     found = sighting.result if isinstance(sighting.result, Applied) else None
     result, origin = found.result if found else None, get_activity_state().origin
-    match decide(read_declaration(tool), Facts(stage=Stage.OUTCOME_UNKNOWN, finding=sighting.finding)):
+    wait = _compute_wait(tool, fenced)
+    facts = Facts(stage=Stage.OUTCOME_UNKNOWN, finding=sighting.finding, may_land=wait > 0)
+    match decide(read_declaration(tool), facts):
+        case Action.WAIT:
+            raise attempt_in_flight_error(
+                wait, f"the outcome is not decided yet, because {describe_wait(wait)}"
+            )
         case Action.NO_EFFECT:
             return _Verdict(RecordState.ABSENT, reason=add_version_note(None, origin))
         case Action.ADOPT:
@@ -225,6 +232,10 @@ async def _decide_outcome(
             return _Verdict(RecordState.APPLIED, result, note, _fingerprint(tool, call, result))
         case _:
             return _Verdict(RecordState.IN_DOUBT, reason=add_version_note(reason, origin))
+
+
+def _compute_wait(tool: AnyTool, fenced: Fenced) -> float:
+    return compute_default_wait(tool, None if fenced.state is RecordState.APPLIED else fenced.unanswered_for)
 
 
 def _fingerprint(tool: AnyTool, call: Call[Any] | None, result: object) -> str | None:
@@ -262,17 +273,17 @@ async def _look_up_with_retries(
         retry_seconds = (
             TIMINGS.lookup_retry_seconds if lookup_count >= _MAX_LOOKUPS_PER_ATTEMPT else hung_seconds
         )
-        if not lookup_count or _lookup_elapsed_seconds(fenced) < retry_seconds:
+        if not lookup_count or _lookup_elapsed_seconds(tool, fenced) < retry_seconds:
             raise lookup_failed_error(error) from error_if_serializable(error)
         return to_failed_sighting(tool, attempt, error)
     raise AssertionError("stamina either returns or raises")
 
 
-def _lookup_elapsed_seconds(fenced: Fenced) -> float:
-    """Return the seconds since this activity was scheduled or the in-flight deadline passed, whichever is less."""
+def _lookup_elapsed_seconds(tool: AnyTool, fenced: Fenced) -> float:
+    """Return the seconds since this activity was scheduled or the last request could arrive, whichever is less."""
     info = activity.info()
     elapsed = (info.started_time - info.scheduled_time).total_seconds()  # both by the server's clock
-    return elapsed if fenced.quiet is None else min(elapsed, fenced.quiet)
+    return min(elapsed, elapsed if fenced.quiet is None else fenced.quiet, -_compute_wait(tool, fenced))
 
 
 def _format_operator_hint(tool: AnyTool, params: StepRef, call: Call[Any]) -> str:

@@ -10,7 +10,6 @@ from pydantic import JsonValue
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._errors import error_if_serializable
 from rescind._core.contract._models import Applied, Receipt, Restoration, UndoReason
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool, get_activity_names
@@ -24,7 +23,13 @@ from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind._core.protocol._system_workflows import SWEEPER_NAME
 from rescind._core.worker import _runtime, _tool_values
 from rescind._core.worker._attempt import get_activity_state
-from rescind._core.worker._compensation import Compensation, EffectRemains, UndoBlocked, UndoCalls
+from rescind._core.worker._compensation import (
+    Compensation,
+    EffectRemains,
+    UndoBlocked,
+    UndoCalls,
+    is_non_retryable,
+)
 from rescind._core.worker._explicit_undo import ExplicitUndoCalls
 from rescind._core.worker._failures import (
     TooLate,
@@ -39,10 +44,13 @@ from rescind._core.worker._isolation import admit_undo, attribute_conflict
 from rescind._core.worker._own_undo_activities import add_overlap_doubt, drop_unrelated_overlap
 from rescind._core.worker._versions import add_version_note
 from rescind.evidence import Conflict, classify_error
-from rescind.evidence._classification import StatedEvidence
-from rescind.evidence._exception_utils import iter_leaf_errors
 
 _KEEP_EFFECT_MESSAGE = "the request specifies that the effect is kept, so no compensation was run"
+
+_NOT_FOUND_ADVICE = (
+    ". The lookup does not find the effect. If it can neither lag nor forget, declare authoritative_lookup=True, so "
+    "that such an undo is skipped"
+)
 
 
 def create_undo_activity(tool: AnyTool, runtime: _runtime.WorkerRuntime) -> Any:
@@ -136,7 +144,7 @@ class _UndoAttempt:
             )
             raise failure from error_if_serializable(error)
         except Exception as error:  # noqa: BLE001  (every compensation error is recorded, and most are retried)
-            if _is_non_retryable(self.tool, error):
+            if is_non_retryable(self.tool, error):
                 message = _name_versions(truncated_message(error))
                 await self._record_outcome(admission, UndoOutcome.FINAL, error=message)
                 failure = permanent_error(message, RecordState.STUCK, type=get_tool_error_type(error))
@@ -178,7 +186,9 @@ class _UndoAttempt:
                 await self.runtime.steps.give_up(self.address, _name_versions(reason))
             raise failure
         if is_exhausted:
-            await self._mark_stuck(reason, error)
+            await self._mark_stuck(
+                reason + (_NOT_FOUND_ADVICE if self._calls.has_found_nothing else ""), error
+            )
         delay = None if evidence.retry_after is None else timedelta(seconds=evidence.retry_after)
         raise ApplicationError(
             truncated_message(error),
@@ -230,12 +240,3 @@ def _parse_reason(stored: JsonValue) -> UndoReason | None:
     return reason.model_copy(
         update={"message": reason.message.removeprefix(f"{stored.get('who', SWEEPER_NAME)}: ")}
     )
-
-
-def _is_non_retryable(tool: AnyTool, error: Exception) -> bool:
-    """Return True if the tool explicitly ruled out a retry. Client library errors may be transient and do not."""
-    leaves = list(iter_leaf_errors(error))
-    if any(map(get_step_kind(tool).is_rejection, leaves)):
-        return True
-    explicit = [leaf for leaf in leaves if isinstance(leaf, StatedEvidence | ApplicationError)]
-    return any(not classify_error(leaf, None).try_again for leaf in explicit)

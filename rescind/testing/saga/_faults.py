@@ -65,7 +65,7 @@ class Fault(StrEnum):
     - `FAILS_ONCE`: A compensation's first attempt fails.
     - `REGRETTED`: The saga is undone after it has completed. This needs Rescind.
     - `RESTARTED`: The workflow is terminated in a step, and started with the same ID and input before any sweep.
-    - `LOOKUP_LAGS`: A step's last response is lost, so its lookup runs as soon as `max_provider_delay` allows.
+    - `LOOKUP_LAGS`: A step's last response is lost, so its lookup runs at once, or after a stated `max_provider_delay`.
     - `REPEATED`: A run commits, and a second one with the same input and another workflow ID is undone.
     - `REPEATED_REQUEST_LOST`: The last request of a step in such a second run never arrives.
 

@@ -54,6 +54,8 @@ class FaultInterceptor(Interceptor):
 
 
 class _FaultActivityInbound(WrapperInterceptor):
+    can_be_late = False
+
     def __init__(self, next: ActivityInboundInterceptor, runs: Mapping[str, FaultInjector]) -> None:  # noqa: A002  (Temporal's own parameter name)
         super().__init__(next)
         self._runs = runs

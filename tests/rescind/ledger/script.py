@@ -83,6 +83,9 @@ MOVE_CLOCK_SQL = """
     update effect set landing = landing - {0}, undo_landing = undo_landing - {0},
         landings = (select jsonb_object_agg(key, value::timestamptz - {0}) from jsonb_each_text(landings))
     where saga {1};
+    update effect
+    set facts = facts || jsonb_build_object('copy_deadline', (facts ->> 'copy_deadline')::timestamptz - {0})
+    where facts ? 'copy_deadline' and saga {1};
     update gate set until = until - {0} where saga {1};
     update journal set at = at - {0} where saga {1};
     update saga set started = started - {0} where id {1};

@@ -56,7 +56,7 @@ CONDITIONS = {  # by the rule's number
     7: lambda _, f: f.finding is Finding.EARLIER_EFFECT,
     8: lambda _, f: f.has_conflict or f.finding is Finding.UNCLEAR_OWNER,
     9: lambda d, f: (
-        f.finding is Finding.NOTHING and (overlaps(d, f) or (f.was_escalated and not d.undo_if_unsure))
+        f.finding is Finding.NOTHING and (overlaps(d, f) or (f.may_be_gone and not d.undo_if_unsure))
     ),
     10: lambda d, f: not overlaps(d, f),
     11: lambda _, f: f.finding is Finding.SECOND_EFFECT,
@@ -66,6 +66,15 @@ CONDITIONS = {  # by the rule's number
     ),
     13: lambda _, f: shows(f, ("FAILED", "OWN_EFFECT", "PARTIAL_EFFECT")) and not f.is_overdue,
     14: lambda _, __: True,
+}
+
+WAITS = {  # when a rule waits for a request that may still arrive
+    2: lambda d, _: not d.is_idempotent,
+    3: lambda _, __: True,
+    4: lambda _, f: f.finding is not Finding.OWN_EFFECT,
+    6: lambda _, __: True,
+    9: lambda _, __: True,
+    12: lambda _, f: f.finding is not Finding.NO_LOOKUP,
 }
 
 
@@ -89,6 +98,8 @@ def test_every_input_gets_the_action_of_the_first_matching_row():
                 for number, stages, action in rows
                 if stage in stages and CONDITIONS[number](declared, facts)
             )
+            if facts.may_land and number in WAITS and WAITS[number](declared, facts):
+                action = Action.WAIT
             assert decide(declared, facts) is action, (number, declared, facts)
             used[number] += 1
     assert used.keys() == CONDITIONS.keys()

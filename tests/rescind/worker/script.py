@@ -30,6 +30,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.testing import ActivityEnvironment
 
 from rescind import Catalogue, Restoration
+from rescind._core._timings import TIMINGS
 from rescind._core.ledger._failover import RestoredStep
 from rescind._core.protocol._payloads import ForwardInput, SettleInput, UndoInput
 from rescind._core.recovery._failover import _describe_tool
@@ -70,9 +71,11 @@ class WorkerScript(Script):
         """Run the script, and then end the attempts that are still held."""
         if "->" not in script.rpartition(";")[2]:
             script += " -> returned"
+        delay = TIMINGS.default_provider_delay_seconds
         try:
             await super().run(script)
         finally:
+            TIMINGS.default_provider_delay_seconds = delay
             await self.reconnect()
             for task, provider in self.held:
                 provider.released.put_nowait("refused")
@@ -90,6 +93,9 @@ class WorkerScript(Script):
     async def wait(self, hours: float = 2) -> None:
         self.clock.seconds += hours * HOUR
         await super().wait(hours)
+
+    async def default_delay(self, hours: float) -> None:
+        TIMINGS.default_provider_delay_seconds = hours * HOUR
 
     async def send_header(self, name: str) -> None:
         self.headers[name] = Payload(data=b"tenant")

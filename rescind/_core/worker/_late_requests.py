@@ -1,0 +1,37 @@
+"""How long a request may still take effect after its client has given up or has sent it again.
+
+A stated `max_provider_delay` is part of an attempt's in-flight deadline, so no lookup runs before it has passed. The
+default only delays what would follow from "not found", so that a lookup which finds the effect costs no time.
+"""
+
+from __future__ import annotations
+
+import math
+
+from rescind._core.contract._tool import AnyTool
+from rescind._core.ledger._results import UndoGo
+from rescind._core.worker._attempt import get_activity_state
+
+
+def compute_default_wait(tool: AnyTool, unanswered_for: float | None) -> float:
+    """Return the seconds until the default delay has passed. A negative number is the time since then."""
+    is_default = tool.provider_delay != tool.late_for
+    if unanswered_for is None or not is_default or not get_activity_state().can_be_late:
+        return -math.inf
+    return tool.provider_delay.total_seconds() - unanswered_for
+
+
+def compute_undo_wait(tool: AnyTool, admission: UndoGo, *, drops_copies: bool) -> float:
+    """Return for how long after an undo attempt's admission "not found" proves nothing.
+
+    `drops_copies` means that the provider ignores a second copy of the request which returned.
+    """
+    copy_wait = admission.copy_wait if get_activity_state().can_be_late and not drops_copies else 0
+    return max(copy_wait, compute_default_wait(tool, admission.unanswered_for))
+
+
+def describe_wait(seconds: float) -> str:
+    """Explain why "not found" is not trusted yet."""
+    return (
+        f"a request of the step may still take effect for up to {math.ceil(seconds)} s (max_provider_delay)"
+    )
