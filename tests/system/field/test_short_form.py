@@ -74,7 +74,6 @@ async def runs(stack_environment: dict[str, str]) -> list[Run]:
             return await run_trial(build_cases(operations), activities, stack_environment)
 
 
-@pytest.mark.xfail(raises=AssertionError, reason="An unstated `max_provider_delay` is still zero.")
 def test_short_form_is_right_in_every_run_without_an_operator(runs: list[Run]) -> None:
     assert_none(run for run in runs if run.case.operation.name == SHORT_FORM and run.verdict != "right")
 
