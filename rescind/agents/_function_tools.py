@@ -26,7 +26,7 @@ from rescind._core.contract._tool import AnyTool, Risk, ToolOptions
 from rescind.agents._framework_tools import FrameworkFunction, read_framework_tool
 from rescind.agents._snapshots import Callback, ResultStore
 from rescind.evidence import Refused
-from rescind.evidence._exception_utils import error_message
+from rescind.evidence._exception_utils import error_message, iter_wrapped
 
 _LOG = logging.getLogger(__name__)
 
@@ -253,6 +253,7 @@ def _check_call(
     except Exception as error:
         types = {base.__name__ for base in type(error).__mro__}
         is_own_rejection = types & _ERRORS_FOR_THE_MODEL and not (error.__cause__ or error.__context__)
-        if is_own_rejection or any(map(refusals.has_class, type(error).__mro__)):
+        bases = (base for each in iter_wrapped(error) for base in type(each).__mro__)
+        if is_own_rejection or any(map(refusals.has_class, bases)):
             raise Refused(error_message(error) or type(error).__name__) from None
         raise

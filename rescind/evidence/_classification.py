@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 from temporalio.exceptions import ApplicationError
 
-from rescind.evidence._exception_utils import error_message, iter_leaf_errors
+from rescind.evidence._exception_utils import error_message, iter_leaf_errors, iter_wrapped
 
 _LOG = logging.getLogger(__name__)
 
@@ -123,7 +123,8 @@ def classify_error(error: BaseException, proves: Proves | None) -> Evidence:
     """Classify an error by its own evidence, then by `proves`. The default is `UNKNOWN`.
 
     An unrecognized `ApplicationError` has an unknown outcome and keeps its retry settings. An exception group always
-    has an unknown outcome, because a concurrent call may have succeeded.
+    has an unknown outcome, because a concurrent call may have succeeded. If `proves` does not recognize an error of
+    SQLAlchemy or Django, it is given the database driver's error inside.
     """
     if isinstance(error, StatedEvidence):
         return error.evidence
@@ -144,7 +145,7 @@ def classify_error(error: BaseException, proves: Proves | None) -> Evidence:
 def _run_classifier(error: BaseException, proves: Proves) -> Evidence | None:
     """Call the tool's classifier, logging its exceptions so that the attempt can still report an outcome."""
     try:
-        return proves(error)
+        return next(filter(None, map(proves, iter_wrapped(error))), None)
     except Exception:  # noqa: BLE001  (user code may raise anything)
         _LOG.exception(
             "the tool's classifier function raised an exception; treating the outcome of this error as unknown: %s",

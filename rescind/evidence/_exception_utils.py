@@ -24,6 +24,23 @@ def iter_causes(error: BaseException | None) -> Iterator[BaseException]:
         error = error.__cause__
 
 
+def iter_wrapped(error: BaseException) -> Iterator[BaseException]:
+    """Yield the error, and what SQLAlchemy or Django has wrapped in it, down to the driver's error.
+
+    Other causes are not followed, because the code that raised another error may have done more than the failed call.
+    """
+    for wrapper in iter_causes(error):  # both libraries raise their error from the driver's
+        yield wrapper
+        module = type(wrapper).__module__
+        if module != "django.db.utils" and not (module.startswith("sqlalchemy.") and _is_wrapper(wrapper)):
+            return
+
+
+def _is_wrapper(error: BaseException) -> bool:
+    """SQLAlchemy's own errors have causes too. Its asyncio dialects add a second wrapper, which may lack `orig`."""
+    return hasattr(error, "orig") or type(error).__module__.startswith("sqlalchemy.dialects.")
+
+
 def list_frames(error: BaseException, *modules: str) -> list[FrameType]:
     """Return the frames of the error's traceback that are in these modules or below them, outermost first.
 

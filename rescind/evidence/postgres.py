@@ -1,4 +1,4 @@
-"""Error classifier for psycopg, based on the SQLSTATE.
+"""Error classifier for psycopg, psycopg2 and asyncpg, also below SQLAlchemy or Django, based on the SQLSTATE.
 
 - No effect, not retried: 23505 unique_violation; 42P07 duplicate_table; 22001 string too long.
 - No effect, retried: 40001 serialization_failure; 40P01 deadlock_detected; 55P03 lock_not_available; 57014
@@ -15,6 +15,7 @@ that the transaction was rolled back. A lost connection means that only if COMMI
 import psycopg
 
 from rescind.evidence._classification import NOTHING, REFUSED, Evidence
+from rescind.evidence._exception_utils import iter_wrapped
 
 _RETRYABLE_SQLSTATES = frozenset(
     {
@@ -46,17 +47,24 @@ _NON_RETRYABLE_SQLSTATE_CLASSES = frozenset(
 
 
 def proves(error: BaseException) -> Evidence | None:
-    """Classify a psycopg error from any statement, including COMMIT. Return None if it is inconclusive.
+    """Classify an error from any statement, including COMMIT. Return None if it is inconclusive.
 
-    psycopg never sends a statement twice. The result covers the failed transaction, and none that the activity, a
-    script or a procedure committed before it.
+    The result covers the failed transaction, and none that the activity, a script or a procedure committed before it.
+    Django commits each statement, unless the activity uses `transaction.atomic`.
     """
-    state = error.sqlstate if isinstance(error, psycopg.Error) else None
+    state = _get_sqlstate([*iter_wrapped(error)][-1])
     if state is None or state in _UNKNOWN_COMMIT_SQLSTATES:
         return None
     if state in _RETRYABLE_SQLSTATES:
         return NOTHING
     return REFUSED if state[:2] in _NON_RETRYABLE_SQLSTATE_CLASSES else None
+
+
+def _get_sqlstate(error: BaseException) -> str | None:
+    if isinstance(error, psycopg.Error):
+        return error.sqlstate
+    attribute = {"psycopg2": "pgcode", "asyncpg": "sqlstate"}.get(type(error).__module__.partition(".")[0])
+    return getattr(error, attribute, None) if attribute else None
 
 
 def proves_uncommitted(error: psycopg.Error) -> Evidence:
