@@ -108,22 +108,8 @@ def restore_quota(db: Session, user: str, seats: int, old: int | None) -> None:
 
 STEPS = [
     undoable_transaction(sessions, create_user, undo=delete_user),
-    undoable_transaction(
-        sessions,
-        set_plan,
-        undo=restore_plan,
-        undo_args=lambda args, old: [args.user, args.plan, old],
-        acts_on=("plans/{user}",),
-        lock=True,
-    ),
+    undoable_transaction(sessions, set_plan, undo=restore_plan, acts_on=("plans/{user}",), lock=True),
     undoable_transaction(sessions, debit, undo=credit),
     undoable_transaction(sessions, redeem_voucher, undo=restore_voucher, rejected=[NoSuchVoucher]),
-    undoable_transaction(
-        sessions,
-        set_quota,
-        undo=restore_quota,
-        undo_args=lambda args, old: [args.user, args.seats, old],
-        acts_on=("quotas/{user}",),
-        lock=True,
-    ),
+    undoable_transaction(sessions, set_quota, undo=restore_quota, acts_on=("quotas/{user}",), lock=True),
 ]

@@ -116,13 +116,16 @@ class RunCalls:
 
 
 def build_cases(
-    operations: Iterable[Operation], endings: Sequence[Ending] = get_args(Ending), **options: Any
+    operations: Iterable[Operation],
+    endings: Sequence[Ending] = get_args(Ending),
+    user: str = ORDINARY,
+    earlier: tuple[Operation, ...] = (),
 ) -> list[Case]:
-    """Cross the operations with the faults and endings. A compensation's fault needs a later failure."""
+    """Cross the operations with the faults and endings. A compensation's fault needs an effect and a later failure."""
     return [
-        Case(operation, fault, ending, **options)
+        Case(operation, fault, ending, user, earlier)
         for operation, fault, ending in itertools.product(operations, FAULTS, endings)
-        if FAULTS[fault].write == 1 or ending == "later failure"
+        if FAULTS[fault].write == 1 or (ending, user) == ("later failure", ORDINARY)
     ]
 
 
