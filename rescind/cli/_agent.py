@@ -29,7 +29,7 @@ from rescind.cli._options import HelpPanel, PreApproveOption
 from rescind.cli._plan import format_plan_markdown, render_plan_preview
 from rescind.cli._start import StartOptions, require_worker, start
 from rescind.cli._terminal import Text, format_command
-from rescind.cli._tools import ToolLoader, select_tools
+from rescind.cli._tools import ToolLoader, resolve_tool_names, select_tools
 
 _NO_MODEL_MESSAGE = """\
 No model is configured. Nothing was started. Pass --model, or set:
@@ -283,7 +283,7 @@ def _build_plan_request(
         raise Stopped(message, ExitCode.BAD_INPUT)
     names = [name.strip() for option in only for name in option.split(",") if name.strip()]
     allowed = [entry.name for entry in select_tools(plans.entries(catalogue), names)]
-    select_tools(plans.entries(catalogue), approved)
+    approved = resolve_tool_names(catalogue, approved)
     try:
         require_ready(model)
     except NotReady as error:

@@ -61,7 +61,7 @@ async def list_retry_targets(ledger: Ledger, namespace_id: str, tool: str) -> li
 
 def count_errors(targets: Sequence[RetryTarget]) -> list[tuple[str, int]]:
     """Return each distinct last error with its number of steps, the most frequent first."""
-    return Counter(target.effect.error or "reason unknown" for target in targets).most_common()
+    return Counter(str(target.effect.remains.error) for target in targets).most_common()
 
 
 class BulkRetry:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Annotated
 
@@ -13,6 +14,7 @@ from rich.console import Console
 from temporalio.service import RPCError
 
 from rescind._core.contract._errors import truncate_text
+from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._report import strip_namespace, workflow_id_from_ledger_id
 from rescind._core.ledger._search import LabeledSaga, SagaFilter, SagaSearch
 from rescind._core.protocol._formatting import escape_control_characters
@@ -24,6 +26,7 @@ from rescind.cli._ledger_retention import parse_age
 from rescind.cli._mcp_changes import describe_mcp_changes
 from rescind.cli._options import HelpPanel, JsonOption, print_json
 from rescind.cli._terminal import Text, format_command
+from rescind.cli._tool_names import resolve_ledger_tool
 from rescind.ledger import Ledger
 
 REFERENCE_HINT = (
@@ -107,6 +110,8 @@ async def _print_sagas(
     as_json: bool,
 ) -> None:
     async with open_ledger(dsn) as ledger:
+        if wanted.tool:
+            wanted = replace(wanted, tool=await resolve_ledger_tool(ledger, wanted.tool))
         position = await _find_position(ledger, after) if after else None
         found = await SagaSearch(ledger).find(wanted, limit + 1, after=position)
         changes = await describe_mcp_changes(ledger, (saga.id for saga in found[:limit]))
@@ -168,7 +173,7 @@ def _print_table(
         "steps": [f"{saga.effects:>5}" for saga in sagas],
         "type": ["" if saga.id in changes else _format_label(saga.workflow_type) for saga in sagas],
         "reference": [_format_label(saga.reference) for saga in sagas],
-        "tool": [_format_label(tool) for tool in tools],
+        "tool": [_format_label(format_tool_name(tool)) for tool in tools],
         "path": [_format_paths(each) for each in paths],
     }
     padded = [_pad([title, *cells]) for title, cells in columns.items() if any(cells)]

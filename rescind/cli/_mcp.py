@@ -6,7 +6,7 @@ import math
 import os
 import re
 import traceback
-from collections.abc import Awaitable, Callable, Generator, Iterable
+from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, NoReturn
@@ -20,9 +20,8 @@ from rescind._core.protocol._formatting import escape_control_characters
 from rescind.cli._exit import ExitCode, Stopped, leave
 from rescind.cli._options import HelpPanel
 from rescind.cli._run_worker import configure_logging
-from rescind.cli._tools import ToolLoader, select_tools
+from rescind.cli._tools import ToolLoader, resolve_tool_names
 from rescind.evidence import NothingHappened
-from rescind.plans._catalogue_entry import entries
 
 if TYPE_CHECKING:
     from rescind.mcp._server import ProxyServer
@@ -166,16 +165,14 @@ def mcp_command(app: typer.Typer, tools: ToolLoader, *, command: str) -> None:
             from rescind.mcp._identity import HistoryOptions  # noqa: PLC0415  (an optional layer)
             from rescind.mcp._proxy import serve_catalogue  # noqa: PLC0415  (an optional layer)
 
-        def load_tools() -> Iterable[AnyTool]:
+        def load_tools() -> tuple[list[AnyTool], list[str] | None]:
             loaded = list(tools())
-            if tool:
-                select_tools(entries(loaded), tool)  # rejects unknown names
-            return loaded
+            return loaded, resolve_tool_names(loaded, tool) if tool else None
 
         options = HistoryOptions(name=name, ignored_variables=ignore_env or ())
         _serve_and_exit(
             lambda server: serve_catalogue(
-                server, load_tools, tool, options=options, command=command, prefix=prefix
+                server, load_tools, options=options, command=command, prefix=prefix
             ),
             timeout,
         )

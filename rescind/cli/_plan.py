@@ -14,6 +14,7 @@ from rich.console import Console, Group, RenderableType
 from rich.padding import Padding
 
 from rescind import plans
+from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.protocol._formatting import escape_control_characters, table_row
 from rescind.cli._connection import ServerConnector
 from rescind.cli._exit import ExitCode, Stopped
@@ -22,7 +23,7 @@ from rescind.cli._options import HelpPanel, PreApproveOption
 from rescind.cli._rerun_guard import Again
 from rescind.cli._start import StartOptions, start
 from rescind.cli._terminal import Text
-from rescind.cli._tools import ToolLoader, require_known_tools
+from rescind.cli._tools import ToolLoader, resolve_tool_names
 from rescind.plans._preview import format_step_preview
 
 _MAX_ROWS_PRINTED = 50
@@ -65,8 +66,8 @@ def plan_command(
         Exit codes: 0 done; 1 undone; 2 invalid plan or usage (nothing was started); 3 needs an operator;
         4 server or worker unreachable; 130 interrupted (the plan keeps running).
         """
-        approved, catalogue = pre_approve or [], list(tools())
-        require_known_tools(catalogue, approved)
+        catalogue = list(tools())
+        approved = resolve_tool_names(catalogue, pre_approve or ())
         check_result = plans.check(parse_input_file(file).plain, catalogue)
         plan = _require_valid_plan(check_result, file, as_json=as_json)
         if dry_run:
@@ -135,7 +136,7 @@ def render_plan_preview(
 
 
 def _render_step_heading(step: plans.StepPreview) -> Text:
-    text = Text(f"  {step.step}: {step.tool} ")
+    text = Text(f"  {step.step}: {format_tool_name(step.tool)} ")
     return text.append(escape_control_characters(step.arguments), "dim")
 
 
@@ -145,7 +146,7 @@ def _problems_to_json(problems: Sequence[plans.Problem]) -> list[JsonValue]:
 
 def format_plan_markdown(check_result: plans.Checked, plan: plans.Plan) -> str:
     """Format the plan's first steps, in execution order, as a Markdown table for the Web UI."""
-    tools = {step.id: step.tool for step in plan.steps}
+    tools = {step.id: format_tool_name(step.tool) for step in plan.steps}
     rows = [
         table_row((str(stage), name, tools[name]))
         for stage, names in enumerate(check_result.stages, 1)

@@ -7,16 +7,15 @@ from typing import Annotated, NoReturn, TypeAlias
 
 import typer
 from pydantic import JsonValue
-from rich.box import SIMPLE_HEAD
 from rich.console import Console
-from rich.table import Table
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError
 
+from rescind._core.contract._errors import truncate_text
+from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._recovery import StalledSaga
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
-from rescind._core.ledger._search import SagaSearch, UnresolvedCount
-from rescind._core.protocol._formatting import format_step_summary, mask_stored_request
+from rescind._core.ledger._search import SagaSearch
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import (
     format_undo_reason,
@@ -46,13 +45,13 @@ from rescind.cli._submit import (
     send_resolution,
 )
 from rescind.cli._tables import format_headline, format_step_note, format_step_state
-from rescind.cli._terminal import Text, format_command
+from rescind.cli._terminal import Facts, Text, format_command
 from rescind.identity import Statement
 from rescind.ledger import OpenEffect, OpenSaga, SagaView, UnresolvedReason
 from rescind.parsing import Unreadable, parse_document, reject_lone_surrogates
 from rescind.reconciliation import Action, Answer
 
-_MAX_ERROR_CHARS = 300
+_MAX_FACT_CHARS = 1_000
 _UNRESOLVED_STATES = (RecordState.STUCK, RecordState.IN_DOUBT)
 _COMMANDS_BY_CAUSE: Mapping[UnresolvedReason, tuple[str, ...]] = {
     UnresolvedReason.IN_DOUBT: ("confirm", "absent"),
@@ -233,7 +232,9 @@ async def _print_unresolved_sagas(dsn: str | None, limit: int, command: str, *, 
     async with open_ledger(dsn) as ledger:
         sagas = await ledger.desk(limit=limit)
         stalls = await ledger.list_stalls(limit=limit)
-        tools = await SagaSearch(ledger).count_unresolved()
+        tools = {
+            format_tool_name(each.tool): each.sagas for each in await SagaSearch(ledger).count_unresolved()
+        }
     if as_json:
         print_json(_build_json_listing(sagas, stalls)[:limit])
     elif sagas or stalls:
@@ -244,7 +245,7 @@ async def _print_unresolved_sagas(dsn: str | None, limit: int, command: str, *, 
 
 
 def _print_cases(
-    sagas: list[OpenSaga], stalls: list[StalledSaga], tools: list[UnresolvedCount], command: str
+    sagas: list[OpenSaga], stalls: list[StalledSaga], tools: Mapping[str, int], command: str
 ) -> None:
     console = Console()
     for saga in sagas:
@@ -255,12 +256,10 @@ def _print_cases(
             Text(f"{name}: no progress, reported since {since:%Y-%m-%d %H:%M}", "bold"), soft_wrap=True
         )
         console.print(Text(f"  {stall.problem}\n  next action: {stall.action}\n"), soft_wrap=True)
-    for count in tools:
-        if count.sagas > 1:
-            preview = format_command(command, "retry", f"--tool={count.tool}", "--dry-run")
-            line = (
-                f"{count.tool} is unresolved in {count.sagas} sagas. To preview a retry of all:\n  {preview}"
-            )
+    for name, count in tools.items():
+        if count > 1:
+            preview = format_command(command, "retry", f"--tool={name}", "--dry-run")
+            line = f"{name} is unresolved in {count} sagas. To preview a retry of all:\n  {preview}"
             console.print(Text(line), soft_wrap=True)
 
 
@@ -284,20 +283,11 @@ def _build_json_listing(sagas: list[OpenSaga], stalls: list[StalledSaga]) -> lis
 def _print_unresolved_steps(console: Console, saga: OpenSaga, command: str) -> None:
     reason = f": {format_undo_reason(saga.failed_at, saga.error)}" if saga.error else ""
     console.print(Text(f"{get_short_name(saga.id)}{reason}", "bold"), soft_wrap=True)
-    table = Table(box=SIMPLE_HEAD, padding=(0, 1), show_edge=False)
-    for name in ("step", "state", "since", "details", "next action"):
-        table.add_column(name, no_wrap=name in ("step", "state", "since"), overflow="fold")
     for effect in saga.effects:
-        error = (effect.error or "reason unknown")[:_MAX_ERROR_CHARS]
-        details = (
-            f"{format_step_summary(effect.tool, mask_stored_request(effect.request, effect.origin))}; {error}"
-        )
-        since = f"{effect.since.astimezone():%Y-%m-%d %H:%M}"
-        status = messages.format_unresolved_cause(effect.how)
-        action = messages.get_suggested_action(effect.how)
-        table.add_row(Text(get_step_name(saga, effect)), status, since, Text(details), action)
-    console.print(table)
-    for effect in saga.effects:
+        cause, since = messages.format_unresolved_cause(effect.how), effect.since.astimezone()
+        console.print(Text(f"{get_step_name(saga, effect)}: {cause}, since {since:%Y-%m-%d %H:%M %Z}", "red"))
+        facts = [(label, truncate_text(text, _MAX_FACT_CHARS)) for label, text in effect.remains.list_facts()]
+        console.print(Facts([*facts, ("action", messages.get_suggested_action(effect.how))]), crop=False)
         for line in suggest_commands(saga, effect, command):
             console.print(Text(f"  {line}", "dim"), soft_wrap=True)
     if saga.total > len(saga.effects):

@@ -11,6 +11,7 @@ from pydantic import JsonValue
 from temporalio.service import RPCError
 
 from rescind._core.contract._errors import truncate_text
+from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.protocol._formatting import escape_control_characters
@@ -19,13 +20,14 @@ from rescind.cli._connection import ServerConnector, fetch_namespace_id
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._find_saga import get_short_name, open_ledger
 from rescind.cli._options import print_json
+from rescind.cli._tool_names import resolve_ledger_tool
 
 _MAX_ERRORS_SHOWN = 5
 _MAX_STEPS_SHOWN = 10
 _MAX_ERROR_CHARS = 300
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class RetryToolCommand:
     """One invocation. With `as_json`, the text for people goes to standard error."""
 
@@ -46,10 +48,14 @@ class RetryToolCommand:
             message = f"The request to Temporal at {server.where} failed: {error.message}. Nothing was sent."
             raise Stopped(message, ExitCode.UNREACHABLE) from None
         async with open_ledger(dsn) as ledger:
+            self.tool = await resolve_ledger_tool(ledger, self.tool)
             targets, search = await list_retry_targets(ledger, namespace_id, self.tool), SagaSearch(ledger)
             if not targets:
-                others = ", ".join(count.tool for count in await search.count_unresolved(f"{namespace_id}/"))
-                self._say(f"{self.tool} has no unresolved steps. Tools that have some: {others or 'none'}.")
+                counts = await search.count_unresolved(f"{namespace_id}/")
+                others = ", ".join(format_tool_name(count.tool) for count in counts)
+                self._say(
+                    f"{format_tool_name(self.tool)} has no unresolved steps. Tools that have some: {others or 'none'}."
+                )
             else:
                 self._print_preview(targets)
             if self.dry_run or not targets:
@@ -66,7 +72,7 @@ class RetryToolCommand:
 
     def _print_preview(self, targets: Sequence[RetryTarget]) -> None:
         sagas = len({target.saga for target in targets})
-        self._say(f"Unresolved steps of {self.tool}: {len(targets)}. Sagas: {sagas}.")
+        self._say(f"Unresolved steps of {format_tool_name(self.tool)}: {len(targets)}. Sagas: {sagas}.")
         shown = targets if self.dry_run else targets[:_MAX_STEPS_SHOWN]
         for target in shown:
             self._say(f"  {_format_target(target)}")

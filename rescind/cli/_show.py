@@ -136,7 +136,7 @@ def _print_details(details: _SagaDetails, command: str) -> None:
     console.print(Text(get_short_name(view.id)), soft_wrap=True)
     explained = {wait.step for wait in details.waits or ()}
     remarks = {step: text for step, text in format_attempts_by_step(view).items() if step not in explained}
-    console.print(render_report(build_report_from_ledger(view), remarks))
+    console.print(render_report(build_report_from_ledger(view), remarks), crop=False)
     notices = [format_pending_approval(approval, command) for approval in details.approvals]
     if details.waits:
         notices.append("\n".join(["Waiting for:", *(f"  {wait.text}" for wait in details.waits)]))
@@ -184,7 +184,7 @@ async def _watch_saga(
         raise Stopped(
             f"There is no workflow {saga!r} at {server.where}. Nothing was started.", ExitCode.BAD_INPUT
         )
-    console.print(render_report(report))
+    console.print(render_report(report), crop=False)
     print_json(finished := FinishedSaga.from_report(report))
     return finished.code
 

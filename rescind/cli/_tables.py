@@ -13,7 +13,7 @@ from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import format_undo_reason
 from rescind._core.recovery._claim_activity import format_duration
 from rescind._core.recovery._preview_workflow import SagaUndoPreview, StepUndoPreview
-from rescind.cli._terminal import Text
+from rescind.cli._terminal import Facts, Text
 from rescind.ledger import SagaStatus, SagaView
 
 _RISK_STYLES = {"high": "yellow", "critical": "bold red"}
@@ -116,11 +116,10 @@ def render_steps(report: SagaReport, remarks: Mapping[str, str] | None = None) -
 
 
 def format_step_state(step: StepReport) -> str:
-    """Format a step's state and its restoration grade."""
-    name = step.state.value.replace("_", " ")
+    """Format a step's state, with the grade of its undo if that is a limitation."""
     if step.state is RecordState.RESOLVED and step.restoration:
         return "left in place" if step.restoration.grade is Grade.RESIDUE else "undone manually"
-    return f"{name}: {step.restoration.grade.value}" if step.restoration else name
+    return step.state.describe(step.restoration and step.restoration.grade)
 
 
 def format_step_note(step: StepReport) -> str:
@@ -210,27 +209,42 @@ def format_attempts_by_step(view: SagaView) -> dict[str, str]:
 
 
 def render_report(report: SagaReport, remarks: Mapping[str, str] | None = None) -> RenderableType:
-    """Render the headline, the error, the steps and the remaining effects. See `render_steps` for `remarks`."""
+    """Render the headline, the error, the steps and the remaining effects. Print it with `crop=False`.
+
+    See `render_steps` for `remarks`.
+    """
     parts: list[RenderableType] = [Text(format_headline(report), _get_status_style(report.status))]
     if report.error and report.outcome is not Outcome.CANCELED:
         parts.append(Text(format_undo_reason(report.failed_at, report.error)))
-    parts += [Text(""), render_steps(report, remarks)]
-    if report.left and report.status is not SagaStatus.BEING_UNDONE:
+    left = [] if report.status is SagaStatus.BEING_UNDONE else report.left
+    left = [step for step in report.steps if step.state in _UNRESOLVED_STATES or step in left]
+    parts += [Text(""), render_steps(report, {**(remarks or {}), **{step.step: "" for step in left}})]
+    if left:
         parts += [Text(""), Text("Still applied, or outcome unknown:", "bold red")]
-        for step in report.left:
-            note = format_step_note(step) or format_step_state(step)
-            parts.append(Text(f"  {step.step}: {step.summary} ({note})"))
+    for step in left:
+        parts += [Text(f"{step.step}: {format_step_state(step)}", "bold"), Facts(_list_remains(step))]
     if report.beside and report.outcome in _ROLLBACK_OUTCOMES:
         untracked_heading = Text("Untracked calls in the saga block (not undone):", "yellow")
         parts += [Text(""), untracked_heading, Text(f"  {', '.join(report.beside)}")]
     return Group(*parts)
 
 
+def _list_remains(step: StepReport) -> list[tuple[str, str]]:
+    """A report from a workflow lacks `remains`, and does not say which of its results' fields are sensitive."""
+    facts = dict(step.remains.list_facts() if step.remains else ()) | {"call": step.summary}
+    if "error" not in facts or step.state is RecordState.RESOLVED:
+        facts.pop("error", None)
+        facts["error" if step.error and not step.restoration else "note"] = format_step_note(step)
+    return [(label, text) for label, text in facts.items() if text]
+
+
+_UNRESOLVED_STATES = (RecordState.STUCK, RecordState.IN_DOUBT)
+
 _ROLLBACK_OUTCOMES = frozenset({Outcome.UNDONE, Outcome.CANCELED, Outcome.INCOMPLETE, Outcome.LEFT})
 
 
 def _render_step_details(step: StepReport, remark: str | None) -> Text:
     text = Text(step.summary)
-    if detail := remark or format_step_note(step):
+    if detail := format_step_note(step) if remark is None else remark:
         text.append(f"\n{detail}", "red" if step.error and not step.restoration else "dim")
     return text

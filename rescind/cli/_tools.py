@@ -11,10 +11,10 @@ from rich.console import Console, Group, RenderableType
 from rich.padding import Padding
 
 from rescind._core.contract._tool import AnyTool, Risk
-from rescind.cli._exit import ExitCode, Stopped
+from rescind._core.contract._tool_names import format_tool_name
 from rescind.cli._options import HelpPanel
 from rescind.cli._terminal import Text
-from rescind.parsing import nearest
+from rescind.cli._tool_names import resolve_tool_name
 from rescind.plans._catalogue_entry import CatalogueEntry, GradeOf, ToolClass, entries, unverified
 from rescind.plans._tool_export import anthropic_tools, mcp_tools, openai_tools
 from rescind.tools._packages import EXTRAS, load_packaged_tools
@@ -92,26 +92,22 @@ def _print_definitions(catalogue: Sequence[CatalogueEntry], form: ExportFormat |
 
 def select_tools(catalogue: Sequence[CatalogueEntry], names: Sequence[str]) -> list[CatalogueEntry]:
     """Return the named tools, or all tools if `names` is empty. Raise `Stopped` for an unknown name."""
-    require_known_tools(catalogue, names)
     known = {entry.name: entry for entry in catalogue}
-    return [known[name] for name in names] if names else list(catalogue)
+    return [known[resolve_tool_name(name, known)] for name in names] if names else list(catalogue)
 
 
-def require_known_tools(tools: Iterable[AnyTool | CatalogueEntry], names: Iterable[str]) -> None:
-    """Raise `Stopped`, suggesting similar names, if a tool name is unknown."""
+def resolve_tool_names(tools: Iterable[AnyTool], names: Iterable[str]) -> list[str]:
+    """Return the stored names of the named tools. Raise `Stopped` for an unknown name."""
     known = {tool.name for tool in tools}
-    for name in names:
-        if name not in known:
-            message = f"There is no tool {name!r}.{nearest(name, known)} Nothing was started."
-            raise Stopped(message, ExitCode.BAD_INPUT)
+    return [resolve_tool_name(name, known) for name in names]
 
 
 def _render_catalogue(catalogue: Sequence[CatalogueEntry]) -> RenderableType:
     """Render one row per tool, with its description and warnings underneath to suit narrow terminals."""
-    width = max((len(entry.name) for entry in catalogue), default=0)
+    width = max((len(format_tool_name(entry.name)) for entry in catalogue), default=0)
     parts: list[RenderableType] = [Text(f"{'tool':<{width}}  class          risk      undo", "bold")]
     for entry in catalogue:
-        line = Text(f"{entry.name:<{width}}  {entry.tool_class.value:<13}  ")
+        line = Text(f"{format_tool_name(entry.name):<{width}}  {entry.tool_class.value:<13}  ")
         line.append(f"{entry.risk.value:<8}", _RISK_STYLES[entry.risk])
         check = " Checked before the call." if entry.is_checked else ""
         description = Text(f"{entry.description}{check}", "dim")

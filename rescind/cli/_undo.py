@@ -224,7 +224,7 @@ class _UndoCommand:
             )
             if preview.already is not None:
                 self._record_report(preview.already)
-                self.console.print(render_nothing_to_undo(preview.already, self.step))
+                self.console.print(render_nothing_to_undo(preview.already, self.step), crop=False)
                 has_residue = (
                     preview.already.outcome in (Outcome.LEFT, Outcome.INCOMPLETE) and self.step is None
                 )

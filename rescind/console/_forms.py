@@ -9,7 +9,6 @@ from pydantic import BaseModel, Field
 from pydantic_core import to_json
 
 from rescind._core.ledger._locks import LockEntry
-from rescind._core.protocol._formatting import format_step_summary, mask_stored_request
 from rescind._core.protocol._operator_input import OperatorName, OperatorNote
 from rescind._core.protocol._states import RecordState
 from rescind._core.reconciliation._payloads import format_unresolved_cause, get_suggested_action
@@ -88,13 +87,6 @@ class UnresolvedCase:
     def name(self) -> str:
         """The step ID."""
         return get_step_name(self.saga, self.effect)
-
-    @property
-    def summary(self) -> str:
-        """The tool and its masked request."""
-        return format_step_summary(
-            self.effect.tool, mask_stored_request(self.effect.request, self.effect.origin)
-        )
 
     @property
     def cause(self) -> str:

@@ -20,6 +20,7 @@ from rescind._core.reconciliation._alerts import format_saga_path
 from rescind.cli._exit import Stopped
 from rescind.cli._find_saga import find_saga
 from rescind.cli._list import REFERENCE_HINT, parse_time
+from rescind.cli._tool_names import resolve_ledger_tool
 from rescind.console._forms import describe_unresolved_steps
 from rescind.console._visit import Visit
 from rescind.ledger import Ledger, OpenGate, OpenSaga
@@ -96,6 +97,8 @@ class _ListQuery(BaseModel):
 async def list_sagas(visit: Visit) -> Response:
     """List the newest sagas that match the filters, or those whose ID matches a search."""
     query, ledger, limit = visit.parse(_ListQuery), await visit.backend.open_ledger(), _SAGAS_PER_PAGE
+    if tool := query.tool.strip():
+        query.tool = await resolve_ledger_tool(ledger, tool)
     search, text, note, problem = SagaSearch(ledger), query.q.strip(), None, None
     by_reference = query.model_copy(update={"q": "", "reference": text or query.reference})
     after = (query.last_started, query.last_id) if query.last_started else None

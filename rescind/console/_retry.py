@@ -12,6 +12,7 @@ from starlette.responses import Response, StreamingResponse
 from rescind._core.protocol._operator_input import OperatorName, OperatorNote
 from rescind.cli._bulk_retry import BulkRetry, RetryResult, RetryTarget, count_errors, list_retry_targets
 from rescind.cli._connection import fetch_namespace_id
+from rescind.cli._tool_names import resolve_ledger_tool
 from rescind.console._guards import read_form
 from rescind.console._rendering import TEMPLATES, build_url
 from rescind.console._visit import Visit
@@ -36,7 +37,7 @@ class _RetryForm(_RetryQuery):
 
 async def show_retry_preview(visit: Visit) -> Response:
     """List the steps that would be retried, with their errors."""
-    tool = visit.parse(_RetryQuery).tool
+    tool = await resolve_ledger_tool(await visit.backend.open_ledger(), visit.parse(_RetryQuery).tool)
     targets = await _list_targets(visit, tool)
     until = max((target.effect.since for target in targets), default=None)
     return visit.render("retry.html", tool=tool, targets=targets, errors=count_errors(targets), until=until)
@@ -49,6 +50,7 @@ async def retry_steps(visit: Visit) -> Response:
         raise HTTPException(403, "The operator policy has no login. Nothing was sent. Use the command line.")
     fields = {name: value.strip() for name, value in fields.items() if value.strip()}
     form = visit.parse(_RetryForm, fields | ({"who": visit.session.name} if visit.session.name else {}))
+    form.tool = await resolve_ledger_tool(await visit.backend.open_ledger(), form.tool)
     targets = [
         target for target in await _list_targets(visit, form.tool) if target.effect.since <= form.until
     ]

@@ -6,6 +6,7 @@ from typing import Any, cast
 
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._operator_input import IdentityMethod
+from rescind._core.protocol._states import RecordState
 from rescind.cli._find_saga import get_short_name
 from rescind.ledger import JournalLine, SagaView
 
@@ -73,7 +74,7 @@ def _describe_line(line: JournalLine, body: dict[str, Any], saga: str) -> Timeli
     if not label:
         return None
     if label == "undone" and effect.get("restoration"):
-        label = f"undone: {effect['restoration']['grade']}"
+        label = RecordState.UNDONE.describe(effect["restoration"]["grade"])
     author = _find_author(line.event, body)
     return TimelineEntry(
         at=line.at,

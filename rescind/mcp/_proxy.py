@@ -217,8 +217,7 @@ async def _load_upstream(
 
 async def serve_catalogue(
     server: ProxyServer,
-    load_tools: Callable[[], Iterable[Tool[Any, Any]]],
-    served: Sequence[str] | None,
+    load_tools: Callable[[], tuple[Iterable[Tool[Any, Any]], Sequence[str] | None]],
     *,
     options: HistoryOptions,
     command: str,
@@ -230,7 +229,7 @@ async def serve_catalogue(
     def load_source() -> ToolSource:
         from rescind.mcp._catalogue_source import CatalogueSource  # noqa: PLC0415  (slow import)
 
-        return CatalogueSource(load_tools(), served, identity)
+        return CatalogueSource(*load_tools(), identity)
 
     await server.peek_first_request()
     await _Tools(partial(asyncio.to_thread, load_source), command, options, server, prefix).serve(server)

@@ -145,11 +145,12 @@ def _iter_fields(cls: type[Any], outer_names: tuple[str, ...]) -> Iterator[tuple
             yield from ((names, hint) for hint in (field.annotation, *field.metadata))
         yield from (((name,), field.return_type) for name, field in cls.model_computed_fields.items())
     elif (is_tuple := tuple in cls.__mro__) or dict in cls.__mro__ or dataclasses.is_dataclass(cls):
-        for name, hint in _read_type_hints(cls).items():
+        for name, hint in read_type_hints(cls).items():
             yield outer_names if is_tuple else (name,), hint
 
 
-def _read_type_hints(cls: type[Any]) -> dict[str, Any]:
+def read_type_hints(cls: type[Any]) -> dict[str, Any]:
+    """Return a class's annotations or, if they cannot be evaluated, only its sensitive marks."""
     try:
         return typing.get_type_hints(cls, include_extras=True)
     except Exception:  # noqa: BLE001  (an annotation names a local class, or is valid only for type checkers)

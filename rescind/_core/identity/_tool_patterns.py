@@ -32,7 +32,8 @@ def require_matchable_pattern(pattern: str) -> str:
     if "later word" not in states:
         raise ValueError(
             f"{pattern!r} can match no tool, whose names are lower-case words joined by dots, such as "
-            "payments.refund; write one rule for each name or pattern, without spaces"
+            "payments.refund, or activity.charge for the activity charge; write one rule for each name or pattern, "
+            "without spaces"
         )
     return pattern
 

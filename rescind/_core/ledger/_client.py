@@ -41,6 +41,7 @@ from rescind._core.ledger._results import (
 from rescind._core.ledger._retention import RetentionCalls
 from rescind._core.ledger._routes import RouteCalls
 from rescind._core.ledger._values import (
+    ENCRYPTED_ORIGIN_MEMBERS,
     JsonDocument,
     StoredJson,
     encode_jsonb,
@@ -591,5 +592,5 @@ def _encode_options(**options: JsonValue) -> JsonDocument:
     given: dict[str, JsonValue] = {name: value for name, value in options.items() if value is not None}
     return JsonDocument(
         given,
-        encrypt=["origin.headers", "origin.system", "isolation.locks.*", "reason.message", ENCRYPTED_LABEL],
+        encrypt=[*ENCRYPTED_ORIGIN_MEMBERS, "isolation.locks.*", "reason.message", ENCRYPTED_LABEL],
     )

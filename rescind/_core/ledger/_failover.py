@@ -17,6 +17,7 @@ from rescind._core.ledger._labels import ENCRYPTED_LABEL, dump_labels
 from rescind._core.ledger._operator_calls import dump_author
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.ledger._values import (
+    ENCRYPTED_ORIGIN_MEMBERS,
     JsonDocument,
     StoredJson,
     encode_jsonb,
@@ -291,8 +292,7 @@ def _encode_step(at: EffectAddress, step: RestoredStep, encryption: EncryptionCo
     document = JsonDocument(
         fields,
         encrypt=[
-            "origin.headers",
-            "origin.system",
+            *ENCRYPTED_ORIGIN_MEMBERS,
             "error",
             "restoration.detail",
             "undo_reason.message",

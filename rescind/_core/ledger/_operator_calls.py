@@ -27,6 +27,7 @@ from rescind._core.ledger._values import (
 )
 from rescind._core.protocol._labels import SagaLabels
 from rescind._core.protocol._operator_input import Identity
+from rescind._core.protocol._remains import Remains, describe_remains
 from rescind._core.protocol._states import OperatorAction, RecordState, SagaState
 
 
@@ -69,6 +70,12 @@ class OpenEffect:
     conflict_saga: str | None = None
     is_conflict_cleared: bool = False
     is_committed_duplicate: bool = False
+    result: StoredJson = None
+
+    @property
+    def remains(self) -> Remains:
+        """The effect as every view describes it."""
+        return describe_remains(self, self.error or "reason unknown")
 
 
 @dataclass(frozen=True, slots=True)

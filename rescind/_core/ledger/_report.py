@@ -5,10 +5,12 @@ from typing import TypeVar
 from pydantic import BaseModel, JsonValue, ValidationError
 
 from rescind._core.contract._models import Grade, Restoration
+from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._views import EffectView, SagaSummary, SagaView
-from rescind._core.protocol._formatting import format_step_summary, mask_stored_request
+from rescind._core.protocol._formatting import summarize_stored_step
 from rescind._core.protocol._keys import parse_saga_id, split_saga_id
+from rescind._core.protocol._remains import describe_remains
 from rescind._core.protocol._report import (
     CompensationStatus,
     Outcome,
@@ -90,18 +92,21 @@ def _get_outcome(view: SagaView, stored_report: SagaReport | None) -> Outcome:
 
 def _build_step_report(effect: EffectView, name: str, reported_steps: dict[str, StepReport]) -> StepReport:
     reported = reported_steps.get(name)
+    error = _get_step_error(effect, reported)
+    may_remain = effect.state in OUTSTANDING_STATES or _is_resolved_with_residue(effect)
     return StepReport(
         step=name,
         tool=effect.tool or (reported.tool if reported else ""),
-        summary=reported.summary
+        summary=format_tool_name(reported.summary)  # up to 0.4.0, it began with the stored name
         if reported
-        else format_step_summary(effect.tool, mask_stored_request(effect.request, effect.origin)),
+        else summarize_stored_step(effect.tool, effect.request, effect.origin),
         state=effect.state,
         restoration=_parse_if_valid(Restoration, effect.restoration),
         changed=effect.changed,
         recovered_by_lookup=effect.found,
         result=effect.result,
-        error=_get_step_error(effect, reported),
+        error=error,
+        remains=describe_remains(effect, error) if may_remain else None,
     )
 
 

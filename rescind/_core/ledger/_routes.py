@@ -20,6 +20,7 @@ class WorkerRoute(BaseModel, frozen=True):
         tools: The names of the tools that the worker runs, sorted.
         has_application_tools: Whether these include more than Rescind's built-in tools.
         has_policy: Whether the worker has an operator policy.
+        unused_patterns: The patterns of that policy's rules that match none of `tools`.
         has_workflows: Whether it runs workflows on `task_queue`. Workers of 0.3.0 do not say.
         deployment_version: Its version, if it uses Worker Versioning. It then also polls that version's queue.
         is_live: False if no such worker has renewed the route in the last seconds. It may be restarting.
@@ -30,6 +31,7 @@ class WorkerRoute(BaseModel, frozen=True):
     tools: tuple[str, ...]
     has_application_tools: bool
     has_policy: bool = False
+    unused_patterns: tuple[str, ...] = ()
     has_workflows: bool = False
     deployment_version: str | None = None
     is_live: bool = True

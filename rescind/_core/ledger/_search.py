@@ -77,6 +77,10 @@ class SagaSearch:
         sagas = await self._call(list[LabeledSaga], "describe_sagas", list(ids))
         return [await self._unpack_reference(saga) for saga in sagas]
 
+    async def list_tools(self, wanted: Sequence[str]) -> list[str]:
+        """Return the tools that are in use, and those in `wanted` that any saga has used."""
+        return await self._call(list[str], "list_tools", list(wanted))
+
     async def count_unresolved(self, prefix: str = "") -> list[UnresolvedCount]:
         """Return the tools that have unresolved steps in sagas whose ID starts with `prefix`, most steps first."""
         return await self._call(list[UnresolvedCount], "count_unresolved", prefix)

@@ -37,6 +37,8 @@ _CIPHERTEXT = re.compile(
 
 _JSON_ENCODING = b"json/plain"
 
+ENCRYPTED_ORIGIN_MEMBERS = ("origin.headers", "origin.system", "origin.default_fields")
+
 resource_scope = contextvars.ContextVar("rescind_resource_scope", default="")
 """Separates equal names. Set only by tests whose runs share a ledger but start from fresh external state."""
 

@@ -6,7 +6,7 @@ import base64
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Annotated, Any, Literal, TypeAlias, TypeVar
+from typing import Annotated, Any, Literal, TypeAlias, TypeVar, cast
 
 import psycopg
 from pydantic import BeforeValidator, JsonValue
@@ -21,6 +21,7 @@ from rescind._core.ledger._recovery import StalledSaga
 from rescind._core.ledger._results import OpenGate, StoredOrigin
 from rescind._core.ledger._shared_roles import describe_shared_roles
 from rescind._core.ledger._values import StoredJson, decrypt_result
+from rescind._core.protocol._formatting import mask_stored_request
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.protocol._status import SagaStatus
 
@@ -61,6 +62,12 @@ class EffectView:
     restoration: StoredJson
     error: str | None
     origin: StoredOrigin = None
+
+    def mask_values(self) -> tuple[JsonValue, JsonValue]:
+        """Return the request and the result, masked together because each may quote the other's sensitive values."""
+        # After a restore, a step has no version until a worker has recorded which fields of its result are sensitive.
+        masked = mask_stored_request([self.request, self.result if self.version else None], self.origin)
+        return cast("tuple[JsonValue, JsonValue]", masked)
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ create or replace function describe_unresolved(saga_id text, row_limit int) retu
         where saga = saga_id and body -> 'effect' ->> 'state' in ('stuck', 'in_doubt')
         group by body ->> 'key'
     ), found as (
-        select e.key, e.seq, e.tool, e.version, e.request, e.before, e.state, e.error, e.undo_try, e.origin,
+        select e.key, e.seq, e.tool, e.version, e.request, e.before, e.result, e.state, e.error, e.undo_try, e.origin,
             e.conflict_saga, is_conflict_cleared(e) as is_conflict_cleared,
             e.undo_try - coalesce(e.undo_unmade, 0) as undo_tries, escalated.since,
             is_committed_duplicate(s, e) as is_committed_duplicate,

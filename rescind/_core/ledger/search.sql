@@ -137,6 +137,17 @@ begin
         ) as matches order by started desc, id desc limit row_limit));
 end $$;
 
+-- The tools of running workers, unresolved steps and recent sagas, and those in `wanted` that any saga has used.
+create or replace function list_tools(wanted text[]) returns jsonb language sql stable as $$
+    select jsonb_build_object('tools', array(
+        select jsonb_array_elements_text(route -> 'tools') from worker_route
+        union select tool from effect where state in ('stuck', 'in_doubt') and tool <> ''
+        union select tool from effect
+            where saga = any (array(select id from saga order by started desc limit 200)) and tool <> ''
+        union select name from unnest(wanted) as name
+            where find_sagas(null, null, name, null, '-infinity', 'infinity', '', 1) -> 'sagas' <> '[]'))
+$$;
+
 -- The number of unresolved steps of each tool, and of their sagas.
 create or replace function count_unresolved(prefix text) returns jsonb language sql stable as $$
     select jsonb_build_object('tools', coalesce(jsonb_agg(found order by steps desc, tool), '[]'))

@@ -12,6 +12,7 @@ from pydantic import JsonValue
 from rescind._core.adapters._signature import PAYLOAD_WRAPPER_KEY
 from rescind._core.contract._errors import truncate_text
 from rescind._core.contract._sensitive import MASK, find_secrets, mask_fields, mask_text
+from rescind._core.contract._tool_names import format_tool_name
 
 _CELL_PADDING = "\u00a0\u00a0\u00a0"
 """Web UI tables have no space between columns, and Markdown drops ordinary trailing spaces."""
@@ -31,6 +32,13 @@ _USUAL_SUMMARY_VALUES, _MAX_SUMMARY_VALUES = 8, 20
 
 _MAX_READ_MEMBERS, _MAX_READ_FIELDS = 200, 2_000
 """How much of one object or list, and of the whole request, a summary chooses from."""
+
+_MAX_RESULT_FIELD_CHARS, _MAX_RESULT_CHARS = 200, 1_000
+
+_RESULT_BOOKKEEPING = ("changed", "rescind.version")
+
+_RETURN_VALUE_WRAPPERS = ({"value"}, {"value", "state_before", "state"})
+"""The fields of the result in which an activity's return value is stored."""
 
 _MAX_LABEL_CHARS, _MAX_LABEL_KEY_CHARS = 64, 20
 
@@ -69,15 +77,25 @@ def table_row(cells: Iterable[str]) -> str:
     return "| " + " | ".join(escape_markdown(cell) + _CELL_PADDING for cell in truncated) + " |"
 
 
-def format_step_summary(tool: str, request: JsonValue, sensitive: Collection[str] = ()) -> str:
+def format_step_summary(
+    tool: str,
+    request: JsonValue,
+    sensitive: Collection[str] = (),
+    *,
+    omit: Collection[str] = (),
+    secrets: Collection[str] = (),
+) -> str:
     """Return the tool name followed by the request's values, with nested ones flattened and long ones truncated.
 
-    The fields named in `sensitive`, and copies of their values, are masked. Of a large request, the summary has the
-    top-level amounts and short fields, then the least nested amounts, then the first other values, and an ellipsis.
+    The fields named in `sensitive`, copies of their values and `secrets` are masked. `omit` has the dotted paths of
+    fields to leave out. Of a large request, the summary has the top-level amounts and short fields, then the least
+    nested amounts, then the first other values, and an ellipsis.
     """
     if not isinstance(request, dict):
-        return tool
-    secrets = set(find_secrets(request, sensitive)) if sensitive else set[str]()
+        return format_tool_name(tool)
+    secrets = {*secrets, *find_secrets(request, sensitive)} if sensitive else secrets
+    # The absence of a sensitive field would reveal its value.
+    request = _omit_fields(request, [path for path in omit if set(path.split(".")).isdisjoint(sensitive)])
     while len(request) == 1 and _is_structure(only := next(iter(request.values()))):
         if not request.keys().isdisjoint(sensitive):
             break
@@ -87,7 +105,50 @@ def format_step_summary(tool: str, request: JsonValue, sensitive: Collection[str
         f"{_shorten(''.join(leaf.path), secrets)}={_shorten(leaf.value, secrets)}"
         for leaf in sorted(_select_leaves(leaves), key=lambda leaf: leaf.position)
     ]
-    return " ".join([tool, *pairs, *([] if is_complete and len(pairs) == len(leaves) else ["…"])])
+    ellipsis = [] if is_complete and len(pairs) == len(leaves) else ["…"]
+    return " ".join([format_tool_name(tool), *pairs, *ellipsis])
+
+
+def summarize_stored_step(
+    tool: str,
+    request: JsonValue,
+    origin: dict[str, JsonValue] | None,
+    sensitive: Collection[str] = (),
+    secrets: Collection[str] = (),
+) -> str:
+    """Return the summary of a step in the ledger. `sensitive` adds to the fields that were sensitive when it ran."""
+    names = {*read_sensitive_names(origin), *sensitive}
+    defaults = cast("list[str]", (origin or {}).get("default_fields", ()))
+    return format_step_summary(tool, request, names, omit=defaults, secrets=secrets)
+
+
+def format_result(result: JsonValue, sensitive: Collection[str], secrets: Collection[str]) -> str | None:
+    """Return a stored result's least nested values, or None if it has none. The limit leaves room for long IDs."""
+    if not isinstance(result, dict):
+        return None
+    fields = {name: value for name, value in result.items() if name not in _RESULT_BOOKKEEPING}
+    if fields.keys() in _RETURN_VALUE_WRAPPERS:
+        value = fields["value"]
+        fields = value if _is_structure(value) and "value" not in sensitive else {"value": value}
+    leaves, is_complete = _list_leaves(fields, sensitive)
+    pairs = [
+        f"{_shorten(''.join(leaf.path), secrets)}={_shorten(leaf.value, secrets, _MAX_RESULT_FIELD_CHARS)}"
+        for leaf in leaves[:_MAX_SUMMARY_VALUES]
+    ]
+    text = " ".join([*pairs, *([] if is_complete and len(pairs) == len(leaves) else ["…"])])
+    return truncate_text(text.removeprefix("value=") if len(pairs) == 1 else text, _MAX_RESULT_CHARS) or None
+
+
+def _omit_fields(
+    fields: dict[str, JsonValue], paths: Collection[str], prefix: str = ""
+) -> dict[str, JsonValue]:
+    if not any(path.startswith(prefix) for path in paths):
+        return fields
+    return {
+        name: _omit_fields(value, paths, f"{prefix}{name}.") if isinstance(value, dict) else value
+        for name, value in fields.items()
+        if prefix + name not in paths
+    }
 
 
 def _is_structure(value: JsonValue) -> TypeGuard[dict[str, JsonValue]]:
@@ -155,14 +216,14 @@ def _is_amount(value: JsonValue) -> bool:
     )
 
 
-def _shorten(value: JsonValue, secrets: Collection[str]) -> str:
+def _shorten(value: JsonValue, secrets: Collection[str], limit: int = _MAX_SUMMARY_FIELD_CHARS) -> str:
     """Format a value on one line. Masking comes first, because it cannot find a truncated secret."""
     if isinstance(value, list):
-        value = f"[{', '.join(map(str, value[:_MAX_SUMMARY_FIELD_CHARS]))}]"
+        value = f"[{', '.join(map(str, value[:limit]))}]"
     text = mask_text(str(value), secrets)
-    if "\n" in text or len(text) > _MAX_SUMMARY_FIELD_CHARS:
-        text = " ".join(text.split(maxsplit=_MAX_SUMMARY_FIELD_CHARS))
-    return truncate_text(text, _MAX_SUMMARY_FIELD_CHARS)
+    if "\n" in text or len(text) > limit:
+        text = " ".join(text.split(maxsplit=limit))
+    return truncate_text(text, limit)
 
 
 def format_timeline_label(text: str, key: str = "") -> str:
@@ -182,8 +243,12 @@ def format_hashed_summary(tool: str, request: JsonValue) -> str:
 
 def mask_stored_request(request: JsonValue, origin: dict[str, JsonValue] | None) -> JsonValue:
     """Mask the fields of a request from the ledger that were sensitive when its step ran."""
-    undo = cast("dict[str, list[str]]", (origin or {}).get("undo", {}))
-    return mask_fields(request, undo.get("sensitive", ()))
+    return mask_fields(request, read_sensitive_names(origin))
+
+
+def read_sensitive_names(origin: dict[str, JsonValue] | None) -> Collection[str]:
+    """Return the fields that were sensitive when a step in the ledger ran."""
+    return cast("dict[str, list[str]]", (origin or {}).get("undo", {})).get("sensitive", ())
 
 
 def fits_in_summary(value: object) -> bool:

@@ -11,6 +11,7 @@ from pydantic_core import to_json
 from temporalio.common import Priority, RetryPolicy
 
 from rescind._core._timings import TIMINGS
+from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._models import FrozenModel, Restoration, UndoReason
 from rescind._core.contract._sensitive import find_sensitive_names
 from rescind._core.contract._tool import HEARTBEAT_THRESHOLD, AnyTool, Risk, get_activity_names
@@ -154,6 +155,7 @@ class UndoSpec(FrozenModel):
         is_stored: Whether a worker without the tool read this from the ledger. The step's queue may have a newer one.
         sensitive: The names of the request's and result's fields that are masked in output.
         priority: The step's priority and fairness key, or None for those of the workflow that undoes it.
+        declared_name: What the author calls the compensation, if `compensate` is a wrapper around it.
     """
 
     compensate: str | None
@@ -167,6 +169,11 @@ class UndoSpec(FrozenModel):
     is_stored: bool = False
     sensitive: tuple[str, ...] = ()
     priority: Priority | None = None
+    declared_name: str | None = None
+
+    def format_label(self, summary: str) -> str:
+        """Return the Web UI's label for the undo of a step. It names the compensation if the activity type does not."""
+        return f"undo with {self.declared_name}: {summary}" if self.declared_name else f"undo: {summary}"
 
 
 UNKNOWN_TOOL_UNDO_SPEC = UndoSpec(
@@ -185,6 +192,7 @@ def build_undo_spec(tool: AnyTool, sensitive: Iterable[str] = ()) -> UndoSpec:
         first_wait=tool.undo_retries.first_wait.total_seconds(),
         longest_wait=tool.undo_retries.longest_wait.total_seconds(),
         quick=tool.quick,
+        declared_name=get_step_kind(tool).undo_name,
         sensitive=tuple(sorted({*find_sensitive_names(tool.request_type, tool.result_type), *sensitive})),
     )
 
@@ -459,6 +467,7 @@ class StepOrigin(FrozenModel):
         system: What the tool's `system` function returned before the call.
         deployment_version: The worker's version as `<deployment>.<build ID>`, if it used Worker Versioning.
         priority: The step's priority and fairness key, if it had any.
+        default_fields: The dotted paths of the request's fields that have their default value.
     """
 
     task_queue: str
@@ -479,6 +488,7 @@ class StepOrigin(FrozenModel):
     system: str | None = None
     deployment_version: str | None = None
     priority: Priority | None = None
+    default_fields: tuple[str, ...] = ()
 
 
 class ReturnedCompensation(FrozenModel):

@@ -7,11 +7,12 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Self
 
-from pydantic import BaseModel, JsonValue, model_validator
+from pydantic import BaseModel, Field, JsonValue, model_validator
 from pydantic_core import to_json
 
 from rescind._core.contract._models import FrozenModel, Grade, Restoration
 from rescind._core.protocol._payloads import UndoOrder, UndoSpec
+from rescind._core.protocol._remains import Remains
 from rescind._core.protocol._states import CLEARED_STATES, OUTSTANDING_STATES, RecordState
 from rescind._core.protocol._status import HISTORICAL_NOTE, SagaStatus
 
@@ -204,6 +205,9 @@ class StepReport(BaseModel):
     result: JsonValue = None
     error: str | None = None
     waits: PendingApproval | None = None
+    remains: Remains | None = Field(
+        default=None, exclude=True, repr=False
+    )  # for display; only the ledger has it
 
 
 def drop_oversized_results(steps: list[StepReport]) -> list[StepReport]:

@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from enum import StrEnum
 
+from rescind._core.contract._models import Grade
+
 
 class RecordState(StrEnum):
     """The recorded state of one step's effect."""
@@ -15,6 +17,11 @@ class RecordState(StrEnum):
     UNDONE = "undone"
     STUCK = "stuck"
     RESOLVED = "resolved"
+
+    def describe(self, grade: str | None = None) -> str:
+        """Return the state as every view prints it, with the grade of the undo only if that is a limitation."""
+        label = self.value.replace("_", " ")
+        return f"{label}: {grade}" if grade in (Grade.RESIDUE, Grade.UNVERIFIED) else label
 
 
 class SagaState(StrEnum):

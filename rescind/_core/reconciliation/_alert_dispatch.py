@@ -15,7 +15,7 @@ from rescind._core.contract._models import FrozenModel
 from rescind._core.protocol._keys import parse_saga_id, provider_key
 from rescind._core.protocol._payloads import ActivitySpec
 from rescind._core.protocol._system_workflows import ReconcileInput, ReconciliationProgress
-from rescind._core.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, OpenLine, Severity
+from rescind._core.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, OpenLine, Severity, redact_alert
 from rescind._core.reconciliation._payloads import (
     ReconciliationStatus,
     UnresolvedStep,
@@ -100,7 +100,7 @@ class AlertDispatcher:
 
     def _build_alert(self, status: ReconciliationStatus, number: int) -> Alert:
         params = self._params
-        return Alert(
+        alert = Alert(
             key=provider_key(f"{params.saga}/alert/{workflow.info().first_execution_run_id}/{number}"),
             number=number,
             severity=get_alert_severity(status),
@@ -112,6 +112,7 @@ class AlertDispatcher:
             effects=[_to_alert_line(step) for step in status.steps[:MAX_ALERT_ITEMS]],
             closed=[f"{step}: {message}" for step, message in self._progress.closed.items()],
         )
+        return redact_alert(alert) if status.is_encrypted else alert
 
 
 def get_alert_severity(status: ReconciliationStatus) -> Severity:
@@ -126,5 +127,7 @@ def _to_alert_line(step: UnresolvedStep) -> OpenLine:
         how=format_unresolved_cause(step.how),
         since=step.since,
         known=step.known,
+        result=step.result,
+        compensation=step.compensation,
         to_do=get_suggested_action(step.how),
     )

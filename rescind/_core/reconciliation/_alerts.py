@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import StrEnum
@@ -12,11 +13,15 @@ from urllib.parse import quote, urlsplit
 from pydantic import Field
 
 from rescind._core.contract._models import FrozenModel, Grade
+from rescind._core.protocol._remains import Remains
 from rescind._core.protocol._status import SagaStatus
 from rescind._core.protocol._system_workflows import format_undo_reason
 
 MAX_ALERT_ITEMS = 30
 """Maximum number of steps or findings listed in an alert. The rest are only counted."""
+
+LAST_ERROR_PREFIX = "; last error: "
+"""Precedes an error that a finding quotes, which ends the finding."""
 
 _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
 
@@ -38,6 +43,8 @@ class OpenLine(FrozenModel):
         since: When the step first needed an operator.
         known: The last error, or why the outcome is unknown.
         to_do: The suggested action.
+        result: What the call returned, as masked text.
+        compensation: The name of the compensation, if it was attempted.
     """
 
     step: str
@@ -46,6 +53,17 @@ class OpenLine(FrozenModel):
     since: datetime
     known: str
     to_do: str
+    result: str | None = None
+    compensation: str | None = None
+
+    @property
+    def text(self) -> str:
+        """The step as plain text."""
+        remains = Remains(
+            call=self.summary, result=self.result, compensation=self.compensation, error=self.known
+        )
+        facts = (f"  {label}: {text}" for label, text in (*remains.list_facts(), ("action", self.to_do)))
+        return "\n".join([f"{self.step}: {self.how}, since {self.since:%Y-%m-%d %H:%M} UTC", *facts])
 
 
 class SweepFinding(FrozenModel):
@@ -87,6 +105,7 @@ class Alert(FrozenModel):
         url: The saga's page in the console, or its start page for sweep findings. None without a console URL.
         status: The saga's status at the delivery. None for sweep findings, or if the ledger did not respond.
         grades: The distinct grades of the saga's compensations.
+        is_redacted: Whether requests, results, errors and notes were omitted, because the ledger encrypts them.
     """
 
     key: str
@@ -103,6 +122,7 @@ class Alert(FrozenModel):
     url: str | None = None
     status: SagaStatus | None = None
     grades: list[Grade] = Field(default=[])
+    is_redacted: bool = False
 
     @property
     def headline(self) -> str:
@@ -121,21 +141,38 @@ class Alert(FrozenModel):
             lines.append(f"Status: {self.status.describe(self.grades)}")
         if self.error:
             lines.append(f"Cause: {format_undo_reason(self.failed_at, self.error)}")
-        for effect in self.effects:
-            lines += [
-                "",
-                f"- {effect.step} ({effect.summary}): {effect.how}, since {effect.since:%Y-%m-%d %H:%M} UTC",
-                f"  details: {effect.known}",
-                f"  action: {effect.to_do}",
-            ]
-        for finding in self.questions:
-            lines += ["", f"- {finding.text}"]
+        for item in (*self.effects, *self.questions):
+            lines += ["", f"- {item.text}"]
         if more := self.total - len(self.effects) - len(self.questions):
             lines += ["", f"And {more} more."]
         if self.closed:
             lines += ["", *(f"- {line}" for line in self.closed)]
+        if self.is_redacted and self.number:
+            lines += ["", "Encrypted values and errors are omitted. `rescind unresolved` shows them."]
         footer = f"Saga {self.saga}, alert {self.key}" if self.saga else f"Alert {self.key}"
         return "\n".join([*lines, "", footer])
+
+
+def redact_alert(alert: Alert) -> Alert:
+    """Return the alert without the values that encryption protects. The author gave the reference for alerts."""
+    effects = [
+        line.model_copy(update={"summary": line.summary.partition(" ")[0], "known": "", "result": None})
+        for line in alert.effects
+    ]
+    findings = [
+        each.model_copy(update={"what": each.what.partition(LAST_ERROR_PREFIX)[0]})
+        for each in alert.questions
+    ]
+    outcomes = (line.partition(": ") for line in alert.closed)
+    closed = [f"{step}: {re.split('[:;(]', message)[0].strip()}" for step, _, message in outcomes]
+    changes = {
+        "error": None,
+        "effects": effects,
+        "questions": findings,
+        "closed": closed,
+        "is_redacted": True,
+    }
+    return alert.model_copy(update=changes)
 
 
 @runtime_checkable

@@ -20,7 +20,7 @@ from rescind._core.ledger._recovery import Unfinished
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._states import SagaState
 from rescind._core.protocol._system_workflows import reconciliation_id, undo_id
-from rescind._core.reconciliation._alerts import AlertConfig, SweepFinding
+from rescind._core.reconciliation._alerts import AlertConfig, SweepFinding, redact_alert
 from rescind._core.recovery import _sweep_alerts
 from rescind._core.recovery._progress import ProgressCheck
 from rescind._core.recovery._restore_check import derive_expected_count
@@ -266,6 +266,7 @@ class Sweeper:
         merged = previous.merge_findings(findings, is_pass_complete=is_pass_complete)
         alert_state, alert = merged.take_due_alert(previous, sweeper, pace)
         if alert is not None:
+            alert = redact_alert(alert) if self.runtime.ledger.has_keys else alert
             activity.logger.log(logging.ERROR if alert.number else logging.WARNING, alert.text)
         channels = [channel.name for channel in self.alerting.channels]
         update = {

@@ -7,6 +7,7 @@ workflow sends the alerts, so that a slow channel cannot block sweeps.
 from __future__ import annotations
 
 import asyncio
+import shlex
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 
@@ -24,7 +25,14 @@ from rescind._core.protocol._formatting import escape_markdown
 from rescind._core.protocol._keys import provider_key
 from rescind._core.protocol._payloads import truncate_summary
 from rescind._core.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY, SendAlertInput
-from rescind._core.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, Pace, Severity, SweepFinding
+from rescind._core.reconciliation._alerts import (
+    LAST_ERROR_PREFIX,
+    MAX_ALERT_ITEMS,
+    Alert,
+    Pace,
+    Severity,
+    SweepFinding,
+)
 from rescind._core.recovery._claim_activity import format_duration
 from rescind._core.recovery._waits import Wait, WaitState
 from rescind._core.saga._scheduling import start_internal_activity
@@ -164,7 +172,7 @@ def missing_workflows_finding(sagas: Sequence[str], scanned: int) -> SweepFindin
             f"{len(sagas)} of {scanned} unfinished sagas have a workflow that is unknown to Temporal "
             f"({_format_example_sagas(sagas)}); the server may have been wiped or replaced"
         ),
-        world="their steps are still applied; nothing was undone",
+        world="nothing was undone, so any steps that they applied remain",
         to_do="reconnect the original server or, if the workflows are lost, run `rescind undo SAGA` for each",
     )
 
@@ -174,7 +182,7 @@ def lost_seal_finding(saga: str, outstanding: int) -> SweepFinding:
     return SweepFinding(
         key=f"not-committed/{saga}",
         what=f"{saga} has completed, but its commit is missing from the ledger, which must have lost writes",
-        world=f"{outstanding} of its steps are still applied; nothing was undone",
+        world=f"nothing was undone; steps still applied: {outstanding}",
         to_do="run `rescind restored --force`",
     )
 
@@ -184,8 +192,8 @@ def sweep_error_finding(saga: str, reason: str) -> SweepFinding:
     return SweepFinding(
         key=f"not-looked-at/{saga}",
         what=f"the sweeper cannot process {saga}: {reason}",
-        world="its steps are still applied; other sagas are unaffected",
-        to_do="fix the error above, or run `rescind undo SAGA`",
+        world="any steps that it applied remain; other sagas are unaffected",
+        to_do=f"fix the error, or run `rescind undo {shlex.quote(saga)}`",
     )
 
 
@@ -194,8 +202,11 @@ def sealed_orphan_finding(saga: str) -> SweepFinding:
     return SweepFinding(
         key=f"sealed-and-gone/{saga}",
         what=f"{saga} is sealed and its workflow is gone; it probably completed, but this cannot be verified",
-        world="its steps are still applied; nothing was undone",
-        to_do="keep the effects or run `rescind undo SAGA`; set workflow retention longer than any sweeper downtime",
+        world="nothing was undone, so any steps that it applied remain",
+        to_do=(
+            f"keep the effects, or run `rescind undo {shlex.quote(saga)}`; set workflow retention longer than any "
+            "sweeper downtime"
+        ),
     )
 
 
@@ -204,7 +215,7 @@ def stalled_workflow_finding(saga: str, task: Wait) -> SweepFinding:
     return SweepFinding(
         key=f"stalled/{saga}",
         what=f"{saga} is stalled: its workflow task has failed {task.attempts} times{_format_error(task)}",
-        world="its steps are still applied, nothing is being undone, and the workflow cannot process a cancellation",
+        world="nothing is being undone, and the workflow cannot process a cancellation",
         to_do="deploy a fix to let the workflow continue, or terminate it to undo the saga",
     )
 
@@ -214,8 +225,8 @@ def failing_recovery_finding(saga: str, task: Wait) -> SweepFinding:
     return SweepFinding(
         key=f"stalled/{saga}",
         what=f"the recovery of {saga} is stalled: {_format_cause(task)}",
-        world="its remaining steps are still applied, and that workflow sends no alerts",
-        to_do="fix the error above, or terminate that workflow; the sweeper starts a new one",
+        world="nothing is being undone, and that workflow sends no alerts",
+        to_do="fix the error, or terminate that workflow; the sweeper starts a new one",
     )
 
 
@@ -224,10 +235,10 @@ def stalled_step_finding(saga: str, seconds: float, cause: Wait) -> SweepFinding
     return SweepFinding(
         key=f"held-up/{saga}",
         what=f"{saga} has made no progress for {format_duration(seconds)}: {_format_cause(cause)}",
-        world="its steps are still applied, and it keeps its locks",
+        world="nothing is being undone, and the saga keeps any locks that it holds",
         to_do="unpause it with Temporal's CLI, or terminate the workflow to undo the saga"
         if cause.state is WaitState.PAUSED
-        else "fix the cause above, and the saga continues by itself; or cancel the workflow to undo the saga",
+        else "fix the cause to let the saga continue, or cancel the workflow to undo the saga",
     )
 
 
@@ -237,8 +248,8 @@ def stalled_undo_finding(saga: str, seconds: float, cause: Wait | None) -> Sweep
     return SweepFinding(
         key=f"no-progress/{saga}",
         what=f"the undo of {saga} has made no progress for {format_duration(seconds)}{detail}",
-        world="its remaining steps are still applied; the undo keeps running",
-        to_do="run `rescind show SAGA`, then check the workers and the provider of the step that is being undone",
+        world="the undo keeps running; any steps that it has not reached remain applied",
+        to_do=f"run `rescind show {shlex.quote(saga)}`, then check the workers and the provider of the current step",
     )
 
 
@@ -247,7 +258,7 @@ def stopped_saga_finding(saga: str, unresolved: int) -> SweepFinding:
     return SweepFinding(
         key=f"held-up/{saga}",
         what=f"{saga} cannot commit, because {unresolved} of its steps became stuck or in doubt",
-        world="its other steps stay applied, and it keeps its locks, until its workflow leaves the saga block",
+        world="nothing is undone, and no lock is released, until its workflow leaves the saga block",
         to_do="cancel the workflow if it is running, then decide about the steps that `rescind unresolved` lists",
     )
 
@@ -256,8 +267,8 @@ def unserved_queue_finding(saga: str, task: Wait) -> SweepFinding:
     """Report a task whose queue has no workers."""
     return SweepFinding(
         key=f"no-worker/{saga}",
-        what=f"{saga} is blocked: no worker has started {_format_cause(task)}",
-        world="its remaining steps are still applied; a step is never undone on another task queue",
+        what=f"{saga} is blocked, because a task queue has no worker: {_format_cause(task)}",
+        world="any steps that it applied remain; a step is never undone on another task queue",
         to_do="start a worker on that task queue",
     )
 
@@ -267,7 +278,7 @@ def _format_cause(wait: Wait) -> str:
 
 
 def _format_error(wait: Wait) -> str:
-    return f"; last error: {truncate_text(wait.last_error, _MAX_CAUSE_CHARS)}" if wait.last_error else ""
+    return LAST_ERROR_PREFIX + truncate_text(wait.last_error, _MAX_CAUSE_CHARS) if wait.last_error else ""
 
 
 def old_lock_finding(saga: str, seconds: float) -> SweepFinding:
@@ -309,7 +320,7 @@ def unswept_namespace_findings(namespace_ids: Iterable[str]) -> list[SweepFindin
                 f"the namespace with ID {namespace_id} has unfinished sagas and has not been swept for an hour: its "
                 "server was replaced, or none of its workers runs the sweeper"
             ),
-            world="their steps are still applied; nothing was undone",
+            world="nothing was undone, so any steps that they applied remain",
             to_do="start a worker in that namespace or, if it is gone, inspect the ledger view rescind.standing",
         )
         for namespace_id in namespace_ids

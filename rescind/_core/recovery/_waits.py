@@ -34,6 +34,7 @@ from rescind._core.protocol._locks import CHECK_ONCE_ACTIVITY, WAIT_FOR_LOCKS_AC
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.protocol._system_workflows import reconciliation_id, undo_id
 from rescind._core.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY
+from rescind._core.reconciliation._alerts import LAST_ERROR_PREFIX
 from rescind._core.recovery._saga_work import STEP_ACTIVITY_ID_PATTERN, SagaWork
 from rescind._core.worker._workflow_status import (
     describe_owner_workflow,
@@ -134,10 +135,10 @@ class Wait(FrozenModel):
             parts.append("paused in Temporal")
         elif self.next_attempt:
             parts.append(f"the next at {self.next_attempt:%H:%M:%S} UTC")
-        else:
+        elif self.attempts or self.kind is not WaitKind.LOCK:
             parts.append("still being retried" if self.attempts else "the first attempt is running")
-        error = f"; last error: {self.last_error}" if self.last_error else ""
-        return f"{self._subject}: {', '.join(parts)}{error}"
+        error = LAST_ERROR_PREFIX + self.last_error if self.last_error else ""
+        return ": ".join(filter(None, (self._subject, ", ".join(parts)))) + error
 
     @property
     def _subject(self) -> str:

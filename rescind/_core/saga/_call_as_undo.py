@@ -74,7 +74,11 @@ async def run_as_compensation(context: SagaContext, record: Record, call: Outbou
     record.undoings += 1
     context.set_state(record, RecordState.UNDOING)
     own = call.activity if call.keeps_options else None
-    name, activity_id, summary = str(spec.compensate), f"{record.step}/undo", f"undo: {record.summary}"
+    name, activity_id, summary = (
+        str(spec.compensate),
+        f"{record.step}/undo",
+        spec.format_label(record.summary),
+    )
     try:
         if own is None:
             result = await start_activity_with_undo_options(

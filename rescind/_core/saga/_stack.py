@@ -88,7 +88,7 @@ async def _run_compensation(context: SagaContext, record: Record, *, whole: bool
         params,
         Restoration,
         activity_id=f"{record.step}/undo" + (f"-{record.undoings}" if record.undoings > 1 else ""),
-        summary=f"undo: {record.summary}",
+        summary=undo.format_label(record.summary),
         # The backoff is the tool's `undo_retries`. The ledger counts the attempts, so that its own outage uses none,
         # and the activity fails as non-retryable after the last one.
         retries=RetryPolicy(

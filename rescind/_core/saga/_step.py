@@ -341,4 +341,4 @@ def log_undo_result(record: Record) -> None:
     if not has_no_outstanding_effect(record):
         workflow.logger.error(f"{record.step} is {record.state.value} and needs an operator: {record.error}")
     elif record.restoration is not None:
-        workflow.logger.warning(f"{record.step} is undone, restoration {record.restoration.grade.value}")
+        workflow.logger.warning(f"{record.step} is {record.state.describe(record.restoration.grade)}")

@@ -11,6 +11,7 @@ from temporalio.api.sdk.v1 import WorkflowMetadata
 
 from rescind._core.contract._models import Grade
 from rescind._core.contract._sensitive import mask_fields
+from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.protocol._formatting import (
     escape_markdown,
     fits_in_table_cell,
@@ -120,7 +121,7 @@ def _render_approval_request(record: Record, pending: PendingApproval, step: str
     undo = "can be undone" if record.reversal and record.reversal.compensate else "can't be undone"
     approved_by = f"{'; '.join(pending.given) or 'none yet'}; needs {format_approver_count(pending.people)}"
     facts = [
-        ("tool", f"{record.tool} (risk {pending.risk}, {undo})"),
+        ("tool", f"{format_tool_name(record.tool)} (risk {pending.risk}, {undo})"),
         *(fact for fact in values if fits_in_table_cell(fact[1])),
         ("approved by", approved_by),
         ("until", f"{pending.until:%Y-%m-%d %H:%M:%S} UTC"),
@@ -140,9 +141,7 @@ def _render_approval_request(record: Record, pending: PendingApproval, step: str
 
 
 def _render_step_row(record: Record) -> str:
-    state = record.state.value.replace("_", " ")
-    if record.restoration:
-        state = f"{state}: {record.restoration.grade.value}"
+    state = record.state.describe(record.restoration and record.restoration.grade)
     note = _format_step_note(record)
     details = f"{record.summary}; {note}" if note else record.summary
     return table_row((f"{_STATE_SYMBOLS[record.state]} {record.step}", state, details))

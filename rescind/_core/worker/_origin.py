@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
+from pydantic import JsonValue
 from temporalio import activity
 from temporalio.api.common.v1 import Payload
 from temporalio.api.enums.v1 import TaskQueueType
@@ -27,7 +28,9 @@ from temporalio.converter import ActivitySerializationContext
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core.adapters._step_kind import get_step_kind
+from rescind._core.contract._default_fields import find_default_fields
 from rescind._core.contract._tool import AnyTool, Catalogue
+from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._operator_calls import OpenEffect
 from rescind._core.ledger._results import OutstandingEffectRow
 from rescind._core.protocol._payloads import (
@@ -65,6 +68,7 @@ def build_origin(
     concurrent_steps: tuple[str, ...] | None = None,
     system: str | None = None,
     sensitive: Iterable[str] = (),
+    request: JsonValue = None,
 ) -> StepOrigin:
     """Describe the current forward activity."""
     info, headers = activity.info(), get_activity_state().step_headers
@@ -92,6 +96,7 @@ def build_origin(
         system=system,
         deployment_version=get_worker_version(),
         priority=get_step_priority(),
+        default_fields=tuple(find_default_fields(tool.request_type, request)),
     )
 
 
@@ -153,7 +158,7 @@ async def _choose_undo_spec(
 
 def format_missing_tool(tool: str) -> str:
     """Explain that the current activity's worker lacks a tool."""
-    cause = f"the tool {tool!r} is not registered on this worker; it may have been renamed or removed"
+    cause = f"the tool {format_tool_name(tool)!r} is not registered on this worker; it may have been renamed or removed"
     return (
         f"{add_version_note(cause, get_activity_state().origin)}. Nothing was changed. Start a worker that has the "
         "tool and run `rescind retry`, or undo the step manually"

@@ -67,7 +67,7 @@ async def test_undo_preview_without_lookup_shows_summary_and_no_conflict(sagas: 
         result_type=SagaUndoPreview,
     )
     steps = {step.step: (step.summary, step.found, step.conflict) for step in preview.steps}
-    assert steps["IssueBadge#1/print_badge#1"] == ("activity.print_badge guest=ada", None, False)
+    assert steps["IssueBadge#1/print_badge#1"] == ("print_badge guest=ada", None, False)
 
 
 @pytest.mark.release

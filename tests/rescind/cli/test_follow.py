@@ -1,6 +1,7 @@
 """Start and follow a saga: what is said, and the exit code, for each way in which it can end."""
 
 import asyncio
+import re
 import signal
 from dataclasses import replace
 
@@ -30,7 +31,7 @@ def test_undone_saga_shows_error_and_grades_and_exits_1(program: Program, workfl
     ran = program.make(f"a-{workflow_id}", "refused", workflow_id=workflow_id)
     assert ran.code == 1, ran
     assert "make_thing#2 failed: refused is not allowed" in ran.out
-    assert "undone: exact" in ran.out
+    assert re.search(r"↶ +make_thing#1 +undone ", ran.out)
 
 
 def test_incomplete_undo_shows_remaining_step_and_exits_3(program: Program, workflow_id: str) -> None:
@@ -115,7 +116,7 @@ async def test_ctrl_c_and_second_start_leave_saga_running_and_watch_reports_its_
     watched = program.run("watch", workflow_id)
     assert watched.code == 1, watched
     assert "undone: cancelled; all applied steps were rolled back" in watched.out
-    assert "undone: exact" in watched.out
+    assert re.search(r"↶ +make_thing#1 +undone ", watched.out)
 
 
 async def test_terminated_saga_with_applied_step_exits_3(

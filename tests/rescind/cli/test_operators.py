@@ -1,6 +1,7 @@
 """The commands that read the ledger: show and list, for people and for programs."""
 
 import json
+import re
 
 import pytest
 
@@ -22,7 +23,7 @@ def test_show_by_workflow(program: Program, undone: str) -> None:
     assert ran.code == 0, ran
     assert ran.out.startswith(f"{undone}\nundone: ")
     assert "refused is not allowed" in ran.out
-    assert "undone: exact" in ran.out
+    assert re.search(r"↶ +make_thing#1 +undone ", ran.out)
 
 
 def test_show_for_programs(program: Program, undone: str) -> None:
@@ -38,7 +39,7 @@ def test_show_without_temporal(program: Program, undone: str) -> None:
     """The ledger answers while Temporal is away."""
     ran = program.run("show", undone, TEMPORAL_ADDRESS=get_refused_address())
     assert ran.code == 0, ran
-    assert "undone: exact" in ran.out
+    assert re.search(r"↶ +make_thing#1 +undone ", ran.out)
 
 
 @pytest.mark.release

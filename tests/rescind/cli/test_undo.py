@@ -23,7 +23,7 @@ def test_undo_of_completed_saga_exits_0_and_is_idempotent(program: Program, work
     ran = program.run("undo", workflow_id, "--note", "regretted", "--who", "anna")
     assert ran.code == 0, ran
     assert "This undoes 2 steps, in this order:" in ran.out
-    assert "undone: exact" in ran.out
+    assert re.search(r"↶ +make_thing#1 +undone ", ran.out)
     told = report(program, workflow_id)
     assert (told.outcome, told.error) == (Outcome.UNDONE, "undone after the fact, anna: regretted")
     again = program.run("undo", workflow_id)

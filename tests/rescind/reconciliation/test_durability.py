@@ -268,4 +268,4 @@ async def test_continue_as_new_keeps_the_decisions(desk: ReconciliationDriver, w
     await desk.send_action(handle, "retry", B)
 
     closed = (await desk.wait_until_closed(handle)).closed
-    assert closed == {A: "waived by anna: keep it", B: "undone: exact; retry by anna"}
+    assert closed == {A: "waived by anna: keep it", B: "undone; retry by anna"}

@@ -18,7 +18,7 @@ def test_thousands_of_closed_steps() -> None:
 
 def test_step_closed_again_moves_last_with_latest_message() -> None:
     """It is one of the latest, with what was said last."""
-    progress = ReconciliationProgress(closed={"a#1": "undone: exact", "b#1": "undone: exact"})
+    progress = ReconciliationProgress(closed={"a#1": "undone", "b#1": "undone"})
     progress.close("a#1", "waived by anna: keep it")
     assert list(progress.closed.items())[-1] == ("a#1", "waived by anna: keep it")
 

@@ -40,8 +40,8 @@ async def test_failing_compensation_alerts_and_operator_retry_undoes_it(
     await until(is_listed)
     assert (await handle.describe()).typed_search_attributes[STATE_ATTRIBUTE] == "not clean"
     answer = await desk.send_action(handle, "retry", B, note="the provider is back")
-    assert (answer.state, answer.words) == (RecordState.UNDONE, "undone: exact; retry by anna")
-    assert (await desk.wait_until_closed(handle)).closed == {B: "undone: exact; retry by anna"}
+    assert (answer.state, answer.words) == (RecordState.UNDONE, "undone; retry by anna")
+    assert (await desk.wait_until_closed(handle)).closed == {B: "undone; retry by anna"}
     assert world.things == {}
     assert STATE_ATTRIBUTE not in (await desk.reconciliation(handle).describe()).typed_search_attributes
     view, report = await desk.view(handle), await desk.read_ledger_report(handle)

@@ -29,7 +29,7 @@ async def test_failed_undo_is_retried_after_its_lookup_but_a_conflict_is_not(
     await eventually(lambda: "b" not in world.things)
     await desk.send_action(handle, "waive", A, note="they keep it")
 
-    assert (await desk.wait_until_closed(handle)).closed[B].startswith("undone: exact")
+    assert (await desk.wait_until_closed(handle)).closed[B].startswith("undone;")
     assert world.log[-4:] == ["find b", "unmake b"] * 2
     assert (world.log.count("unmake a"), world.log.count("unmake b")) == (1, 5)
 

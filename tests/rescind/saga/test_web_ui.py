@@ -73,7 +73,7 @@ def test_undone_saga_page_shows_each_step_and_its_undo(
     expect(
         summary.get_by_text(f"Provision env/{name}: branch, bucket, schema, deployment and notification")
     ).to_be_visible()
-    expect(current.get_by_role("row").filter(has_text="create_bucket#1")).to_contain_text("undone: exact")
+    expect(current.get_by_role("row").filter(has_text="create_bucket#1")).to_contain_text("undone")
 
 
 def test_running_saga_details_show_current_and_completed_steps(

@@ -1,0 +1,68 @@
+"""Finds the fields of a request that have their default value, which summaries omit."""
+
+import dataclasses
+import functools
+import inspect
+import typing
+from collections.abc import Iterator
+from contextlib import suppress
+from types import NoneType, UnionType
+from typing import Any
+
+from pydantic import BaseModel, JsonValue
+from pydantic_core import PydanticUndefined, to_jsonable_python
+
+from rescind._core.contract._sensitive import DeclaredAs, read_type_hints
+
+
+def find_default_fields(hint: Any, value: JsonValue, prefix: str = "") -> Iterator[str]:
+    """Yield the dotted paths of the fields that equal a constant default, in nested models and dataclasses too."""
+    if not isinstance(value, dict) or not inspect.isclass(hint):
+        return
+    for name, field_hint, default in _list_fields(hint):
+        if (member := value.get(name)) is None:  # a summary omits it anyway
+            continue
+        if member == default:
+            yield prefix + name
+        else:
+            yield from find_default_fields(_unwrap_optional(field_hint), member, f"{prefix}{name}.")
+
+
+def _unwrap_optional(hint: Any) -> Any:
+    options = typing.get_args(hint)
+    return (
+        options[0]
+        if typing.get_origin(hint) in (typing.Union, UnionType) and options[1:] == (NoneType,)
+        else hint
+    )
+
+
+@functools.lru_cache(maxsize=1024)
+def _list_fields(cls: type[Any]) -> list[tuple[str, Any, JsonValue]]:
+    """Return each field's name, its type, and its default as JSON or else None."""
+    if issubclass(cls, BaseModel):
+        return [
+            (
+                name,
+                next(
+                    (mark.hint for mark in field.metadata if isinstance(mark, DeclaredAs)), field.annotation
+                ),
+                _encode_default(field.default),
+            )
+            for name, field in cls.model_fields.items()
+        ]
+    if dataclasses.is_dataclass(cls):
+        hints = read_type_hints(cls)
+        return [
+            (each.name, hints.get(each.name), _encode_default(each.default))
+            for each in dataclasses.fields(cls)
+        ]
+    return []
+
+
+def _encode_default(default: object) -> JsonValue:
+    encoded: JsonValue = None
+    if default is not PydanticUndefined and default is not dataclasses.MISSING:
+        with suppress(Exception):  # a sentinel or a client, for example
+            encoded = to_jsonable_python(default)
+    return encoded
