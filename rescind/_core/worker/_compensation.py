@@ -251,9 +251,11 @@ class Compensation:
         return await self._look_up()
 
     def _compute_wait(self, sighting: Sighting) -> float:
+        kind = get_step_kind(self._tool)
+        # An activity's own before-image also replaces the baseline, but makes no provider drop a copy.
+        is_keyed = sighting.before is None and (kind.lookup is None or kind.lookup.is_keyed)
         # Before the compensation, the lookup may also lag behind the request that returned.
-        is_keyed = self._returned is not None and sighting.before is None
-        drops_copies = is_keyed and get_step_kind(self._tool).is_idempotent(self._tool)
+        drops_copies = self._returned is not None and is_keyed and kind.is_idempotent(self._tool)
         return _late_requests.compute_undo_wait(self._tool, self._admission, drops_copies=drops_copies)
 
     def _build_wait(self, sighting: Sighting) -> EffectRemains:

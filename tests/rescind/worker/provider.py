@@ -26,6 +26,7 @@ from rescind import (
     Tool,
     Unknown,
     idempotency_key,
+    remember,
     undoable,
 )
 from rescind._core.adapters._activity_context import AttemptContext, get_current_attempt
@@ -77,6 +78,9 @@ async def answer(function: str) -> str | None:
         loop.run_in_executor(None, released.result)
         provider.held.put_nowait(None)
         word = "lost"
+    if word == "remembers":  # the function stores its own before-image
+        await remember(Payment())
+        word = "p1"
     if word in ERRORS:
         error = ERRORS[word]()
         raise error
