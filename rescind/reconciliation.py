@@ -3,7 +3,7 @@
 from rescind._core.protocol._system_workflows import Reconciled, reconciliation_id
 from rescind._core.reconciliation._alerts import Alert, AlertChannel, OpenLine, Pace, Severity
 from rescind._core.reconciliation._alerts import SweepFinding as Question
-from rescind._core.reconciliation._payloads import Action, Answer, OperatorInput
+from rescind._core.reconciliation._payloads import Action, Answer, HoldInput, OperatorInput
 from rescind._core.reconciliation._search_attributes import SearchAttributesMissing, ensure_search_attributes
 from rescind._core.reconciliation._workflow import ensure_reconciliation
 from rescind._core.saga._system_workflows import open_reconciliation
@@ -17,6 +17,7 @@ __all__ = [
     "Alert",
     "AlertChannel",
     "Answer",
+    "HoldInput",
     "OpenLine",
     "OperatorInput",
     "Pace",

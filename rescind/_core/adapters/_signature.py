@@ -315,6 +315,11 @@ class _ResultWithState(_Result):
     state: str | None = None
 
 
+def is_wrapped_result(model: type[Result]) -> bool:
+    """Return whether a result model has an existing activity's return value in its field `value`."""
+    return issubclass(model, _Result)
+
+
 def _is_serialized_result(value: object) -> bool:
     names = set(cast("dict[str, object]", value)) if isinstance(value, dict) else None
     return names is not None and (

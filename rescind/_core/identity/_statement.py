@@ -50,7 +50,7 @@ class Statement(FrozenModel, extra="forbid"):
     def for_resolution(
         cls, action: str, saga: str, step: str, *, note: str | None, result: JsonValue = None
     ) -> Self:
-        """Describe a `resolve`, `waive`, `confirm` or `absent`."""
+        """Describe a `resolve`, `waive`, `confirm`, `absent`, `reopen` or `hold`, whose `result` is its seconds."""
         return cls(action=action, saga=saga, step=step, digest=_hash(result, note))
 
     @classmethod

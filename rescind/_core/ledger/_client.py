@@ -152,6 +152,7 @@ class SettleOptions(TypedDict, total=False):
     note: str | None
     fingerprint: str | None
     fenced_at: float | None
+    facts: JsonValue
 
 
 class UndoBeginOptions(TypedDict):
@@ -414,6 +415,7 @@ class Ledger(
         *,
         fingerprint: str | None = None,
         fenced_at: float | None = None,
+        facts: JsonValue = None,
     ) -> RecordState | Wait:
         """Record the lookup's verdict on a fenced effect. An outcome that was recorded first wins and is returned.
 
@@ -422,7 +424,7 @@ class Ledger(
         Raises `IllegalTransition` if the effect is not fenced.
         """
         args = (verdict.value, encode_optional_jsonb(result), truncate_message(note))
-        options = _encode_options(fingerprint=fingerprint, fenced_at=fenced_at)
+        options = _encode_options(fingerprint=fingerprint, fenced_at=fenced_at, facts=facts)
         response = await self._call_function(
             _DECODE_SETTLE, "settle", at.saga, at.epoch, at.key, *args, options
         )
@@ -513,10 +515,12 @@ class Ledger(
         expected: Iterable[str],
         reason: JsonValue = None,
         unresolved: Iterable[str] = (),
+        reports_waivers: bool = False,
     ) -> OpenedUnwind:
         """Combine `unwind` with `missing` for the `expected` keys, and record the reason for the unwind.
 
         `unresolved` has the keys that the caller reports as stuck or in doubt, which an operator may have waived.
+        Any other waiver raises `IllegalTransition`, unless the caller `reports_waivers` and the saga is not closed.
         """
         return await self._call_function(
             _DECODE_OPENED_UNWIND,
@@ -525,7 +529,9 @@ class Ledger(
             epoch,
             limit,
             list(expected),
-            _encode_options(reason=reason, unresolved=[*unresolved] or None),
+            _encode_options(
+                reason=reason, unresolved=[*unresolved] or None, reports_waivers=reports_waivers or None
+            ),
         )
 
     async def restore_undo_reason(self, saga: str, reason: JsonValue) -> None:

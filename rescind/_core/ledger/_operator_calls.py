@@ -4,8 +4,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
+from typing import Annotated
 
-from pydantic import JsonValue
+from pydantic import Field, JsonValue
 
 from rescind._core.ledger._connection import LedgerConnection, ResultDecoder, tagged_union_decoder
 from rescind._core.ledger._labels import ENCRYPTED_LABEL, dump_labels
@@ -26,7 +27,7 @@ from rescind._core.ledger._values import (
     truncate_message,
 )
 from rescind._core.protocol._labels import SagaLabels
-from rescind._core.protocol._operator_input import Identity
+from rescind._core.protocol._operator_input import Hold, Identity, ResultField, format_result_template
 from rescind._core.protocol._remains import Remains, describe_remains
 from rescind._core.protocol._states import OperatorAction, RecordState, SagaState
 
@@ -35,7 +36,8 @@ class UnresolvedReason(StrEnum):
     """Why an effect needs an operator.
 
     `FINAL` means that the provider permanently rejected the undo or the lookup contradicted it. `UNTRIED` means that no
-    undo was attempted because the tool has no compensation or is not registered.
+    undo was attempted because the tool has no compensation or is not registered. `DISPUTED` means that an operator
+    resolved the step although the lookup still found its effect. `REOPENED` means that an operator withdrew a decision.
     """
 
     IN_DOUBT = "in_doubt"
@@ -43,6 +45,8 @@ class UnresolvedReason(StrEnum):
     FINAL = "final"
     FAILED = "failed"
     UNTRIED = "untried"
+    DISPUTED = "disputed"
+    REOPENED = "reopened"
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +56,8 @@ class OpenEffect:
     `undo_try` is the number of the last undo attempt, and `undo_tries` counts the attempts that made a call.
     `is_conflict_cleared` means that `conflict_saga` and all other sagas in the way of the undo have been undone.
     `is_committed_duplicate` means that the step took effect twice, and that its saga has committed one effect.
+    If the effect `is_disputed`, it is resolved, and `state` is the one to which a new decision returns it.
+    `is_confirmed` means that its result is from an operator, and `result_fields` are those that a `confirm` takes.
     """
 
     key: str
@@ -61,7 +67,7 @@ class OpenEffect:
     request: StoredJson
     before: StoredJson
     state: RecordState
-    how: UnresolvedReason
+    how: Annotated[UnresolvedReason, Field(validation_alias="cause")]
     since: datetime
     error: str | None
     undo_try: int
@@ -71,11 +77,20 @@ class OpenEffect:
     is_conflict_cleared: bool = False
     is_committed_duplicate: bool = False
     result: StoredJson = None
+    is_disputed: bool = False
+    is_confirmed: bool = False
+    hold: Hold | None = None
+    result_fields: tuple[ResultField, ...] = ()
 
     @property
     def remains(self) -> Remains:
         """The effect as every view describes it."""
         return describe_remains(self, self.error or "reason unknown")
+
+    @property
+    def result_template(self) -> str:
+        """The JSON that `confirm` takes, with placeholders in capitals."""
+        return format_result_template(self.result_fields)
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,12 +214,15 @@ class ApprovalMethods(LedgerConnection):
 class UnresolvedCalls(LedgerConnection):
     """Lists unresolved steps and records operator decisions."""
 
-    async def open_effects(self, saga: str, limit: int = 100) -> OpenSaga | None:
+    async def open_effects(
+        self, saga: str, limit: int = 100, *, with_disputed: bool = False
+    ) -> OpenSaga | None:
         """Return a saga's stuck and in-doubt effects, or None if the saga does not exist."""
-        return await self._call_for_value(OpenSaga | None, "open_effects", saga, limit, "{}")
+        options = JsonDocument({"with_disputed": True} if with_disputed else {})
+        return await self._call_for_value(OpenSaga | None, "open_effects", saga, limit, options)
 
     async def desk(self, prefix: str = "", limit: int = 100) -> list[OpenSaga]:
-        """Return the sagas with unresolved steps whose ID starts with `prefix`, oldest first."""
+        """Return the sagas with unresolved or disputed steps whose ID starts with `prefix`, oldest first."""
         return await self._call_for_value(list[OpenSaga], "desk", prefix, limit)
 
     async def resolve(
@@ -217,8 +235,10 @@ class UnresolvedCalls(LedgerConnection):
         result: JsonValue = None,
         word: str | None = None,
         seen: LookupFinding | None = None,
+        seconds: float | None = None,
+        corrects: bool = False,
     ) -> RecordState | Wait | LedgerRefusal:
-        """Record an operator's decision on an effect that is stuck or in doubt.
+        """Record an operator's decision on an effect.
 
         Args:
             at: The effect's address.
@@ -228,6 +248,8 @@ class UnresolvedCalls(LedgerConnection):
             result: The tool result that the operator confirms.
             word: The decision ID. A decision that is resent with the same ID is applied only once.
             seen: The lookup's finding. If it contradicts the verdict `done`, the effect is resolved with residue.
+            seconds: How long a hold lasts. Zero ends the current hold, whoever has it.
+            corrects: Whether the decision may replace a `done` that the lookup contradicted.
         """
         lookup: JsonValue = (
             None if seen is None else {"words": seen.words[:10_000], "disagrees": seen.disagrees}
@@ -239,8 +261,9 @@ class UnresolvedCalls(LedgerConnection):
             encode_optional_jsonb(result),
         )
         evidence = (JsonDocument(lookup, encrypt=["words"]), dump_author(who))
+        options = JsonDocument({"seconds": seconds, "corrects": True} if corrects else {"seconds": seconds})
         response = await self._call_function(
-            _DECODE_RESOLVE, "resolve", at.saga, at.epoch, at.key, *decision, word, *evidence
+            _DECODE_RESOLVE, "resolve", at.saga, at.epoch, at.key, *decision, word, *evidence, options
         )
         return response.state if isinstance(response, SettleResult) else response
 

@@ -14,7 +14,8 @@ from rescind._core.ledger._connection import LedgerConnection, ResultDecoder, ta
 from rescind._core.ledger._operator_calls import dump_author
 from rescind._core.ledger._results import Blocked, LedgerRefusal, OutstandingEffectRow
 from rescind._core.ledger._values import JsonDocument, StoredJson, truncate_message
-from rescind._core.protocol._operator_input import Identity
+from rescind._core.protocol._operator_input import Hold, Identity
+from rescind._core.protocol._payloads import parse_origin
 from rescind._core.protocol._states import SagaState
 
 
@@ -101,6 +102,14 @@ class EffectOutline(OutstandingEffectRow):
     restoration: StoredJson
     error: str | None
     resources: tuple[str, ...] = ()
+    hold: Hold | None = None
+    is_disputed: bool = False
+
+    @property
+    def is_reopened_by_undo(self) -> bool:
+        """Whether an operator's undo includes the effect although it was resolved, because its lookup found it."""
+        origin = parse_origin(self.origin) if self.is_disputed else None
+        return self.is_disputed and (origin is None or origin.undo.compensate is not None)
 
 
 @dataclass(frozen=True, slots=True)

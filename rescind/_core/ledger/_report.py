@@ -107,6 +107,7 @@ def _build_step_report(effect: EffectView, name: str, reported_steps: dict[str, 
         result=effect.result,
         error=error,
         remains=describe_remains(effect, error) if may_remain else None,
+        hold=effect.hold,
     )
 
 

@@ -8,7 +8,7 @@ from typing import Annotated, TypeAlias
 from pydantic import Field
 
 from rescind._core.ledger._values import StoredJson
-from rescind._core.protocol._operator_input import IdentityMethod
+from rescind._core.protocol._operator_input import Hold, IdentityMethod
 from rescind._core.protocol._payloads import UndoOrder
 from rescind._core.protocol._states import GateState, RecordState, SagaState
 
@@ -195,6 +195,7 @@ class LedgerRefusal:
 
     why: Refusal
     state: RecordState | SagaState
+    hold: Hold | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -302,11 +303,15 @@ class OutstandingEffectRow:
 
 @dataclass(frozen=True, slots=True)
 class OpenedUnwind:
-    """The outstanding effects, newest first, the expected keys that have no record, and the saga's `min_version`."""
+    """The outstanding effects, newest first, the expected keys that have no record, and the saga's `min_version`.
+
+    `waived` has the keys of the newest waived effects, other than those that the caller reports as unresolved.
+    """
 
     standing: list[OutstandingEffectRow]
     missing: list[str]
     min_version: int
+    waived: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,6 +22,7 @@ from rescind._core.ledger._results import OpenGate, StoredOrigin
 from rescind._core.ledger._shared_roles import describe_shared_roles
 from rescind._core.ledger._values import StoredJson, decrypt_result
 from rescind._core.protocol._formatting import mask_stored_request
+from rescind._core.protocol._operator_input import Hold
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.protocol._status import SagaStatus
 
@@ -40,7 +41,7 @@ class OpenTool:
 
 @dataclass(frozen=True, slots=True)
 class EffectView:
-    """An effect's row in the ledger. `schema.sql` describes the columns."""
+    """An effect's row in the ledger. `schema.sql` describes the columns, and `OpenEffect` a hold and a dispute."""
 
     key: str
     seq: tuple[int, ...]
@@ -62,6 +63,9 @@ class EffectView:
     restoration: StoredJson
     error: str | None
     origin: StoredOrigin = None
+    hold: Hold | None = None
+    is_disputed: bool = False
+    can_reopen: bool = False
 
     def mask_values(self) -> tuple[JsonValue, JsonValue]:
         """Return the request and the result, masked together because each may quote the other's sensitive values."""

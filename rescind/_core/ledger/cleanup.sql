@@ -10,7 +10,8 @@ declare
         'add_column', 'enter_in_step', 'gate_answer', 'has_landed', 'in_short', 'is_late', 'is_left', 'landings_of',
         'last_landing', 'line_hash', 'listed', 'may_be_asked', 'may_land', 'nothing_stands', 'open_saga',
         'refuse_change', 'refuse_left', 'refused', 'reopened', 'sibling_in_doubt', 'start_unwind', 'store_gate',
-        'undo_busy', 'undo_question', 'use_gate', 'word_taken', 'words_on', 'grant_access', 'refresh_grants'];
+        'undo_busy', 'undo_question', 'use_gate', 'word_taken', 'words_on', 'grant_access', 'refresh_grants',
+        'resolved_state', 'describe_unresolved'];
     deadline timestamptz := clock_timestamp() + interval '10 seconds';  -- a worker's default limit for one call
     earlier text[];
     signature regprocedure;

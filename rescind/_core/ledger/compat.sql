@@ -135,7 +135,7 @@ create or replace function resolve(
 ) returns jsonb language plpgsql as $$
 begin
     perform reject_unverified(saga_id);
-    return resolve(saga_id, caller_epoch, effect_key, verdict, who, note, result_body, word, seen, unverified(who));
+    return resolve(saga_id, caller_epoch, effect_key, verdict, who, note, result_body, word, seen, unverified(who), '{}');
 end $$;
 
 -- Called by 0.1.0 and 0.2.0.
@@ -194,6 +194,13 @@ create or replace function watch_timeline(namespace_id text, worker text) return
 $$;
 
 -- Until `first` is 7 --------------------------------------------------------------------------------------------------
+
+create or replace function resolve(
+    saga_id text, caller_epoch int, effect_key text, verdict text, who text, note text, result_body jsonb,
+    word text, seen jsonb, author jsonb
+) returns jsonb language sql as $$
+    select resolve(saga_id, caller_epoch, effect_key, verdict, who, note, result_body, word, seen, author, '{}')
+$$;
 
 create or replace function record_overlapping_call(root text, keys text[], compensation text, repeated jsonb)
 returns jsonb language sql as $$

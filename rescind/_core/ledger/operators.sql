@@ -1,63 +1,80 @@
 -- Unresolved effects, the operators' decisions on them, and the identity of those who decide.
 
--- A saga's unresolved effects, newest first, each with its cause and the time it became unresolved.
-create or replace function describe_unresolved(saga_id text, row_limit int) returns jsonb language sql stable as $$
+-- A saga's unresolved effects, newest first, each with its cause and the time it became unresolved. Disputed ones follow.
+create or replace function list_open_effects(saga_id text, row_limit int, with_disputed boolean) returns jsonb
+language sql stable as $$
     with escalated as (  -- the journal entries that escalated an effect to an operator
-        select body ->> 'key' as key, min(at) as since, (array_agg(body ->> 'outcome' order by n desc))[1] as outcome
+        select body ->> 'key' as key, min(at) as since, (array_agg(body ->> 'outcome' order by n desc))[1] as outcome,
+            (array_agg(body ->> 'verdict' order by n desc))[1] as verdict,
+            (array_agg(body -> 'effect' ->> 'state' order by n desc))[1] as state
         from journal
         where saga = saga_id and body -> 'effect' ->> 'state' in ('stuck', 'in_doubt')
         group by body ->> 'key'
     ), found as (
-        select e.key, e.seq, e.tool, e.version, e.request, e.before, e.result, e.state, e.error, e.undo_try, e.origin,
+        select e.key, e.seq, e.tool, e.version, e.request, e.before, e.result, escalated.state, e.undo_try, e.origin,
+            case when is_disputed(e) then e.restoration ->> 'detail' else e.error end as error,
+            is_disputed(e) is true as is_disputed, current_hold(e) as hold,
+            coalesce(e.facts ? 'is_confirmed', false) as is_confirmed,
+            coalesce(e.facts -> 'result_fields', '[]') as result_fields,
             e.conflict_saga, is_conflict_cleared(e) as is_conflict_cleared,
             e.undo_try - coalesce(e.undo_unmade, 0) as undo_tries, escalated.since,
             is_committed_duplicate(s, e) as is_committed_duplicate,
             case when e.state = 'in_doubt' then 'in_doubt'
+                 when is_disputed(e) then 'disputed'
                  when is_committed_duplicate(s, e) then 'untried'
+                 when escalated.outcome = 'final' and escalated.verdict = 'reopen' then 'reopened'
                  when escalated.outcome in ('conflict', 'final') then escalated.outcome
                  when e.undo_try > 0 or escalated.outcome in ('no_worker', 'failed') then 'failed'
-                 else 'untried' end as how
+                 else 'untried' end as cause
         from effect as e join escalated using (key) join saga as s on s.id = e.saga
-        where e.saga = saga_id and e.state in ('stuck', 'in_doubt')
+        where e.saga = saga_id and (e.state in ('stuck', 'in_doubt') or (with_disputed and is_disputed(e)))
     )
     select jsonb_build_object(
         'id', s.id, 'state', s.state, 'epoch', s.epoch, 'owner', s.owner, 'min_version', coalesce(s.min_version, 0),
         'error', s.report ->> 'error', 'failed_at', s.report ->> 'failed_at',
         'total', (select count(*) from found),
         'effects', (
-            select coalesce(jsonb_agg(f order by f.seq desc, f.key desc), '[]')
+            select coalesce(jsonb_agg(f order by f.is_disputed, f.seq desc, f.key desc), '[]')
             from (
                 select *, case how when 'final' then 'conflict' else how end as why  -- for workers of version 3
-                from found order by seq desc, key desc limit row_limit) as f))
+                from found, lateral (  -- for workers of version 6
+                    select case when cause in ('disputed', 'reopened') then 'final' else cause end as how) as earlier
+                order by is_disputed, seq desc, key desc limit row_limit) as f))
     from saga as s where s.id = saga_id
 $$;
 
 create or replace function open_effects(saga_id text, row_limit int, options jsonb) returns jsonb
 language sql stable as $$
     select admit_writer(saga_id, null);  -- the caller acts on the result
-    select jsonb_build_object('saga', describe_unresolved(saga_id, row_limit))
+    select jsonb_build_object('saga', list_open_effects(saga_id, row_limit, options ? 'with_disputed'))
 $$;
 
--- Sagas with unresolved effects, in one namespace or all, oldest first.
+-- Sagas with unresolved or disputed effects, in one namespace or all, oldest first.
 create or replace function desk(prefix text, row_limit int) returns jsonb language sql stable as $$
-    select jsonb_build_object('sagas', coalesce(jsonb_agg(describe_unresolved(id, row_limit) order by started), '[]'))
+    select jsonb_build_object('sagas', coalesce(jsonb_agg(list_open_effects(id, row_limit, true) order by started), '[]'))
     from (
         select s.id, s.started
-        from (select distinct saga from effect
-              where state in ('stuck', 'in_doubt') and starts_with(saga, prefix)) as e
+        from (
+            select saga from effect where state in ('stuck', 'in_doubt') and starts_with(saga, prefix)
+            union
+            select saga from effect where state = 'resolved' and facts ? 'is_disputed' and starts_with(saga, prefix)) as e
         join saga as s on s.id = e.saga
         order by s.started
         limit row_limit
     ) as open_sagas
 $$;
 
-create or replace function resolved_state(state text, verdict text) returns text language sql immutable as $$
+-- The effect's state after a decision, or null if the decision does not fit.
+create or replace function decided_state(e effect, verdict text) returns text language sql stable as $$
     select case
-        when verdict = 'retry' and state = 'stuck' then 'applied'
-        when verdict = 'retry' and state = 'in_doubt' then 'in_doubt'  -- until it is looked up again
-        when verdict in ('done', 'waive') and state in ('stuck', 'in_doubt') then 'resolved'
-        when verdict = 'confirm' and state = 'in_doubt' then 'applied'
-        when verdict = 'absent' and state = 'in_doubt' then 'absent'
+        when verdict in ('retry', 'confirm') and current_hold(e) is not null then null
+        when verdict = 'retry' and e.state = 'stuck' then 'applied'
+        when verdict in ('retry', 'hold') and e.state = 'in_doubt' then 'in_doubt'  -- until it is looked up again
+        when verdict in ('done', 'waive') and e.state in ('stuck', 'in_doubt') then 'resolved'
+        when verdict = 'confirm' and (e.state = 'in_doubt' or (e.state = 'stuck' and e.facts ? 'is_confirmed')) then 'applied'
+        when verdict = 'absent' and e.state = 'in_doubt' then 'absent'
+        when verdict = 'hold' and e.state in ('stuck', 'undoing') then 'stuck'
+        when verdict = 'hold' and e.state = 'applied' and not is_no_op(e) and is_undo_due(e) then 'applied'  -- until its turn
     end
 $$;
 
@@ -69,40 +86,115 @@ language sql stable as $$
         where saga = saga_id and event = 'resolve' and body ->> 'key' = effect_key and body ->> 'word' = word)
 $$;
 
+-- The last journal entry before number `below` that changed a column of the effect.
+create or replace function find_change(e effect, changed_column text, below bigint default null) returns journal
+language sql stable as $$
+    select * from journal
+    where saga = e.saga and n < coalesce(below, n + 1) and body ->> 'key' = e.key and body -> 'effect' ? changed_column
+    order by n desc limit 1
+$$;
+
+-- The effect as it was before the decision that closed it, or null if no decision did.
+create or replace function reopened_effect(e effect) returns effect language plpgsql stable as $$
+declare
+    decision journal := find_change(e, 'state');
+begin
+    if e.state not in ('resolved', 'absent') or decision.event <> 'resolve' then
+        return null;
+    end if;
+    e.state := (find_change(e, 'state', decision.n)).body #>> '{effect,state}';
+    e.restoration := null;
+    e.dirty := e.dirty or decision.body -> 'effect' ? 'dirty';
+    e.facts := e.facts - 'is_disputed' - 'is_declared_absent';
+    return with_facts(e, jsonb_strip_nulls(jsonb_build_object('was_with_operator', true,
+        'other_results', (find_change(e, 'facts', decision.n)).body #> '{effect,facts,other_results}')));
+end $$;
+
+-- Store a `reopened_effect`. Other sagas may have run since its locks were released, so it is not retried on a schedule.
+-- In a committed saga it becomes a partial undo, and it is no part of the commit if it was closed before the seal.
+create or replace function store_reopened(entered saga, was effect, become effect, detail jsonb) returns saga
+language plpgsql as $$
+declare
+    this saga := entered;
+    decision journal := find_change(was, 'state');
+    outcome text := (find_change(was, 'state', decision.n)).body ->> 'outcome';
+begin
+    if this.state in ('sealed', 'committed') then
+        this.part := this.part || was.key;
+        become := with_facts(become, '{"undo_requested": true}');
+        if not exists (
+            select from journal where saga = this.id and n < decision.n and body #>> '{saga,state}' in ('sealed', 'committed')
+        ) then
+            become := with_facts(become, jsonb_build_object('late_since', this.n));
+        end if;
+    end if;
+    return store('resolve', entered, this, was, become, detail || jsonb_build_object('verdict', 'reopen', 'outcome',
+        case when outcome = 'conflict' then outcome when outcome is not null or was.undo_try > 0 then 'final' end));
+end $$;
+
+-- `options` has the `seconds` of a hold, of which 0 ends one. With `corrects`, a disputed effect is reopened first.
 create or replace function resolve(
     saga_id text, caller_epoch int, effect_key text, verdict text, who text, note text, result_body jsonb,
-    word text, seen jsonb, author jsonb
+    word text, seen jsonb, author jsonb, options jsonb
 ) returns jsonb language plpgsql as $$
 declare
     entered saga := enter(saga_id, caller_epoch);
-    was effect := known_effect(saga_id, effect_key);
-    become effect := was;
+    stored effect := known_effect(saga_id, effect_key);
+    was effect := case when verdict = 'reopen' or (options ? 'corrects' and is_disputed(stored))
+        then reopened_effect(stored) else stored end;
+    become effect;
+    hold jsonb := current_hold(was);
+    seconds float8 := options ->> 'seconds';
     disagrees boolean := coalesce((seen ->> 'disagrees')::boolean, false);
+    detail jsonb := author || jsonb_build_object('verdict', verdict, 'note', note, 'word', word, 'seen', seen);
 begin
     if word is not null and is_decision_recorded(saga_id, effect_key, word) then
+        return jsonb_build_object('answer', 'resolved', 'state', stored.state);
+    elsif verdict = 'reopen' and was.key is not null then
+        perform store_reopened(entered, stored, was, detail);
         return jsonb_build_object('answer', 'resolved', 'state', was.state);
     end if;
-    become.state := resolved_state(was.state, verdict);
-    if is_committed_duplicate(entered, was) then  -- the decision concerns only the second effect
+    become := was;
+    become.state := decided_state(was, verdict);
+    if was.state = stored.state and is_committed_duplicate(entered, was) and verdict <> 'hold' then
+        -- The decision concerns only the second effect.
         become.state := case when verdict in ('done', 'waive') then 'applied' end;
         become.facts := was.facts - 'late_attempt' - case verdict when 'done' then 'other_results' else '' end;
         become.dirty := was.dirty and verdict = 'waive';
         become.error := case verdict when 'waive' then who || ' kept what a late attempt added to this step' end;
     end if;
-    if become.state is null then
-        return rejection('not_fitting', 'effect', was.state);
+    if become.state is null or (seconds > 0 and hold ->> 'who' <> who) or (seconds = 0 and hold is null) then
+        return rejection('not_fitting', 'effect', stored.state) || jsonb_build_object('hold', hold);
     elsif verdict = 'absent' and was.landing > clock_timestamp() then
         return jsonb_build_object('answer', 'wait', 'wait', seconds_until(was.landing));
+    elsif was.state <> stored.state then
+        entered := store_reopened(entered, stored, was, author - 'proof');
+        was := known_effect(saga_id, effect_key);
+        become.facts := was.facts;
     end if;
     become.fenced := true;
-    if verdict = 'confirm' then
+    become.facts := become.facts - 'hold';
+    if verdict = 'hold' and seconds > 0 then
+        become := with_facts(become, jsonb_build_object(
+            'hold', jsonb_build_object('who', who, 'until', in_seconds(seconds)), 'was_with_operator', true));
+        detail := detail || jsonb_build_object('until', become.facts #> '{hold,until}');
+        if become.state <> was.state then  -- the undo continues with the other steps
+            become.error := coalesce(was.error, 'a hold stopped its undo');
+            detail := detail || '{"outcome": "failed"}';
+        end if;
+    elsif verdict = 'confirm' then
         become.result := coalesce(result_body, was.result);
         become.found := was.unproven <> '{}';
-        become.facts := become.facts - 'undo';
+        -- A repeated confirmation without a result concerns the effect for which the compensation may have returned.
+        become.facts := become.facts - 'was_with_operator'
+            - case when was.state = 'stuck' and result_body is null then '' else 'undo' end;
         become := with_facts(become, '{"is_confirmed": true}');
+    elsif verdict = 'absent' then
+        become := with_facts(become, '{"is_declared_absent": true}');
     elsif become.state = 'resolved' then
         become.dirty := false;
-        become.facts := was.facts - 'other_results';
+        become.facts := become.facts - 'other_results' - 'is_disputed';
+        become := with_facts(become, case when disagrees then '{"is_disputed": true}'::jsonb end);
         -- A manual undo counts as residue if the lookup still finds the effect.
         become.restoration := jsonb_build_object(
             'grade', case when verdict = 'done' and not disagrees then 'equivalent' else 'residue' end,
@@ -110,8 +202,7 @@ begin
                 concat_ws(': ', case verdict when 'done' then 'undone manually by ' else 'left in place by ' end || who, note),
                 case when disagrees then 'but ' || (seen ->> 'words') end));
     end if;
-    perform store('resolve', entered, entered, was, become,
-        author || jsonb_build_object('verdict', verdict, 'note', note, 'word', word, 'seen', seen));
+    perform store('resolve', entered, entered, was, become, detail);
     return jsonb_build_object('answer', 'resolved', 'state', become.state);
 end $$;
 

@@ -57,11 +57,17 @@ create or replace function open_tools(namespace_id text) returns jsonb language 
     ) as found
 $$;
 
+-- An effect's row, and what operators have decided about it.
+create or replace function describe_effect(e effect) returns jsonb language sql stable as $$
+    select to_jsonb(e) || jsonb_build_object('hold', current_hold(e), 'is_disputed', is_disputed(e) is true,
+        'can_reopen', (e.state = 'resolved' and not is_kept(e)) or (e.state = 'absent' and e.facts ? 'is_declared_absent') is true)
+$$;
+
 create or replace function show(saga_id text) returns jsonb language sql stable as $$
     select jsonb_build_object(
         'saga', (select to_jsonb(s) - 'n' - 'head' || jsonb_build_object('status', saga_status(s))
                  from saga as s where s.id = saga_id),
-        'effects', (select coalesce(jsonb_agg(e order by e.seq, e.key), '[]') from effect as e where e.saga = saga_id),
+        'effects', (select coalesce(jsonb_agg(describe_effect(e) order by e.seq, e.key), '[]') from effect as e where e.saga = saga_id),
         'journal', (select coalesce(jsonb_agg(jsonb_build_object('n', n, 'at', at, 'event', event, 'body', body)
                         order by n), '[]') from journal where saga = saga_id))
 $$;
@@ -226,15 +232,16 @@ language sql stable as $$
             'view', to_jsonb(s) - 'n' - 'head' || jsonb_build_object(
                 'status', saga_status(s),
                 'effects', (
-                    select coalesce(jsonb_agg(to_jsonb(e) || '{"before": null}' order by e.seq, e.key), '[]')
+                    select coalesce(jsonb_agg(describe_effect(e) || '{"before": null}' order by e.seq, e.key), '[]')
                     from effect as e where e.key = any (array(select key from chosen))),
                 'journal', (select coalesce(jsonb_agg(entries order by n), '[]') from entries)),
             'summary', list_summaries(array[saga_id], 1) -> 'sagas' -> 0,
             'page_keys', array(select key from page order by seq, key),
             'entry_count', s.n,
             'residue_count', (select count(*) from residue),
-            'unresolved', case when exists (select from effect where saga = saga_id and state in ('stuck', 'in_doubt'))
-                then describe_unresolved(saga_id, row_limit) end,
+            'unresolved', case when exists (
+                select from effect as e where saga = saga_id and (state in ('stuck', 'in_doubt') or is_disputed(e))
+            ) then list_open_effects(saga_id, row_limit, true) end,
             'stall', (select to_jsonb(stall) from stall where stall.saga = saga_id and is_current_stall(stall)),
             'locks', (
                 select coalesce(jsonb_agg(to_jsonb(l) || jsonb_build_object(

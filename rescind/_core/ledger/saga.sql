@@ -69,7 +69,8 @@ begin
 end $$;
 
 -- Start unwinding, and return the newest outstanding effects, the `missing` keys and the saga's minimum version.
--- `options` has the `reason`, and the keys that the caller reports as `unresolved`. It would miss any other waived effect.
+-- `options` has the `reason`, and the keys that the caller reports as `unresolved`. It would miss any other waived effect,
+-- unless it `reports_waivers`: then it gets the newest as `waived`. A closed saga has been reported already.
 create or replace function open_unwind(saga_id text, caller_epoch int, row_limit int, keys text[], options jsonb)
 returns jsonb language plpgsql as $$
 declare
@@ -90,9 +91,11 @@ begin
         unresolved := null;  -- a paged undo replaces the caller's records
     end if;
     perform reject_waived_effect(this, e) from effect as e
-    where e.saga = saga_id and stage_of(e) = 'residue' and not coalesce(unresolved ? e.key, false);
+    where e.saga = saga_id and stage_of(e) = 'residue' and not coalesce(unresolved ? e.key, false)
+      and (entered.state = 'closed' or not options ? 'reports_waivers');
     return list_effects_to_undo(this, '{}', null, row_limit) || missing(keys)
-        || jsonb_build_object('min_version', coalesce(this.min_version, 0));
+        || jsonb_build_object('min_version', coalesce(this.min_version, 0), 'waived', array(
+            select key from newest_effects(saga_id, '{residue}', '{}', null, 30) where not coalesce(unresolved ? key, false)));
 end $$;
 
 create or replace function unwind(saga_id text, caller_epoch int, row_limit int) returns jsonb language sql as $$

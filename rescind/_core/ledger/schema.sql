@@ -84,6 +84,7 @@ create index if not exists effect_request on effect (digest, first_turn);
 create index if not exists effect_undone on effect ((digest || coalesce(fingerprint, '')), ((facts ->> 'undone_turn')::bigint))
     where state = 'undone';
 create index if not exists effect_for_people on effect (saga) where state in ('stuck', 'in_doubt');
+create index if not exists effect_disputed on effect (saga) where state = 'resolved' and facts ? 'is_disputed';
 
 create table if not exists journal (
     saga  text collate "C" not null,

@@ -65,6 +65,7 @@ begin
     become.found := verdict = 'applied' and was.unproven <> '{}';
     become.error := coalesce(note, was.error);
     become.fingerprint := coalesce(was.fingerprint, options ->> 'fingerprint');
+    become := with_facts(become, options -> 'facts');
     if become is distinct from was then
         perform store('settle', entered, entered, was, become);
     end if;

@@ -15,7 +15,7 @@ create or replace function saga_status(s saga) returns text language plpgsql sta
 declare
     steps record;
 begin
-    select count(*) filter (where e.state in ('stuck', 'in_doubt')) as unresolved,
+    select count(*) filter (where e.state in ('stuck', 'in_doubt') or is_disputed(e)) as unresolved,
         count(*) filter (where e.state in ('intended', 'applied', 'undoing') and e.changed
             and (s.state = 'unwinding' or e.key = any (s.part))) as to_undo,
         count(*) filter (where e.state = 'applied' and e.changed) as applied,

@@ -13,6 +13,18 @@ create or replace function has_residue(was effect) returns boolean language sql 
     select was.state = 'resolved' and coalesce(was.restoration ->> 'grade' = 'residue', false)
 $$;
 
+-- Whether an operator reported a manual undo although the lookup still found the effect.
+create or replace function is_disputed(e effect) returns boolean language sql immutable as $$
+    select e.state = 'resolved' and e.facts ? 'is_disputed'
+$$;
+
+-- The `Hold` that keeps every undo attempt from starting, or null.
+create or replace function current_hold(e effect) returns jsonb language sql stable as $$
+    select case when e.state in ('applied', 'stuck', 'in_doubt') and (e.facts #>> '{hold,until}')::timestamptz > now()
+        then e.facts -> 'hold' || jsonb_build_object('in_flight_until', case when e.undo_landing > now() then e.undo_landing end)
+    end
+$$;
+
 -- A workflow that does not know of an operator's waiver, as after a reset, must not report the saga as undone.
 create or replace function reject_waived_effect(this saga, was effect) returns void language plpgsql as $$
 begin
@@ -86,6 +98,9 @@ declare
     is_undecided boolean;
     own_reason jsonb := find_own_reason(entered, was, options -> 'reason');
 begin
+    if this.epoch = 0 and this.state <> 'closed' and has_residue(was) then  -- the caller continues with its other steps
+        return rejection('not_fitting', 'effect', was.state);
+    end if;
     perform reject_waived_effect(this, was);
     if is_undo_requested(was) then
         null;  -- the saga keeps its state
@@ -115,6 +130,10 @@ begin
             'answer', 'done', 'restoration', coalesce(was.restoration, nothing_to_undo()));
     elsif was.state in ('intended', 'in_doubt') then
         answer := rejection('unsettled', 'effect', was.state);
+    elsif current_hold(was) is not null then
+        become.state := 'stuck';
+        become.error := case was.state when 'applied' then 'a hold stopped its undo' else was.error end;
+        answer := rejection('not_fitting', 'effect', become.state) || jsonb_build_object('hold', current_hold(was));
     elsif wait > 0 then
         become.fenced := true;
         answer := jsonb_build_object('answer', 'busy', 'wait', wait);
@@ -155,7 +174,8 @@ begin
     end if;
     if become is distinct from was or this.state <> entered.state then
         perform store('undo_begin', entered, this, was, become, jsonb_build_object(
-            'locked', locked, 'call_id', case when become.undo_try > was.undo_try then options -> 'call_id' end));
+            'locked', locked, 'call_id', case when become.undo_try > was.undo_try then options -> 'call_id' end,
+            'outcome', case when answer ? 'hold' then 'failed' end));
     end if;
     return answer;
 end $$;
@@ -182,7 +202,7 @@ declare
     was effect := known_effect(saga_id, effect_key);
     become effect := was;
 begin
-    if was.state = 'undoing' and was.undo_try = attempt_n then
+    if (was.state = 'undoing' or (was.facts ? 'hold' and isfinite(was.undo_landing))) and was.undo_try = attempt_n then
         become.undo_landing := in_seconds(seconds);
         perform store('record_facts', entered, entered, was, become);
     end if;

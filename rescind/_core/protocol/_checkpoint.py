@@ -155,11 +155,12 @@ def encode_header(value: FrozenModel) -> Payload:
 class BeginUnwindInput(SagaRef):
     """Starts an unwind. `expected` holds the steps that the workflow knows to be applied.
 
-    `unresolved` has those that it last saw stuck or in doubt.
+    `unresolved` has those that it last saw stuck or in doubt. Before 0.5.0, no workflow `reports_waivers` of others.
     """
 
     expected: SagaCheckpoint
     unresolved: list[str] = Field(default=[])
+    reports_waivers: bool = False
     reason: UndoReason | None = None
 
 

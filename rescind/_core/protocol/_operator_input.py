@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Annotated, TypeAlias, TypeVar
 
@@ -85,6 +87,50 @@ class Identity(FrozenModel):
     method: IdentityMethod = IdentityMethod.UNVERIFIED
     proof: AcceptedProof | None = None
     policy: str | None = None
+
+
+class Hold(FrozenModel):
+    """An operator's claim on a step, during which no undo attempt starts.
+
+    Attributes:
+        who: The operator.
+        until: When the hold ends.
+        in_flight_until: Set while an attempt that started before the hold may still undo the step.
+    """
+
+    who: str
+    until: datetime
+    in_flight_until: datetime | None = None
+
+    @property
+    def text(self) -> str:
+        """The holder and the end of the hold, as every view shows them."""
+        held = f"held by {self.who} until {self.until.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
+        if self.in_flight_until is None:
+            return held
+        return f"{held}, but an undo attempt may be in flight until {self.in_flight_until.astimezone(UTC):%H:%M:%S}"
+
+
+class ResultField(FrozenModel):
+    """A field of the result that an operator can confirm. `name` is empty if the result is a single value."""
+
+    name: str
+    type: str
+    is_required: bool = True
+
+
+def format_result_template(fields: Sequence[ResultField]) -> str:
+    """Return the JSON of a result with its required fields. The operator replaces the words in capitals."""
+
+    def format_placeholder(field: ResultField) -> str:
+        placeholder = field.name.upper() or "RESULT"
+        return json.dumps(placeholder) if field.type == "string" else placeholder
+
+    if len(fields) == 1 and not fields[0].name:
+        return format_placeholder(fields[0])
+    shown = [field for field in fields if field.is_required] or fields
+    members = ", ".join(f"{json.dumps(field.name)}: {format_placeholder(field)}" for field in shown)
+    return f"{{{members}}}" if members else "RESULT AS JSON"
 
 
 def format_decision_summary(action: str, who: str, proof: Proof | None) -> str:

@@ -397,7 +397,8 @@ class BeginUnwindResult(FrozenModel):
     Attributes:
         standing: The outstanding effects, in any order.
         lost: Steps that the workflow knows to be applied but that are missing from the ledger.
-        cleared: The unresolved steps of which an operator's decision has left nothing.
+        cleared: The unresolved steps of which an operator's decision has left nothing, and the newest waived steps
+            that the workflow does not report as unresolved, such as those of a child saga.
         more: Whether there are more effects than one run can undo.
         shown: Whether the namespace has the `RescindState` search attribute.
         min_version: The lowest ledger version that a worker needs for this saga, or 0 for any.
@@ -522,6 +523,7 @@ class StepFacts(FrozenModel):
         overlapping_call: The compensation's name, if the workflow called it in a way that may overlap the step.
         was_seen: The lookup found the effect just before an undo attempt that failed.
         copy_deadline: When a stated provider delay ends, counted from the moment when the call returned.
+        was_with_operator: An operator has held or reopened the step, and so may have undone it manually.
         undo: Set once the compensation has returned.
     """
 
@@ -530,6 +532,7 @@ class StepFacts(FrozenModel):
     overlapping_call: str | None = None
     was_seen: bool = False
     copy_deadline: datetime | None = None
+    was_with_operator: bool = False
     undo: ReturnedCompensation | None = None
 
 

@@ -11,6 +11,7 @@ from pydantic import BaseModel, Field, JsonValue, model_validator
 from pydantic_core import to_json
 
 from rescind._core.contract._models import FrozenModel, Grade, Restoration
+from rescind._core.protocol._operator_input import Hold
 from rescind._core.protocol._payloads import UndoOrder, UndoSpec
 from rescind._core.protocol._remains import Remains
 from rescind._core.protocol._states import CLEARED_STATES, OUTSTANDING_STATES, RecordState
@@ -208,6 +209,7 @@ class StepReport(BaseModel):
     remains: Remains | None = Field(
         default=None, exclude=True, repr=False
     )  # for display; only the ledger has it
+    hold: Hold | None = None
 
 
 def drop_oversized_results(steps: list[StepReport]) -> list[StepReport]:

@@ -52,6 +52,8 @@ class OperatorAction(StrEnum):
     WAIVE = "waive"
     CONFIRM = "confirm"
     ABSENT = "absent"
+    HOLD = "hold"
+    REOPEN = "reopen"
 
 
 OUTSTANDING_STATES = frozenset(
@@ -121,15 +123,18 @@ RECORD_TRANSITIONS: tuple[RecordTransition, ...] = (
     _make_step_transition(
         "absent",
         "in_doubt",
-        "finish mistrust",
-        "an attempt recorded as having no effect reports an unknown outcome, or its record may be lost",
+        "finish mistrust resolve",
+        "an attempt reports an unknown outcome after all, its record may be lost, or an operator reopens the step",
     ),
     _make_step_transition("applied", "undoing", "undo_begin", "an undo attempt is about to start"),
     _make_step_transition(
         "applied", "undone", "undo_begin unwind", "no-op: the effect changed nothing, so nothing is undone"
     ),
     _make_step_transition(
-        "applied", "stuck", "give_up", "the effect cannot be undone, or appeared after the commit"
+        "applied",
+        "stuck",
+        "give_up undo_begin",
+        "the effect cannot be undone, is held, or appeared after the commit",
     ),
     _make_step_transition("applied", "resolved", "keep", "an operator stops the saga and keeps the effect"),
     _make_step_transition("undoing", "undone", "undo_finish", "an undo attempt succeeds"),
@@ -137,7 +142,10 @@ RECORD_TRANSITIONS: tuple[RecordTransition, ...] = (
         "undoing", "applied", "undo_finish", "the effect was applied twice and needs another undo"
     ),
     _make_step_transition(
-        "undoing", "stuck", "undo_finish give_up", "a conflict, or the undo attempts are exhausted"
+        "undoing",
+        "stuck",
+        "undo_finish give_up resolve",
+        "a conflict, a hold, or the undo attempts are exhausted",
     ),
     _make_step_transition("stuck", "undoing", "undo_begin", "another undo attempt starts"),
     _make_step_transition("stuck", "undone", "undo_finish", "a late undo attempt succeeds"),
@@ -164,6 +172,8 @@ RECORD_TRANSITIONS: tuple[RecordTransition, ...] = (
     _make_step_transition(
         "resolved", "applied", "finish", "stray: an attempt took effect after an operator's decision"
     ),
+    _make_step_transition("resolved", "stuck", "resolve", "an operator reopens the step"),
+    _make_step_transition("resolved", "in_doubt", "resolve", "an operator reopens the step"),
 )
 """Every legal transition of a record. The database rejects all others."""
 
@@ -198,7 +208,7 @@ SAGA_TRANSITIONS: tuple[SagaTransition, ...] = (
     ),
     _make_saga_transition("committed", "unwinding", "claim", "undo after completion"),
     _make_saga_transition(
-        "closed", "unwinding", "finish mistrust", "an effect recorded as gone is, or may be, applied"
+        "closed", "unwinding", "finish mistrust resolve", "an effect recorded as gone is, or may be, applied"
     ),
     _make_saga_transition(
         "unwinding",

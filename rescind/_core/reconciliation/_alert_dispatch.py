@@ -19,8 +19,8 @@ from rescind._core.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, OpenLin
 from rescind._core.reconciliation._payloads import (
     ReconciliationStatus,
     UnresolvedStep,
+    format_next_action,
     format_unresolved_cause,
-    get_suggested_action,
 )
 
 _AlertSender = Callable[[str, Alert, timedelta], Awaitable[None]]
@@ -55,6 +55,7 @@ class AlertDispatcher:
         self.was_interrupted = False
         self._params, self._send, self._progress = params, send, progress
         self._delivery_task: asyncio.Task[None] | None = None
+        self._all_clears = 0
 
     def start_delivery(self, status: ReconciliationStatus, number: int) -> None:
         """Log an alert and send it in the background. Only log it if the previous alert is still being sent."""
@@ -73,9 +74,10 @@ class AlertDispatcher:
             self.was_interrupted |= self._delivery_task.cancelled()
 
     async def send_all_clear(self, status: ReconciliationStatus) -> None:
-        """Notify the channels that received an alert that all steps are resolved."""
+        """Notify the channels that received an alert that no step is unresolved, and of any disputed ones."""
         channels = [name for name in status.channels if name in self._progress.told]
         await self._send_to_channels(status, channels, self._build_alert(status, 0))
+        self._all_clears += 1
 
     async def _send_to_channels(
         self, status: ReconciliationStatus, channels: list[str], alert: Alert
@@ -100,16 +102,20 @@ class AlertDispatcher:
 
     def _build_alert(self, status: ReconciliationStatus, number: int) -> Alert:
         params = self._params
+        # A decision can be corrected while an all-clear is being sent, and the next one must not count as a duplicate.
+        suffix = f"/{self._all_clears}" if self._all_clears else ""
         alert = Alert(
-            key=provider_key(f"{params.saga}/alert/{workflow.info().first_execution_run_id}/{number}"),
+            key=provider_key(
+                f"{params.saga}/alert/{workflow.info().first_execution_run_id}/{number}{suffix}"
+            ),
             number=number,
             severity=get_alert_severity(status),
             reference=params.reference or parse_saga_id(params.saga).short_name,
             saga=params.saga,
             error=status.error,
             failed_at=status.failed_at,
-            total=status.total,
-            effects=[_to_alert_line(step) for step in status.steps[:MAX_ALERT_ITEMS]],
+            total=status.total + len(status.disputed),
+            effects=[_to_alert_line(step) for step in [*status.steps, *status.disputed][:MAX_ALERT_ITEMS]],
             closed=[f"{step}: {message}" for step, message in self._progress.closed.items()],
         )
         return redact_alert(alert) if status.is_encrypted else alert
@@ -129,5 +135,5 @@ def _to_alert_line(step: UnresolvedStep) -> OpenLine:
         known=step.known,
         result=step.result,
         compensation=step.compensation,
-        to_do=get_suggested_action(step.how),
+        to_do=format_next_action(step),
     )

@@ -92,7 +92,7 @@ class Alert(FrozenModel):
 
     Attributes:
         key: An idempotency key, the same for every delivery attempt of this alert.
-        number: The sequence number, from 1. The final all-clear has number 0.
+        number: The sequence number, from 1. The final all-clear has number 0, and `effects` only if they are disputed.
         severity: The alert's severity.
         reference: The saga's business reference, by default the workflow ID.
         saga: `<workflow ID>/<first run ID>`, as accepted by the CLI. None for sweep findings.
@@ -127,6 +127,8 @@ class Alert(FrozenModel):
     @property
     def headline(self) -> str:
         """A one-line summary with the reference and the number of unresolved items."""
+        if not self.number and self.effects:
+            return f"{self.reference}: marked as resolved, but the lookup still finds an effect"
         if not self.number:
             return f"{self.reference}: all resolved"
         noun = "finding" if self.questions else "step"

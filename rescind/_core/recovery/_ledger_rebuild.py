@@ -40,6 +40,8 @@ from rescind._core.protocol._system_workflows import undo_id
 from rescind._core.reconciliation._activities import VERDICT_BY_ACTION
 from rescind._core.reconciliation._payloads import (
     OPERATOR_ACTION_ACTIVITY,
+    Action,
+    HoldInput,
     OperatorActionInput,
     OperatorActionResult,
 )
@@ -239,17 +241,8 @@ class LedgerRebuilder:
                 )
             case REQUEST_APPROVAL_ACTIVITY.name | RECORD_DECISION_ACTIVITY.name if run.close_time is None:
                 await self._restore_approval(activity, elapsed_seconds=_seconds_since(activity.last_active))
-            case OPERATOR_ACTION_ACTIVITY.name if activity.result["state"] in CLEARED_STATES:
-                action = OperatorActionInput.model_validate(activity.params)
-                result = OperatorActionResult.model_validate(activity.result)
-                await self._ledger.resolve(
-                    address,
-                    VERDICT_BY_ACTION[action.verb],
-                    who=result.author or action.word.who,
-                    note=action.word.note,
-                    word=f"{run.run_id}/{activity.scheduled.activity_id}",
-                    seen=LookupFinding(result.seen, result.disagrees) if result.seen else None,
-                )
+            case OPERATOR_ACTION_ACTIVITY.name if activity.params["verb"] != Action.LOOK_UP:
+                await self._restore_operator_action(activity)
             case KEEP_EFFECTS_ACTIVITY.name:
                 author = KeepSagaResult.model_validate(activity.result).author
                 await self._ledger.keep(
@@ -257,6 +250,30 @@ class LedgerRebuilder:
                 )
             case _:
                 pass
+
+    async def _restore_operator_action(self, activity: SagaActivity) -> None:
+        """Restore a decision that closed, reopened or held a step. The undo after any other is restored by itself."""
+        action = OperatorActionInput.model_validate(activity.params)
+        result = OperatorActionResult.model_validate(activity.result)
+        verb, seconds = action.verb, None
+        if isinstance(action.word, HoldInput):
+            seconds = max(0, action.word.seconds - _seconds_since(activity.last_active))
+        elif result.state not in CLEARED_STATES:
+            if verb is not Action.REOPEN and not result.was_disputed:
+                return
+            verb = Action.REOPEN
+        if seconds == 0 and result.hold:  # it has expired, and another operator may hold the step by now
+            return
+        await self._ledger.resolve(
+            self._address(activity),
+            VERDICT_BY_ACTION[verb],
+            who=result.author or action.word.who,
+            note=action.word.note,
+            word=f"{activity.run.run_id}/{activity.scheduled.activity_id}",
+            seen=LookupFinding(result.seen, result.disagrees) if result.seen else None,
+            seconds=seconds,
+            corrects=result.was_disputed,
+        )
 
 
 def _find_undo_reason(activity: SagaActivity) -> JsonValue:

@@ -57,6 +57,7 @@ class StepUndoPreview(FrozenModel):
         conflict_saga: The saga that has used the resource since, if the ledger knows of one.
         is_superseded: Whether a later step of the same saga may be what changed the resource.
         is_checked: Whether a lookup has reported the effect's current state.
+        is_held: Whether an operator holds the step, which `left` then says.
     """
 
     step: str
@@ -73,6 +74,7 @@ class StepUndoPreview(FrozenModel):
     conflict_saga: str | None = None
     is_superseded: bool = False
     is_checked: bool = False
+    is_held: bool = False
 
 
 class StepCheck(FrozenModel):

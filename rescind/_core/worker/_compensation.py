@@ -309,7 +309,11 @@ class Compensation:
             finding=self._compare_with_result(sighting),
             has_conflict=self._admission.conflict is not None,
             has_overlap=self._facts.overlapping_call is not None and not self._is_explicit,
-            may_be_gone=(self._calls.params.look_first or self._trusts_absence)
+            may_be_gone=(
+                self._calls.params.look_first
+                or self._trusts_absence
+                or (self._facts.was_with_operator and self._is_adapted)
+            )
             and not self._is_system_unknown,
             may_land=self._compute_wait(sighting) > 0,
         )

@@ -191,6 +191,12 @@ def ledger_rejection_error(refused: Refused, step: str) -> ApplicationError:
     state = refused.state if isinstance(refused.state, RecordState) else None
     state_name = refused.state.value.replace("_", " ")
     message = f"{step} was not started: {refused.why.sentence} (state: {state_name})"
+    if refused.why is Refusal.NOT_FITTING:  # an operator's decision keeps the undo from starting
+        state, reason = (
+            RecordState.STUCK,
+            refused.hold.text if refused.hold else "left in place by an operator",
+        )
+        message = f"{step} was not undone: it is {reason}"
     return permanent_error(message, state, type=_FAILURE_TYPE_BY_REFUSAL.get(refused.why, "RefusedByLedger"))
 
 

@@ -40,6 +40,7 @@ from rescind._core.worker._lookup import (
     read_declaration,
     to_failed_sighting,
 )
+from rescind._core.worker._result_fields import list_result_fields
 from rescind._core.worker._runtime import (
     WorkerRuntime,
     compute_attempt_deadline,
@@ -145,6 +146,9 @@ async def _fence_and_settle(tool: AnyTool, runtime: WorkerRuntime, params: StepR
         note=verdict.reason,
         fingerprint=verdict.fingerprint,
         fenced_at=fenced.clock,
+        facts={"result_fields": [field.model_dump() for field in list_result_fields(tool)]}
+        if verdict.state is RecordState.IN_DOUBT
+        else None,
     )
     if isinstance(settled, Wait):
         raise attempt_in_flight_error(settled.wait)

@@ -32,6 +32,7 @@ import pytest
 from rescind import Restoration
 from rescind._core.ledger._client import CallAddress
 from rescind._core.ledger._failover import ActivityAttempt, RestoredStep
+from rescind._core.ledger._operator_calls import LookupFinding
 from rescind._core.ledger._report import build_report_from_ledger
 from rescind._core.ledger._results import StepIsolation
 from rescind._core.protocol._operator_input import Identity
@@ -56,6 +57,8 @@ STATES = {
     "stuck": "given applied; undo conflict",
     "resolved": "given stuck; resolve done",
     "waived": "given stuck; resolve waive",
+    "disputed": "given stuck; dispute",
+    "held": "given stuck; resolve hold seconds=1",
 }
 """How `given` brings a step into each state. The saga stays open."""
 
@@ -81,7 +84,9 @@ DEFAULTS = {
 MOVE_CLOCK_SQL = """
     set local session_replication_role = replica;  -- disables the trigger that protects the journal
     update effect set landing = landing - {0}, undo_landing = undo_landing - {0},
-        landings = (select jsonb_object_agg(key, value::timestamptz - {0}) from jsonb_each_text(landings))
+        landings = (select jsonb_object_agg(key, value::timestamptz - {0}) from jsonb_each_text(landings)),
+        facts = coalesce(jsonb_set(
+            facts, array['hold', 'until'], to_jsonb((facts -> 'hold' ->> 'until')::timestamptz - {0})), facts)
     where saga {1};
     update effect
     set facts = facts || jsonb_build_object('copy_deadline', (facts ->> 'copy_deadline')::timestamptz - {0})
@@ -270,6 +275,10 @@ class Script:
         """Make a whole undo attempt."""
         assert isinstance(await self._call("undo_begin"), UndoGo)
         return await self._call("undo_finish", outcome, **options)
+
+    async def dispute(self, **options: Any) -> Any:
+        """Report a manual undo that the lookup contradicts."""
+        return await self._call("resolve", "done", seen=LookupFinding("found", disagrees=True), **options)
 
     async def seal(self, steps: list[str] | None = None, **options: Any) -> Any:
         """Seal the saga with these steps, by default the applied ones."""

@@ -4,11 +4,17 @@ from dataclasses import dataclass
 from typing import Any
 
 import pytest
-from temporalio.client import WorkflowUpdateFailedError
+from temporalio.client import WithStartWorkflowOperation, WorkflowUpdateFailedError
+from temporalio.common import WorkflowIDConflictPolicy
 
 from rescind import SagaReport
 from rescind._core.contract._errors import get_cause_message
 from rescind._core.ledger._report import build_report_from_ledger
+from rescind._core.protocol._system_workflows import (
+    RECONCILE_WORKFLOW,
+    ReconcileInput,
+    choose_operations_queue,
+)
 from rescind._core.reconciliation._payloads import ReconciliationStatus
 from rescind.reconciliation import Alert, Answer, Reconciled, reconciliation_id
 from tests.rescind.reconciliation.pager import Pager
@@ -45,9 +51,17 @@ class ReconciliationDriver(Sagas):
         return self.client.get_workflow_handle(reconciliation_id(self.saga(handle)), result_type=Reconciled)
 
     async def send_action(self, handle: Handle, verb: str, step: str, **more: Any) -> Answer:
-        """Say a word as anna."""
-        word = {"step": step, "who": "anna"} | more
-        answer: Answer = await self.reconciliation(handle).execute_update(verb, word, result_type=Answer)
+        """Send a decision as anna, and start the reconciliation if it is not running."""
+        start = WithStartWorkflowOperation(
+            RECONCILE_WORKFLOW,
+            ReconcileInput(saga=self.saga(handle), task_queue=self.task_queue),
+            id=reconciliation_id(self.saga(handle)),
+            task_queue=choose_operations_queue(0),
+            id_conflict_policy=WorkflowIDConflictPolicy.USE_EXISTING,
+        )
+        answer: Answer = await self.client.execute_update_with_start_workflow(
+            verb, {"step": step, "who": "anna"} | more, start_workflow_operation=start, result_type=Answer
+        )
         return answer
 
     async def details(self, handle: Handle) -> str:

@@ -160,6 +160,7 @@ async def test_two_people_at_once(desk: ReconciliationDriver, world: World) -> N
     """One is heard; the other is told what the first did, and has changed nothing."""
     handle = await desk.leave_unresolved(world, a=["conflict"], b=["conflict"])
     await desk.alerts(handle, 1)
+    del world.things["b"]  # a resolve that the lookup disputes could be corrected
     answers = await asyncio.gather(
         desk.send_action(handle, "waive", B, note="keep it"),
         desk.send_action(handle, "resolve", B, who="bert", note="deleted"),

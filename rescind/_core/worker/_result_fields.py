@@ -1,0 +1,40 @@
+"""Describes a tool's result for an operator who has to confirm it."""
+
+from typing import Any
+
+from rescind._core.adapters._signature import is_wrapped_result
+from rescind._core.contract._tool import AnyTool
+from rescind._core.protocol._operator_input import ResultField
+
+_MAX_FIELDS = 30
+
+
+def list_result_fields(tool: AnyTool) -> list[ResultField]:
+    """Return the fields of the tool's result, or none if its schema is unknown or too large for a form."""
+    try:
+        root: dict[str, Any] = tool.result_type.model_json_schema()
+    except Exception:  # noqa: BLE001  (not every type has a schema, and the operator can still supply JSON)
+        return []
+    schema, ignored = _follow_references(root, root), {"changed"}
+    if is_wrapped_result(tool.result_type):
+        schema, ignored = _follow_references(schema["properties"]["value"], root), set[str]()
+    if "properties" not in schema:
+        return [ResultField(name="", type=schema["type"])] if "type" in schema else []
+    fields = [
+        ResultField(
+            name=name,
+            type=_follow_references(member, root).get("type", "JSON"),
+            is_required=name in schema.get("required", ()),
+        )
+        for name, member in schema["properties"].items()
+        if name not in ignored
+    ]
+    return fields if len(fields) <= _MAX_FIELDS else []
+
+
+def _follow_references(schema: dict[str, Any], root: dict[str, Any]) -> dict[str, Any]:
+    """Return the schema behind a reference or an optional value."""
+    alternatives = [each for each in schema.get("anyOf", ()) if each.get("type") != "null"]
+    schema = alternatives[0] if len(alternatives) == 1 else schema
+    definitions: dict[str, dict[str, Any]] = root.get("$defs", {})
+    return definitions.get(schema.get("$ref", "").rpartition("/")[2], schema)
