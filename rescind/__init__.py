@@ -10,7 +10,8 @@ if type(sys.modules) is not dict:
     if unsafe.in_sandbox() and not unsafe.is_imports_passed_through():
         raise ImportError(
             "A worker's workflow imports rescind, but its client has no RescindPlugin. Nothing was started. "
-            "Add the plugin: Client.connect(..., plugins=[RescindPlugin(...)])"
+            "Add the plugin: Client.connect(..., plugins=[RescindPlugin(...)])",
+            name="RescindPlugin",
         )
 
 from rescind._lazy_exports import defer_exports

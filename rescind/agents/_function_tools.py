@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Generator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 from pydantic import ValidationError
@@ -17,9 +18,6 @@ from typing_extensions import Unpack
 
 from rescind._core.adapters._activity_context import wait_if_awaitable
 from rescind._core.adapters._declaration import OWN_UNDO_ATTRIBUTE, ErrorTypes, get_adapter
-from rescind._core.adapters._methods import describe_unbound, iter_methods
-from rescind._core.adapters._signature import AdaptedSignature
-from rescind._core.adapters._undo_arguments import match_arguments
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, undoable
 from rescind._core.contract._errors import ToolRefused, format_validation_errors
 from rescind._core.contract._tool import AnyTool, Risk, ToolOptions
@@ -110,9 +108,6 @@ def undoable_tool(
         raise ToolRefused(
             function.name, ["providers reject this name; use up to 64 letters, digits, _ and -"]
         )
-    callbacks = {"undo_args": undo_args, "failed_if": failed_if, "undo_failed_if": undo_failed_if, **options}
-    for option, method in iter_methods(callbacks):
-        raise ToolRefused(function.name, [describe_unbound(option, method)])
     name = name or f"function.{function.name.lower().replace('-', '_').lstrip('_')}"
     refusals = ErrorTypes.read(function.name, "refused", refused)
     undo_function = None if undo is None else _adapt_undo(read_framework_tool(undo, deps))
@@ -136,15 +131,7 @@ def undoable_tool(
         with_defaults["effect_id"] = results.adapt_callback("effect_id", options["effect_id"])
     if undo is tool:
         setattr(undo_function, OWN_UNDO_ATTRIBUTE, True)
-    if undo_function and undo_args is None:
-        matched = match_arguments(
-            name,
-            AdaptedSignature(do, name),
-            undo_function,
-            has_failed_if=bool(failed_if),
-            undo_if_unsure=undo_if_unsure,
-        )
-        undo_args = matched if matched.result_name else None  # a snapshot must store what the undo receives
+    vars(do)["adapt_undo_args"] = partial(results.adapt_callback, "undo_args")  # for the default `undo_args`
     is_first = name not in UNDOABLE_ACTIVITIES  # the workflow sandbox imports the declaration again
     declared = undoable(
         activity.defn(name=name)(do),

@@ -21,7 +21,7 @@ from pydantic_core import from_json, to_json
 
 from rescind._core.adapters._declaration import get_adapter
 from rescind._core.adapters._signature import SNAPSHOT_KEY, is_async
-from rescind._core.adapters._undo_arguments import call_undo_args
+from rescind._core.contract._errors import ToolRefused
 from rescind._core.contract._models import Absent, Applied, Unknown
 from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES
@@ -135,7 +135,7 @@ class ResultStore:
         for name, callback in self._callbacks.items():
             with suppress(Exception):  # it runs again on the stored data, and the step reports that error
                 if name == "undo_args":
-                    items = call_undo_args(callback, arguments, value, self._declared.undo)
+                    items = self._declared.call_undo_args(callback, arguments, value)
                 else:
                     items = [callback(arguments, value)]
                 outputs[name] = [_encode_output(item, arguments) for item in items]
@@ -200,6 +200,10 @@ class ResultStore:
         adapted.as_declared = callback
         with suppress(ValueError):  # some built-in functions have none
             adapted.__signature__ = inspect.signature(callback)  # which `undoable` checks
+        if "self" in inspect.signature(adapted).parameters:
+            raise ToolRefused(
+                name, ["no worker has an instance for this method; pass a method of an instance"]
+            )
         return adapted
 
 

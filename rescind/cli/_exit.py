@@ -90,7 +90,9 @@ def _report_unhandled_error(error: BaseException, *, is_command: bool) -> ExitCo
     if message := explain_encryption_error(error):
         typer.echo(escape_control_characters(message), err=True)
         return ExitCode.UNREACHABLE
-    if is_command:
+    if isinstance(cause := error.__cause__, ImportError) and cause.name == "RescindPlugin":
+        typer.echo(str(cause), err=True)  # the sandbox's traceback would bury it
+    elif is_command:
         _print_crash_traceback()
     else:
         traceback.print_exc()

@@ -148,6 +148,7 @@ def _dump_saga(saga: LabeledSaga, namespace: str | None) -> dict[str, JsonValue]
         "saga": strip_namespace(saga.id),
         "status": saga.status.value,
         "grades": list(saga.grades),
+        "has_possible_duplicate": saga.has_possible_duplicate,
         "workflow_type": saga.workflow_type,
         "reference": saga.reference,
         "started": saga.started.isoformat(),
@@ -169,7 +170,7 @@ def _print_table(
     tools, paths = zip(*(changes.get(saga.id, ("", [])) for saga in sagas), strict=True)
     columns = {
         "started": [f"{saga.started.astimezone():%Y-%m-%d %H:%M:%S}" for saga in sagas],
-        "status": [saga.status.describe(saga.grades) for saga in sagas],
+        "status": [saga.status_text for saga in sagas],
         "steps": [f"{saga.effects:>5}" for saga in sagas],
         "type": ["" if saga.id in changes else _format_label(saga.workflow_type) for saga in sagas],
         "reference": [_format_label(saga.reference) for saga in sagas],

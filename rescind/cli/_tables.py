@@ -134,7 +134,7 @@ def format_step_note(step: StepReport) -> str:
         and step.restoration.detail
     ):
         return step.restoration.detail
-    if step.error and step.state is not RecordState.APPLIED:
+    if step.error and (step.state is not RecordState.APPLIED or step.has_possible_duplicate):
         return step.error
     if step.restoration and step.restoration.detail:
         return step.restoration.detail

@@ -40,7 +40,7 @@ def check_options(declare: Callable[P, T]) -> Callable[P, T]:
     def checked(*args: P.args, **options: P.kwargs) -> T:
         unknown = find_unknown_options(declare.__name__, options, known, _FIXES_FOR_TOOL_OPTIONS)
         if problems := list(unknown) or list(_find_undo_problems(args, options)):
-            do = args[0] if args else options.get("do", "?")
+            do = args[0] if args else options.get("do", declare.__name__)
             raise ToolRefused(str(getattr(do, "__name__", do)), problems)
         return declare(*args, **options)
 
@@ -48,7 +48,9 @@ def check_options(declare: Callable[P, T]) -> Callable[P, T]:
 
 
 def _find_undo_problems(args: Sequence[object], options: Mapping[str, object]) -> Iterator[str]:
-    if len(args) > 1:
+    if not args and "do" not in options:
+        yield "this is not a decorator; after defining the activity, pass it as the first argument"
+    elif len(args) > 1:
         yield "only the activity is positional; pass its compensation as undo=..."
     elif "undo" not in options:
         yield _NO_UNDO_MESSAGE

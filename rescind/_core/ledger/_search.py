@@ -41,10 +41,22 @@ class SagaFilter:
 
 @dataclass(frozen=True, slots=True)
 class LabeledSaga(SagaSummary):
-    """A saga's summary with its labels, as far as they were recorded."""
+    """A saga's summary with its labels, as far as they were recorded.
+
+    `has_possible_duplicate` means that an applied step, which is not known to be idempotent, was retried after an
+    attempt with an unknown outcome.
+    """
 
     workflow_type: str | None = None
     reference: str | None = None
+    has_possible_duplicate: bool = False
+
+    @property
+    def status_text(self) -> str:
+        """The status as lists print it."""
+        return self.status.describe(self.grades) + (
+            ", possible duplicate" if self.has_possible_duplicate else ""
+        )
 
 
 @dataclass(frozen=True, slots=True)

@@ -83,6 +83,10 @@ begin
             'id', s.id, 'state', s.state, 'epoch', s.epoch, 'owner', s.owner, 'started', s.started,
             'effects', effects, 'standing', standing, 'left_standing', left_standing,
             'has_unresolved_step', needs_person > 0, 'status', saga_status(s), 'grades', undo_grades(s.id),
+            'has_possible_duplicate', exists (
+                select from effect as e
+                where e.saga = s.id and e.state = 'applied' and cardinality(e.unproven) > e.found::int
+                  and (e.origin ->> 'may_duplicate')::boolean),
             'workflow_type', workflow_type_of(s),
             'reference', encode(convert_to((s.labels -> 'reference')::text, 'utf8'), 'base64'))
         from unnest(ids) with ordinality as wanted (id, place) join saga as s using (id) join sagas using (id)

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Callable, Iterable
 from datetime import timedelta
-from typing import TypeAlias
+from typing import TypeAlias, cast
 from urllib.parse import quote, unquote
 
 from pydantic import JsonValue
@@ -107,6 +107,10 @@ def normalize_resource_names(
 
 
 def _normalize_name(name: ResourceName, accepts_any_path: Callable[[], bool]) -> str:
+    if not isinstance(cast("object", name), Iterable):
+        raise TypeError(
+            f"{name!r:.100} is not a name; put a resource's parts in a tuple, as in [('orders', order)]"
+        )
     segments = [*map(_unescape, name.split("/"))] if isinstance(name, str) else [*map(str, name)]
     is_global = segments[:1] == [""]
     segments = segments[is_global:]

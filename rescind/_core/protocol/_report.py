@@ -20,6 +20,10 @@ from rescind._core.protocol._status import HISTORICAL_NOTE, SagaStatus
 MAX_REPORT_STEPS = 30
 """Reports are sent in failure details, so their size is bounded."""
 
+POSSIBLE_DUPLICATE_MESSAGE = (
+    "an earlier attempt has an unknown outcome, so the step may have taken effect twice"
+)
+
 _MAX_REPORT_RESULT_BYTES = 300_000
 
 _MAX_STEP_ERROR_CHARS = 2_000
@@ -211,6 +215,11 @@ class StepReport(BaseModel):
     )  # for display; only the ledger has it
     hold: Hold | None = None
 
+    @property
+    def has_possible_duplicate(self) -> bool:
+        """Whether the step is applied, and an earlier attempt may have had an effect of its own."""
+        return self.state is RecordState.APPLIED and self.error == POSSIBLE_DUPLICATE_MESSAGE
+
 
 def drop_oversized_results(steps: list[StepReport]) -> list[StepReport]:
     """Drop all results if together they are too large for a report. They remain in the ledger."""
@@ -282,6 +291,12 @@ class SagaReport(BaseModel):
         if "grades" not in self.model_fields_set:
             self.grades = list_grades(self.steps)
         return self
+
+    @property
+    def is_fully_undone(self) -> bool:
+        """Whether the saga was rolled back with no untracked call, no residue and no unverified undo."""
+        is_limited = self.beside or {Grade.RESIDUE, Grade.UNVERIFIED} & set(self.grades)
+        return self.status is SagaStatus.UNDONE and not is_limited
 
     @property
     def left(self) -> list[StepReport]:

@@ -114,7 +114,10 @@ def raise_takeover_from_group(error: BaseException | None) -> None:
 
 
 def _make_not_committed_error() -> ApplicationError:
-    message = "the saga block exited without a commit; call `await saga.commit()` at the end of the block"
+    message = (
+        "the saga block exited without a commit; call `await saga.commit()` to keep its steps, or "
+        "`await saga.rollback()` to undo them and continue without an error"
+    )
     return ApplicationError(message, type="NotCommitted", non_retryable=True)
 
 

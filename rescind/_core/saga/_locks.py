@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime, timedelta
+from itertools import pairwise
 from typing import TypeVar, cast
 
 from pydantic_core import to_json
@@ -32,6 +33,8 @@ _MAX_REPEATED_LOCK_BYTES = 500
 _PARENT_LOCKS_MEMO = "rescind-locks"
 """Names can contain personal data, and payload codecs skip headers."""
 
+_warned_workflow_types: set[str] = set()
+
 
 def validate_locks(names: Iterable[_locks.ResourceName], timeout: timedelta) -> tuple[str, ...]:
     """Return the normalized names. They usually come from the workflow's input, so bad ones raise `SagaRefused`."""
@@ -40,9 +43,24 @@ def validate_locks(names: Iterable[_locks.ResourceName], timeout: timedelta) -> 
             "lock_timeout must not be negative. Nothing was done. Use zero to fail without waiting"
         )
     try:
-        return _locks.normalize_resource_names(names, Patch.ANY_LOCK_PATH.is_active)
+        names = names if isinstance(names, str) else list(names)
+        normalized = _locks.normalize_resource_names(names, Patch.ANY_LOCK_PATH.is_active)
     except (TypeError, ValueError) as error:
         raise SagaRefused(f"the saga's locks are invalid: {error}. Nothing was done") from None
+    if any(all(isinstance(name, str) and "/" not in name for name in pair) for pair in pairwise(names)):
+        _warn_about_split_lock()
+    return normalized
+
+
+def _warn_about_split_lock() -> None:
+    workflow_type = workflow.info().workflow_type
+    if not workflow.unsafe.is_replaying() and workflow_type not in _warned_workflow_types:
+        _warned_workflow_types.add(workflow_type)
+        workflow.logger.warning(
+            f"{workflow_type} lists several words in `locks`. Each is a lock of its own that covers everything below "
+            "it, so unrelated sagas may wait. For one resource, write locks=[('orders', order)]. If you mean separate "
+            "locks, write locks=[('orders',), ('stock',)]"
+        )
 
 
 async def acquire_declared_locks(context: SagaContext, names: tuple[str, ...]) -> None:

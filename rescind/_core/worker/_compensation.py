@@ -16,7 +16,7 @@ from temporalio.exceptions import ApplicationError
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import ExplicitUndoCall
-from rescind._core.adapters._lookup import Baseline
+from rescind._core.adapters._lookup import EMPTY_RESULT, Baseline
 from rescind._core.adapters._signature import encode_value, get_payload_converter
 from rescind._core.adapters._step_kind import can_duplicate, get_step_kind
 from rescind._core.contract._errors import truncate_and_escape
@@ -26,9 +26,9 @@ from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._results import UndoGo
 from rescind._core.protocol._evidence import Action, Facts, Finding, Stage, decide
 from rescind._core.protocol._payloads import ReturnedCompensation, StepFacts, UndoInput, parse_origin
+from rescind._core.protocol._report import POSSIBLE_DUPLICATE_MESSAGE
 from rescind._core.worker import _late_requests, _lookup
 from rescind._core.worker._attempt import AttemptContext, forbid_before_image
-from rescind._core.worker._failures import POSSIBLE_DUPLICATE_MESSAGE
 from rescind._core.worker._isolation import format_conflict
 from rescind._core.worker._lookup import NO_SIGHTING, Sighting
 from rescind._core.worker._runtime import WorkerRuntime, with_fault_injection
@@ -405,7 +405,9 @@ class Compensation:
             return Restoration.unverified(
                 "nothing was found to undo, but the system on which the step acted is not recorded"
             )
-        is_gone = sighting.finding is Finding.NOTHING or sighting.is_unchanged
+        is_gone = (
+            sighting.finding is Finding.NOTHING or sighting.is_unchanged or sighting.result is EMPTY_RESULT
+        )
         is_graded = returned.restoration.grade is not Grade.UNVERIFIED
         if is_graded or not is_gone or not (self._is_adapted or self._tool.verify_within is not None):
             return returned.restoration
@@ -416,6 +418,8 @@ class Compensation:
     async def _find_doubt(self, sighting: Sighting, returned: ReturnedCompensation) -> str | None:
         """Return why the lookup proves too little, although it no longer finds the effect."""
         before = sighting.before
+        if sighting.result is EMPTY_RESULT:
+            return sighting.reason
         if before and before.digest and not sighting.is_unchanged:
             return (
                 "the lookup no longer finds what existed before the call either; check whether it was removed"

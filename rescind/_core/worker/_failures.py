@@ -26,10 +26,6 @@ from rescind.evidence import Evidence, NothingHappened
 from rescind.evidence._classification import StatedEvidence
 from rescind.evidence._exception_utils import error_message, iter_causes
 
-POSSIBLE_DUPLICATE_MESSAGE = (
-    "an earlier attempt has an unknown outcome, so the step may have taken effect twice"
-)
-
 _RETRY_MARGIN_SECONDS = 0.05
 """Added to a retry delay so that the next attempt does not start just before the deadline."""
 

@@ -11,6 +11,7 @@ from temporalio.worker import Worker
 from rescind import Grade, SagaReport
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind._core.recovery._preview_workflow import PREVIEW_UNDO_WORKFLOW, PreviewUndoInput, SagaUndoPreview
+from rescind.cli._exit import _report_unhandled_error
 from rescind.testing import Fault, RunVerdict, check_saga
 from tests.rescind.adapters.converted import ACTIVITIES, BOOKED, Apologise, Invite, InviteByHand, IssueBadge
 from tests.rescind.adapters.steps.app import describe_error
@@ -86,8 +87,12 @@ async def test_check_saga_lists_leftovers_of_workflow_completing_after_undo(clie
     assert [str(each) for each in check.points[-1].left] == ["mail (send_welcome)"]
 
 
-async def test_worker_without_plugin_fails_validation_and_names_plugin(client: Client) -> None:
+async def test_worker_without_plugin_fails_validation_and_names_plugin(
+    client: Client, capsys: pytest.CaptureFixture[str]
+) -> None:
     plain = await Client.connect(client.service_client.config.target_host)
     with pytest.raises(RuntimeError, match="Failed validating workflow Invite") as failed:
         Worker(plain, task_queue="unserved", workflows=[Invite])
     assert "its client has no RescindPlugin" in str(failed.value.__cause__)
+    _report_unhandled_error(failed.value, is_command=False)
+    assert capsys.readouterr().err.splitlines() == [str(failed.value.__cause__)]

@@ -97,6 +97,21 @@ async def test_undo_receives_the_whole_result(undo_args: Any) -> None:
     assert CALLS[-1] == "booking-17"
 
 
+async def test_undo_receives_a_result_that_cannot_be_serialized() -> None:
+    class Booking:
+        id = "booking-17"
+
+    async def reserve() -> Any:
+        return Booking()
+
+    def release(booking: Any) -> None:
+        CALLS.append(booking.id)
+
+    wrapped = wrap(reserve, undo=release, undo_args=None)
+    ENVIRONMENT.run(wrapped.compensate, await run(wrapped))
+    assert CALLS[-1] == "booking-17"
+
+
 async def test_errors_for_the_model() -> None:
     """A tool's own rejection had no effect. One that wraps another error may have had one."""
     wrapped = wrap(tool(book).model_copy(update={"handle_tool_error": True}))

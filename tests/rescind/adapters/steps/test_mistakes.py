@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import pytest
@@ -21,13 +22,17 @@ from rescind import (
     Tool,
     ToolRefused,
     get_saga_report,
+    idempotency_key,
     saga_part,
     undoable,
     undoable_remote,
 )
 from rescind._core.adapters._undoable import CHILD_SAGA_WORKFLOWS
+from rescind._core.ledger._report import build_report_from_ledger
+from rescind._core.ledger._search import SagaFilter, SagaSearch
 from rescind._core.saga import _step
 from rescind._temporal_compat import get_workflow_run_method
+from rescind.cli._tables import format_step_note
 from rescind.ledger import Ledger
 from tests.rescind.adapters.steps import forgetful_workflows
 from tests.rescind.adapters.steps.app import SECOND, App, RunBody, call, get_outcome, in_saga, pause
@@ -329,6 +334,78 @@ async def test_undoable_call_outside_block_runs_and_warns_once(
     assert (len(calls), len(list_logged(caplog, name, "not be undone", "Saga()"))) == (4, 1)
 
 
+@pytest.mark.ci
+@pytest.mark.parametrize(("options", "count"), [({}, 1), ({"idempotent": False}, 0), ({"retired": True}, 0)])
+async def test_omitted_idempotent_is_logged_once_at_start_up(
+    app: App, caplog: pytest.LogCaptureFixture, options: Any, count: int
+) -> None:
+    (bank := Bank()).declare(**options)
+    async with (
+        app.serve(*bank.activities),
+        Worker(app.client, task_queue="second", activities=bank.activities),
+    ):
+        assert len(list_logged(caplog, "charge", "idempotent=True", "idempotent=False")) == count
+
+
+@pytest.mark.ci
+async def test_lookup_that_returns_a_bool_is_named_at_start_up_and_in_the_report(
+    app: App, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def is_charged() -> bool:
+        return idempotency_key() in bank.payments.values()
+
+    (bank := Bank()).declare(lookup=is_charged, idempotent=True)
+    async with app.serve(*bank.activities):
+        assert list_logged(caplog, "charge", "bool", "None")
+        await get_outcome(handle := await app.start(in_saga(charge, fail=True)))
+    report = await get_saga_report(handle)
+    assert (report.outcome, report.is_fully_undone) == (Outcome.UNDONE, False)
+    assert "must return None" in report.steps[0].restoration.detail
+
+
+@pytest.mark.ci
+async def test_lock_without_its_tuple_is_logged_once(app: App, caplog: pytest.LogCaptureFixture) -> None:
+    async def lock(names: Any) -> None:
+        async with Saga(locks=names) as saga:
+            await saga.commit(final=True)
+
+    async with app.serve():
+        for names, count in [([("orders", "17"), "stock", "crm/17"], 0), *[(["orders", "17"], 1)] * 2]:
+            assert await app.run(partial(lock, names)) is None
+            assert len(list_logged(caplog, "locks=[('orders', order)]")) == count
+        with pytest.raises(WorkflowFailureError) as failed:
+            await (await app.start(partial(lock, ["orders", 17]))).result()
+    assert "tuple" in failed.value.cause.message
+
+
+@pytest.mark.ci
+async def test_return_without_a_commit_names_rollback(app: App, bank: Bank) -> None:
+    async def body() -> None:
+        async with Saga():
+            await charge()
+
+    async with app.serve(*bank.activities):
+        await get_outcome(handle := await app.start(body))
+    assert "saga.rollback()" in (await get_saga_report(handle)).error
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("fault", "is_idempotent"), [("response lost", None), ("", None), ("request lost", True)]
+)
+async def test_possible_duplicate_in_a_committed_saga_is_listed(
+    app: App, ledger: Ledger, fault: str, *, is_idempotent: bool | None
+) -> None:
+    (bank := Bank(fault)).declare(**{"idempotent": True} if is_idempotent else {})
+    async with app.serve(*bank.activities):
+        await (handle := await app.start(in_saga(charge))).result()
+    (saga,) = await SagaSearch(ledger).find(SagaFilter(reference=handle.id), 1)
+    (step,) = build_report_from_ledger(await ledger.show(saga.id)).steps
+    is_duplicated = len(bank.payments) == 2
+    assert (saga.has_possible_duplicate, bool(format_step_note(step))) == (is_duplicated, is_duplicated)
+    assert saga.status_text == ("done, possible duplicate" if fault == "response lost" else "done")
+
+
 def declare_tool(**options: Any) -> None:
     Tool(name="shop.create", description="Create.", forward=create_item, **options)
 
@@ -361,6 +438,7 @@ def refund(customer: str) -> None: ...
         (declare_charge, {}, "Risk.HIGH"),
         (declare_charge, {"undo": None}, "after the commit"),
         (lambda: declare_charge(refund), {}, "undo="),
+        (undoable, {"undo": refund}, "decorator"),
         (declare_charge, {"undo": 17}, "without calling it"),
         (declare_undo, {"lookup": "find"}, "function"),
         (declare_undo, {"lookup": lambda _customer, _cents: None}, "(customer)"),
