@@ -14,7 +14,6 @@ from rich.console import Console, Group, RenderableType
 from rich.padding import Padding
 
 from rescind import plans
-from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.protocol._formatting import escape_control_characters, table_row
 from rescind.cli._connection import ServerConnector
 from rescind.cli._exit import ExitCode, Stopped
@@ -136,7 +135,7 @@ def render_plan_preview(
 
 
 def _render_step_heading(step: plans.StepPreview) -> Text:
-    text = Text(f"  {step.step}: {format_tool_name(step.tool)} ")
+    text = Text(f"  {step.step}: {step.tool} ")
     return text.append(escape_control_characters(step.arguments), "dim")
 
 
@@ -146,7 +145,7 @@ def _problems_to_json(problems: Sequence[plans.Problem]) -> list[JsonValue]:
 
 def format_plan_markdown(check_result: plans.Checked, plan: plans.Plan) -> str:
     """Format the plan's first steps, in execution order, as a Markdown table for the Web UI."""
-    tools = {step.id: format_tool_name(step.tool) for step in plan.steps}
+    tools = {step.id: step.tool for step in plan.steps}
     rows = [
         table_row((str(stage), name, tools[name]))
         for stage, names in enumerate(check_result.stages, 1)

@@ -11,7 +11,6 @@ from rich.console import Console, Group, RenderableType
 from rich.padding import Padding
 
 from rescind._core.contract._tool import AnyTool, Risk
-from rescind._core.contract._tool_names import format_tool_name
 from rescind.cli._options import HelpPanel
 from rescind.cli._terminal import Text
 from rescind.cli._tool_names import resolve_tool_name
@@ -104,10 +103,10 @@ def resolve_tool_names(tools: Iterable[AnyTool], names: Iterable[str]) -> list[s
 
 def _render_catalogue(catalogue: Sequence[CatalogueEntry]) -> RenderableType:
     """Render one row per tool, with its description and warnings underneath to suit narrow terminals."""
-    width = max((len(format_tool_name(entry.name)) for entry in catalogue), default=0)
+    width = max((len(entry.name) for entry in catalogue), default=0)
     parts: list[RenderableType] = [Text(f"{'tool':<{width}}  class          risk      undo", "bold")]
     for entry in catalogue:
-        line = Text(f"{format_tool_name(entry.name):<{width}}  {entry.tool_class.value:<13}  ")
+        line = Text(f"{entry.name:<{width}}  {entry.tool_class.value:<13}  ")
         line.append(f"{entry.risk.value:<8}", _RISK_STYLES[entry.risk])
         check = " Checked before the call." if entry.is_checked else ""
         description = Text(f"{entry.description}{check}", "dim")

@@ -21,6 +21,7 @@ from rescind._core.approvals._payloads import (
 )
 from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.contract._tool import Risk
+from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._errors import IllegalTransition, SagaPurged
 from rescind._core.ledger._failover import REPAIR_EPOCH, RestoredStep
@@ -353,7 +354,8 @@ def _advance_step(step: RestoredStep, activity: SagaActivity) -> None:
             outcomes = {"Conflict": "conflict", "Stuck": "failed"}
             step.undo_outcome = outcomes.get(failure.application_failure_info.type, "final")
         case RecordState.STUCK if role is Role.MARK_STUCK:
-            step.state, step.error = state, f"{step.tool} cannot be undone and needs an operator"
+            step.state = state
+            step.error = f"{format_tool_name(step.tool)} cannot be undone and needs an operator"
         case RecordState.UNDONE if role is Role.UNDO and not failure:
             step.state, step.restoration = state, activity.result
         case RecordState.APPLIED if not failure:

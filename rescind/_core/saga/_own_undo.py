@@ -10,6 +10,7 @@ from temporalio import workflow
 
 from rescind._core.contract._errors import SagaRefused, UndoIncomplete
 from rescind._core.contract._models import Grade
+from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.protocol._report import Outcome, Record, StepCounts, has_no_outstanding_effect
 from rescind._core.protocol._saga_activities import REQUEST_UNDO_ACTIVITY, RequestUndoInput, RequestUndoResult
 from rescind._core.protocol._states import CLEARED_STATES
@@ -91,7 +92,7 @@ async def _undo_in_open_saga(context: SagaContext, step: str) -> bool:
     )
     for record in records:
         if record.stands and record.changed and record.reversal and record.reversal.compensate is None:
-            raise SagaRefused(f"{step} was not undone: {record.tool} is irreversible")
+            raise SagaRefused(f"{step} was not undone: {format_tool_name(record.tool)} is irreversible")
     context.withdrawn_steps.add(step)
     await roll_back_records(context, [record for record in records if record.state not in CLEARED_STATES])
     if all(record.state in CLEARED_STATES for record in records):

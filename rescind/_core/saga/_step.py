@@ -22,6 +22,7 @@ from rescind._core.contract._errors import (
     raise_if_taken_over,
 )
 from rescind._core.contract._tool import AnyTool
+from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.protocol._locks import render_resources
 from rescind._core.protocol._payloads import (
     GENERIC_SETTLE_ACTIVITY,
@@ -79,13 +80,15 @@ async def _run_when_registered(
         if attempt == 1:
             missing = "the `undoable` declaration" if has_plugin else "RescindPlugin"
             workflow.logger.warning(
-                f"the worker {identity} lacks {missing}, so {record.tool} waits and was not called there. Add it to "
+                f"the worker {identity} lacks {missing}, so {record.step} waits and was not called there. Add it to "
                 "that worker, or declare the call with `undoable_remote`"
             )
         if attempt >= (_MAX_ATTEMPTS if has_plugin else _PROMPT_ATTEMPTS) or context.closed:
             await _give_up(context, record, identity)
         delay = timedelta(seconds=1) if attempt < _PROMPT_ATTEMPTS else TIMINGS.deploy_retry_interval
-        timer = asyncio.create_task(workflow.sleep(delay, summary=f"no worker has {record.tool}"))
+        timer = asyncio.create_task(
+            workflow.sleep(delay, summary=f"no worker has {format_tool_name(record.tool)}")
+        )
         try:
             await context.in_flight.wait_for_step(record.step, timer)
         except asyncio.CancelledError:
@@ -107,7 +110,7 @@ async def _give_up(context: SagaContext, record: Record, identity: str) -> NoRet
     """Fail the step. The ledger knows whether another worker started an attempt, in which case it is settled."""
     state = await _fence_step(context, record, f"give up: {record.summary}")
     message = (
-        f"the worker {identity} cannot run {record.tool} as a step, and did not call it. Give that worker the plugin "
+        f"the worker {identity} cannot run {record.step} as a step, and did not call it. Give that worker the plugin "
         "and the `undoable` declaration, or declare the call with `undoable_remote`"
     )
     details = FailedAttempt(state=state).model_dump(mode="json")
@@ -320,7 +323,7 @@ async def mark_not_undoable(context: SagaContext, record: Record, params: UndoIn
     """Mark a step that has no compensation as stuck, also in the ledger."""
     activity_id, summary = f"{record.step}/give-up", f"can't be undone: {record.summary}"
     await start_internal_activity(MARK_STUCK_ACTIVITY, params, activity_id, summary, queue=context.task_queue)
-    missing = f"no worker on the step's task queue has the tool {record.tool!r}"
+    missing = f"no worker on the step's task queue has the tool {format_tool_name(record.tool)!r}"
     context.set_state(
         record, RecordState.STUCK, error="the step is irreversible" if record.reversal else missing
     )

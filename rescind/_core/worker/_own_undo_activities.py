@@ -20,6 +20,7 @@ from rescind._core.adapters._lookup import parse_baseline
 from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.contract._models import Grade, Restoration
 from rescind._core.contract._tool import AnyTool
+from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._recovery import EffectOutline, SagaOutline, UndoRequest, WorkflowEffect
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._results import OutstandingEffectRow, RecordedStep, UndoGo
@@ -264,7 +265,7 @@ def _find_obstacle(saga: SagaOutline, effect: EffectOutline) -> str | None:
     if origin is None or effect.no_op or effect.state is not RecordState.APPLIED or effect.key in saga.part:
         return None
     if origin.undo.compensate is None:
-        return f"{effect.tool} is irreversible"
+        return f"{format_tool_name(effect.tool)} is irreversible"
     if origin.undo_within is not None and (saga.since_seal or 0) > origin.undo_within:
-        return f"the undo window of {effect.tool} has expired"
+        return f"the undo window of {format_tool_name(effect.tool)} has expired"
     return None

@@ -16,6 +16,7 @@ from rescind._core.contract._errors import error_if_serializable, truncate_and_e
 from rescind._core.contract._models import Applied, Call, Unknown
 from rescind._core.contract._sensitive import find_sensitive_names
 from rescind._core.contract._tool import AnyTool, get_activity_names
+from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._results import Fenced, Wait
 from rescind._core.protocol._evidence import Action, Facts, Finding, Stage, decide
 from rescind._core.protocol._keys import provider_key
@@ -121,7 +122,8 @@ async def _settle_unregistered_tool(runtime: WorkerRuntime, params: StepRef) -> 
         return _recorded_step_result(fenced, serialize_result(None, fenced.result))
     if fenced.wait > 0:
         raise attempt_in_flight_error(fenced.wait)
-    reason = f"the tool {params.tool!r} is not registered on this worker; look for the key {provider_key(params.key)}"
+    name, key = format_tool_name(params.tool), provider_key(params.key)
+    reason = f"the tool {name!r} is not registered on this worker; look for the key {key}"
     settled = await runtime.steps.settle(runtime.effect_address(params), RecordState.IN_DOUBT, note=reason)
     if isinstance(settled, Wait):
         raise attempt_in_flight_error(settled.wait)
@@ -213,7 +215,11 @@ async def _decide_outcome(
             await _look_up_with_retries(tool, runtime, call, attempt, fenced) if tool.lookup else NO_SIGHTING
         )
         sighting = await doubt_if_taken(tool, runtime, runtime.effect_address(params), sighting)
-        problem = truncate_and_escape(sighting.reason) if tool.lookup else f"{tool.name} has no lookup"
+        problem = (
+            truncate_and_escape(sighting.reason)
+            if tool.lookup
+            else f"{format_tool_name(tool.name)} has no lookup"
+        )
         reason = f"{problem}; {_format_operator_hint(tool, params, call)}"
     found = sighting.result if isinstance(sighting.result, Applied) else None
     result, origin = found.result if found else None, get_activity_state().origin

@@ -139,7 +139,7 @@ async def test_activity_worker_without_plugin_is_named_in_the_log(
     async with app.serve(), Worker(plain, task_queue=queue, activities=bank.activities):
         assert await app.run(in_saga(lambda: call("charge", "ada", task_queue=queue))) == "ActivityError"
     assert bank.payments == {}
-    assert list_logged(caplog, "activity.charge", "RescindPlugin")
+    assert list_logged(caplog, "charge#1", "RescindPlugin")
 
 
 @pytest.mark.ci
