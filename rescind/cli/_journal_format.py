@@ -4,12 +4,11 @@ import json
 from collections.abc import Mapping
 
 from pydantic import JsonValue
-from rich.box import SIMPLE_HEAD
-from rich.table import Table
 
+from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._formatting import escape_control_characters
-from rescind.cli._terminal import Text
+from rescind.cli._terminal import DetailsTable
 from rescind.ledger import JournalLine, SagaView
 
 _DISPLAYED_FIELDS = (
@@ -29,14 +28,11 @@ def format_journal_json(view: SagaView) -> str:
     return json.dumps(entries, indent=2)
 
 
-def render_journal(view: SagaView) -> Table:
+def render_journal(view: SagaView) -> DetailsTable:
     """Render the journal with one row per entry."""
-    table = Table(box=SIMPLE_HEAD, padding=(0, 1), show_edge=False)
-    for name in ("", "UTC", "event", "step"):
-        table.add_column(name, no_wrap=True)
-    table.add_column("changes", overflow="fold")
+    table = DetailsTable("", "UTC", "event", "step", "changes")
     for entry in view.journal:
-        cells = map(Text, _format_step_and_changes(entry, strip_namespace(view.id)))
+        cells = _format_step_and_changes(entry, strip_namespace(view.id))
         table.add_row(str(entry.n), f"{entry.at:%m-%d %H:%M:%S}", entry.event, *cells)
     return table
 
@@ -44,6 +40,8 @@ def render_journal(view: SagaView) -> Table:
 def _format_step_and_changes(entry: JournalLine, saga: str) -> tuple[str, str]:
     body = entry.body if isinstance(entry.body, dict) else {}
     changed = {**_dict_or_empty(body.get("saga")), **_dict_or_empty(body.get("effect"))}
+    if "tool" in changed:
+        changed["tool"] = format_tool_name(str(changed["tool"]))
     changes = [
         f"{name}={_format_journal_value(value)}"
         for name, value in (body | changed).items()

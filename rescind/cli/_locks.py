@@ -8,9 +8,7 @@ from typing import Annotated
 
 import typer
 from pydantic import ValidationError
-from rich.box import SIMPLE_HEAD
 from rich.console import Console
-from rich.table import Table
 from temporalio.service import RPCError
 
 from rescind._core.contract._errors import format_validation_errors
@@ -29,7 +27,7 @@ from rescind.cli._signing import sign_if_required
 from rescind.cli._submit import (
     send_lock_release,
 )
-from rescind.cli._terminal import Text
+from rescind.cli._terminal import DetailsTable
 from rescind.ledger import Ledger
 
 
@@ -162,15 +160,11 @@ def _dump_entry(entry: LockEntry) -> dict[str, str | None]:
     }
 
 
-def _render_locks(entries: Sequence[LockEntry]) -> Table:
-    table = Table(box=SIMPLE_HEAD, padding=(0, 1), show_edge=False)
-    for name in ("resource", "state", "saga", "since (UTC)", "details"):
-        table.add_column(name, overflow="fold")
+def _render_locks(entries: Sequence[LockEntry]) -> DetailsTable:
+    table = DetailsTable("resource", "state", "saga", "since (UTC)", "details")
     for entry in sorted(entries, key=lambda entry: entry.resource):  # stable: holder first, then the queue
         since = f"{entry.since.astimezone(UTC):%m-%d %H:%M:%S}"
-        table.add_row(
-            *map(Text, (entry.resource, entry.state, _shorten(entry.saga), since, explain_lock(entry)))
-        )
+        table.add_row(entry.resource, entry.state, _shorten(entry.saga), since, explain_lock(entry))
     return table
 
 

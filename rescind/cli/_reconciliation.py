@@ -285,7 +285,9 @@ def _print_unresolved_steps(console: Console, saga: OpenSaga, command: str) -> N
     console.print(Text(f"{get_short_name(saga.id)}{reason}", "bold"), soft_wrap=True)
     for effect in saga.effects:
         cause, since = messages.format_unresolved_cause(effect.how), effect.since.astimezone()
-        console.print(Text(f"{get_step_name(saga, effect)}: {cause}, since {since:%Y-%m-%d %H:%M %Z}", "red"))
+        console.print(
+            Text(f"- {get_step_name(saga, effect)}: {cause}, since {since:%Y-%m-%d %H:%M %Z}", "red")
+        )
         facts = [(label, truncate_text(text, _MAX_FACT_CHARS)) for label, text in effect.remains.list_facts()]
         console.print(Facts([*facts, ("action", messages.get_suggested_action(effect.how))]), crop=False)
         for line in suggest_commands(saga, effect, command):

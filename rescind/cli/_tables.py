@@ -2,9 +2,7 @@
 
 from collections.abc import Collection, Mapping
 
-from rich.box import SIMPLE_HEAD
 from rich.console import Group, RenderableType
-from rich.table import Table
 
 from rescind._core.contract._models import Grade
 from rescind._core.ledger._report import strip_namespace
@@ -13,7 +11,7 @@ from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import format_undo_reason
 from rescind._core.recovery._claim_activity import format_duration
 from rescind._core.recovery._preview_workflow import SagaUndoPreview, StepUndoPreview
-from rescind.cli._terminal import Facts, Text
+from rescind.cli._terminal import DetailsTable, Facts, Text
 from rescind.ledger import SagaStatus, SagaView
 
 _RISK_STYLES = {"high": "yellow", "critical": "bold red"}
@@ -21,14 +19,11 @@ _RISK_STYLES = {"high": "yellow", "critical": "bold red"}
 
 def render_undo_preview(preview: SagaUndoPreview, *, is_partial: bool) -> RenderableType:
     """Render the steps in undo order, followed by the effects that would remain."""
-    table = Table(box=SIMPLE_HEAD, padding=(0, 1), show_edge=False)
-    for name in ("step", "state", "risk", "can be undone"):
-        table.add_column(name, no_wrap=True)
-    table.add_column("details", overflow="fold")
+    table = DetailsTable("step", "state", "risk", "can be undone", "details")
     for step in preview.steps:
         table.add_row(
             Text(step.step),
-            step.state.value.replace("_", " "),
+            step.state.describe(),
             Text(step.risk or "?", _RISK_STYLES.get(step.risk or "", "")),
             render_undo_window(step),
             _render_preview_details(step),
@@ -99,11 +94,7 @@ _STATE_SYMBOLS: Mapping[RecordState, tuple[str, str]] = {
 
 def render_steps(report: SagaReport, remarks: Mapping[str, str] | None = None) -> RenderableType:
     """Render one row per step. `remarks` maps the names of running steps to progress notes."""
-    table = Table(box=SIMPLE_HEAD, padding=(0, 1), show_edge=False)
-    table.add_column("")
-    table.add_column("step", no_wrap=True)
-    table.add_column("state", no_wrap=True)
-    table.add_column("details", overflow="fold")
+    table = DetailsTable("", "step", "state", "details")
     for step in report.steps:
         mark, style = _STATE_SYMBOLS[step.state]
         details = _render_step_details(step, (remarks or {}).get(step.step))
@@ -222,7 +213,7 @@ def render_report(report: SagaReport, remarks: Mapping[str, str] | None = None) 
     if left:
         parts += [Text(""), Text("Still applied, or outcome unknown:", "bold red")]
     for step in left:
-        parts += [Text(f"{step.step}: {format_step_state(step)}", "bold"), Facts(_list_remains(step))]
+        parts += [Text(f"- {step.step}: {format_step_state(step)}", "bold"), Facts(_list_remains(step))]
     if report.beside and report.outcome in _ROLLBACK_OUTCOMES:
         untracked_heading = Text("Untracked calls in the saga block (not undone):", "yellow")
         parts += [Text(""), untracked_heading, Text(f"  {', '.join(report.beside)}")]

@@ -5,18 +5,25 @@ from __future__ import annotations
 import re
 import shlex
 import textwrap
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Self
 
 from rich import text
+from rich.box import SIMPLE_HEAD
 from rich.console import Console, ConsoleOptions, RenderResult
+from rich.padding import Padding
 from rich.segment import Segment
+from rich.table import Table
 
 from rescind._core.protocol._formatting import escape_control_characters
 
 _SHELL_SAFE_PATTERN = re.compile(r"[\w@%+=:,./-][\w@%+=:,./#-]*", re.ASCII)
 """Arguments that need no quoting. `#` starts a comment only at the start of an argument."""
+
+_MIN_DETAILS_WIDTH = 40
+
+_COLUMN_GAP = 3
 
 
 class Text(text.Text):
@@ -49,6 +56,41 @@ class Facts:
                 break_on_hyphens=False,
             )
             yield Segment("\n".join([*lines, ""]))
+
+
+class DetailsTable:
+    """A table whose last column has free text. If that would be narrow or break a word, it goes below each row."""
+
+    def __init__(self, *titles: str) -> None:
+        self._titles, self._rows = titles, list[Sequence[text.Text]]()
+
+    def add_row(self, *cells: text.Text | str) -> None:
+        """Add a row. Plain strings are escaped."""
+        self._rows.append([Text(cell) if isinstance(cell, str) else cell for cell in cells])
+
+    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
+        """Yield the layout that suits the terminal's width."""
+        header = [Text(title, "bold") for title in self._titles]
+        *columns, details = zip(header, *self._rows, strict=True)
+        widths = [max(cell.cell_len for cell in column) for column in columns]
+        longest_word = max(len(word) for cell in details for word in cell.plain.split())
+        room = options.max_width - sum(widths) - _COLUMN_GAP * len(widths) - 2
+        if room >= max(_MIN_DETAILS_WIDTH, longest_word):
+            table = Table(*self._titles, box=SIMPLE_HEAD, padding=(0, 1), show_edge=False)
+            for column in table.columns[:-1]:
+                column.no_wrap = True
+            for row in self._rows:
+                table.add_row(*row)
+            yield table
+            return
+        for *cells, detail in (header, *self._rows):
+            line = Text(" ")
+            for cell, width in zip(cells, widths, strict=True):
+                line.append(cell).append(" " * (width - cell.cell_len + _COLUMN_GAP))
+            line.rstrip()
+            yield line
+            if detail and detail is not header[-1]:
+                yield Padding(detail, (0, 0, 0, 7), expand=False)
 
 
 def format_command(command: str, *args: str) -> str:

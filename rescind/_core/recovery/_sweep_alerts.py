@@ -267,7 +267,7 @@ def unserved_queue_finding(saga: str, task: Wait) -> SweepFinding:
     """Report a task whose queue has no workers."""
     return SweepFinding(
         key=f"no-worker/{saga}",
-        what=f"{saga} is blocked, because a task queue has no worker: {_format_cause(task)}",
+        what=f"{saga} is blocked by a task queue without workers. Pending: {_format_cause(task)}",
         world="any steps that it applied remain; a step is never undone on another task queue",
         to_do="start a worker on that task queue",
     )

@@ -148,6 +148,8 @@ class Wait(FrozenModel):
                 return f"{subject} {self.workflow_id}"
             case WaitKind.ACTIVITY:
                 return f"the activity {self.activity!r}"
+            case WaitKind.LOCK if self.state is WaitState.QUEUED and not self.attempts:
+                return f"the lock request of {self.step or 'the saga'}"
             case WaitKind.LOCK | WaitKind.LEDGER:
                 awaited = "the ledger" if self.kind is WaitKind.LEDGER else "another saga"
                 return f"{self.step or 'the saga'} waits for {awaited}"
