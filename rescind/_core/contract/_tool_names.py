@@ -6,18 +6,19 @@ ACTIVITY_TOOL_PREFIX = "activity."
 
 REMOTE_TOOL_PREFIX = "remote."
 
+_PREFIXES = (ACTIVITY_TOOL_PREFIX, REMOTE_TOOL_PREFIX, "function.")
+"""What `undoable`, `undoable_remote` and `undoable_tool` put before the name of the application's function."""
+
 
 def format_tool_name(tool: str) -> str:
-    """Return a stored name without the prefix that `undoable` or `undoable_remote` added."""
-    prefix = ACTIVITY_TOOL_PREFIX if tool.startswith(ACTIVITY_TOOL_PREFIX) else REMOTE_TOOL_PREFIX
-    return tool.removeprefix(prefix)
+    """Return a stored name without the prefix that Rescind added."""
+    return tool.partition(".")[2] if tool.startswith(_PREFIXES) else tool
 
 
 def list_stored_names(name: str) -> list[str]:
     """Return the stored names that a typed one can stand for. `ChargeCard` is stored as `activity.charge_card`."""
-    dotted = ".".join(map(to_identifier, name.split(".")))
-    activities = (ACTIVITY_TOOL_PREFIX + dotted, ACTIVITY_TOOL_PREFIX + to_identifier(name))
-    return list(dict.fromkeys((name, *activities, REMOTE_TOOL_PREFIX + dotted)))
+    spellings = (name.lower(), ".".join(map(to_identifier, name.split("."))), to_identifier(name))
+    return list(dict.fromkeys([name, *(prefix + spelling for prefix in _PREFIXES for spelling in spellings)]))
 
 
 def to_identifier(name: str) -> str:

@@ -149,7 +149,7 @@ class Alert(FrozenModel):
             lines += ["", f"And {more} more."]
         if self.closed:
             lines += ["", *(f"- {line}" for line in self.closed)]
-        if self.is_redacted and self.number:
+        if self.is_redacted and self.total:
             lines += ["", "Encrypted values and errors are omitted. `rescind unresolved` shows them."]
         footer = f"Saga {self.saga}, alert {self.key}" if self.saga else f"Alert {self.key}"
         return "\n".join([*lines, "", footer])

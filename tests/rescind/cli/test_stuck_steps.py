@@ -5,13 +5,16 @@ import html
 import json
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 from temporalio import activity
 
 from rescind import Sensitive, undoable
 from rescind._core.protocol._system_workflows import reconciliation_id, undo_id
-from rescind._core.reconciliation._alerts import format_saga_path
+from rescind._core.reconciliation._alerts import format_saga_path, redact_alert
+from rescind._core.recovery._sweep_alerts import stalled_step_finding, stalled_workflow_finding
+from rescind._core.recovery._waits import Wait
 from rescind.console._backend import Backend
 from rescind.ledger import Ledger, install
 from rescind.reconciliation import Alert
@@ -20,7 +23,8 @@ from tests.rescind.cli.views import Views
 from tests.rescind.console.site import connect_to, open_client, run_console
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.reconciliation.pager import Pager
-from tests.rescind.sagas import Handle, eventually
+from tests.rescind.sagas import Handle, eventually, until
+from tests.rescind.toy_world import MAKE_THING
 from tests.support.application import LEDGER_LOGIN
 from tests.support.commands import point_at
 from tests.support.databases import create_database
@@ -178,6 +182,26 @@ async def test_web_ui_names_the_compensation_on_every_recovery_path(views: Views
         assert await read_undo_labels(views, workflow_id) == [label]
 
 
+async def test_doctor_reports_a_policy_pattern_that_matches_no_tool(
+    views: Views, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Only the worker has the policy. Its rule for `activity.*` matches a tool of another worker."""
+    rules = "".join(f'[[rules]]\ntools = "{pattern}"\n' for pattern in ("payments.*", "activity.*", "*"))
+    (policy := tmp_path / "operators.toml").write_text(f"[people.anna]\n{rules}")
+
+    async def is_only_unused_rule_reported() -> bool:
+        checks = json.loads((await views.run("doctor", "--json")).out)
+        details = [check["detail"] for check in checks if check["check"] == "operator policy"]
+        return any("payments.*" in detail and "activity.*" not in detail for detail in details)
+
+    app = App(views.app.address, await new_namespace(views.app.address, "policy"), views.app.dsn)
+    other = App(app.address, app.namespace, app.dsn)
+    with point_at(app.address, app.namespace, app.dsn):
+        async with other.serve(take_payment, repay), app.serve(tools=[MAKE_THING], operators=policy):
+            await until(is_only_unused_rule_reported, within=120)
+    assert any("payments.*" in message for message in caplog.messages)
+
+
 @pytest.mark.parametrize("views", [KEYS], indirect=True, ids=["encrypted"])
 async def test_encrypted_values_stay_out_of_alerts(views: Views, caplog: pytest.LogCaptureFixture) -> None:
     handle, _ = await get_stuck(views, "order-6")
@@ -191,3 +215,12 @@ async def test_encrypted_values_stay_out_of_alerts(views: Views, caplog: pytest.
         values = (PAYMENT, TOKEN, "order-6", "a manager", "a later step failed", "a private note")
         assert [value for value in values if value in text] == []
     assert [message for message in caplog.messages if PAYMENT in message or TOKEN in message] == []
+
+
+def test_encrypted_error_is_cut_from_a_sweep_finding() -> None:
+    wait = Wait(
+        kind="call", state="running", workflow_id="a", step="charge#1", attempts=3, last_error="card 4242"
+    )
+    findings = [stalled_step_finding("a/1", 900, wait), stalled_workflow_finding("a/1", wait)]
+    alert = Alert(key="k", number=1, severity="high", reference="the sweeper", total=2, questions=findings)
+    assert (alert.text.count("4242"), redact_alert(alert).text.count("4242")) == (2, 0)

@@ -3,10 +3,13 @@
 import io
 import shlex
 
+import pytest
 from rich.console import Console
 from rich.table import Table
 
-from rescind.cli._terminal import Text, format_command
+from rescind.cli import Stopped
+from rescind.cli._terminal import DetailsTable, Text, format_command
+from rescind.cli._tool_names import resolve_tool_name
 
 WIPES = "all is well\x1b[2K\x9b2J\u202e"
 
@@ -32,3 +35,26 @@ def test_command_hint_quotes_shell_metacharacters() -> None:
     said = format_command("python starter.py", *words)
     assert said == "python starter.py approve 'plan-my plan (1) $(touch x)' --step say#1"
     assert shlex.split(said) == ["python", "starter.py", *words]
+
+
+@pytest.mark.parametrize("width", [80, 200])
+def test_table_breaks_no_name_and_fits_the_terminal(width: int) -> None:
+    table = DetailsTable("step", "state", "details")
+    cells = (
+        "create_customer_storage_bucket#1",
+        "undone: unverified",
+        "create_customer_storage_bucket name=[red]a",
+    )
+    table.add_row(*cells)
+    Console(file=(out := io.StringIO()), width=width).print(table)
+    assert all(cell in out.getvalue() for cell in cells)
+    assert max(map(len, out.getvalue().splitlines())) <= width
+
+
+def test_name_of_two_tools_is_rejected() -> None:
+    known = ["activity.charge", "remote.charge", "remote.bank.pay", "function.getweather"]
+    assert [resolve_tool_name(name, known) for name in ("remote.charge", "Bank.pay", "getWeather")] == known[
+        1:
+    ]
+    with pytest.raises(Stopped, match=r"activity\.charge or remote\.charge"):
+        resolve_tool_name("charge", known)

@@ -8,12 +8,15 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 from markdown_it import MarkdownIt
-from pydantic import JsonValue
+from pydantic import BaseModel, JsonValue
 
+from rescind import Request, Sensitive
+from rescind._core.contract._default_fields import find_default_fields
 from rescind._core.protocol._formatting import (
     escape_control_characters,
     escape_markdown,
     format_hashed_summary,
+    format_result,
     format_step_summary,
     format_timeline_label,
     table_row,
@@ -139,3 +142,41 @@ def test_undone_step_keeps_only_the_error_of_its_call(state: str, kept: str | No
     record.change_state(RecordState.UNDOING)
     record.change_state(RecordState.UNDONE)
     assert record.error == kept
+
+
+@pytest.mark.parametrize(
+    ("result", "expected"),
+    [
+        ({"changed": True, "value": "pay-7"}, "pay-7"),
+        ({"changed": True, "value": None}, None),
+        ({"changed": True, "value": 7, "state_before": "a", "state": "b"}, "7"),
+        ({"value": {"id": "x" * 100, "items": [{"sku": 1}]}}, f"id={'x' * 100} items[0].sku=1"),
+        ({"value": 7, "state": "open", "rescind.version": 2}, "value=7 state=open"),
+        ({"value": {"pin": "hunter2", "url": "/hunter2"}}, "pin=••• url=/•••"),
+        ({"value": {"rescind.payload": "aHVudGVyMg=="}}, "(binary)"),
+    ],
+)
+def test_result_is_shown_without_its_wrapper(result: JsonValue, expected: str | None) -> None:
+    assert format_result(result, ["pin"], ["hunter2"]) == expected
+
+
+def test_sensitive_return_value_is_masked_as_a_whole() -> None:
+    assert format_result({"value": {"id": 7}}, ["value"], []) == "•••"
+
+
+def test_summary_omits_default_values_unless_they_are_sensitive() -> None:
+    class Address(BaseModel):
+        city: str
+        country: str = "DE"
+
+    class Ship(Request):
+        to: Address | None = None
+        speed: str = "slow"
+        weight: int = 1
+        is_gift: Sensitive[bool] = False
+
+    request = Ship(to=Address(city="Bonn"), weight=2).model_dump()
+    summary = format_step_summary(
+        "activity.ship", request, ["is_gift"], omit=list(find_default_fields(Ship, request))
+    )
+    assert summary == "ship to.city=Bonn weight=2 is_gift=•••"
