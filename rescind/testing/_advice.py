@@ -36,7 +36,7 @@ def explain_duplicate(tool: AnyTool) -> str:
 
 def explain_missed_effect(tool: AnyTool) -> str:
     """Advise on a lookup that did not find a call which had taken effect."""
-    delay = tool.provider_delay.total_seconds()
+    delay = tool.late_for.total_seconds()
     statement = (
         f"`max_provider_delay` of {delay:g} s is too short" if delay else "`max_provider_delay` is missing"
     )

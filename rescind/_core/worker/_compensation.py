@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import math
 import time
 from contextlib import suppress
 from dataclasses import replace
@@ -270,7 +271,10 @@ class Compensation:
         tool, admission = self._tool, self._admission
         has_open_request = bool(admission.unproven) or self._facts.copy_deadline is not None
         may_have_second = has_open_request and tool.repeats is Repeat.LOOKED_UP
-        return not admission.dirty and (self._is_adapted or tool.verify_within is not None or may_have_second)
+        # With a stated delay, the compensation itself waits for an unanswered request.
+        may_land_later = math.isfinite(_late_requests.compute_default_wait(tool, admission.unanswered_for))
+        is_declared = self._is_adapted or tool.verify_within is not None
+        return not admission.dirty and (is_declared or may_have_second or may_land_later)
 
     async def _look_up(self) -> Sighting:
         if self._returned:

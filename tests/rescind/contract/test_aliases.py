@@ -8,6 +8,7 @@ from pydantic import ValidationError
 from temporalio import activity
 
 from rescind import Catalogue, Retries, Saga, Tool, ToolRefused, undoable
+from rescind._core._timings import TIMINGS, Timings
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from tests.rescind.contract.typing.things import hang, take_down
 
@@ -64,3 +65,11 @@ def test_option_passed_under_both_names_is_rejected() -> None:
         _declare(late_for=SECOND, max_provider_delay=SECOND)
     with pytest.raises(TypeError, match="on_failure and tell"):
         Saga(on_failure=[_ignore], tell=[_ignore])
+
+
+def test_omitted_delay_reads_as_zero_but_differs_from_a_stated_zero_in_every_copy(monkeypatch) -> None:
+    monkeypatch.setattr(TIMINGS, "default_provider_delay_seconds", Timings().default_provider_delay_seconds)
+    for options, expected in (({}, 30 * SECOND), ({"max_provider_delay": timedelta(0)}, timedelta(0))):
+        tool = _declare(**options)
+        for copy in (tool, Tool(**dict(tool)), tool.model_copy(deep=True), Tool(**tool.model_dump())):
+            assert (copy.late_for, copy.provider_delay) == (timedelta(0), expected)

@@ -93,6 +93,15 @@ async def test_step_whose_lookup_fails_is_not_checked(stage: Stage, failure) -> 
     assert (step.is_checked, "inconclusive" in step.found) == (False, True)
 
 
+async def test_preview_warns_that_an_effect_which_is_gone_will_be_compensated(stage: Stage) -> None:
+    saga = await stage.add()
+    stage.world.things.clear()
+
+    [step] = (await preview(stage, saga)).steps
+
+    assert "will run anyway" in step.found
+
+
 async def test_preview_expects_a_conflict_after_a_change_or_another_sagas_step(stage: Stage) -> None:
     changed, overwritten, other = [await stage.add("", owner="gone") for _ in range(3)]
     await stage.add_step(changed, changed.at(1), note="as it was")

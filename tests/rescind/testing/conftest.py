@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from rescind import RescindPlugin, testing
+from rescind._core._timings import TIMINGS
 from rescind.ledger import install
 from rescind.testing import own_database, own_temporal
 
@@ -44,8 +45,9 @@ def private_temporal() -> Iterator[str]:
 
 
 @pytest.fixture
-def check_rescind_saga(private_temporal: str, test_ledger: str) -> Callable[..., Any]:
-    """`check_saga` with the plugin."""
+def check_rescind_saga(private_temporal: str, test_ledger: str, monkeypatch) -> Callable[..., Any]:
+    """`check_saga` with the plugin. A run that waited for the default provider delay would count as hung."""
+    monkeypatch.setattr(TIMINGS, "default_provider_delay_seconds", 3600)
 
     def check(*arguments: Any, **options: Any) -> Any:
         plugins = [RescindPlugin(ledger=test_ledger, sweeping=None)]

@@ -12,6 +12,7 @@ from temporalio.exceptions import ActivityError, NexusOperationError
 from temporalio.worker import Replayer, Worker
 
 from rescind import RescindPlugin
+from rescind._core._timings import TIMINGS
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.ledger._turnstile import Turnstile
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE, reconciliation_id
@@ -167,6 +168,12 @@ async def test_declined_payment_raises_usual_temporal_error(shop, via):
 async def test_call_that_fails_after_taking_effect_is_refunded(shop, via):
     assert (await get_failure_types(await shop.order(via, "fail", then="commit")))[-1] == "Broken"
     assert (shop.payments, shop.count("repay")) == ([], 1)
+
+
+async def test_services_own_final_error_starts_no_wait_for_a_late_request(shop, monkeypatch):
+    monkeypatch.setattr(TIMINGS, "default_provider_delay_seconds", 3600)
+    assert (await get_failure_types(await shop.order("python", "fail", then="commit")))[-1] == "Broken"
+    assert shop.payments == []
 
 
 async def test_unknown_outcome_without_lookup_is_escalated(shop):
