@@ -38,8 +38,8 @@ from rescind.cli._options import (
     get_login_name,
     print_json,
 )
-from rescind.cli._reconciliation import require_valid_utf8
 from rescind.cli._signing import sign_if_required
+from rescind.cli._step_decision import require_valid_utf8
 from rescind.cli._submit import (
     get_approval_details,
     get_approval_workflow_id,

@@ -131,6 +131,8 @@ class BulkRetry:
             return RetryResult(target, "cleared", f"already {state.value}")
         if state not in (RecordState.STUCK, RecordState.IN_DOUBT):
             return RetryResult(target, "unresolved", "Not sent, because another retry is in progress.")
+        if hold := next((row.hold for row in view.effects if row.key == target.effect.key), None):
+            return RetryResult(target, "unresolved", f"Not sent, because it is {hold.text}.")
         try:
             async with run_upstream_worker(view.id, lock=True):
                 decision = {"step": target.step, **self._author}

@@ -13,7 +13,7 @@ from rescind.ledger import JournalLine, SagaView
 
 _DISPLAYED_FIELDS = (
     *("state", "tool", "request", "before", "result", "changed", "attempt", "undo_try", "restoration"),
-    *("error", "epoch", "owner", "who", "identity", "verdict", "note", "why", "outcome"),
+    *("error", "epoch", "owner", "who", "identity", "verdict", "note", "until", "why", "outcome"),
     *("locked", "blocked_by", "released", "quarantined", "draining", "forced"),
 )
 """Journal fields shown in the table. `--json` prints all fields."""

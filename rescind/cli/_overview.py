@@ -40,6 +40,8 @@ _SUMMARIES = {
         "waive": "Leave a step's effect in place and mark the step resolved.",
         "confirm": "Record that an in-doubt step took effect, then undo it.",
         "absent": "Record that an in-doubt step had no effect.",
+        "hold": "Stop a step's retries for some time, so that you can undo it manually.",
+        "reopen": "Withdraw a mistaken resolve, waive or absent, so that the step is unresolved again.",
         "keep": "Stop a running saga and keep its effects.",
     },
     HelpPanel.MAINTAIN: {

@@ -1,6 +1,7 @@
 """The commands that list unresolved steps and submit operator decisions about them."""
 
 import asyncio
+import re
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Annotated, NoReturn, TypeAlias
@@ -8,25 +9,21 @@ from typing import Annotated, NoReturn, TypeAlias
 import typer
 from pydantic import JsonValue
 from rich.console import Console
-from temporalio.exceptions import ApplicationError
-from temporalio.service import RPCError
 
 from rescind._core.contract._errors import truncate_text
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._recovery import StalledSaga
-from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
+from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import (
     format_undo_reason,
 )
 from rescind._core.reconciliation import _payloads as messages
-from rescind._core.reconciliation._payloads import parse_operator_action
 from rescind.cli._bulk_retry import DEFAULT_CONCURRENCY
-from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id
+from rescind.cli._connection import ServerConnector
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._find_saga import find_saga, get_short_name, open_ledger
-from rescind.cli._mcp_changes import run_upstream_worker
+from rescind.cli._find_saga import get_short_name, open_ledger
 from rescind.cli._options import (
     HelpPanel,
     JsonOption,
@@ -38,30 +35,22 @@ from rescind.cli._options import (
     print_json,
 )
 from rescind.cli._retry_tool import RetryToolCommand
-from rescind.cli._saga_result import load_ledger_report
-from rescind.cli._signing import sign_if_required
-from rescind.cli._submit import (
-    build_decision_rpc_error,
-    send_resolution,
-)
-from rescind.cli._tables import format_headline, format_step_note, format_step_state
+from rescind.cli._step_decision import parse_decision, submit_decision
 from rescind.cli._terminal import Facts, Text, format_command
-from rescind.identity import Statement
-from rescind.ledger import OpenEffect, OpenSaga, SagaView, UnresolvedReason
-from rescind.parsing import Unreadable, parse_document, reject_lone_surrogates
-from rescind.reconciliation import Action, Answer
+from rescind.ledger import OpenEffect, OpenSaga, UnresolvedReason
+from rescind.parsing import Unreadable, parse_document
+from rescind.reconciliation import Action
 
 _MAX_FACT_CHARS = 1_000
-_UNRESOLVED_STATES = (RecordState.STUCK, RecordState.IN_DOUBT)
 _COMMANDS_BY_CAUSE: Mapping[UnresolvedReason, tuple[str, ...]] = {
     UnresolvedReason.IN_DOUBT: ("confirm", "absent"),
     UnresolvedReason.UNTRIED: ("resolve", "waive"),
 }
-_OPTIONS_TO_FILL_IN = {
+_OPTIONS_TO_FILL_IN: Mapping[str, tuple[str, ...]] = {
     "resolve": ("--note", "WHAT WAS DONE"),
     "waive": ("--note", "REASON"),
-    "confirm": ("--result", "RESULT AS JSON"),  # a step is in doubt because no lookup has found its result
 }
+_SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 StepArgument: TypeAlias = Annotated[str, typer.Argument(metavar="STEP", help="Step name from `unresolved`.")]
 RequiredNoteOption: TypeAlias = Annotated[
@@ -72,7 +61,7 @@ RequiredNoteOption: TypeAlias = Annotated[
 def add_reconciliation_commands(
     app: typer.Typer, connect: ServerConnector, ledger: Callable[[], str | None], command: str = ""
 ) -> None:
-    """Add the `unresolved`, `retry`, `resolve`, `waive`, `confirm` and `absent` commands to `app`."""
+    """Add `unresolved` and the commands that decide about a step to `app`."""
 
     def submit(
         verb: Action,
@@ -86,9 +75,7 @@ def add_reconciliation_commands(
     ) -> NoReturn:
         decision: dict[str, JsonValue] = {"step": step, "who": who or get_login_name(), **fields}
         raise typer.Exit(
-            asyncio.run(
-                _submit_operator_decision(connect, ledger(), saga, verb, decision, key=key, as_json=as_json)
-            )
+            asyncio.run(submit_decision(connect, ledger(), saga, verb, decision, key=key, as_json=as_json))
         )
 
     def unresolved(
@@ -97,7 +84,10 @@ def add_reconciliation_commands(
         check: Annotated[bool, typer.Option("--check", help="Exit with 3 if anything is listed.")] = False,
         as_json: JsonOption = False,
     ) -> None:
-        """List the stuck and in-doubt steps that need an operator, and sagas that make no progress."""
+        """List the stuck and in-doubt steps that need an operator, and sagas that make no progress.
+
+        A resolved step is listed as disputed if its lookup still found the effect.
+        """
         has_cases = asyncio.run(_print_unresolved_sagas(ledger(), limit, command, as_json=as_json))
         raise typer.Exit(ExitCode.NOT_CLEAN if check and has_cases else ExitCode.DONE)
 
@@ -119,19 +109,20 @@ def add_reconciliation_commands(
         ] = DEFAULT_CONCURRENCY,
         note: NoteOption = None,
         who: WhoOption = None,
+        key: KeyOption = None,
         as_json: JsonOption = False,
     ) -> None:
         """Retry a stuck step's undo or an in-doubt step's lookup, for one step or all steps of a tool.
 
         Exits with 3 if a step is still unresolved. With --tool, exits with 4 if a retry got no answer, and sends no
-        more after eight such retries in a row.
+        more after eight such retries in a row. A held step is not retried. A disputed one is retried only by its name.
         """
         if saga is not None and step is not None and tool is None and not dry_run:
-            submit(Action.RETRY, saga, step, who, None, as_json=as_json, note=note)
+            submit(Action.RETRY, saga, step, who, key, as_json=as_json, note=note)
         options = RetryToolCommand(
             _require_only_tool(tool, saga), who or get_login_name(), note, concurrency, dry_run, yes, as_json
         )
-        _parse_decision(Action.RETRY, {"step": "any", "who": options.who, "note": note})
+        parse_decision(Action.RETRY, {"step": "any", "who": options.who, "note": note})
         raise typer.Exit(asyncio.run(options.run(connect, ledger())))
 
     def resolve(
@@ -145,7 +136,8 @@ def add_reconciliation_commands(
     ) -> None:
         """Record that a step was undone manually.
 
-        Exits with 3 if the step's lookup disagrees. The decision and the disagreement are both recorded.
+        If the step's lookup still finds the effect, the command asks first on a terminal. It then records the decision,
+        lists the step as disputed and exits with 3.
         """
         submit(Action.RESOLVE, saga, step, who, key, as_json=as_json, note=note)
 
@@ -176,7 +168,10 @@ def add_reconciliation_commands(
         key: KeyOption = None,
         as_json: JsonOption = False,
     ) -> None:
-        """Record that an in-doubt step took effect, then undo it."""
+        """Record that an in-doubt step took effect, then undo it.
+
+        Until the undo succeeds, you can repeat the command with another result.
+        """
         submit(
             Action.CONFIRM,
             saga,
@@ -203,6 +198,45 @@ def add_reconciliation_commands(
     for handler in (unresolved, retry, resolve, waive, confirm, absent):
         app.command(rich_help_panel=HelpPanel.RECOVER)(handler)
     app.command(name="desk", hidden=True)(unresolved)  # its name up to 0.2.0
+    _add_hold_and_reopen(app, submit)
+
+
+def _add_hold_and_reopen(app: typer.Typer, submit: Callable[..., NoReturn]) -> None:
+    def hold(
+        saga: SagaArgument,
+        step: StepArgument,
+        *,
+        duration: Annotated[
+            str, typer.Option("--for", help="How long, such as 30m or 2h, up to 7d. 0 ends the current hold.")
+        ],
+        note: NoteOption = None,
+        who: WhoOption = None,
+        key: KeyOption = None,
+        as_json: JsonOption = False,
+    ) -> None:
+        """Stop a step's retries for some time, so that you can undo it manually.
+
+        The command waits for an attempt that is in flight, and exits with 3 if the step is then no longer held. Repeat
+        it to extend your hold. A resolve, waive or absent ends the hold.
+        """
+        submit(
+            Action.HOLD, saga, step, who, key, as_json=as_json, note=note, seconds=_parse_seconds(duration)
+        )
+
+    def reopen(
+        saga: SagaArgument,
+        step: StepArgument,
+        *,
+        note: Annotated[str, typer.Option(help="Why the decision was wrong.")],
+        who: WhoOption = None,
+        key: KeyOption = None,
+        as_json: JsonOption = False,
+    ) -> None:
+        """Withdraw a mistaken resolve, waive or absent, so that the step is unresolved again."""
+        submit(Action.REOPEN, saga, step, who, key, as_json=as_json, note=note)
+
+    for handler in (hold, reopen):
+        app.command(rich_help_panel=HelpPanel.RECOVER)(handler)
 
 
 def _require_only_tool(tool: str | None, saga: str | None) -> str:
@@ -211,20 +245,20 @@ def _require_only_tool(tool: str | None, saga: str | None) -> str:
     return tool
 
 
-def parse_result_option(text: str | None) -> JsonValue:
+def _parse_seconds(text: str) -> int:
+    if text == "0":
+        return 0
+    if (duration := re.fullmatch(r"([0-9]{1,9})([smhd])", text)) is None:
+        raise typer.BadParameter("expected a duration such as 30m (minutes) or 2h, or 0", param_hint="--for")
+    return int(duration[1]) * _SECONDS_PER_UNIT[duration[2]]
+
+
+def parse_result_option(text: str | None, label: str = "--result") -> JsonValue:
     """Parse the result of a `confirm`, or raise `Stopped`."""
     try:
         return None if text is None else parse_document(text, is_json=True).plain
     except Unreadable as error:
-        raise Stopped(f"Invalid --result: {error}. Nothing was sent.", ExitCode.BAD_INPUT) from None
-
-
-def require_valid_utf8(decision: Mapping[str, JsonValue]) -> None:
-    """Raise `Stopped` if the decision contains text that cannot be encoded as UTF-8."""
-    try:
-        reject_lone_surrogates(dict(decision))
-    except Unreadable as error:
-        raise Stopped(f"{error}. Nothing was sent.", ExitCode.BAD_INPUT) from None
+        raise Stopped(f"Invalid {label}: {error}. Nothing was sent.", ExitCode.BAD_INPUT) from None
 
 
 async def _print_unresolved_sagas(dsn: str | None, limit: int, command: str, *, as_json: bool) -> bool:
@@ -289,7 +323,7 @@ def _print_unresolved_steps(console: Console, saga: OpenSaga, command: str) -> N
             Text(f"- {get_step_name(saga, effect)}: {cause}, since {since:%Y-%m-%d %H:%M %Z}", "red")
         )
         facts = [(label, truncate_text(text, _MAX_FACT_CHARS)) for label, text in effect.remains.list_facts()]
-        console.print(Facts([*facts, ("action", messages.get_suggested_action(effect.how))]), crop=False)
+        console.print(Facts([*facts, ("action", messages.format_next_action(effect))]), crop=False)
         for line in suggest_commands(saga, effect, command):
             console.print(Text(f"  {line}", "dim"), soft_wrap=True)
     if saga.total > len(saga.effects):
@@ -299,7 +333,11 @@ def _print_unresolved_steps(console: Console, saga: OpenSaga, command: str) -> N
 
 def list_suggested_verbs(effect: OpenEffect) -> tuple[str, ...]:
     """Return the decisions that suit the reason why a step is unresolved."""
-    return _COMMANDS_BY_CAUSE.get(effect.how, ("retry", "resolve", "waive"))
+    verbs = _COMMANDS_BY_CAUSE.get(effect.how, ("retry", "resolve", "waive"))
+    if effect.hold:
+        return ("resolve", "waive")
+    is_correctable = effect.is_confirmed and "retry" in verbs
+    return ("confirm", *verbs) if is_correctable else verbs
 
 
 def suggest_commands(saga: OpenSaga, effect: OpenEffect, command: str) -> list[str]:
@@ -307,8 +345,11 @@ def suggest_commands(saga: OpenSaga, effect: OpenEffect, command: str) -> list[s
     target = (strip_namespace(saga.id), get_step_name(saga, effect))
     looks_like_option = any(name.startswith("-") for name in target)
     commands: list[str] = []
-    for verb in list_suggested_verbs(effect):
-        options = _OPTIONS_TO_FILL_IN.get(verb, ())
+    to_fill_in = {**_OPTIONS_TO_FILL_IN, "confirm": ("--result", effect.result_template)}
+    to_fill_in["hold"] = ("--for", "0" if effect.hold else "30m")
+    verbs = list_suggested_verbs(effect)
+    for verb in (*verbs, "hold") if effect.hold or "retry" in verbs else verbs:
+        options = to_fill_in.get(verb, ())
         arguments = (*options, "--", *target) if looks_like_option else (*target, *options)
         commands.append(format_command(command, verb, *arguments))
     return commands
@@ -324,11 +365,12 @@ def _unresolved_saga_to_json(saga: OpenSaga) -> dict[str, JsonValue]:
             {
                 "step": get_step_name(saga, effect),
                 "tool": effect.tool,
-                "state": effect.state.value,
+                "state": (RecordState.RESOLVED if effect.is_disputed else effect.state).value,
                 "how": effect.how.value,
                 "since": effect.since.isoformat(),
                 "known": effect.error,
-                "to_do": messages.get_suggested_action(effect.how),
+                "to_do": messages.format_next_action(effect),
+                "hold": effect.hold and effect.hold.model_dump(mode="json"),
             }
             for effect in saga.effects
         ],
@@ -338,75 +380,3 @@ def _unresolved_saga_to_json(saga: OpenSaga) -> dict[str, JsonValue]:
 def get_step_name(saga: OpenSaga, effect: OpenEffect) -> str:
     """Return an unresolved effect's step ID."""
     return effect.key.removeprefix(f"{strip_namespace(saga.id)}/")
-
-
-def _parse_decision(verb: Action, decision: dict[str, JsonValue]) -> messages.OperatorInput:
-    require_valid_utf8(decision)
-    try:
-        return parse_operator_action(verb, decision)
-    except ApplicationError as error:
-        raise Stopped(str(error), ExitCode.BAD_INPUT) from None
-
-
-async def _submit_operator_decision(
-    connect: ServerConnector,
-    dsn: str | None,
-    saga: str,
-    verb: Action,
-    decision: dict[str, JsonValue],
-    *,
-    key: Path | None,
-    as_json: bool,
-) -> ExitCode:
-    """Validate and submit an operator decision, then print its result. Raise `Stopped` if it is not accepted.
-
-    Return 0 if the decision resolved the step, or 3 if the step is still unresolved or its lookup disagrees.
-    """
-    parsed = _parse_decision(verb, decision)
-    server = await connect()
-    view = await _require_unresolved_step(server, dsn, saga, parsed.step)
-    statement = Statement.for_resolution(verb, view.id, parsed.step, note=parsed.note, result=parsed.result)
-    if verb is not Action.RETRY and (proof := await sign_if_required(dsn, statement, key)):
-        decision["proof"] = proof.model_dump()
-    async with run_upstream_worker(
-        view.id, lock=verb in (Action.RETRY, Action.CONFIRM)
-    ):  # these two compensate
-        result = await send_resolution(server, view, verb, decision)
-    report = await load_ledger_report(dsn, view.id)
-    if as_json:
-        outcome = {"state": result.state.value, "message": result.words, "disagreement": result.disagreement}
-        outcome["status"] = report.status.value if report else None
-        print_json({"saga": strip_namespace(view.id), "step": result.step, "action": verb.value, **outcome})
-    console = Console(quiet=as_json)
-    console.print(Text(f"{result.step}: {result.words}"), soft_wrap=True)
-    if result.disagreement:
-        console.print(Text(f"Accepted, but {result.disagreement}; this was also recorded."), soft_wrap=True)
-    if report:
-        console.print(Text(f"{get_short_name(view.id)}: {format_headline(report)}"), soft_wrap=True)
-    return ExitCode.DONE if is_step_closed(result) else ExitCode.NOT_CLEAN
-
-
-def is_step_closed(result: Answer) -> bool:
-    """Return whether a decision resolved its step, and the lookup agrees."""
-    return result.state not in (*_UNRESOLVED_STATES, RecordState.UNDOING) and not result.disagreement
-
-
-async def _require_unresolved_step(server: Server, dsn: str | None, saga: str, step: str) -> SagaView:
-    async with open_ledger(dsn) as ledger:
-        try:
-            view = await find_saga(ledger, saga, await fetch_namespace_id(server.client))
-        except RPCError as error:
-            raise build_decision_rpc_error(server, error) from None
-    if view is None:
-        raise Stopped(f"The ledger has no saga {saga!r}. Nothing was sent.", ExitCode.BAD_INPUT)
-    steps = build_report_from_ledger(view).steps
-    target = next((report for report in steps if report.step == step), None)
-    if target is None or target.state not in _UNRESOLVED_STATES:
-        names = (report.step for report in steps if report.state in _UNRESOLVED_STATES)
-        unresolved = ", ".join(names) or "none"
-        problem = f"The saga has no step {step!r}"
-        if target:
-            detail = f" ({format_step_note(target)})" if format_step_note(target) else ""
-            problem = f"{step} needs no decision: it is {format_step_state(target)}{detail}"
-        raise Stopped(f"{problem}. Nothing was sent. Unresolved: {unresolved}.", ExitCode.BAD_INPUT)
-    return view

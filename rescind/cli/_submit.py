@@ -26,6 +26,7 @@ from temporalio.service import RPCError, RPCStatusCode
 from rescind._core.contract._errors import get_cause_message
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._keys import make_foreign_saga_id
+from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import (
     RECONCILE_WORKFLOW,
     ReconcileInput,
@@ -110,6 +111,26 @@ async def send_resolution(
         raise Stopped(f"{get_cause_message(error.cause)}.", ExitCode.BAD_INPUT) from None
     except RPCError as error:
         raise build_decision_rpc_error(server, error) from None
+
+
+async def find_disagreement(server: Server, view: SagaView, step: str, who: str) -> str | None:
+    """Return what the lookup has against a `resolve`. If no worker can say, the `resolve` itself is still checked."""
+    with suppress(Stopped, TimeoutError, WorkflowUpdateRPCTimeoutOrCancelledError):
+        async with asyncio.timeout(_UPDATE_TIMEOUT_SECONDS):
+            return (
+                await send_resolution(server, view, Action.LOOK_UP, {"step": step, "who": who})
+            ).disagreement
+    return None
+
+
+def format_disagreement(answer: Answer) -> str:
+    """Say that a decision was recorded although the lookup contradicts it, and how to correct it."""
+    advice = (
+        " The step stays listed as disputed: retry undoes it." if answer.state is RecordState.RESOLVED else ""
+    )
+    return (
+        f"Accepted, but {answer.disagreement}; this was also recorded.{advice}" if answer.disagreement else ""
+    )
 
 
 async def _require_system_worker(server: Server, queue: str) -> None:

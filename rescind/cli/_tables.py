@@ -96,7 +96,7 @@ def render_steps(report: SagaReport, remarks: Mapping[str, str] | None = None) -
     """Render one row per step. `remarks` maps the names of running steps to progress notes."""
     table = DetailsTable("", "step", "state", "details")
     for step in report.steps:
-        mark, style = _STATE_SYMBOLS[step.state]
+        mark, style = _STATE_SYMBOLS[RecordState.STUCK if step.is_disputed else step.state]
         details = _render_step_details(step, (remarks or {}).get(step.step))
         table.add_row(Text(mark, style), Text(step.step), Text(format_step_state(step), style), details)
     if report.counts is None:
@@ -108,6 +108,8 @@ def render_steps(report: SagaReport, remarks: Mapping[str, str] | None = None) -
 
 def format_step_state(step: StepReport) -> str:
     """Format a step's state, with the grade of its undo if that is a limitation."""
+    if step.is_disputed:
+        return "disputed"
     if step.state is RecordState.RESOLVED and step.restoration:
         return "left in place" if step.restoration.grade is Grade.RESIDUE else "undone manually"
     return step.state.describe(step.restoration and step.restoration.grade)
@@ -125,8 +127,8 @@ def format_step_note(step: StepReport) -> str:
         and step.restoration.detail
     ):
         return step.restoration.detail
-    if step.error and (step.state is not RecordState.APPLIED or step.has_possible_duplicate):
-        return step.error
+    if step.hold or (step.error and (step.state is not RecordState.APPLIED or step.has_possible_duplicate)):
+        return "; ".join(filter(None, (step.hold and step.hold.text, step.error)))
     if step.restoration and step.restoration.detail:
         return step.restoration.detail
     if not step.changed:
@@ -208,7 +210,9 @@ def render_report(report: SagaReport, remarks: Mapping[str, str] | None = None) 
     if report.error and report.outcome is not Outcome.CANCELED:
         parts.append(Text(format_undo_reason(report.failed_at, report.error)))
     left = [] if report.status is SagaStatus.BEING_UNDONE else report.left
-    left = [step for step in report.steps if step.state in _UNRESOLVED_STATES or step in left]
+    left = [
+        step for step in report.steps if step.state in _UNRESOLVED_STATES or step.is_disputed or step in left
+    ]
     parts += [Text(""), render_steps(report, {**(remarks or {}), **{step.step: "" for step in left}})]
     if left:
         parts += [Text(""), Text("Still applied, or outcome unknown:", "bold red")]
@@ -226,6 +230,7 @@ def _list_remains(step: StepReport) -> list[tuple[str, str]]:
     if "error" not in facts or step.state is RecordState.RESOLVED:
         facts.pop("error", None)
         facts["error" if step.error and not step.restoration else "note"] = format_step_note(step)
+    facts["hold"] = step.hold.text if step.hold else ""
     return [(label, text) for label, text in facts.items() if text]
 
 

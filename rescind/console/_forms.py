@@ -5,16 +5,21 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal
 
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, Field, JsonValue, model_validator
 from pydantic_core import to_json
 
 from rescind._core.ledger._locks import LockEntry
 from rescind._core.protocol._operator_input import OperatorName, OperatorNote
 from rescind._core.protocol._states import RecordState
-from rescind._core.reconciliation._payloads import format_unresolved_cause, get_suggested_action
+from rescind._core.reconciliation._payloads import format_next_action, format_unresolved_cause
 from rescind._core.recovery._preview_workflow import SagaUndoPreview
 from rescind.approvals import Verdict
-from rescind.cli._reconciliation import get_step_name, list_suggested_verbs, suggest_commands
+from rescind.cli._reconciliation import (
+    get_step_name,
+    list_suggested_verbs,
+    parse_result_option,
+    suggest_commands,
+)
 from rescind.ledger import OpenEffect, OpenGate, OpenSaga
 from rescind.reconciliation import Action
 
@@ -39,6 +44,9 @@ class DecisionForm(BaseModel):
         who: The operator's name. A login replaces whatever the form contains.
         note: The reason.
         result: For `confirm`, the step's result as JSON.
+        result_fields: The same as one text per field, by the field's position.
+        seconds: For `hold`, its duration.
+        is_sure: For `resolve`, that the operator has seen the lookup's disagreement.
     """
 
     action: Verdict | Action | Literal["undo", "release", "keep"]
@@ -49,6 +57,26 @@ class DecisionForm(BaseModel):
     who: OperatorName
     note: OperatorNote | None = None
     result: str | None = None
+    result_fields: dict[int, str] = Field(default={})
+    seconds: int | None = None
+    is_sure: bool = False
+
+    @model_validator(mode="before")
+    @classmethod
+    def _collect_result_fields(cls, fields: dict[str, object]) -> dict[str, object]:
+        numbered = {
+            name.removeprefix("result."): fields[name] for name in fields if name.startswith("result.")
+        }
+        return {**fields, "result_fields": numbered} if numbered else fields
+
+    def parse_result(self, effect: OpenEffect) -> JsonValue:
+        """Return the result that the operator entered, or None. Raise `Stopped` if it is not valid JSON."""
+        values: dict[str, JsonValue] = {}
+        for position, field in enumerate(effect.result_fields):
+            if text := self.result_fields.get(position):
+                label = f"result field {field.name}".strip()
+                values[field.name] = text if field.type == "string" else parse_result_option(text, label)
+        return values.get("", values) if values else parse_result_option(self.result, "result")
 
 
 class PendingDecision(BaseModel):
@@ -96,12 +124,12 @@ class UnresolvedCase:
     @property
     def advice(self) -> str:
         """The suggested next action."""
-        return get_suggested_action(self.effect.how)
+        return format_next_action(self.effect)
 
     @property
     def actions(self) -> list[tuple[Action, str]]:
         """The possible decisions with their explanations. The worker rejects one that the tool does not support."""
-        is_in_doubt = self.effect.state is RecordState.IN_DOUBT
+        is_in_doubt = self.effect.state is RecordState.IN_DOUBT and not self.effect.hold
         verbs = list_suggested_verbs(self.effect)
         return [(action, text) for action, text in _EXPLANATIONS.items() if is_in_doubt or action in verbs]
 

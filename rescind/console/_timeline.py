@@ -1,7 +1,7 @@
 """Turns a saga's journal into a timeline. It reads no requests, results or before-images."""
 
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Any, cast
 
 from rescind._core.ledger._report import strip_namespace
@@ -32,6 +32,8 @@ _VERDICT_LABELS = {
     "waive": "waived",
     "confirm": "confirmed as applied",
     "absent": "declared absent",
+    "hold": "hold ended",
+    "reopen": "reopened",
 }
 _SAGA_STATE_LABELS = {"unwinding": "rollback started", "closed": "saga closed"}
 
@@ -68,6 +70,8 @@ def _describe_line(line: JournalLine, body: dict[str, Any], saga: str) -> Timeli
     label = _VERDICT_LABELS.get(body.get("verdict", "")) or _EVENT_LABELS.get(line.event)
     if line.event == "undo_begin" and state == "undone":  # a step that changed nothing
         label = None
+    if body.get("verdict") == "hold" and "until" in body:
+        label = f"held until {datetime.fromisoformat(body['until']).astimezone(UTC):%Y-%m-%d %H:%M} UTC"
     if line.event == "keep" and "who" in body:
         label = "stopped, with its effects kept"
     label = label or state.replace("_", " ") or ("attempt failed" if effect.get("error") else "")

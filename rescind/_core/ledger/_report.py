@@ -108,6 +108,7 @@ def _build_step_report(effect: EffectView, name: str, reported_steps: dict[str, 
         error=error,
         remains=describe_remains(effect, error) if may_remain else None,
         hold=effect.hold,
+        is_disputed=effect.is_disputed,
     )
 
 

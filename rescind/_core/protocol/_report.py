@@ -197,7 +197,7 @@ class CompensationStatus(StrEnum):
 
 
 class StepReport(BaseModel):
-    """One step in a saga's report."""
+    """One step in a saga's report. Only the ledger knows its `hold`, and whether a lookup has disputed its resolve."""
 
     step: str
     tool: str
@@ -214,6 +214,7 @@ class StepReport(BaseModel):
         default=None, exclude=True, repr=False
     )  # for display; only the ledger has it
     hold: Hold | None = None
+    is_disputed: bool = False
 
     @property
     def has_possible_duplicate(self) -> bool:

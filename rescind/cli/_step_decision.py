@@ -1,0 +1,163 @@
+"""Checks, signs and sends an operator's decision about one step, and prints its result."""
+
+import asyncio
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+
+import typer
+from pydantic import JsonValue
+from rich.console import Console
+from temporalio.exceptions import ApplicationError
+from temporalio.service import RPCError
+
+from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
+from rescind._core.protocol._report import StepReport
+from rescind._core.protocol._states import RecordState
+from rescind._core.reconciliation._payloads import parse_operator_action
+from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id
+from rescind.cli._exit import ExitCode, Stopped
+from rescind.cli._find_saga import find_saga, get_short_name, open_ledger
+from rescind.cli._mcp_changes import run_upstream_worker
+from rescind.cli._options import (
+    print_json,
+)
+from rescind.cli._saga_result import load_ledger_report
+from rescind.cli._signing import sign_if_required
+from rescind.cli._submit import (
+    build_decision_rpc_error,
+    find_disagreement,
+    format_disagreement,
+    send_resolution,
+)
+from rescind.cli._tables import format_headline, format_step_note, format_step_state
+from rescind.cli._terminal import Text
+from rescind.ledger import SagaView
+from rescind.parsing import Unreadable, reject_lone_surrogates
+from rescind.reconciliation import Action, Answer, HoldInput, OperatorInput
+
+_UNRESOLVED_STATES = (RecordState.STUCK, RecordState.IN_DOUBT)
+_HOLD_POLL_SECONDS = 0.5
+
+
+def require_valid_utf8(decision: Mapping[str, JsonValue]) -> None:
+    """Raise `Stopped` if the decision contains text that cannot be encoded as UTF-8."""
+    try:
+        reject_lone_surrogates(dict(decision))
+    except Unreadable as error:
+        raise Stopped(f"{error}. Nothing was sent.", ExitCode.BAD_INPUT) from None
+
+
+def parse_decision(verb: Action, decision: dict[str, JsonValue]) -> OperatorInput:
+    """Parse a decision, or raise `Stopped`."""
+    require_valid_utf8(decision)
+    try:
+        return parse_operator_action(verb, decision)
+    except ApplicationError as error:
+        raise Stopped(str(error), ExitCode.BAD_INPUT) from None
+
+
+async def submit_decision(
+    connect: ServerConnector,
+    dsn: str | None,
+    saga: str,
+    verb: Action,
+    decision: dict[str, JsonValue],
+    *,
+    key: Path | None,
+    as_json: bool,
+) -> ExitCode:
+    """Validate and submit an operator decision, then print its result. Raise `Stopped` if it is not accepted.
+
+    Return 3 if the step is still unresolved, its lookup disagrees or a hold came too late, and otherwise 0.
+    """
+    parsed = parse_decision(verb, decision)
+    server = await connect()
+    view, step = await _require_decidable_step(server, dsn, saga, verb, parsed.step)
+    if verb is Action.RESOLVE and not as_json and sys.stdin.isatty():
+        await _confirm_against_lookup(server, view, parsed)
+    if verb.needs_proof(is_disputed=step.is_disputed) and (
+        proof := await sign_if_required(dsn, parsed.build_statement(verb, view.id), key)
+    ):
+        decision["proof"] = proof.model_dump()
+    async with run_upstream_worker(
+        view.id, lock=verb in (Action.RETRY, Action.CONFIRM)
+    ):  # these two compensate
+        result = await send_resolution(server, view, verb, decision)
+    is_done = is_decision_complete(verb, result)
+    if isinstance(parsed, HoldInput) and parsed.seconds:
+        result, is_done = await _wait_for_attempt_in_flight(dsn, view.id, result)
+    report = await load_ledger_report(dsn, view.id)
+    if as_json:
+        outcome = {"state": result.state.value, "message": result.words, "disagreement": result.disagreement}
+        outcome["status"] = report.status.value if report else None
+        print_json({"saga": strip_namespace(view.id), "step": result.step, "action": verb.value, **outcome})
+    console = Console(quiet=as_json)
+    console.print(Text(f"{result.step}: {result.words}"), soft_wrap=True)
+    if result.disagreement:
+        console.print(Text(format_disagreement(result)), soft_wrap=True)
+    if report:
+        console.print(Text(f"{get_short_name(view.id)}: {format_headline(report)}"), soft_wrap=True)
+    return ExitCode.DONE if is_done else ExitCode.NOT_CLEAN
+
+
+def is_decision_complete(verb: Action, result: Answer) -> bool:
+    """Return whether a decision has done what it is for, and the lookup agrees."""
+    is_closed = result.state not in (*_UNRESOLVED_STATES, RecordState.UNDOING)
+    return (is_closed or verb in (Action.HOLD, Action.REOPEN)) and not result.disagreement
+
+
+async def _confirm_against_lookup(server: Server, view: SagaView, decision: OperatorInput) -> None:
+    async with run_upstream_worker(view.id, lock=False):
+        disagreement = await find_disagreement(server, view, decision.step, decision.who)
+    if disagreement:
+        Console().print(Text(f"{decision.step}: {disagreement}. Resolving does not undo it.", "yellow"))
+        if not await asyncio.to_thread(typer.confirm, "Record it as undone anyway?"):
+            raise Stopped("Nothing was changed.", ExitCode.BAD_INPUT)
+
+
+async def _wait_for_attempt_in_flight(dsn: str | None, saga: str, held: Answer) -> tuple[Answer, bool]:
+    """Return the step's state once no attempt can undo it any more, and whether it is still held."""
+    has_waited = False
+    async with open_ledger(dsn) as ledger:
+        while True:
+            outline = await ledger.outline(saga, keys=[f"{strip_namespace(saga)}/{held.step}"])
+            assert outline is not None  # noqa: S101  (the hold was just recorded)
+            [effect] = outline.effects
+            if effect.hold is None or effect.hold.in_flight_until is None:
+                break
+            if not has_waited:
+                typer.echo(
+                    "An undo attempt is still in flight. Waiting for it; do not undo the step yet.", err=True
+                )
+            has_waited = True
+            await asyncio.sleep(_HOLD_POLL_SECONDS)
+    too_late = f"{effect.state.describe()} and no longer held, so do not undo it manually"
+    words = effect.hold.text if effect.hold else too_late
+    return Answer(step=held.step, state=effect.state, words=words), effect.hold is not None
+
+
+async def _require_decidable_step(
+    server: Server, dsn: str | None, saga: str, verb: Action, step: str
+) -> tuple[SagaView, StepReport]:
+    async with open_ledger(dsn) as ledger:
+        try:
+            view = await find_saga(ledger, saga, await fetch_namespace_id(server.client))
+        except RPCError as error:
+            raise build_decision_rpc_error(server, error) from None
+    if view is None:
+        raise Stopped(f"The ledger has no saga {saga!r}. Nothing was sent.", ExitCode.BAD_INPUT)
+    steps = build_report_from_ledger(view).steps
+    names = [report.step for report in steps if report.state in _UNRESOLVED_STATES or report.is_disputed]
+    problem, advice = f"The saga has no step {step!r}", ""
+    for target, effect in zip(steps, view.effects, strict=True):
+        if target.step != step:
+            continue
+        if step in names or verb in (Action.HOLD, Action.REOPEN):  # the ledger checks these two
+            return view, target
+        detail = f" ({format_step_note(target)})" if format_step_note(target) else ""
+        problem = f"{step} needs no decision: it is {format_step_state(target)}{detail}"
+        advice = " If that decision was a mistake, run `reopen` first." if effect.can_reopen else ""
+    raise Stopped(
+        f"{problem}. Nothing was sent.{advice} Unresolved: {', '.join(names) or 'none'}.", ExitCode.BAD_INPUT
+    )

@@ -1,0 +1,247 @@
+"""An operator corrects a decision or holds a step, with a provider whose refunds are not idempotent."""
+
+import asyncio
+import html
+import json
+from collections import Counter
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+
+import pytest
+from temporalio import activity
+
+from rescind import Retries, idempotency_key, undoable
+from rescind._core.reconciliation._alerts import format_saga_path
+from rescind.cli._app import app as rescind
+from rescind.console._backend import Backend
+from rescind.ledger import Ledger, SagaStatus, install
+from tests.rescind.adapters.steps.app import App, call, retries
+from tests.rescind.cli.views import Case, Views, case
+from tests.rescind.console.site import connect_to, find_link, open_client, read_notice, run_console, submit
+from tests.rescind.namespaces import new_namespace
+from tests.rescind.reconciliation.pager import Pager
+from tests.rescind.sagas import eventually, until
+from tests.support.application import LEDGER_LOGIN
+from tests.support.commands import invoke, point_at
+from tests.support.databases import create_database
+
+__all__ = ["case"]
+
+CHARGE, BOOK = "debit#1", "book_table#1"
+PAYMENTS = dict[str, str]()
+REFUNDS = Counter[str]()
+FAULTS = dict[str, str]()
+"""What the refund of an order does instead: `decline`, `fail`, or `wait` until the entry is removed."""
+CANCELLED = list[str]()
+
+
+class DeclinedError(Exception):
+    """The provider refuses for good."""
+
+
+@activity.defn
+async def debit(order: str) -> str:
+    PAYMENTS[order] = idempotency_key()
+    return idempotency_key()
+
+
+async def find_debit(order: str) -> str | None:
+    return PAYMENTS.get(order)
+
+
+@activity.defn
+async def credit(order: str) -> None:
+    if FAULTS.get(order) in ("decline", "fail"):
+        raise DeclinedError("blocked") if FAULTS[order] == "decline" else ConnectionError("down")
+    REFUNDS[order] += 1
+    await eventually(lambda: order not in FAULTS, within=600)
+    PAYMENTS.pop(order, None)
+
+
+@dataclass
+class Booking:
+    """A result with fields of two types."""
+
+    reference: str
+    guests: int
+
+
+@activity.defn
+async def book_table(name: str) -> Booking:
+    raise ConnectionError("the response was lost")
+
+
+@activity.defn
+async def cancel_table(booking: Booking) -> None:
+    if booking != Booking("007", 2):
+        raise DeclinedError("no such booking")
+    CANCELLED.append(booking.reference)
+
+
+undoable(
+    debit,
+    undo=credit,
+    undo_args=lambda args, _: [args.order],
+    lookup=find_debit,
+    idempotent=True,
+    rejected=[DeclinedError],
+    undo_retries=Retries(tries=10_000),
+)
+undoable(book_table, undo=cancel_table, idempotent=False, rejected=[DeclinedError])
+
+
+@pytest.fixture(scope="module")
+async def views(stack_environment: dict[str, str]) -> AsyncIterator[Views]:
+    admin_dsn, dsn = create_database(stack_environment)
+    install(admin_dsn, workers=[LEDGER_LOGIN])
+    address, inbox = stack_environment["TEMPORAL_ADDRESS"], Pager()
+    app = App(address, await new_namespace(address, "corrections"), dsn)
+    with point_at(address, app.namespace, dsn):
+        async with (
+            app.serve(debit, credit, book_table, cancel_table, operations=True, alerts=[inbox]),
+            Ledger(dsn, connections=2) as ledger,
+            run_console(Backend(connect_to(app.client), dsn, app.namespace)) as console,
+            open_client(console.url) as web,
+        ):
+            yield Views(app, ledger, web, inbox)
+
+
+async def start_order(case: Case, fault: str, *, fail: bool = True) -> str:
+    FAULTS[order := case.world.name] = fault
+    await case.start(lambda: call(debit, order), fail=fail)
+    return order
+
+
+async def get_page_path(case: Case) -> str:
+    return format_saga_path((await case.views.ledger.sagas_of(case.handle.id))[0].id)
+
+
+async def is_listed(case: Case) -> bool:
+    listed = await case.views.run("unresolved", "--check")
+    assert (listed.code == 3) is ("No unresolved steps" not in listed.out)
+    assert (case.handle.id in (await case.views.web.get("/")).text) is (case.handle.id in listed.out)
+    return case.handle.id in listed.out
+
+
+@pytest.mark.parametrize("was_refunded", [False, True], ids=["mistaken", "lookup-lagged"])
+@pytest.mark.parametrize("words", [("retry", CHARGE), ("undo", "--yes")], ids=["retry", "undo"])
+async def test_disputed_resolve_stays_listed_until_the_payment_is_refunded_once(
+    case: Case, words: tuple[str, str], was_refunded: bool
+) -> None:
+    order = await start_order(case, "decline")
+    await case.expect_alert(SagaStatus.NEEDS_A_PERSON)
+
+    await case.run("resolve", CHARGE, "--note", "refunded by hand", code=3)
+
+    assert (await case.expect(SagaStatus.NOT_CLEAN))["steps"][0]["is_disputed"]
+    assert await is_listed(case)
+    del FAULTS[order]
+    if was_refunded:
+        del PAYMENTS[order]
+    await case.run(*words)
+    await case.expect(SagaStatus.UNDONE)
+    assert (order in PAYMENTS, REFUNDS[order], await is_listed(case)) == (False, not was_refunded, False)
+
+
+async def test_undo_reopens_a_disputed_step_of_a_committed_saga_but_no_waived_one(case: Case) -> None:
+    order = await start_order(case, "decline", fail=False)
+    await case.handle.result()
+    await case.run("undo", "--step", CHARGE, "--yes", code=3)
+    await case.run("waive", CHARGE, "--note", "wrong order")
+    await case.run("undo", "--yes")
+    await case.run("retry", CHARGE, code=2)
+    await case.run("reopen", CHARGE, "--note", "the waiver was a mistake")
+    await case.run("resolve", CHARGE, "--note", "and so is this", code=3)
+    await case.expect(SagaStatus.NEEDS_A_PERSON)
+
+    del FAULTS[order]
+    await case.run("undo", "--step", CHARGE, "--yes")
+
+    await case.expect(SagaStatus.UNDONE, outcome="completed", code=0)
+    assert (order in PAYMENTS, REFUNDS[order]) == (False, 1)
+
+
+async def test_terminal_and_console_ask_before_a_resolve_that_the_lookup_contradicts(case: Case) -> None:
+    await start_order(case, "decline")
+    await case.expect_alert(SagaStatus.NEEDS_A_PERSON)
+    web, words = case.views.web, ("resolve", case.handle.id, CHARGE, "--note", "done")
+
+    declined = await asyncio.to_thread(invoke, rescind, *words, stdin="n\n", is_terminal=True)
+    asked = await submit(
+        web, await web.get(await get_page_path(case)), action="resolve", who="cleo", note="done"
+    )
+
+    assert (declined.code, "still finds" in declined.out, "still finds" in asked.text) == (2, True, True)
+    await case.expect(SagaStatus.NEEDS_A_PERSON)
+    await submit(web, asked, who="cleo", note="done")
+    await case.expect(SagaStatus.NOT_CLEAN)
+
+
+async def test_mistaken_absent_and_mistyped_confirm_are_corrected_in_the_console(case: Case) -> None:
+    await case.finish(lambda: call(book_table, "cleo", retry_policy=retries(1)))
+    web, path = case.views.web, await get_page_path(case)
+    assert '{"reference": "REFERENCE", "guests": GUESTS}' in (await case.views.run("unresolved")).out
+    await case.run("absent", BOOK)
+
+    form = await web.get(find_link(await web.get(path), f"Reopen {BOOK}"))
+    page = await submit(web, form, who="cleo", note="the restaurant has it")
+    for reference, tone in (("070", "warn"), ("007", "good")):
+        page = await submit(
+            web, page, action="confirm", who="cleo", **{"result.0": reference, "result.1": "2"}
+        )
+        assert read_notice(page)[0] == tone
+
+    assert CANCELLED == ["007"]
+    await case.expect(SagaStatus.UNDONE, "unverified")
+
+
+async def test_held_step_is_not_undone_on_any_path_and_every_view_names_its_holder(case: Case) -> None:
+    order, views = await start_order(case, "fail"), case.views
+
+    async def is_being_retried() -> bool:
+        sagas = await views.ledger.sagas_of(case.handle.id)
+        return bool(sagas) and any(row.undo_try for row in (await views.ledger.show(sagas[0].id)).effects)
+
+    await until(is_being_retried)
+    await case.run("hold", CHARGE, "--for", "1h", "--who", "anna")
+    del FAULTS[order]
+    await case.expect_alert(SagaStatus.NEEDS_A_PERSON)
+    await asyncio.wait([asyncio.ensure_future(case.handle.result())])
+
+    await case.run("hold", CHARGE, "--for", "1h", "--who", "bert", code=2)
+    await case.run("retry", CHARGE, code=2)
+    texts = [
+        next(alert.text for alert in views.inbox.alerts if case.handle.id in alert.text),
+        (await views.run("retry", "--tool", "debit", "--yes")).out,
+        (await views.run("unresolved")).out,
+        await case.run("undo", "--dry-run", code=3),
+        await case.run("undo", "--yes", code=3),
+        await case.run("show"),
+        *[html.unescape((await views.web.get(path)).text) for path in ("/", await get_page_path(case))],
+    ]
+    await views.sweep()
+    assert [text for text in texts if "held by anna until" not in text] == []
+    assert (await case.expect(SagaStatus.NEEDS_A_PERSON))["steps"][0]["hold"]["who"] == "anna"
+
+    del PAYMENTS[order]  # refunded by hand, but not resolved
+    await case.run("hold", CHARGE, "--for", "0")
+    await case.expect(SagaStatus.UNDONE)
+    assert REFUNDS[order] == 0
+
+
+async def test_hold_waits_for_the_attempt_in_flight_and_reports_that_it_came_too_late(case: Case) -> None:
+    order = await start_order(case, "wait")
+    await eventually(lambda: REFUNDS[order] == 1)
+
+    holding = asyncio.ensure_future(case.run("hold", CHARGE, "--for", "1h", "--json", code=3))
+    await case.expect_alert(SagaStatus.NEEDS_A_PERSON)
+    assert not holding.done()
+    del FAULTS[order]
+
+    assert json.loads(await holding)["state"] == "undone"
+    await case.expect(SagaStatus.UNDONE)
+
+
+@pytest.mark.parametrize("duration", ["30", "-1m", "8d", "soon"])
+async def test_hold_rejects_an_invalid_duration(views: Views, duration: str) -> None:
+    assert (await views.run("hold", "order-1", CHARGE, f"--for={duration}")).code == 2
