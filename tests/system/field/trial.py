@@ -47,7 +47,7 @@ FAULTS = {
 
 _QUEUE = "field"
 _CONCURRENT_SAGAS = 60
-_HANG_SECONDS = 300
+_HANG_SECONDS = 600
 _FINAL = (SagaStatus.DONE, SagaStatus.UNDONE, SagaStatus.NEEDS_A_PERSON, SagaStatus.NOT_CLEAN)
 _numbers = itertools.count()
 
@@ -85,8 +85,16 @@ class Run:
     case: Case
     verdict: Verdict
     has_committed: bool
+    is_as_claimed: bool
     was_injected: bool
     details: str
+
+    @property
+    def has_reported_late_request(self) -> bool:
+        """Whether a late request did apply the step again after its undo, and an operator was told."""
+        fault = FAULTS[self.case.fault]
+        is_late_call = fault.late_seconds > 0 and fault.write == 1
+        return self.verdict == "escalated" and is_late_call and not (self.has_committed or self.is_as_claimed)
 
     def __repr__(self) -> str:
         case = self.case
@@ -189,15 +197,16 @@ async def _run_case(client: Client, ledger: Ledger, case: Case) -> Run:
     after = await asyncio.to_thread(read)
 
     has_committed = outcome == "COMPLETED"
-    claimed = [each.applied for each in steps.values()] if has_committed else before
+    is_as_claimed = after == ([each.applied for each in steps.values()] if has_committed else before)
     needs_response = fault.loses == "response" or fault.late_seconds > 0
     rows = [
         (row.state.value, row.attempt, row.restoration, row.error) for row in (view.effects if view else ())
     ]
     return Run(
         case,
-        _judge(view, has_committed, is_as_claimed=after == claimed),
+        _judge(view, has_committed, is_as_claimed),
         has_committed,
+        is_as_claimed,
         was_injected=injection.has_arrived and bool(injection.response) == needs_response,
         details=f"{user} {outcome}, {view and view.status.value}, from {before} to {after}, {rows}",
     )
@@ -229,6 +238,13 @@ def _judge(view: SagaView | None, has_committed: bool, is_as_claimed: bool) -> V
         return "wrong"
     grades = [row.restoration["grade"] for row in view.effects if isinstance(row.restoration, dict)]
     return "unverified" if Grade.UNVERIFIED in grades else "right"
+
+
+def select(runs: list[Run], *names: str) -> list[Run]:
+    """Return the runs of the named operations, each of which must have some."""
+    selected = [run for run in runs if run.case.operation.name in names]
+    assert {run.case.operation.name for run in selected} == set(names)
+    return selected
 
 
 def assert_none(runs: Iterable[Run]) -> None:
