@@ -69,7 +69,8 @@ def undoable_transaction(
 
     Each function receives a session or connection in an open transaction, followed by its activity's arguments. It
     commits by returning and rolls back by raising. It may run more than once before a transaction commits, so it must
-    have no effect outside that transaction. Outside a saga, each activity still takes effect once across its retries.
+    have no effect outside that transaction. The marker is the transaction's first write, so set an isolation level on
+    the engine or connection. Outside a saga, each activity still takes effect once across its retries.
 
     Args:
         database: A SQLAlchemy engine or sessionmaker, or a psycopg pool. Or a function without arguments, called for
@@ -97,9 +98,12 @@ def undoable_transaction(
     async def look_up() -> Any:
         return await markers.look_up(function)
 
+    async def name_system(_: object) -> str:
+        return await markers.name_system()
+
     if not options.get("lock") and not options.get("effect_id"):  # equal calls have separate effects
         options.setdefault("detect_conflicts", False)
-    options |= _FIXED_OPTIONS
+    options |= {**_FIXED_OPTIONS, "system": _adapt(name_system, f"name_system_of_{name}", markers)}
     tool = undoable(forward, undo=backward, lookup=_adapt(look_up, f"find_{name}", markers), **options)
     return TransactionStep(forward, backward, tool)
 

@@ -8,14 +8,11 @@ always holds the marker's lock, and a lookup that takes that lock needs no delay
 from __future__ import annotations
 
 import hashlib
-import json
-import os
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, Literal
 
-import psycopg
 from pydantic import BaseModel
 from temporalio import activity
 from temporalio.api.common.v1 import Payload
@@ -30,10 +27,17 @@ from rescind import (
     remember_blocking,
     remembered,
     time_left,
+    undo_reason,
 )
-from rescind.evidence import NOTHING, Evidence, NothingHappened, Refused, Unproven, postgres
+from rescind.evidence import NOTHING, Evidence, Refused, Unproven, postgres
 from rescind.sql import _table
-from rescind.sql._transaction import ENDED_MESSAGE, Transaction, get_sqlstate, open_transaction
+from rescind.sql._transaction import (
+    ENDED_MESSAGE,
+    Transaction,
+    get_sqlstate,
+    is_nesting_error,
+    open_transaction,
+)
 
 _CONTENTION_SQLSTATES = ("40001", "40P01")
 _MAX_TRANSACTIONS = 5
@@ -45,7 +49,9 @@ _RESTORATION_ENCODING = b"json/rescind-restoration"
 
 _BY_HAND = "Check the data, correct it by hand and run `rescind resolve`"
 _BROKEN = f"the function ended its transaction with SQL, so part of its work may be committed. {_BY_HAND}"
-_LOST = f"the step's marker is missing, as after a purge or a restore, so nothing was changed. {_BY_HAND}"
+_LOST = (
+    f"the step's marker is missing, as after a purge, a restore or a move, so nothing was changed. {_BY_HAND}"
+)
 _SWALLOWED = (
     "the function caught a database error, which had aborted its transaction. Nothing was changed. Let the error "
     "propagate, or run the statement in a savepoint"
@@ -71,6 +77,10 @@ class Function:
     call: Callable[..., Any]
     name: str
     returns: Any
+
+    def build_key(self) -> str:
+        """Return the key of the running call's marker."""
+        return f"{idempotency_key()}/{self.name}"
 
     def encode(self, value: object) -> bytes:
         """Serialize a result. Raise `Refused` if a retry or the workflow could not read it."""
@@ -115,22 +125,13 @@ class _Marker:
         if not await self.transaction.fetch_row(statement, **values):
             raise Refused(ENDED_MESSAGE)
 
-    async def was_purged(self, origin: Origin) -> bool:
-        """Return whether a marker that is missing may have been deleted."""
-        row = await self.transaction.fetch_row(_table.READ_PURGED_UNTIL.format(table=self.table))
-        return row is not None and bool(row[0] >= origin.claimed_at)
-
-    def describe_other_system(self, origin: Origin) -> str | None:
-        """Return a message if the step acted on another database or marker table."""
-        moved = os.environ.get("RESCIND_MOVED_SYSTEMS", "").strip() or "{}"
-        if self.system == origin.system or self.system == json.loads(moved).get(origin.system):
-            return None
-        entry = json.dumps({origin.system: self.system})
-        return (
-            f"the step acted on {origin.system}, but this worker reaches {self.system}, so nothing was changed. "
-            "Correct the worker's settings and run `rescind retry`. If the database has moved with its data, first "
-            f"restart the workers with RESCIND_MOVED_SYSTEMS='{entry}', keeping any other entries"
-        )
+    async def find_doubt(self, origin: Origin | None) -> str | None:
+        """Return why the marker does not show whether the step is applied, or None if it does."""
+        if self.state == "open" and origin and origin.claimed_at != self.created_at:
+            statement = _table.FIND_PURGE.format(table=self.table)
+            was_purged = await self.transaction.fetch_row(statement, key=self.key, since=origin.claimed_at)
+            return _LOST if was_purged or self.system != origin.system else None
+        return {"broken": _BROKEN, "lost": _LOST}.get(self.state)
 
 
 @dataclass(frozen=True)
@@ -141,6 +142,13 @@ class MarkerTable:
     name: str
     is_async: bool
 
+    async def name_system(self) -> str:
+        """Return what identifies the table that this worker reaches. A physical standby has its primary's name."""
+        async with open_transaction(self.database, is_async=self.is_async) as transaction:
+            (name,) = await self._query(transaction, _table.NAME_SYSTEM)
+            await transaction.commit()  # a rollback would make psycopg discard its prepared statements
+            return str(name)
+
     @asynccontextmanager
     async def claim(self, key: str, call: str = "", *, share: float = 1) -> AsyncGenerator[_Marker]:
         """Lock a marker in a new transaction, whose waits end after a share of the attempt's remaining time."""
@@ -148,94 +156,65 @@ class MarkerTable:
         timeout = info.start_to_close_timeout or info.schedule_to_close_timeout
         seconds = min(share * time_left(timeout.total_seconds() if timeout else 60) + 1, _MAX_WAIT_SECONDS)
         async with open_transaction(self.database, is_async=self.is_async) as transaction:
-            try:
-                statement = _table.CLAIM.format(table=self.name)
-                row = await transaction.fetch_row(statement, key=key, call=call, seconds=seconds)
-            except Exception as error:
-                if get_sqlstate(error) not in ("42P01", "3F000"):
-                    raise
-                raise Refused(
-                    f"the marker table {self.name} does not exist or is not on the search path. Nothing was changed. "
-                    "Create it with the SQL from rescind.sql.marker_table_ddl(), or pass table='schema.name'"
-                ) from error
-            yield _Marker(transaction, key, *row or ())
+            row = await self._query(transaction, _table.CLAIM, key=key, call=call, seconds=seconds)
+            yield _Marker(transaction, key, *row)
 
     async def look_up(self, function: Function) -> Applied[Any] | Unknown | None:
         """Return the step's effect, once no transaction can still commit it. Nothing is written."""
         origin = remembered(Origin)
-        async with self.claim(idempotency_key(), share=0.5) as marker:
-            if origin and (problem := marker.describe_other_system(origin)):
-                return Unknown(why=problem)
-            if marker.state == "applied":
-                return Applied[Any](result=function.decode(marker.result))
-            if marker.state == "broken":
-                return Unknown(why=_BROKEN)
-            if marker.state == "lost" or (
-                marker.state == "open" and origin and await marker.was_purged(origin)
-            ):
-                return Unknown(why=_LOST)
-            return None
+        async with self.claim(origin.key if origin else function.build_key(), share=0.5) as marker:
+            if doubt := await marker.find_doubt(origin):
+                return Unknown(why=doubt)
+            return Applied[Any](result=function.decode(marker.result)) if marker.state == "applied" else None
+
+    async def _query(self, transaction: Transaction, statement: str, **values: object) -> Sequence[Any]:
+        try:
+            return await transaction.fetch_row(statement.format(table=self.name), **values) or ()
+        except Exception as error:
+            if get_sqlstate(error) not in ("42P01", "3F000"):
+                raise
+            raise Refused(
+                f"the marker table {self.name} does not exist or is not on the search path. Nothing was changed. "
+                "Create it with the SQL from rescind.sql.marker_table_ddl(), or pass table='schema.name'"
+            ) from error
 
 
 class Change:
-    """One attempt to run a function at most once. Outside a saga, a compensation has a marker of its own."""
+    """One attempt to run a function at most once. A compensation that undoes no step has a marker of its own."""
 
     def __init__(self, table: MarkerTable, function: Function, args: Sequence[Any], *, is_undo: bool) -> None:
         self._table, self._function, self._args = table, function, args
-        self._is_in_saga = time_left(default=0) > 0
-        self._final_state = "undone" if is_undo and self._is_in_saga else "applied"
-        self._key, self._call = idempotency_key(), function.name
-        if not self._is_in_saga:  # only the ledger can rule out that a key is used for two calls
-            payloads = activity.payload_converter().to_payloads(args)
-            self._key += f"/{function.name}"
-            self._call = hashlib.sha256(
-                repr([self._key, *(each.data for each in payloads)]).encode()
-            ).hexdigest()
+        self._origin, own_key = remembered(Origin), function.build_key()
+        if is_undo and self._origin is None and undo_reason().kind != "unknown":
+            raise Refused(_LOST)
+        self._key = self._origin.key if self._origin else own_key
+        self._final_state = "undone" if is_undo and self._key != own_key else "applied"
+        encoded = [payload.data for payload in activity.payload_converter().to_payloads(args)]
+        self._call = hashlib.sha256(repr([own_key, *encoded]).encode()).hexdigest()
         self._unconfirmed: _Marker | None = None
         """The marker of a transaction in which the function ran, unless that transaction certainly had no effect."""
         self._has_escaped = self._has_sent_commit = False
 
     async def run(self) -> Any:
         """Return the function's result, from this transaction or an earlier one."""
-        try:
-            return self._function.decode(await self._run_until_uncontended())
-        except (Refused, Unproven) as error:
-            if self._is_in_saga:
-                raise
-            raise ApplicationError(str(error), type=type(error).__name__, non_retryable=True) from error
-
-    async def _run_until_uncontended(self) -> bytes:
         for remaining in reversed(range(_MAX_TRANSACTIONS)):
             try:
-                return await self._run_transaction()
+                result = await self._run_transaction()
             except CancelledError:  # raised at any point of a thread, so the lookup must decide
                 raise
             except Exception as error:
-                if (
-                    self._unconfirmed
-                    and (result := await self._read_outcome(self._unconfirmed, error)) is not None
-                ):
-                    return result
-                vars(error)[_NO_EFFECT_ATTRIBUTE] = self._unconfirmed is None
-                if not remaining or get_sqlstate(error) not in _CONTENTION_SQLSTATES:
+                if (result := await self._read_outcome(error)) is None:
+                    vars(error)[_NO_EFFECT_ATTRIBUTE] = self._unconfirmed is None
+                    if remaining and get_sqlstate(error) in _CONTENTION_SQLSTATES:
+                        continue
                     raise
+            return self._function.decode(result)
         raise AssertionError("the last transaction returns or raises")
 
     async def _run_transaction(self) -> bytes:
         self._unconfirmed, self._has_sent_commit = None, False
-        is_undo = self._final_state == "undone"
-        origin = remembered(Origin) if is_undo else None
-        if is_undo and origin is None:
-            raise Refused(
-                f"the ledger has no record of the step's marker, so nothing was changed. {_BY_HAND}"
-            )
-        async with self._table.claim(origin.key if origin else self._key, self._call) as marker:
-            origin = origin or await self._remember_origin(marker)
-            if problem := marker.describe_other_system(origin):
-                raise NothingHappened(problem)
-            if marker.state == "broken":
-                raise Unproven(_BROKEN)
-            await (self._prepare_undo(marker) if is_undo else self._validate_forward(marker, origin))
+        async with self._table.claim(self._key, self._call) as marker:
+            await (self._admit_undo(marker) if self._final_state == "undone" else self._admit_step(marker))
             if marker.state == self._final_state:
                 return marker.result
             result = await self._call_function(marker)
@@ -243,28 +222,28 @@ class Change:
             await marker.transaction.commit()
             return result
 
-    async def _remember_origin(self, marker: _Marker) -> Origin:
-        origin = Origin(key=marker.key, system=marker.system, claimed_at=marker.created_at)
-        return await remember(origin) if self._table.is_async else remember_blocking(origin)
-
-    async def _validate_forward(self, marker: _Marker, origin: Origin) -> None:
+    async def _admit_step(self, marker: _Marker) -> None:
         if marker.state == "undone":
             raise Refused("the step has already been undone, so this late attempt changed nothing")
-        if marker.call != self._call and not self._is_in_saga:
-            raise Refused(
-                f"this activity ID was already used for {self._function.name} with other arguments. Nothing was "
-                "changed. Run each call as an activity with its own ID"
+        # A step's origin shows that the marker is its own, even if its arguments now serialize differently.
+        if marker.state == "applied" and marker.call != self._call and self._origin is None:
+            message = (
+                f"this activity ID has already run {self._function.name} with other arguments, so it was not run "
+                "again. Give each call an activity ID of its own"
             )
-        is_repeat = marker.state == "open" and origin.claimed_at != marker.created_at
-        if marker.state == "lost" or (is_repeat and await marker.was_purged(origin)):
-            raise Unproven(_LOST)
+            raise ApplicationError(message, type="ActivityIdReused", non_retryable=True)
+        origin = Origin(key=marker.key, system=marker.system, claimed_at=marker.created_at)
+        origin = await remember(origin) if self._table.is_async else remember_blocking(origin)
+        if doubt := await marker.find_doubt(origin):
+            raise Unproven(doubt)
 
-    async def _prepare_undo(self, marker: _Marker) -> None:
+    async def _admit_undo(self, marker: _Marker) -> None:
         if marker.state == "open":  # later lookups must not take the step for undone
             await marker.set_state("lost")
             await marker.transaction.commit()
-        if marker.state in ("open", "lost"):
             raise Refused(_LOST)
+        if doubt := await marker.find_doubt(self._origin):
+            raise Unproven(doubt)
         if marker.state == "applied":  # shows if the function commits
             await marker.set_state("open")
 
@@ -284,7 +263,7 @@ class Change:
             await self._check_transaction(marker)
             if has_returned and get_sqlstate(error) == "25P02":
                 raise Refused(_SWALLOWED) from error
-            if _is_psycopg_rejection(error):
+            if is_nesting_error(error):
                 raise Refused(ENDED_MESSAGE) from error
             raise
         return result
@@ -298,9 +277,11 @@ class Change:
                 self._has_escaped = row[0] != marker.transaction_id
                 self._unconfirmed = marker if self._has_escaped else None
 
-    async def _read_outcome(self, earlier: _Marker, error: Exception) -> bytes | None:
-        """Read the marker after a failed transaction, and return its result if it was committed."""
-        state = None
+    async def _read_outcome(self, error: Exception) -> bytes | None:
+        """Read the marker after a transaction that may have committed, and return its result if it did."""
+        earlier, state = self._unconfirmed, None
+        if earlier is None:
+            return None
         with suppress(Exception):  # the outcome then stays unknown
             async with self._table.claim(earlier.key, self._call, share=0.5) as marker:
                 state = marker.state if marker.system == earlier.system else None
@@ -314,15 +295,8 @@ class Change:
         if state == earlier.state:
             self._unconfirmed = None
         elif self._has_sent_commit:  # `rejected` may list the error's own type
-            raise CommitUnconfirmed(
-                f"the commit failed, and its outcome is not known yet: {error}"
-            ) from error
+            raise CommitUnconfirmed(f"the outcome of the commit is not known yet: {error}") from error
         return None
-
-
-def _is_psycopg_rejection(error: Exception) -> bool:
-    is_explicit = isinstance(error, psycopg.ProgrammingError) and "within a Transaction" in str(error)
-    return is_explicit or isinstance(error, psycopg.Rollback)
 
 
 def classify_error(error: BaseException) -> Evidence | None:
@@ -333,6 +307,4 @@ def classify_error(error: BaseException) -> Evidence | None:
         delay = error.next_retry_delay
         seconds = None if delay is None else delay.total_seconds()
         return Evidence(nothing_happened=True, try_again=not error.non_retryable, retry_after=seconds)
-    as_psycopg = psycopg.Error()  # the driver may be another one
-    as_psycopg.sqlstate = get_sqlstate(error)
-    return postgres.proves(as_psycopg) or NOTHING
+    return postgres.proves(error) or NOTHING

@@ -39,9 +39,15 @@ create trigger record_truncate after truncate on {table}
 for each statement execute function {function}();
 """
 
+NAME_SYSTEM = """
+select concat('PostgreSQL ', system_identifier, ', database ', oid,
+    ', table ', cast(cast('{table}' as regclass) as oid))
+from pg_control_system(), pg_database where datname = current_database()
+"""
+
 # The settings last for this transaction, and keep a stricter value. They apply to the insert's own wait.
-CLAIM = """
-insert into {table} as marker (key, state, call)
+CLAIM = f"""
+insert into {{table}} as marker (key, state, call)
 select :key, 'open', :call
 where (
     select count(set_config(name, cast(ceil(1000 * extract(epoch from least(
@@ -51,10 +57,8 @@ where (
 and (current_setting('synchronous_commit') <> 'off' or set_config('synchronous_commit', 'on', true) = 'on')
 on conflict (key) do update set state = case marker.state when 'open' then 'broken' else marker.state end
 returning state, call, result, cast(extract(epoch from created_at) as float8), cast(pg_current_xact_id() as text),
-    (pg_identify_object(cast('pg_class' as regclass), tableoid, 0)).identity,
-    (select concat('PostgreSQL ', system_identifier, ', database ', oid, ', table ', marker.tableoid)
-     from pg_control_system(), pg_database where datname = current_database())
-"""
+    (pg_identify_object(cast('pg_class' as regclass), tableoid, 0)).identity, ({NAME_SYSTEM})
+"""  # noqa: S608  (both parts are constants)
 """Locks a step's marker, after any transaction that holds it. A committed `open` marker reads as `broken`."""
 
 SET_STATE = """
@@ -64,7 +68,11 @@ where key = :key and cast(pg_current_xact_id() as text) = :transaction returning
 
 READ_TRANSACTION = "select cast(pg_current_xact_id_if_assigned() as text)"
 
-READ_PURGED_UNTIL = "select cast(extract(epoch from created_at) as float8) from {table} where key = ''"
+# With repeatable read, a purge that the claim waited for shows only as the deleted row.
+FIND_PURGE = """
+select true from {table} where key in ('', :key) and state <> 'open'
+and cast(extract(epoch from created_at) as float8) >= :since
+"""
 
 
 def quote_table(table: str, suffix: str = "") -> str:

@@ -139,3 +139,13 @@ def get_sqlstate(error: BaseException) -> str | None:
     """Return the SQLSTATE of an error from psycopg, psycopg2 or asyncpg, also inside SQLAlchemy's wrapper."""
     original = getattr(error, "orig", error)
     return getattr(original, "sqlstate", None) or getattr(original, "pgcode", None)
+
+
+def is_nesting_error(error: BaseException) -> bool:
+    """Return whether the client library has stopped the function from ending its transaction or beginning another."""
+    messages = {
+        "ProgrammingError": "within a Transaction",
+        "InvalidRequestError": "transaction is already begun",
+    }
+    message = messages.get(type(error).__name__)
+    return isinstance(error, psycopg.Rollback) or (message is not None and message in str(error))

@@ -1,6 +1,5 @@
 """A debit on each kind of client, with hooks through which a test changes what its functions do."""
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -10,11 +9,13 @@ from typing import Any
 import psycopg
 from pydantic import BaseModel
 from sqlalchemy import text
-from temporalio import workflow
+from temporalio import activity, workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError
 
 from rescind import Saga, SagaReport, Sensitive
+from rescind.agents import AgentCalls
+from rescind.evidence import Refused
 from rescind.sql import undoable_transaction
 from rescind.sql._transaction import resolve
 
@@ -34,9 +35,17 @@ class Bank:
     client: Any = None
     hooks: dict[str, list[Hook]] = field(default_factory=dict)
     calls: list[str] = field(default_factory=list)
+    earlier_workflows: set[str] = field(default_factory=set)
 
 
 BANK = Bank()
+
+
+def get_client() -> Any:
+    """Return the test's client, but not to the reconciliation of a saga that an earlier test has left unresolved."""
+    if activity.info().workflow_id in BANK.earlier_workflows:
+        raise Refused("the test has ended")
+    return BANK.client
 
 
 @dataclass
@@ -87,11 +96,22 @@ def credit_sync(db: Any, name: str, cents: int) -> None:
     run_blocking(change_balance(db, "undo", name, cents))
 
 
+async def set_balance(db: Any, name: str, cents: int) -> Debited:
+    changed = await execute(db, f"select cents from accounts where name = '{name}' for update")
+    await execute(db, f"update accounts set cents = {cents} where name = '{name}'")
+    return Debited(Decimal((await changed.fetchone())[0]))
+
+
+async def restore_balance(db: Any, name: str, before: Debited) -> None:
+    await set_balance(db, name, int(before.balance))
+
+
 STEPS = {
-    "async": undoable_transaction(lambda: BANK.client, debit_async, undo=credit_async),
-    "sync": undoable_transaction(lambda: BANK.client, debit_sync, undo=credit_sync),
+    "async": undoable_transaction(get_client, debit_async, undo=credit_async),
+    "sync": undoable_transaction(get_client, debit_sync, undo=credit_sync),
+    "setter": undoable_transaction(get_client, set_balance, undo=restore_balance),
     "locked": undoable_transaction(
-        lambda: BANK.client,
+        get_client,
         debit_async,
         undo=credit_async,
         activity_name="debit_locked",
@@ -109,7 +129,7 @@ class Plan(BaseModel):
     name: str = "ada"
     cents: int = 30
     attempts: int = 3
-    seconds: float = 20
+    seconds: float = 120
     ending: str = "rollback"
     waits: bool = False
 
@@ -155,5 +175,29 @@ class Debit:
         self.is_released = True
 
 
-async def hang(_: Any) -> None:
-    await asyncio.Event().wait()
+@workflow.defn
+class Transfer:
+    """Debits an account twice, and commits."""
+
+    @workflow.run
+    async def run(self, name: str) -> None:
+        async with Saga() as saga:
+            for cents in (10, 20):
+                await workflow.execute_activity(
+                    STEPS["async"].do, args=[name, cents], start_to_close_timeout=timedelta(seconds=60)
+                )
+            await saga.commit()
+
+
+@workflow.defn
+class AgentDebits:
+    """Makes two calls as a model would, rolls back, and returns what the model was told."""
+
+    @workflow.run
+    async def run(self, plan: Plan) -> list[str]:
+        async with Saga() as saga:
+            calls = AgentCalls(saga, [STEPS["async"].tool])
+            call = calls.functions[0].name, {"name": plan.name, "cents": plan.cents}
+            outputs = [await calls.call_or_error_text(*call) for _ in range(2)]
+            await saga.rollback()
+        return outputs

@@ -12,7 +12,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.testing import ActivityEnvironment
 
 from rescind import Grade, Outcome, Restoration, ToolRefused
-from rescind.evidence import Conflict
+from rescind.evidence import Conflict, Refused
 from rescind.sql import marker_table_ddl, undoable_transaction
 from rescind.sql._transaction import resolve
 from tests.rescind.sql.bank import BANK, credit_async, credit_sync, debit_sync, execute
@@ -80,6 +80,7 @@ async def test_failed_function_has_no_effect_and_is_not_retried(site: Site, kind
         (run_sql("select 1 / 0", swallow=True), "Refused"),
         (return_object, "Refused"),
         *((call_method(name), "Refused") for name in ("commit", "rollback", "close")),
+        *([] if "pool" in kind else [(call_method("begin"), "Refused")]),
     ]:
         BANK.hooks["do"], BANK.calls[:] = [hook], []
         handle = await site.start()
@@ -152,6 +153,11 @@ async def test_savepoints_and_pending_objects_work(site: Site) -> None:
     assert (site.balance, site.sql("select seat from tickets order by 1")) == (40, [(1,), (2,)])
 
 
+async def test_compensation_receives_the_typed_result(site: Site) -> None:
+    ended = await site.run(step="setter")
+    assert (ended.balance, ended.report.outcome, site.balance) == (100, Outcome.UNDONE, 100)
+
+
 async def test_conflict_goes_to_an_operator(site: Site) -> None:
     BANK.hooks["undo"] = [run_sql(then=Conflict("the account is closed"))]
     await site.until_state(await site.start(), "stuck")
@@ -203,6 +209,9 @@ def test_activities_take_effect_once_outside_a_saga(site: Site) -> None:
     assert [environment.run(step.undo, cents=10) for _ in range(2)] == [Restoration.exact()] * 2
     environment.info = dataclasses.replace(environment.info, activity_id="next")
     assert (environment.run(step.do, 30), site.balance) == (50, 50)
+    site.sql("""update "Odd-One"."Marks" set state = 'undone', result = null""")
+    with pytest.raises(Refused):  # as a late attempt would be
+        environment.run(step.do, 30)
 
 
 @pytest.mark.parametrize(

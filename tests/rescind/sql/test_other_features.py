@@ -1,0 +1,69 @@
+"""A database step needs no further code for locks, `rescind undo`, agents or the testing kit."""
+
+from unittest.mock import patch
+from uuid import uuid4
+
+import psycopg
+import pytest
+
+from rescind import RescindPlugin
+from rescind.testing import RunVerdict
+from tests.rescind.sagas import until
+from tests.rescind.sql.bank import BANK, STEPS, AgentDebits, Debit, Plan, Transfer
+from tests.rescind.sql.conftest import Site
+
+pytestmark = pytest.mark.release
+
+
+async def test_locked_step_waits_its_turn_and_is_undone_by_the_command(site: Site) -> None:
+    async def is_waiting() -> bool:
+        return second.id in await site.run_command("locks")
+
+    first = await site.start_applied(step="locked")
+    second = await site.start(step="locked", ending="commit")
+    await until(is_waiting)
+    await first.signal(Debit.release)
+    assert ((await second.result()).balance, BANK.calls) == (70, ["do", "undo", "do"])
+    await site.run_command("undo", second.id, "--yes")
+    await site.until_state(second, "undone")
+    assert site.balance == 100
+
+
+async def test_agent_gets_the_result_or_the_violation_and_is_rolled_back(site: Site) -> None:
+    paid, overdrawn = await (await site.sagas.start(AgentDebits.run, Plan(cents=60))).result()
+    assert ("40" in paid, "accounts_cents_check" in overdrawn) == (True, True)
+    assert (BANK.calls, site.balance) == (["do", "do", "undo"], 100)
+
+
+async def test_saga_passes_check_saga_without_an_alert(
+    site: Site, rescind_check_saga, rescind_test_ledger
+) -> None:
+    def open_account() -> str:
+        site.sql(f"insert into accounts values ('{(name := uuid4().hex)}', 100)")
+        return name
+
+    report = await rescind_check_saga(
+        Transfer,
+        open_account,
+        lambda name: site.sql(f"select cents from accounts where name = '{name}'"),
+        activities=STEPS["async"].activities,
+        plugins=[RescindPlugin(ledger=rescind_test_ledger, sweeping=None)],
+    )
+    report.require()
+    assert [point for point in report.points if point.found == RunVerdict.TOLD] == []
+
+
+async def test_tool_passes_conformance_checks(site: Site, rescind_check_tool) -> None:
+    class Balance:
+        async def snapshot(self) -> int:
+            return site.balance
+
+        async def reset(self) -> None:
+            site.sql("update accounts set cents = 100")
+
+        def other_instance(self):
+            return patch.object(site, "dsn", site.copy_database())
+
+    await site.stack.aclose()
+    BANK.client, tool = lambda: psycopg.AsyncConnection.connect(site.dsn), STEPS["async"].tool
+    (await rescind_check_tool(tool, tool.request_type(name="ada", cents=3), Balance())).require()
