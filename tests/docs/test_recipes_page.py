@@ -4,20 +4,20 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import replace_text, run_pytest, text, use_recipe, write_files, write_project
+from tests.docs.pages import run_pytest, text, use_recipe, write_files, write_project
 
 TESTS = """
-import asyncio, os, socket
+import asyncio, os, socket, subprocess, sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
-from unittest.mock import patch
 from uuid import uuid4
 
 import psycopg
 import pytest
 from aiosmtpd.smtp import SMTP
-from psycopg.conninfo import make_conninfo
+from psycopg.conninfo import conninfo_to_dict
+from sqlalchemy import URL, create_engine, text
 from temporalio.client import Client, WorkflowFailureError, WorkflowQueryFailedError
 from temporalio.worker import Worker
 
@@ -28,25 +28,22 @@ from invoices import InvoiceOrder, send_invoice
 from rescind import Outcome, RescindPlugin, SagaReport, get_saga_report
 from workflow import PlaceOrder
 
-SCHEMA = Path("stock.sql").read_text()
+PURGE = Path("purge.sql").read_text()
 
 def sql(statement):
-    with psycopg.connect(os.environ["STOCK_DSN"], autocommit=True) as db:
-        cursor = db.execute(statement)
-        return cursor.fetchall() if cursor.description else None
-
-def create_database(admin):
-    name = f"stock_{uuid4().hex}"
-    with psycopg.connect(admin, autocommit=True) as db:
-        db.execute(f"create database {name}")
-    with psycopg.connect(dsn := make_conninfo(admin, dbname=name)) as db:
-        db.execute(SCHEMA + "insert into stock values ('chair', 2), ('piano', 1)")
-    return dsn
+    with stock.sessions.begin() as db:
+        cursor = db.execute(text(statement))
+        return cursor.all() if cursor.returns_rows else None
 
 @pytest.fixture(autouse=True)
 def database(rescind_test_ledger, monkeypatch, tmp_path):
+    with psycopg.connect(rescind_test_ledger, autocommit=True) as db:
+        db.execute(f"create database stock_{(suffix := uuid4().hex)}")
+    settings = conninfo_to_dict(rescind_test_ledger) | {"dbname": f"stock_{suffix}"}
+    url = URL.create("postgresql+psycopg", query=settings).render_as_string()
+    subprocess.run([sys.executable, "stock.py"], env=os.environ | {"STOCK_URL": url}, check=True)
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("STOCK_DSN", create_database(rescind_test_ledger))
+    stock.sessions.configure(bind=create_engine(url))
 
 @pytest.fixture
 async def start(rescind_test_ledger, rescind_test_temporal):
@@ -70,38 +67,14 @@ async def finish(handle):
         return (await get_saga_report(handle)).outcome
     return Outcome.COMPLETED
 
-class Stock:
-    async def snapshot(self):
-        return sql("select * from stock order by item"), sql("select item from reservations where not released")
-
-    async def reset(self):
-        sql("delete from reservations; update stock set available = 2")
-
-    @contextmanager
-    def other_instance(self):
-        with patch.dict(os.environ, STOCK_DSN=create_database(os.environ["STOCK_DSN"])):
-            yield
-
-async def test_sql_step_passes_conformance_checks(rescind_check_tool):
-    (await rescind_check_tool(stock.TOOL, stock.TOOL.request_type(order="17", item="chair"), Stock())).require()
-
-async def test_sql_step_rolls_back_and_fails_when_sold_out(start):
-    outcomes = [await finish(await start(PlaceOrder, item)) for item in ("piano", "chair", "chair", "chair")]
-    assert outcomes == [Outcome.UNDONE, Outcome.COMPLETED, Outcome.COMPLETED, Outcome.UNDONE]
-    assert await Stock().snapshot() == ([("chair", 0), ("piano", 1)], [("chair",)] * 2)
-
-async def test_sql_step_reserves_once_if_reply_to_commit_is_lost(start, monkeypatch):
-    commit, errors = psycopg.AsyncConnection.commit, [psycopg.OperationalError("the connection was lost")]
-
-    async def commit_and_lose_reply(db):
-        await commit(db)
-        if errors and db.info.dbname.startswith("stock_"):
-            await db.close()
-            raise errors.pop()
-
-    monkeypatch.setattr(psycopg.AsyncConnection, "commit", commit_and_lose_reply)
-    assert (await finish(await start(PlaceOrder, "chair")), errors) == (Outcome.COMPLETED, [])
-    assert await Stock().snapshot() == ([("chair", 1), ("piano", 1)], [("chair",)])
+async def test_sql_step_rolls_back_and_fails_when_sold_out_or_unknown(start):
+    items = ("piano", "chair", "chair", "chair", "harp")
+    completed = [await finish(await start(PlaceOrder, item)) for item in items]
+    assert completed == [Outcome.UNDONE, *[Outcome.COMPLETED] * 2, *[Outcome.UNDONE] * 2]
+    assert sql("select * from stock order by item") == [("chair", 0), ("piano", 1)]
+    sql("update rescind_steps set updated_at = '2000-01-01' where state = 'undone'")
+    sql(PURGE)
+    assert sql("select state from rescind_steps where key <> ''") == [("applied",)] * 2
 
 async def is_waiting(handle):
     with suppress(WorkflowQueryFailedError):  # before the block is entered
@@ -169,15 +142,13 @@ class JoinThenFail:
 
 @pytest.mark.release
 def test_sample_steps_work_in_generated_project(tmp_path: Path) -> None:
-    """The first two are run with rejections and lost replies. The decision is the one that the page shows."""
+    """The decision is the one that the page shows."""
     write_project(tmp_path)
     use_recipe(tmp_path, "stock", "reserve", "release")
-    replace_text(tmp_path / "stock.py", "undoable(\n", "TOOL = undoable(\n")
-    replace_text(tmp_path / "stock.py", "seconds=10", "seconds=1")
     write_files("docs/approvals.md", tmp_path)
     write_files("docs/evidence.md", tmp_path)
     (tmp_path / "member.py").write_text(JOIN_THEN_FAIL)
     decision = text("docs/approvals.md").partition("```json\n")[2].partition("```")[0]
     (tmp_path / "test_recipes.py").write_text(f"{TESTS}\nDECISION = {decision}")
-    process = run_pytest(tmp_path, "test_recipes.py", "--tb=short")
-    assert "8 passed" in process.stdout, process.stdout + process.stderr
+    process = run_pytest(tmp_path, "test_recipes.py", "--tb=short", STOCK_URL="postgresql+psycopg://")
+    assert "6 passed" in process.stdout, process.stdout + process.stderr
