@@ -370,7 +370,7 @@ def _unresolved_saga_to_json(saga: OpenSaga) -> dict[str, JsonValue]:
                 "since": effect.since.isoformat(),
                 "known": effect.error,
                 "to_do": messages.format_next_action(effect),
-                "hold": effect.hold and effect.hold.model_dump(mode="json"),
+                "hold": effect.hold.model_dump(mode="json") if effect.hold else None,
             }
             for effect in saga.effects
         ],

@@ -128,7 +128,7 @@ def format_step_note(step: StepReport) -> str:
     ):
         return step.restoration.detail
     if step.hold or (step.error and (step.state is not RecordState.APPLIED or step.has_possible_duplicate)):
-        return "; ".join(filter(None, (step.hold and step.hold.text, step.error)))
+        return "; ".join(filter(None, (step.hold.text if step.hold else None, step.error)))
     if step.restoration and step.restoration.detail:
         return step.restoration.detail
     if not step.changed:

@@ -183,6 +183,31 @@ async def test_old_worker_continues_new_sagas(depot: Depot) -> None:
         assert depot.read_log("commit-new-to-old") == calls
 
 
+@pytest.mark.parametrize("old_release", PREVIOUS_RELEASES)
+async def test_hold_outlasts_its_worker_and_binds_an_old_one(depot: Depot) -> None:
+    """The old worker undoes the other step. Its record of a waiver can be reopened later."""
+
+    async def decide(verb: str, *words: str) -> int:
+        command = ["-m", "rescind", verb, "terminate-held", *words]
+        return (await asyncio.to_thread(run, command, os.environ | depot.environment)).code
+
+    async with depot.worker("new", INSTALL="1"):
+        await depot.start("terminate-held")
+        await depot.end("terminate-held")
+        async with Ledger(depot.environment["RESCIND_LEDGER_DSN"], connections=1) as ledger:
+            await ledger.unwind(depot.query("select id from rescind.saga")[0], 0)
+        assert await decide("hold", "charge#1", "--for", "1h") == 0
+    async with depot.worker("old"):
+        assert (await decide("undo", "--yes"), await decide("retry", "charge#1")) == (3, 2)
+        assert await decide("waive", "charge#1", "--note", "by mistake") == 0
+        assert depot.read_log("terminate-held")[4:] == ["unpack", "old"]
+    async with depot.worker("new"):
+        assert await decide("reopen", "charge#1", "--note", "a mistake") == 0
+        assert await decide("retry", "charge#1") == 0
+    assert depot.read_log("terminate-held")[6:] == ["refund", "new"]
+    await depot.assert_consistent()
+
+
 @pytest.mark.parametrize("old_release", ["0.2.0"])
 async def test_old_worker_leaves_sagas_with_new_features(depot: Depot) -> None:
     """It undoes only the plain saga. A new worker undoes the others while the old one still polls their queue."""

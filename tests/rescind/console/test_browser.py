@@ -134,6 +134,52 @@ async def test_operator_resolves_stuck_step_from_alert_link(
 
 
 @pytest.mark.release
+async def test_operator_holds_a_step_resolves_it_too_early_and_retries_it(
+    site: Site, world: World, open_page: OpenPage, tmp_path: Path
+) -> None:
+    """The console asks before the resolve. Retrying the disputed step needs a login, like the other two."""
+    world.plan["unmake desk"] = ["conflict"]
+    case = await site.start(world, "make_thing desk", fail=True)
+    await site.sagas.failure(case.handle)
+    page = await open_page(ANNA, case.url, PHONE)
+    await page.get_by_role("link", name="Hold the retries").click()
+    await check_layout(page, tmp_path / "hold.png")
+    await decide(page, "Submit", ANNA)
+    await expect(page.get_by_role("status")).to_contain_text(f"held by {ANNA}")
+    await check_layout(page, tmp_path / "held.png")
+    await page.get_by_role("radio", name="Resolve").check()
+    await page.get_by_label("Note").first.fill("removed it")
+    await page.get_by_role("button", name="Submit decision").click()
+    await expect(page.get_by_role("alert")).to_contain_text("still finds")
+    await check_layout(page, tmp_path / "asked.png")
+    await decide(page, "Resolve anyway", ANNA, "removed it")
+    await page.get_by_role("radio", name="Retry").check()
+    await check_layout(page, tmp_path / "disputed.png")
+    await decide(page, "Submit decision", ANNA)
+    await expect(page.get_by_role("status")).to_contain_text("undone")
+    assert world.things == {}
+    assert await case.list_decisions() == [
+        (verdict, ANNA, "login") for verdict in ("hold", "done", "reopen", "retry")
+    ]
+
+
+@pytest.mark.release
+async def test_operator_confirms_a_step_by_its_result_fields(
+    site: Site, world: World, open_page: OpenPage, tmp_path: Path
+) -> None:
+    world.plan["make desk"] = ["lose_reply"]
+    case = await site.start(world, "make_blind desk")
+    await site.sagas.failure(case.handle)
+    page = await open_page(ANNA, case.url, DESKTOP)
+    await page.get_by_role("radio", name="Confirm").check()
+    await page.get_by_label("name (text)").fill("desk")
+    await check_layout(page, tmp_path / "confirm.png")
+    await decide(page, "Submit decision", ANNA)
+    await expect(page.get_by_role("status")).to_contain_text("undone")
+    assert world.things == {}
+
+
+@pytest.mark.release
 async def test_operator_previews_and_undoes_one_step_then_the_rest(
     site: Site, world: World, open_page: OpenPage, tmp_path: Path
 ) -> None:

@@ -8,8 +8,11 @@ import pytest
 
 from rescind._core.identity._verifier import ProofVerifier
 from rescind._core.protocol._payloads import ActivitySpec
+from rescind._core.protocol._states import OperatorAction
 from rescind._core.reconciliation._payloads import (
     OPERATOR_ACTION_ACTIVITY,
+    Action,
+    HoldInput,
     OperatorActionInput,
     OperatorInput,
 )
@@ -17,6 +20,7 @@ from rescind._core.recovery._keep import KEEP_EFFECTS_ACTIVITY, KeepSagaInput
 from rescind._core.recovery._payloads import CLAIM_SAGA_ACTIVITY
 from rescind._core.recovery._release_locks import RELEASE_LOCKS_ACTIVITY, ReleaseLocksInput
 from rescind.identity import OperatorPolicy, Proof, Statement, sign_statement
+from rescind.ledger import LookupFinding
 from rescind.recovery import UndoSagaInput
 from tests.rescind.identity.conftest import write_policy
 from tests.rescind.recovery.staged import UNSERVED_QUEUE, Stage, StagedSaga
@@ -97,3 +101,37 @@ async def test_decision_is_recorded_only_with_a_permitted_proof(
     assert bool(await stage.ledger.locks(stage.runtime.namespace_id, f"stock/{stage.prefix}")) is (
         action not in ("keep", "release")
     )
+
+
+@pytest.mark.parametrize("action", [Action.HOLD, Action.REOPEN, Action.RETRY])
+async def test_disputed_step_is_reopened_only_with_a_permitted_proof(
+    stage: Stage, ssh_keys: Path, tmp_path: Path, action: Action
+) -> None:
+    """The workflow need not know the step's tool. A hold's proof covers its duration."""
+    policy = write_policy(tmp_path, ssh_keys, "https://login.example.com")
+    stage.runtime.proof_verifier = ProofVerifier(OperatorPolicy.load(policy))
+    saga = await stage.add("stuck", "unwinding", tool=MAKE_BLIND)
+    await stage.ledger.resolve(
+        saga.at(1), OperatorAction.DONE, who="ben", seen=LookupFinding("found", disagrees=True)
+    )
+    fields = {"step": "step#1", "who": "the boss", "note": "agreed"}
+    decision = HoldInput(**fields, seconds=60) if action is Action.HOLD else OperatorInput(**fields)
+
+    def build_input(signer: str | None, **changes: int) -> OperatorActionInput:
+        proof = signer and sign_statement(decision.build_statement(action, saga.id), ssh_keys / signer)
+        word = decision.model_copy(update={"proof": proof, **changes})
+        return OperatorActionInput(
+            saga=saga.name, epoch=0, step="step#1", seq=(), tool="", verb=action, word=word
+        )
+
+    assert "no proof" in await stage.get_rejection(OPERATOR_ACTION_ACTIVITY, build_input(None))
+    assert "needs the group" in await stage.get_rejection(OPERATOR_ACTION_ACTIVITY, build_input("cleo"))
+    if action is Action.HOLD:
+        assert "another" in await stage.get_rejection(
+            OPERATOR_ACTION_ACTIVITY, build_input("anna", seconds=99)
+        )
+    assert await stage.read(saga) == "closed 0: resolved"
+
+    await stage.call(OPERATOR_ACTION_ACTIVITY, build_input("anna"))
+
+    assert (await stage.read(saga)).startswith("unwinding")

@@ -16,8 +16,11 @@ from rescind._core.recovery._history_scan import HistoryScan
 from rescind._core.recovery._keep import KeepSagaInput, KeepSagaWorkflow
 from rescind._core.recovery._ledger_rebuild import reconcile_restored_ledger
 from rescind._core.worker._workflow_status import list_runs
+from rescind.cli import Server
 from rescind.cli._connection import fetch_namespace_id
+from rescind.cli._submit import send_resolution
 from rescind.ledger import Ledger, LedgerBehind
+from rescind.reconciliation import Action, reconciliation_id
 from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.recovery.bank import Account
 from tests.rescind.recovery.conftest import get_saga
@@ -63,6 +66,7 @@ async def orders(bank: Deployment) -> AsyncIterator[Orders]:
             "sealed": await bank.start("charge"),
             "failed": await bank.start("charge", "fail"),
             "waived": await bank.start("wire"),
+            "reopened": await bank.start("wire"),
             "partial": await bank.start("charge", "charge"),
             "approved": await bank.start("payout"),
             "asking": await bank.start("payout"),
@@ -77,7 +81,7 @@ async def orders(bank: Deployment) -> AsyncIterator[Orders]:
         for name in ("approved", "asking"):
             await until(lambda name=name: ledger.gates(f"{namespace_id}/{orders[name].id}"))
         await orders["approved"].execute_update("approve", {"step": "payout#1", "who": "ben"})
-        for name in ("sealed", "failed", "waived", "partial", "approved", "overwriting"):
+        for name in ("sealed", "failed", "waived", "reopened", "partial", "approved", "overwriting"):
             await wait_for_outcome(orders[name])
         await resume(orders["conflict"])
         decision = KeepSagaInput(saga=get_saga(orders["kept"]), who="anna", note="ours")
@@ -85,6 +89,12 @@ async def orders(bank: Deployment) -> AsyncIterator[Orders]:
             KeepSagaWorkflow.run, decision, id="keep", task_queue=OPERATIONS_QUEUE
         )
         undos = [await undo("waived", let_stand=("wire#1",)), await undo("partial", steps=("charge#2",))]
+        undos.append(await undo("reopened", let_stand=("wire#1",)))
+        correction = {"step": "wire#1", "who": "anna", "note": "a mistake"}
+        view = await ledger.show(f"{namespace_id}/{get_saga(orders['reopened'])}")
+        for action, fields in ((Action.REOPEN, {}), (Action.HOLD, {"seconds": 3600})):
+            await send_resolution(Server(bank.client, "", bank.dsn), view, action, correction | fields)
+        undos.append(bank.client.get_workflow_handle(reconciliation_id(get_saga(orders["reopened"]))))
         await eventually(lambda: bool(list_charges(orders["flying"])))
         await wait_until_listed(bank, {"keep", *(handle.id for handle in (*orders.values(), *undos))})
         yield orders
@@ -106,6 +116,7 @@ async def summarize(dsn: str, orders: Orders) -> dict[str, Any]:
                 ],
                 "unproven": [bool(row.unproven) for row in view.effects],
                 "grades": [row.restoration and row.restoration["grade"] for row in view.effects],
+                "holders": [row.hold and row.hold.who for row in view.effects],
                 "locks": [lock.state for lock in await ledger.locks() if lock.saga == view.id],
                 "requests": [gate.digest for gate in await ledger.gates(view.id)],
                 "approvers": [line.body["who"] for line in view.journal if line.event == "approve"],
