@@ -31,6 +31,10 @@ autodoc_inherit_docstrings = False
 autodoc_member_order = "bysource"
 autodoc_use_type_comments = False
 napoleon_attr_annotations = False  # The signature has the types, without private module paths.
+napoleon_custom_sections = [
+    (f"{group} options", "params_style")
+    for group in ("Outcome", "Verification", "Undo", "Sharing", "Deployment")
+]
 napoleon_numpy_docstring = False
 napoleon_use_ivar = True
 python_maximum_signature_line_length = 88

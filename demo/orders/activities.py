@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from temporalio import activity
 
-from demo.orders.shop import Declined, courier, payments, warehouse
+from demo.orders.shop import courier, payments, warehouse
 from rescind import idempotency_key, undoable
 
 
@@ -25,14 +25,7 @@ def release(reservation: str) -> None:
     warehouse.cancel(reservation, key=idempotency_key())
 
 
-undoable(
-    reserve,
-    undo=release,
-    undo_args=lambda args, reservation: [reservation],
-    lookup=find_reservation,
-    idempotent=True,
-    rejected=[Declined],
-)
+undoable(reserve, undo=release, lookup=find_reservation, idempotent=True)
 
 
 @activity.defn
@@ -52,14 +45,7 @@ def refund(payment: str) -> None:
     payments.cancel(payment, key=idempotency_key())
 
 
-undoable(
-    charge,
-    undo=refund,
-    undo_args=lambda args, payment: [payment],
-    lookup=find_payment,  # runs after a lost response, and verifies the refund
-    idempotent=True,  # a retry with the same key cannot charge twice
-    rejected=[Declined],  # this error means no effect, and is not retried
-)
+undoable(charge, undo=refund, lookup=find_payment, idempotent=True)
 
 
 @activity.defn
@@ -79,14 +65,7 @@ def recall(parcel: str) -> None:
     courier.cancel(parcel, key=idempotency_key())
 
 
-undoable(
-    ship,
-    undo=recall,
-    undo_args=lambda args, parcel: [parcel],
-    lookup=find_parcel,
-    idempotent=True,
-    rejected=[Declined],
-)
+undoable(ship, undo=recall, lookup=find_parcel, idempotent=True)
 
 ACTIVITIES: list[Callable[..., object]] = [
     reserve,

@@ -10,6 +10,8 @@ from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
+from temporalio.exceptions import ApplicationError
+
 DATABASE = Path("shop.sqlite")
 SCHEMA = """
     create table if not exists records (
@@ -20,8 +22,11 @@ SCHEMA = """
 """
 
 
-class Declined(Exception):
-    """The service rejected the request and changed nothing."""
+class Declined(ApplicationError):
+    """The service rejected the request, so Temporal must not retry it."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, type="Declined", non_retryable=True)
 
 
 def execute_sql(statement: str, *values: str) -> list[tuple[str, ...]]:

@@ -49,7 +49,9 @@ def use_recipe(project: Path, module: str, do: str, undo: str) -> None:
     """Replace a step of the generated project with a recipe's, as the recipes page tells its reader to."""
     write_files("docs/recipes.md", project)
     activities = project / "activities.py"
-    (step,) = re.findall(rf"@activity.defn\ndef {do}\(.*?\n\)\n", activities.read_text(), re.DOTALL)
+    (step,) = re.findall(
+        rf"@activity.defn\ndef {do}\(.*?\nundoable\(.*?\)\n", activities.read_text(), re.DOTALL
+    )
     replace_text(activities, step, f"from {module} import {do}, {undo}\n")
 
 

@@ -44,7 +44,7 @@ def iter_methods(options: Mapping[str, Any]) -> Iterator[tuple[str, AnyFunction]
 def bind_method(method: AnyFunction, own: AnyFunction, others: Iterable[AnyFunction]) -> AnyFunction | None:
     """Bind a method to the instance of the step's `own` activity, or else to the only instance that has it."""
     for activities in ([own], others):
-        found = {
+        found: dict[int, AnyFunction] = {
             id(instance): getattr(instance, name)  # a subclass may override it
             for instance in map(get_instance, activities)
             for base in type(instance).__mro__

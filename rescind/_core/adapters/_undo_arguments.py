@@ -77,7 +77,7 @@ class MatchedArguments:
     defaulted: frozenset[int]
 
     def __call__(self, args: CallArguments, result: object) -> list[Any]:
-        given = vars(args) | ({self.result_name: result} if self.result_name else {})
+        given: dict[str, Any] = vars(args) | ({self.result_name: result} if self.result_name else {})
         values = ((item, given.get(item.name, item.default)) for item in self.parameters)
         return [arg for item, value in values for arg in (value if item.is_variadic else [value])]
 

@@ -5,7 +5,7 @@ Pyright does not know that subclasses of a frozen Pydantic model are frozen. Bot
 # fmt: off
 # ruff: noqa: E501, B018  (a mistake is one line, so that the errors can be compared by their lines)
 
-from rescind import Restoration, Retries, Risk, Saga, Tool
+from rescind import Restoration, Retries, Risk, Saga, Tool, undoable
 from tests.rescind.contract.typing import things as t
 from tests.rescind.contract.typing.things import DRILL, HANG, Drill, Hang, Hole
 
@@ -14,6 +14,12 @@ Tool(name="wall.hang", description="Reversible, no undo.", forward=t.hang, is_re
 Tool(name="wall.hang", description="Not reversible, with an undo.", forward=t.hang, compensate=t.take_down, risk=Risk.HIGH)  # E: mypy,pyright
 
 Tool(name="wall.hang", description="Said to be irreversible, with an undo.", forward=t.hang, compensate=t.take_down, is_reversible=False, risk=Risk.HIGH)  # E: mypy,pyright
+
+undoable(t.hang, undo=t.take_down, undo_timeout=60)  # E: mypy,pyright
+
+undoable(t.hang, undo=t.take_down, look_up=t.hang)  # E: mypy,pyright
+
+undoable(t.hang, undo=t.take_down, acts_on=("wall",), lock=True, retired=True, version=2)
 
 Tool(name="wall.drill", description="Irreversible, no risk given.", forward=t.drill)  # E: mypy,pyright
 
