@@ -151,8 +151,10 @@ def test_example_over_http_survives_faults_and_duplicate_orders(tmp_path: Path) 
     """The project's own `check_saga` test runs too, with the HTTP recipe for payments and shorter waits."""
     write_project(tmp_path)
     use_recipe(tmp_path, "payments", "charge", "refund")
-    replace_text(tmp_path / "payments.py", "seconds=30),", "seconds=1), undo_retries=Retries(tries=3),")
-    replace_text(tmp_path / "payments.py", "from rescind import ", "from rescind import Retries, ")
+    waits = "max_provider_delay=timedelta(seconds=1), undo_retries=Retries(tries=3),"
+    replace_text(tmp_path / "payments.py", "idempotent=True,", f"idempotent=True, {waits}")
+    imports = "from datetime import timedelta\nfrom rescind import Retries, "
+    replace_text(tmp_path / "payments.py", "from rescind import ", imports)
     replace_text(tmp_path / "activities.py", "warehouse.cancel(", "return warehouse.cancel(")
     (tmp_path / "conftest.py").write_text(CONFTEST)
     (tmp_path / "test_submissions.py").write_text(TESTS)
