@@ -1,5 +1,6 @@
 """Reconciliation: one durable workflow for each saga with steps that are stuck or in doubt."""
 
+from rescind._core.protocol._operator_input import Hold
 from rescind._core.protocol._system_workflows import Reconciled, reconciliation_id
 from rescind._core.reconciliation._alerts import Alert, AlertChannel, OpenLine, Pace, Severity
 from rescind._core.reconciliation._alerts import SweepFinding as Question
@@ -17,6 +18,7 @@ __all__ = [
     "Alert",
     "AlertChannel",
     "Answer",
+    "Hold",
     "HoldInput",
     "OpenLine",
     "OperatorInput",

@@ -13,7 +13,7 @@ from temporalio.service import RPCError
 
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
 from rescind._core.protocol._report import StepReport
-from rescind._core.protocol._states import RecordState
+from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
 from rescind._core.reconciliation._payloads import parse_operator_action
 from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id
 from rescind.cli._exit import ExitCode, Stopped
@@ -103,8 +103,10 @@ async def submit_decision(
 
 def is_decision_complete(verb: Action, result: Answer) -> bool:
     """Return whether a decision has done what it is for, and the lookup agrees."""
+    if verb is Action.HOLD:
+        return result.state in OUTSTANDING_STATES and not (result.hold and result.hold.in_flight_until)
     is_closed = result.state not in (*_UNRESOLVED_STATES, RecordState.UNDOING)
-    return (is_closed or verb in (Action.HOLD, Action.REOPEN)) and not result.disagreement
+    return (is_closed or verb is Action.REOPEN) and not result.disagreement
 
 
 async def _confirm_against_lookup(server: Server, view: SagaView, decision: OperatorInput) -> None:

@@ -145,15 +145,15 @@ async def test_outage_is_found_previewed_and_retried_with_one_step_failing(desk:
 @pytest.mark.release
 async def test_every_command_that_unresolved_prints_is_accepted(desk: Desk, world: World) -> None:
     """Each saga is named after the command that is run for it. A leading dash must not make that name an option."""
-    tools = dict.fromkeys(("retry", "resolve", "waive"), "make_thing") | dict.fromkeys(
+    tools = dict.fromkeys(("retry", "resolve", "waive", "hold"), "make_thing") | dict.fromkeys(
         ("confirm", "absent"), "make_blind"
     )
-    world.plan.update({f"unmake {verb}": ["refuse"] for verb in ("retry", "resolve", "waive")})
+    world.plan.update({f"unmake {verb}": ["refuse"] for verb in ("retry", "resolve", "waive", "hold")})
     world.plan.update({"make confirm": ["lose_reply"], "make absent": ["fail"]})
     names = {verb: f"-{verb} it" if verb in ("waive", "confirm") else f"{verb}'s" for verb in tools}
     await asyncio.gather(*(desk.fail(world, names[verb], (tool, verb)) for verb, tool in tools.items()))
     world.take_away("resolve")
-    lines = (await desk.run("unresolved"))[1].replace("RESULT AS JSON", '{"name": "confirm"}').splitlines()
+    lines = (await desk.run("unresolved"))[1].replace('"NAME"', '"confirm"').splitlines()
     printed = [shlex.split(line)[1:] for line in lines if line.startswith("  rescind ")]
     previews = [words for words in printed if "--dry-run" in words]
     own = [words for words in printed if any(word.startswith(names[words[0]]) for word in words)]
@@ -163,7 +163,8 @@ async def test_every_command_that_unresolved_prints_is_accepted(desk: Desk, worl
         code, output = await desk.run(verb, "--json", *arguments)
         assert code == 0, output
         assert json.loads(output)
-    assert set(world.things) == {"waive"}
+    assert (await desk.run("waive", names["hold"], "make_thing#1", "--note", "it stays"))[0] == 0
+    assert set(world.things) == {"waive", "hold"}
     assert await desk.read("unresolved", "--check") == (0, [])
 
 
