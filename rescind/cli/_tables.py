@@ -112,7 +112,7 @@ def format_step_state(step: StepReport) -> str:
         return "disputed"
     if step.state is RecordState.RESOLVED and step.restoration:
         return "left in place" if step.restoration.grade is Grade.RESIDUE else "undone manually"
-    return step.state.describe(step.restoration and step.restoration.grade)
+    return step.state.describe(step.restoration.grade if step.restoration else None)
 
 
 def format_step_note(step: StepReport) -> str:

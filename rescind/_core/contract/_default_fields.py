@@ -7,7 +7,7 @@ import typing
 from collections.abc import Iterator
 from contextlib import suppress
 from types import NoneType, UnionType
-from typing import Any
+from typing import Any, cast
 
 from pydantic import BaseModel, JsonValue
 from pydantic_core import PydanticUndefined, to_jsonable_python
@@ -19,7 +19,7 @@ def find_default_fields(hint: Any, value: JsonValue, prefix: str = "") -> Iterat
     """Yield the dotted paths of the fields that equal a constant default, in nested models and dataclasses too."""
     if not isinstance(value, dict) or not inspect.isclass(hint):
         return
-    for name, field_hint, default in _list_fields(hint):
+    for name, field_hint, default in _list_fields(cast("Any", hint)):
         if (member := value.get(name)) is None:  # a summary omits it anyway
             continue
         if member == default:

@@ -128,9 +128,11 @@ def format_result(result: JsonValue, sensitive: Collection[str], secrets: Collec
         return None
     fields = {name: value for name, value in result.items() if name not in _RESULT_BOOKKEEPING}
     if fields.keys() in _RETURN_VALUE_WRAPPERS:
-        value = fields["value"]
-        fields = value if _is_structure(value) and "value" not in sensitive else {"value": value}
+        fields = {"value": fields["value"]}
+        if _is_structure(value := fields["value"]) and "value" not in sensitive:
+            fields = value
     leaves, is_complete = _list_leaves(fields, sensitive)
+    leaves = [leaf for leaf in leaves if leaf.value != ""]
     pairs = [
         f"{_shorten(''.join(leaf.path), secrets)}={_shorten(leaf.value, secrets, _MAX_RESULT_FIELD_CHARS)}"
         for leaf in leaves[:_MAX_SUMMARY_VALUES]

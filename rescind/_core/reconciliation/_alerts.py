@@ -143,8 +143,8 @@ class Alert(FrozenModel):
             lines.append(f"Status: {self.status.describe(self.grades)}")
         if self.error:
             lines.append(f"Cause: {format_undo_reason(self.failed_at, self.error)}")
-        for item in (*self.effects, *self.questions):
-            lines += ["", f"- {item.text}"]
+        lines += [f"\n- {effect.text}" for effect in self.effects]
+        lines += [f"\n- {finding.text}" for finding in self.questions]
         if more := self.total - len(self.effects) - len(self.questions):
             lines += ["", f"And {more} more."]
         if self.closed:

@@ -141,7 +141,7 @@ def _render_approval_request(record: Record, pending: PendingApproval, step: str
 
 
 def _render_step_row(record: Record) -> str:
-    state = record.state.describe(record.restoration and record.restoration.grade)
+    state = record.state.describe(record.restoration.grade if record.restoration else None)
     note = _format_step_note(record)
     details = f"{record.summary}; {note}" if note else record.summary
     return table_row((f"{_STATE_SYMBOLS[record.state]} {record.step}", state, details))

@@ -57,5 +57,5 @@ def test_critical_undo_waits_for_second_operator_approval(program: Program, work
         agreed = program.run("approve", workflow_id, "--who", "ben", "--note", "so do I")
         assert agreed.code == 0, agreed
         assert "undo is approved by anna: regretted; ben: so do I" in agreed.out
-        assert re.search(r"↶ +make_thing#1 +undone ", process.stdout.read())
+        assert re.search(r"↶ +make_dear#1 +undone ", process.stdout.read())
         assert process.wait() == 0

@@ -129,7 +129,7 @@ async def test_terminated_saga_with_applied_step_exits_3(
         said, _ = making.communicate()
     assert making.returncode == 3, said
     assert "NOT FULLY UNDONE" in said
-    assert "make_thing#1: toy.make_thing" in said
+    assert "- make_thing#1: applied\n  call: toy.make_thing" in said
 
 
 @pytest.mark.parametrize(

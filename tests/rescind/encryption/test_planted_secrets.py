@@ -145,8 +145,9 @@ async def test_saga_that_needs_an_approver_and_an_operator(
             "ended": await read_web_ui(client, handle),
         }
         await site.cli("resolve", "saga-1", "conflict#1", "--who", "ann", "--note", "PLANTED-note")
-        shown |= {"show": await site.cli("show", "saga-1", codes=(0, 3)), "alerts": repr(site.alerts)}
+        shown |= {"show": await site.cli("show", "saga-1", codes=(0, 3))}
         history = await handle.fetch_history()
+    assert re.findall("PLANTED|HIDDEN", repr(site.alerts)) == []
     for place, text in (shown | {"log": caplog.text}).items():
         assert MASK in text, place
         assert re.findall(".{0,200}HIDDEN.{0,20}", text) == [], place

@@ -4,7 +4,7 @@ import base64
 from dataclasses import dataclass
 from datetime import timedelta
 
-from pydantic import BaseModel
+from pydantic import BaseModel, Field
 from temporalio import activity, workflow
 from temporalio.exceptions import ApplicationError
 
@@ -37,7 +37,7 @@ class Deposit(Request):
     """`mode` selects how the tool or its compensation fails."""
 
     mode: str
-    memo: str = "PLANTED-request"
+    memo: str = Field(default_factory=lambda: "PLANTED-request")  # summaries omit a constant default
     iban: Sensitive[str]
 
 
