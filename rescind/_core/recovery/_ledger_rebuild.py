@@ -42,7 +42,6 @@ from rescind._core.reconciliation._activities import VERDICT_BY_ACTION
 from rescind._core.reconciliation._payloads import (
     OPERATOR_ACTION_ACTIVITY,
     Action,
-    HoldInput,
     OperatorActionInput,
     OperatorActionResult,
 )
@@ -257,8 +256,8 @@ class LedgerRebuilder:
         action = OperatorActionInput.model_validate(activity.params)
         result = OperatorActionResult.model_validate(activity.result)
         verb, seconds = action.verb, None
-        if isinstance(action.word, HoldInput):
-            seconds = max(0, action.word.seconds - _seconds_since(activity.last_active))
+        if action.seconds is not None:
+            seconds = max(0, action.seconds - _seconds_since(activity.last_active))
         elif result.state not in CLEARED_STATES:
             if verb is not Action.REOPEN and not result.was_disputed:
                 return

@@ -121,7 +121,14 @@ async def test_disputed_step_is_reopened_only_with_a_permitted_proof(
         proof = signer and sign_statement(decision.build_statement(action, saga.id), ssh_keys / signer)
         word = decision.model_copy(update={"proof": proof, **changes})
         return OperatorActionInput(
-            saga=saga.name, epoch=0, step="step#1", seq=(), tool="", verb=action, word=word
+            saga=saga.name,
+            epoch=0,
+            step="step#1",
+            seq=(),
+            tool="",
+            verb=action,
+            word=word,
+            seconds=getattr(word, "seconds", None),
         )
 
     assert "no proof" in await stage.get_rejection(OPERATOR_ACTION_ACTIVITY, build_input(None))
