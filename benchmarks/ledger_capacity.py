@@ -12,7 +12,8 @@ import secrets
 import statistics
 import sys
 import uuid
-from contextlib import suppress
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
 import psutil
@@ -27,7 +28,7 @@ from rescind.ledger import Ledger
 
 STEP_COUNT = 5
 _CONCURRENCY = 16
-_TASK_QUEUE = "capacity"
+_TASK_QUEUE = f"capacity-{os.getpid()}"
 
 _READ_SIZES_SQL = """
     select sum(pg_total_relation_size(oid))::float8, (pg_current_wal_insert_lsn() - '0/0')::float8
@@ -101,6 +102,7 @@ class Meter:
     def __init__(self, client: Client, ledger: Ledger, admin: psycopg.Connection, postgres_pid: int) -> None:
         self._client, self._ledger, self._admin = client, ledger, admin
         self._postgres = psutil.Process(postgres_pid)
+        self.postgres_version = admin.info.server_version // 10_000
 
     async def measure_step(self, load: Load, sagas: int) -> list[float]:
         """Return the CPU seconds, stored bytes and logged bytes per step, including the sweeper's promotion."""
@@ -120,6 +122,12 @@ class Meter:
         totals = zip(before, self._read_totals(), strict=True)
         return [(end - start) / (sagas * STEP_COUNT) for start, end in totals]
 
+    def measure_compacted_size(self) -> float:
+        """Rewrite the database without its dead rows, and return the ledger's size in bytes."""
+        self._admin.execute("vacuum full")
+        [(size, _)] = self._admin.execute(_READ_SIZES_SQL)
+        return float(size)
+
     async def _promote_sagas(self) -> None:
         """Send the statements of a sweep, whose schedule would run at any moment of any load."""
         [(namespace_id,)] = self._admin.execute("select split_part(id, '/', 1) from rescind.saga limit 1")
@@ -136,8 +144,9 @@ class Meter:
         return [cpu_seconds, *sizes]
 
 
-async def print_costs(postgres_pid: int, sagas: int, rounds: int) -> None:
-    """Let the loads take turns, after a warm-up in which the connections compile the ledger's functions."""
+@asynccontextmanager
+async def open_meter(postgres_pid: int) -> AsyncGenerator[Meter]:
+    """Run a worker inside the block, and yield a meter for its ledger."""
     plugin = RescindPlugin([STORE_NOTE], operations=False)
     client = await Client.connect(os.environ["TEMPORAL_ADDRESS"], plugins=[plugin])
     with psycopg.connect(os.environ["RESCIND_LEDGER_ADMIN_DSN"], autocommit=True) as admin:
@@ -145,11 +154,16 @@ async def print_costs(postgres_pid: int, sagas: int, rounds: int) -> None:
             Worker(client, task_queue=_TASK_QUEUE, workflows=[StoreNotes]),
             Ledger(os.environ["RESCIND_LEDGER_DSN"], connections=1) as ledger,
         ):
-            meter = Meter(client, ledger, admin, postgres_pid)
-            for load in LOADS:
-                await meter.measure_step(load, _CONCURRENCY)
-            samples = [[await meter.measure_step(load, sagas) for load in LOADS] for _ in range(rounds)]
-        print(f"PostgreSQL {admin.info.server_version // 10_000}, {rounds} rounds of {sagas} sagas.\n")
+            yield Meter(client, ledger, admin, postgres_pid)
+
+
+async def print_costs(postgres_pid: int, sagas: int, rounds: int) -> None:
+    """Let the loads take turns, after a warm-up in which the connections compile the ledger's functions."""
+    async with open_meter(postgres_pid) as meter:
+        for load in LOADS:
+            await meter.measure_step(load, _CONCURRENCY)
+        samples = [[await meter.measure_step(load, sagas) for load in LOADS] for _ in range(rounds)]
+        print(f"PostgreSQL {meter.postgres_version}, {rounds} rounds of {sagas} sagas.\n")
     print("| Saga | Steps per CPU second | Stored per step | Logged per step |\n| --- | ---: | ---: | ---: |")
     for load, costs in zip(LOADS, zip(*samples, strict=True), strict=True):
         rates = sorted(1 / cpu_seconds for cpu_seconds, _, _ in costs)

@@ -16,14 +16,11 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass
+from contextlib import AsyncExitStack
 from typing import TypeAlias
 
-import psutil
-
+from benchmarks.turns import Load, Sample, format_range, measure_turn, print_table
 from benchmarks.variants import (
     TemporalVariant,
     Variant,
@@ -32,29 +29,12 @@ from benchmarks.variants import (
     run_durable_servers,
 )
 from benchmarks.with_dbos import DbosVariant
-from benchmarks.workloads import PROVIDER_CALLS, STEP_COUNT, ByHand, WithTools, WithUndoable, WorkloadInput
+from benchmarks.workloads import ByHand, WithTools, WithUndoable, WorkloadInput
 
 BY_HAND, BY_HAND_LOCAL = "Hand-written, activities", "Hand-written, local activities"
 TOOLS, QUICK = "Rescind, `Tool`", "Rescind, quick steps"
 CONCURRENCY = 16
 STARTUP_ROUNDS = 5
-
-
-@dataclass(frozen=True)
-class Load:
-    """What a variant runs in one turn."""
-
-    latency_ms: int
-    fails: bool
-    concurrency: int
-
-    @property
-    def sagas(self) -> int:
-        """The number of sagas in one turn."""
-        return self.concurrency if self.concurrency > 1 else 2
-
-    def __str__(self) -> str:
-        return f"{self.concurrency} at once, {self.latency_ms} ms"
 
 
 LOADS = [
@@ -63,14 +43,6 @@ LOADS = [
     for fails in (False, True)
 ]
 """Each column's committed load, followed by its rolled-back one."""
-
-
-@dataclass(frozen=True)
-class Sample:
-    """The cost of one saga in a turn: elapsed seconds, and CPU seconds by process."""
-
-    seconds: float
-    cpu_seconds: Sequence[float]
 
 
 Samples: TypeAlias = dict[tuple[str, Load], list[Sample]]
@@ -89,45 +61,6 @@ async def create_variants() -> list[Variant]:
         TemporalVariant(QUICK, await connect_with_plugin(quick=True), WithTools),
         DbosVariant(os.environ["RESCIND_LEDGER_ADMIN_DSN"]),
     ]
-
-
-async def measure_turn(variant: Variant, load: Load, server_pids: Iterable[int] = ()) -> Sample:
-    """Run a load, and raise unless the provider received exactly the planned calls."""
-    params = WorkloadInput(seconds=load.latency_ms / 1000, fails=load.fails)
-
-    async def run_serially() -> None:
-        for _ in range(load.sagas // load.concurrency):
-            await variant.run_saga(params)
-
-    PROVIDER_CALLS.clear()
-    before, started = _read_cpu_seconds(server_pids), time.perf_counter()
-    await asyncio.gather(*(run_serially() for _ in range(load.concurrency)))
-    seconds = time.perf_counter() - started
-    if not load.fails:
-        await variant.promote(load.sagas)
-    if load.concurrency > 1:  # the promotion competes for the cores, but no saga waits for its own
-        seconds = time.perf_counter() - started
-    after = _read_cpu_seconds(server_pids)
-    planned = Counter(forward=load.sagas * STEP_COUNT, undo=load.sagas * (STEP_COUNT - 1) * load.fails)
-    if planned != PROVIDER_CALLS:
-        raise RuntimeError(f"{variant.title} made the calls {PROVIDER_CALLS} instead of {planned}")
-    return Sample(
-        seconds / load.sagas, [(end - start) / load.sagas for start, end in zip(before, after, strict=True)]
-    )
-
-
-def _read_cpu_seconds(server_pids: Iterable[int]) -> list[float]:
-    return [time.process_time(), *(_read_server_cpu_seconds(psutil.Process(pid)) for pid in server_pids)]
-
-
-def _read_server_cpu_seconds(server: psutil.Process) -> float:
-    """Include running and exited children, which are PostgreSQL's backends."""
-    total = 0.0
-    for process in (server, *server.children()):
-        with suppress(psutil.NoSuchProcess):
-            cpu = process.cpu_times()
-            total += cpu.user + cpu.system + cpu.children_user + cpu.children_system
-    return total
 
 
 async def collect_samples(seconds: float, servers: Mapping[str, int]) -> Samples:
@@ -184,13 +117,6 @@ def list_ratios(samples: Samples, title: str, load: Load) -> list[float]:
     return [base.seconds / sample.seconds for sample, base in pairs]
 
 
-def print_table(header: Sequence[object], rows: Iterable[Sequence[object]]) -> None:
-    """Print a Markdown table whose first column is text and whose others are figures."""
-    for cells in (header, ["---", *["---:"] * (len(header) - 1)], *rows):
-        print(f"| {' | '.join(map(str, cells))} |")
-    print()
-
-
 def print_throughput(samples: Samples, titles: Sequence[str]) -> None:
     """Print the median ratios to the hand-written activities."""
 
@@ -218,9 +144,6 @@ def print_chart(samples: Samples, titles: Sequence[str]) -> None:
 
 def print_summary(samples: Samples, history_ratio: float, startup_ratios: Sequence[float]) -> None:
     """Print the main figures, with the range of the rounds."""
-
-    def format_range(ratios: Sequence[float]) -> str:
-        return f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
 
     def format_throughput(title: str, latency_ms: int, concurrency: int = CONCURRENCY) -> str:
         loads = (Load(latency_ms, fails, concurrency) for fails in (False, True))
