@@ -47,6 +47,9 @@ _MAX_WAIT_SECONDS = 86_400.0
 _NO_EFFECT_ATTRIBUTE = "rescind_had_no_effect"
 _RESTORATION_ENCODING = b"json/rescind-restoration"
 
+_UNDONE = Restoration.equivalent("the compensation committed together with the step's marker")
+"""Without this grade, an undo is `unverified` if its worker dies after the commit, or the lookup before it fails."""
+
 _BY_HAND = "Check the data, correct it by hand and run `rescind resolve`"
 _BROKEN = f"the function ended its transaction with SQL, so part of its work may be committed. {_BY_HAND}"
 _LOST = (
@@ -67,7 +70,7 @@ class Origin(BaseModel):
 
 
 class CommitUnconfirmed(Exception):
-    """The commit failed, and the marker could not be read afterwards."""
+    """The commit failed, and the marker could not show afterwards whether it took effect."""
 
 
 @dataclass(frozen=True)
@@ -112,16 +115,20 @@ class _Marker:
     transaction: Transaction
     key: str
     state: Literal["open", "applied", "undone", "broken", "lost"]
-    call: str
+    call: str | None
     result: bytes
     created_at: float
     transaction_id: str
     table: str
     system: str
 
-    async def set_state(self, state: str, result: bytes | None = None) -> None:
+    @property
+    def origin(self) -> Origin:
+        return Origin(key=self.key, system=self.system, claimed_at=self.created_at)
+
+    async def set_state(self, state: str, call: str | None = None, result: bytes | None = None) -> None:
         statement = _table.SET_STATE.format(table=self.table)
-        values = {"key": self.key, "state": state, "result": result, "transaction": self.transaction_id}
+        values = {"key": self.key, "state": state, "call": call, "result": result, "id": self.transaction_id}
         if not await self.transaction.fetch_row(statement, **values):
             raise Refused(ENDED_MESSAGE)
 
@@ -150,13 +157,13 @@ class MarkerTable:
             return str(name)
 
     @asynccontextmanager
-    async def claim(self, key: str, call: str = "", *, share: float = 1) -> AsyncGenerator[_Marker]:
+    async def claim(self, key: str, *, share: float = 1) -> AsyncGenerator[_Marker]:
         """Lock a marker in a new transaction, whose waits end after a share of the attempt's remaining time."""
         info = activity.info()
         timeout = info.start_to_close_timeout or info.schedule_to_close_timeout
         seconds = min(share * time_left(timeout.total_seconds() if timeout else 60) + 1, _MAX_WAIT_SECONDS)
         async with open_transaction(self.database, is_async=self.is_async) as transaction:
-            row = await self._query(transaction, _table.CLAIM, key=key, call=call, seconds=seconds)
+            row = await self._query(transaction, _table.CLAIM, key=key, seconds=seconds)
             yield _Marker(transaction, key, *row)
 
     async def look_up(self, function: Function) -> Applied[Any] | Unknown | None:
@@ -189,8 +196,6 @@ class Change:
             raise Refused(_LOST)
         self._key = self._origin.key if self._origin else own_key
         self._final_state = "undone" if is_undo and self._key != own_key else "applied"
-        encoded = [payload.data for payload in activity.payload_converter().to_payloads(args)]
-        self._call = hashlib.sha256(repr([own_key, *encoded]).encode()).hexdigest()
         self._unconfirmed: _Marker | None = None
         """The marker of a transaction in which the function ran, unless that transaction certainly had no effect."""
         self._has_escaped = self._has_sent_commit = False
@@ -208,12 +213,14 @@ class Change:
                     if remaining and get_sqlstate(error) in _CONTENTION_SQLSTATES:
                         continue
                     raise
-            return self._function.decode(result)
+            value = self._function.decode(result)
+            is_gradable = value is None and self._function.returns in (None, type(None))
+            return _UNDONE if is_gradable and self._final_state == "undone" else value
         raise AssertionError("the last transaction returns or raises")
 
     async def _run_transaction(self) -> bytes:
         self._unconfirmed, self._has_sent_commit = None, False
-        async with self._table.claim(self._key, self._call) as marker:
+        async with self._table.claim(self._key) as marker:
             await (self._admit_undo(marker) if self._final_state == "undone" else self._admit_step(marker))
             if marker.state == self._final_state:
                 return marker.result
@@ -225,17 +232,22 @@ class Change:
     async def _admit_step(self, marker: _Marker) -> None:
         if marker.state == "undone":
             raise Refused("the step has already been undone, so this late attempt changed nothing")
-        # A step's origin shows that the marker is its own, even if its arguments now serialize differently.
-        if marker.state == "applied" and marker.call != self._call and self._origin is None:
+        origin = await remember(marker.origin) if self._table.is_async else remember_blocking(marker.origin)
+        if doubt := await marker.find_doubt(origin):
+            raise Unproven(doubt)
+        if marker.state == "applied" and marker.call != self._hash_call():
             message = (
                 f"this activity ID has already run {self._function.name} with other arguments, so it was not run "
                 "again. Give each call an activity ID of its own"
             )
             raise ApplicationError(message, type="ActivityIdReused", non_retryable=True)
-        origin = Origin(key=marker.key, system=marker.system, claimed_at=marker.created_at)
-        origin = await remember(origin) if self._table.is_async else remember_blocking(origin)
-        if doubt := await marker.find_doubt(origin):
-            raise Unproven(doubt)
+
+    def _hash_call(self) -> str | None:
+        """Hash the arguments, unless the ledger has recorded the call, and so rules out another one with its key."""
+        if remembered(Origin):
+            return None
+        encoded = [payload.data for payload in activity.payload_converter().to_payloads(self._args)]
+        return hashlib.sha256(repr([self._key, *encoded]).encode()).hexdigest()
 
     async def _admit_undo(self, marker: _Marker) -> None:
         if marker.state == "open":  # later lookups must not take the step for undone
@@ -258,7 +270,7 @@ class Change:
                 raise Refused(f"{ENDED_MESSAGE}. A failed flush also rolls back, unless it is in a savepoint")
             await transaction.flush()
             result = self._function.encode(value)
-            await marker.set_state(self._final_state, result)
+            await marker.set_state(self._final_state, self._hash_call(), result)
         except Exception as error:
             await self._check_transaction(marker)
             if has_returned and get_sqlstate(error) == "25P02":
@@ -279,22 +291,21 @@ class Change:
 
     async def _read_outcome(self, error: Exception) -> bytes | None:
         """Read the marker after a transaction that may have committed, and return its result if it did."""
-        earlier, state = self._unconfirmed, None
+        earlier, doubt = self._unconfirmed, None
         if earlier is None:
             return None
         with suppress(Exception):  # the outcome then stays unknown
-            async with self._table.claim(earlier.key, self._call, share=0.5) as marker:
-                state = marker.state if marker.system == earlier.system else None
+            async with self._table.claim(earlier.key, share=0.5) as marker:
                 if self._has_escaped:  # after a ROLLBACK, it may have committed without a marker
                     await marker.set_state("broken")
                     await marker.transaction.commit()
-                elif state == self._final_state:
+                elif marker.state == self._final_state:
                     return marker.result
-        if self._has_escaped or state == "broken":
+                elif not (doubt := await marker.find_doubt(earlier.origin)) and marker.state == earlier.state:
+                    self._unconfirmed = None
+        if self._has_escaped or doubt == _BROKEN:
             raise Unproven(_BROKEN) from error
-        if state == earlier.state:
-            self._unconfirmed = None
-        elif self._has_sent_commit:  # `rejected` may list the error's own type
+        if self._unconfirmed and self._has_sent_commit:  # `rejected` may list the error's own type
             raise CommitUnconfirmed(f"the outcome of the commit is not known yet: {error}") from error
         return None
 

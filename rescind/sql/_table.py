@@ -47,8 +47,8 @@ from pg_control_system(), pg_database where datname = current_database()
 
 # The settings last for this transaction, and keep a stricter value. They apply to the insert's own wait.
 CLAIM = f"""
-insert into {{table}} as marker (key, state, call)
-select :key, 'open', :call
+insert into {{table}} as marker (key, state)
+select :key, 'open'
 where (
     select count(set_config(name, cast(ceil(1000 * extract(epoch from least(
         nullif(cast(current_setting(name) as interval), '0'), make_interval(secs => :seconds)))) as text), true))
@@ -62,8 +62,8 @@ returning state, call, result, cast(extract(epoch from created_at) as float8), c
 """Locks a step's marker, after any transaction that holds it. A committed `open` marker reads as `broken`."""
 
 SET_STATE = """
-update {table} set state = :state, result = :result, updated_at = clock_timestamp()
-where key = :key and cast(pg_current_xact_id() as text) = :transaction returning true
+update {table} set state = :state, call = :call, result = :result, updated_at = clock_timestamp()
+where key = :key and cast(pg_current_xact_id() as text) = :id returning true
 """
 
 READ_TRANSACTION = "select cast(pg_current_xact_id_if_assigned() as text)"

@@ -3,6 +3,7 @@
 The code is async. For a synchronous client it never suspends, so it can run in an activity's thread without a loop.
 """
 
+import functools
 import inspect
 import re
 from collections.abc import AsyncGenerator, Sequence
@@ -63,6 +64,11 @@ def require_kind(client: object, *, is_async_client: bool, is_async: bool) -> No
         )
 
 
+@functools.cache
+def _convert_placeholders(statement: str) -> str:
+    return re.sub(r"(?<= ):(\w+)", r"%(\1)s", statement)
+
+
 class _PsycopgTransaction:
     """A transaction block, in which psycopg itself rejects `commit()` and `rollback()`, also in autocommit mode."""
 
@@ -81,9 +87,7 @@ class _PsycopgTransaction:
         # The connection's own factories may use other placeholders or rows.
         kind: Any = psycopg.AsyncCursor if isinstance(self.db, psycopg.AsyncConnection) else psycopg.Cursor
         cursor = kind(self.db, row_factory=tuple_row)
-        await resolve(
-            cursor.execute(re.sub(r"(?<= ):(\w+)", r"%(\1)s", statement), parameters, prepare=False)
-        )
+        await resolve(cursor.execute(_convert_placeholders(statement), parameters))
         return cast("Sequence[Any] | None", await resolve(cursor.fetchone()))
 
     async def flush(self) -> None:

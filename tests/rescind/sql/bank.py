@@ -163,7 +163,7 @@ class Debit:
                 ended.error = getattr(error.cause, "type", None) and str(error.cause.type)
             await workflow.wait_condition(lambda: self.is_released or not plan.waits)
             if plan.ending == "own call":
-                await workflow.execute_activity(step.undo, **options)
+                ended.error = await workflow.execute_activity(step.undo, **options)
             if plan.ending == "commit":
                 await saga.commit()
             else:

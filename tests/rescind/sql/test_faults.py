@@ -48,8 +48,10 @@ async def assert_undone(site: Site, handle: Handle) -> None:
 
 
 @asynccontextmanager
-async def hold_commit(site: Site, faults: PostgresFaults, fault: Fault, **plan) -> AsyncGenerator[Handle]:
-    """Run the block while a new saga's COMMIT is at the proxy's gate. Then cut its connection and refuse the next."""
+async def hold_commit(
+    site: Site, faults: PostgresFaults, fault: Fault, *, reconnects: bool = False, **plan
+) -> AsyncGenerator[Handle]:
+    """Run the block while a new saga's COMMIT is at the proxy's gate. Then cut its connection."""
     connections = []
 
     async def note_connection(db) -> None:
@@ -64,7 +66,8 @@ async def hold_commit(site: Site, faults: PostgresFaults, fault: Fault, **plan) 
     handle = await site.start(**plan)
     await faults.held(within=120)
     yield handle
-    client, BANK.client = BANK.client, refuse_once
+    if not reconnects:  # so that the attempt cannot read its own outcome
+        client, BANK.client = BANK.client, refuse_once
     with socket.socket(fileno=os.dup(connections[0].fileno())) as duplicate:
         duplicate.shutdown(socket.SHUT_RDWR)
 
@@ -88,6 +91,18 @@ async def test_commit_that_outlives_its_attempt_is_waited_for(site: Site, faults
     await faults.release()
     await assert_undone(site, handle)
     assert ((await handle.result()).balance, BANK.calls) == (70, ["do", "undo"])
+
+
+async def test_undo_is_verified_although_no_lookup_saw_the_step(site: Site) -> None:
+    def connect():
+        if next(numbers) == 1:  # the first connection names the system
+            raise ConnectionRefusedError
+        return pool
+
+    handle, numbers = await site.start_applied(), count()
+    pool, BANK.client = BANK.client, connect
+    await handle.signal(Debit.release)
+    await assert_undone(site, handle)
 
 
 @pytest.mark.release
@@ -165,18 +180,20 @@ async def test_reset_repeats_nothing(site: Site) -> None:
 
 @pytest.mark.release
 @pytest.mark.parametrize(
-    ("purge", "level"),
+    ("purge", "level", "reconnects"),
     [
-        ("delete from rescind_steps", "READ COMMITTED"),
-        ("delete from rescind_steps", "REPEATABLE READ"),
-        ("truncate rescind_steps", "READ COMMITTED"),
+        ("delete from", "READ COMMITTED", True),
+        ("delete from", "REPEATABLE READ", False),
+        ("truncate", "READ COMMITTED", False),
     ],
 )
-async def test_purged_marker_is_not_taken_for_an_absent_step(site: Site, faults, purge, level) -> None:
+async def test_purged_marker_is_not_taken_for_an_absent_step(
+    site: Site, faults, purge, level, reconnects
+) -> None:
     await site.use("async sessions", faults.through(site.dsn), isolation_level=level)
     with psycopg.connect(site.admin) as purger:
-        async with hold_commit(site, faults, Fault.HANG_AFTER, attempts=1) as handle:
-            purger.execute(purge)
+        async with hold_commit(site, faults, Fault.HANG_AFTER, reconnects=reconnects, attempts=1) as handle:
+            purger.execute(f"{purge} rescind_steps")
         await until_lock_wait(site)
     await site.until_state(handle, "in_doubt")
     assert (BANK.calls, site.balance) == (["do"], 70)

@@ -65,7 +65,7 @@ async def test_step_returns_typed_result_and_is_undone_once(site: Site, kind: st
     for ending in ("rollback", "own call"):
         ended = await site.run(ending=ending)
         assert (ended.balance, ended.report.outcome, site.balance) == (40, Outcome.UNDONE, 70)
-        assert Grade.UNVERIFIED not in ended.report.grades
+        assert (ended.error, Grade.UNVERIFIED in ended.report.grades) == (None, False)
     assert BANK.calls == ["do", "do", "undo", "do", "undo"]
 
 
