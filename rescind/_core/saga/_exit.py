@@ -60,6 +60,20 @@ class ExitAction(Enum):
     LEAVE = "leave"
 
 
+class _SealMode(Enum):
+    """How a root saga is sealed.
+
+    Attributes:
+        LOCAL: A local activity seals it in the workflow task that completes the workflow, which adds one event.
+        PROVISIONAL: A regular activity seals it, and a cancellation that arrives with the result still undoes it.
+        FINAL: A regular activity seals it and makes the commit final.
+    """
+
+    LOCAL = "local"
+    PROVISIONAL = "provisional"
+    FINAL = "final"
+
+
 def classify_exit(error: BaseException | None, *, committed: bool) -> ExitAction | BaseException:
     """Decide what to do when the saga block exits.
 
@@ -143,21 +157,42 @@ async def seal_saga(context: SagaContext) -> BaseException | None:
     if context.parent is not None:
         context.set_headline(f"{SagaStatus.DONE.describe(context.list_grades())}, as a child saga")
         return None
-    was_cancelled = workflow.cancellation_reason() is not None
-    context.has_recorded_seal = must_record_before_seal(context)
-    if not context.has_recorded_seal:
+    mode = _choose_seal_mode(context)
+    context.has_recorded_seal = mode is not _SealMode.LOCAL
+    if mode is _SealMode.LOCAL:
         await context.local_activities.end_task_if_required()
+    if mode is _SealMode.PROVISIONAL:
+        return await _seal_provisionally(context)
+    return await _seal_claimed_steps(context, final=context.final)
+
+
+def _choose_seal_mode(context: SagaContext) -> _SealMode:
+    if not must_record_before_seal(context):
+        return _SealMode.LOCAL
     # A cancellation that was sent during quick steps arrives only with the seal's result, and must still win.
-    is_provisional = context.has_recorded_seal and (context.local_activities.was_used or not context.final)
-    final = context.final and not is_provisional
-    error = await _run_seal(context, "seal", final=final)
-    if error and await _undo_unclaimed_steps(context, error):
-        error = await _run_seal(context, "seal-2", final=final)
-    if error or not is_provisional:
+    if context.final and not context.local_activities.was_used:
+        return _SealMode.FINAL
+    return _SealMode.PROVISIONAL
+
+
+async def _seal_provisionally(context: SagaContext) -> BaseException | None:
+    """Seal the saga, then make the commit final if it asks for that and nothing has stopped it meanwhile."""
+    was_cancelled = workflow.cancellation_reason() is not None
+    if error := await _seal_claimed_steps(context, final=False):
         return error
     if not was_cancelled and workflow.cancellation_reason() is not None:
         return asyncio.CancelledError(workflow.cancellation_reason())
-    return context.abort_cause or (await _run_seal(context, "commit", final=True) if context.final else None)
+    if context.abort_cause or not context.final:
+        return context.abort_cause
+    return await _run_seal(context, "commit", final=True)
+
+
+async def _seal_claimed_steps(context: SagaContext, *, final: bool) -> Exception | None:
+    """Run the seal. If steps that this run does not know prevent it, undo them and run it again."""
+    error = await _run_seal(context, "seal", final=final)
+    if error and await _undo_unclaimed_steps(context, error):
+        return await _run_seal(context, "seal-2", final=final)
+    return error
 
 
 async def _wait_for_own_undos(context: SagaContext) -> None:
@@ -205,7 +240,7 @@ async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> E
     )
     context.closed = True
     summary = f"done: {len(keys)} steps applied"
-    local = not context.has_recorded_seal  # one event, in the workflow task that completes the workflow
+    local = not context.has_recorded_seal
     try:
         await start_internal_activity(
             SEAL_ACTIVITY, params, "seal" if local else activity_id, summary, local=local
