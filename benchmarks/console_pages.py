@@ -48,7 +48,7 @@ select id, id, '', '', '{{}}', 1, 1, now(), now(), 'used' from copies;
 
 ESCALATE_SQL = """
 update saga set state = 'unwinding' where id like 'ns/stuck-%';
-update effect set state = 'stuck' where saga like 'ns/stuck-%' and seq = '{0}';
+update effect set state = 'stuck', stage = 'unresolved' where saga like 'ns/stuck-%' and seq = '{0}';
 insert into journal
 select saga, 100, now(), 'give_up', jsonb_build_object('key', key, 'effect', '{"state": "stuck"}'::jsonb), ''
 from effect where state = 'stuck';

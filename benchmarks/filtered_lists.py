@@ -48,6 +48,7 @@ select id || '/' || step, id, array[step],
          when state = 'unwinding' then case step when 1 then 'stuck' else 'undone' end else 'applied' end,
     case when is_waived then jsonb_build_object('grade', 'residue') end
 from saga, generate_series(1, 3) as step, lateral (select started <= '2026-01-01 00:00:05+00') as old (is_waived);
+update effect set stage = stage_of(effect) where stage <> stage_of(effect);
 """
 
 

@@ -18,6 +18,7 @@ from rescind._core.ledger._failover import RestoreCalls
 from rescind._core.ledger._labels import ENCRYPTED_LABEL, dump_labels
 from rescind._core.ledger._locks import LockCalls, dump_isolation
 from rescind._core.ledger._operator_calls import ApprovalMethods, IdentityCalls, UnresolvedCalls
+from rescind._core.ledger._origins import pack_origin
 from rescind._core.ledger._recovery import RecoveryCalls
 from rescind._core.ledger._results import (
     Blocked,
@@ -306,7 +307,7 @@ class Ledger(
             labels: What operators find the saga by. The first labels are kept.
         """
         options = _encode_options(
-            origin=origin,
+            origin=pack_origin(origin, at),
             min_version=min_version,
             activity_attempt=activity_attempt,
             digests=list(other_digests),

@@ -172,7 +172,8 @@ end $$;
 -- The undone effects that had the same request and fingerprint, with the turn at which they were undone, if recorded.
 create or replace function undone_equal_calls(e effect) returns table (turn bigint, step effect) language sql stable as $$
     select (facts ->> 'undone_turn')::bigint, other from effect as other
-    where state = 'undone' and digest || coalesce(fingerprint, '') = e.digest || coalesce(e.fingerprint, '')
+    where state = 'undone' and restoration is not null  -- as in the index
+      and digest || coalesce(fingerprint, '') = e.digest || coalesce(e.fingerprint, '')
 $$;
 
 -- The saga that was the last to get the ID which a step has returned, if it has since compensated that effect.
@@ -208,7 +209,9 @@ end $$;
 -- The latest effects of other sagas in the namespace that have the same tool and request.
 create or replace function equal_calls(e effect) returns setof effect language sql stable as $$
     select *
-    from (select * from effect where digest = e.digest and first_turn is not null order by first_turn desc limit 100) as other
+    from (
+        select * from effect where left(digest, 15) = left(e.digest, 15) and digest = e.digest and first_turn is not null
+        order by first_turn desc limit 100) as other
     where other.saga <> e.saga and split_part(other.saga, '/', 1) = split_part(e.saga, '/', 1)
 $$;
 
@@ -292,7 +295,7 @@ begin
             union
             select * from restarted_sagas(e.saga)) as earlier
         cross join lateral (
-            select * from effect as step where saga = earlier.saga and stage_of(step) in ('active', 'no_op', 'unresolved', 'residue')
+            select * from effect as step where saga = earlier.saga and is_in_stage(step, '{active,no_op,unresolved,residue}')
             offset 0) as other
         where is_same_effect(e, other);
 end $$;

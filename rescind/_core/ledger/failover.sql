@@ -242,7 +242,7 @@ begin
     from journal
     where saga = was.saga and event = 'begin' and body ->> 'key' = effect_key
       and body ->> 'run' = step #>> '{origin,run_id}'
-      and (was.unproven <> '{}' or coalesce((was.origin ->> 'scheduled_at')::timestamptz = scheduled_at, true))
+      and (was.unproven <> '{}' or coalesce((origin_of(was) ->> 'scheduled_at')::timestamptz = scheduled_at, true))
     order by n desc limit 1;
     return (
         select count(*) from generate_series(coalesce(recorded, 0) + 1, (step ->> 'activity_attempts')::int) as number

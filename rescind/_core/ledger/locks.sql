@@ -90,7 +90,7 @@ begin
         return exists (
             select from unnest(this.part) as listed where (select stage_of(e) from effect as e where key = listed) = 'active');
     end if;
-    return exists (select from effect as e where saga = this.id and stage_of(e) = 'active');
+    return exists (select from effect as e where saga = this.id and stage = 'active' and stage_of(e) = 'active');
 end $$;
 
 -- Holders and the queue -----------------------------------------------------------------------------------------------

@@ -11,7 +11,8 @@ language sql stable as $$
         where saga = saga_id and body -> 'effect' ->> 'state' in ('stuck', 'in_doubt')
         group by body ->> 'key'
     ), found as (
-        select e.key, e.seq, e.tool, e.version, e.request, e.before, e.result, escalated.state, e.undo_try, e.origin,
+        select e.key, e.seq, e.tool, e.version, e.request, e.before, e.result, escalated.state, e.undo_try,
+            origin_of(e) as origin,
             case when is_disputed(e) then e.restoration ->> 'detail' else e.error end as error,
             is_disputed(e) is true as is_disputed, current_hold(e) as hold,
             coalesce(e.facts ? 'is_confirmed', false) as is_confirmed,
@@ -55,9 +56,9 @@ create or replace function desk(prefix text, row_limit int) returns jsonb langua
     from (
         select s.id, s.started
         from (
-            select saga from effect where state in ('stuck', 'in_doubt') and starts_with(saga, prefix)
+            select saga from effect where stage = 'unresolved' and starts_with(saga, prefix)
             union
-            select saga from effect where state = 'resolved' and facts ? 'is_disputed' and starts_with(saga, prefix)) as e
+            select saga from effect where stage = 'residue' and facts ? 'is_disputed' and starts_with(saga, prefix)) as e
         join saga as s on s.id = e.saga
         order by s.started
         limit row_limit

@@ -47,7 +47,7 @@ create or replace function open_tools(namespace_id text) returns jsonb language 
         select e.tool, e.version
         from effect as e
         where e.saga > namespace_id || '/' and e.saga < (namespace_id || '0')
-          and e.state in ('stuck', 'in_doubt') and e.tool <> ''
+          and e.stage = 'unresolved' and e.tool <> ''
         union
         select e.tool, e.version
         from saga as s join effect as e on e.saga = s.id
@@ -57,9 +57,22 @@ create or replace function open_tools(namespace_id text) returns jsonb language 
     ) as found
 $$;
 
+create or replace function journaled_columns(e effect) returns jsonb language sql stable as $$
+    select to_jsonb(e) - 'stage'
+$$;
+
+-- The body of a journal entry, with what an effect's first entry leaves out.
+create or replace function describe_entry(j journal) returns jsonb language sql immutable as $$
+    select case when j.body -> 'effect' ?| '{key,origin}' then jsonb_set(j.body, '{effect}', (j.body -> 'effect')
+        || case when j.body -> 'effect' ? 'key' then jsonb_build_object('saga', j.saga) else '{}' end
+        || case when j.body #> '{effect,origin}' ? 'packed' then jsonb_build_object(
+            'origin', unpack_origin(j.body #> '{effect,origin}', j.saga, j.body ->> 'key')) else '{}' end)
+        else j.body end
+$$;
+
 -- An effect's row, and what operators have decided about it.
 create or replace function describe_effect(e effect) returns jsonb language sql stable as $$
-    select to_jsonb(e) || jsonb_build_object('hold', current_hold(e), 'is_disputed', is_disputed(e) is true,
+    select journaled_columns(e) || jsonb_build_object('origin', origin_of(e), 'hold', current_hold(e), 'is_disputed', is_disputed(e) is true,
         'can_reopen', (e.state = 'resolved' and not is_kept(e)) or (e.state = 'absent' and e.facts ? 'is_declared_absent') is true)
 $$;
 
@@ -68,7 +81,7 @@ create or replace function show(saga_id text) returns jsonb language sql stable 
         'saga', (select to_jsonb(s) - 'n' - 'head' || jsonb_build_object('status', saga_status(s))
                  from saga as s where s.id = saga_id),
         'effects', (select coalesce(jsonb_agg(describe_effect(e) order by e.seq, e.key), '[]') from effect as e where e.saga = saga_id),
-        'journal', (select coalesce(jsonb_agg(jsonb_build_object('n', n, 'at', at, 'event', event, 'body', body)
+        'journal', (select coalesce(jsonb_agg(jsonb_build_object('n', n, 'at', at, 'event', event, 'body', describe_entry(journal))
                         order by n), '[]') from journal where saga = saga_id))
 $$;
 
@@ -79,7 +92,7 @@ create or replace function on_record(prefix text, after text, row_limit int) ret
         select chosen.id,
             (select to_jsonb(s) || jsonb_build_object('head', encode(s.head, 'hex'))
              from saga as s where s.id = chosen.id) as saga,
-            (select coalesce(jsonb_agg(e order by e.key), '[]') from effect as e where e.saga = chosen.id) as effects,
+            (select coalesce(jsonb_agg(journaled_columns(e) order by e.key), '[]') from effect as e where e.saga = chosen.id) as effects,
             (select coalesce(jsonb_agg(jsonb_build_object(
                 'n', n, 'at', (extract(epoch from at) * 1000000)::bigint, 'event', event, 'body', body::text,
                 'hash', encode(hash, 'hex')) order by n), '[]') from journal where saga = chosen.id) as lines
@@ -131,7 +144,7 @@ returns jsonb language sql stable as $$
                 'key', key, 'seq', seq, 'tool', tool, 'version', version, 'repeat', repeat, 'digest', digest,
                 'request', if_small(request), 'state', e.state, 'fenced', fenced, 'attempt', attempt,
                 'unproven', unproven, 'before', null, 'result', null, 'changed', changed, 'found', e.found,
-                'undo_try', undo_try, 'dirty', dirty, 'restoration', restoration, 'error', error, 'origin', origin
+                'undo_try', undo_try, 'dirty', dirty, 'restoration', restoration, 'error', error, 'origin', origin_of(e)
             ) order by seq, key)
             from effect as e where e.saga = s.id)
     ) order by s.id desc), '[]'))
@@ -178,7 +191,7 @@ begin
         'select id, started from saga ' || case scope
             -- A committed saga has unresolved steps if the undo of some of its steps failed.
             when 'unfinished' then $q$where state in ('open', 'unwinding') union select id, started from saga
-                where id = any (array(select saga from effect where state in ('stuck', 'in_doubt')))$q$
+                where id = any (array(select saga from effect where stage = 'unresolved'))$q$
             when 'closed' then $q$where state = 'closed'$q$ else '' end)
     into ids using coalesce(last_started, 'infinity'), last_id, row_limit;
     return summarize_sagas(ids);

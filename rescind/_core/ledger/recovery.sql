@@ -120,7 +120,7 @@ create or replace function outline(saga_id text, options jsonb) returns jsonb la
             select coalesce(jsonb_agg(jsonb_build_object(
                 'key', key, 'seq', seq, 'tool', tool, 'version', version, 'state', state, 'changed', changed,
                 'no_op', is_no_op(e), 'request', if_small(request), 'before', if_small(before),
-                'result', if_small(result), 'restoration', restoration, 'error', error, 'origin', origin,
+                'result', if_small(result), 'restoration', restoration, 'error', error, 'origin', origin_of(e),
                 'resources', coalesce(resources, '{}'), 'undo_order', undo_order(e),
                 'is_disputed', is_disputed(e) is true, 'hold', current_hold(e)
             ) order by seq, key), '[]')
@@ -143,7 +143,7 @@ returns setof text language sql stable as $$
     union
     (select distinct e.saga from effect as e
      where e.saga > greatest(after, namespace_id || '/') collate "C" and e.saga < (namespace_id || '0') collate "C"
-       and e.state in ('stuck', 'in_doubt')
+       and e.stage = 'unresolved'
        and (select coalesce(s.min_version, 0) from saga as s where s.id = e.saga) <= worker_version
      order by e.saga limit row_limit)
     order by 1 limit row_limit
@@ -168,7 +168,7 @@ $$;
 create or replace function cleared_conflicts(saga_id text) returns jsonb language sql stable as $$
     select jsonb_build_object('sagas', coalesce(jsonb_agg(distinct e.saga), '[]'))
     from effect as e
-    where e.state in ('stuck', 'in_doubt') and e.conflict_saga is not null and case
+    where e.stage = 'unresolved' and e.conflict_saga is not null and case
         when e.conflict_saga = saga_id or e.resources && array(select unnest(resources) from effect where saga = saga_id)
         then is_conflict_cleared(e) end
 $$;

@@ -36,7 +36,7 @@ $$;
 -- The predecessors' effects that need an operator, except those of sagas with another key.
 create or replace function unresolved_before(saga_id text) returns setof effect language sql stable as $$
     select * from effect
-    where state in ('stuck', 'in_doubt') and is_predecessor(saga, saga_id)
+    where stage = 'unresolved' and is_predecessor(saga, saga_id)
       and coalesce(key_of(saga) = key_of(saga_id), true)
 $$;
 

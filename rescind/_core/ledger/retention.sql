@@ -49,7 +49,7 @@ begin
     return jsonb_build_object(
         'type', 'saga', 'id', saga_id,
         'saga', case when s.id is not null then to_jsonb(s) || jsonb_build_object('head', encode(s.head, 'hex')) end,
-        'effects', array(select e from effect as e where e.saga = saga_id order by e.seq, e.key),
+        'effects', array(select journaled_columns(e) from effect as e where e.saga = saga_id order by e.seq, e.key),
         'lines', array(
             select entry from (
                 select n, (extract(epoch from at) * 1000000)::bigint as at, event, body::text, encode(hash, 'hex') as hash
@@ -161,7 +161,7 @@ create or replace function purge_batch(
 set search_path = pg_catalog, rescind, pg_temp set enable_seqscan = off set jit = off as $$
 declare
     deadline timestamptz := in_seconds(0.2);
-    contested text[] := array(select distinct conflict_saga from effect where state in ('stuck', 'in_doubt'));
+    contested text[] := array(select distinct conflict_saga from effect where stage = 'unresolved');
     s saga;
     reason text;
     kept text[] := '{}';

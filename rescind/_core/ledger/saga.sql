@@ -38,7 +38,7 @@ end $$;
 -- The columns of an effect that an unwind needs, without the request and result.
 create or replace function summarize_effect(e effect) returns jsonb language sql immutable as $$
     select jsonb_build_object('key', e.key, 'seq', e.seq, 'tool', e.tool, 'version', e.version,
-        'state', e.state, 'changed', e.changed, 'origin', e.origin, 'undo_order', undo_order(e))
+        'state', e.state, 'changed', e.changed, 'origin', origin_of(e), 'undo_order', undo_order(e))
 $$;
 
 -- The newest effects in some stages whose position is at least `low` and less than `high`. A null limit returns all.
@@ -46,9 +46,9 @@ $$;
 create or replace function newest_effects(saga_id text, stages text[], low int[], high int[], row_limit int)
 returns setof effect language sql stable as $$
     select found.*
-    from unnest(stages) as stage cross join lateral (
+    from unnest(stages) as wanted cross join lateral (
         select * from effect as e
-        where saga = saga_id and stage_of(e) = stage collate "default"  -- as in the index, whatever the caller's is
+        where saga = saga_id and stage = wanted collate "C" and stage_of(e) <> 'cleared'
           and seq >= low and seq < coalesce(high, '{2147483647}')
         order by seq desc fetch first (coalesce(row_limit, 2147483647)) rows with ties) as found
     order by seq desc fetch first (coalesce(row_limit, 2147483647)) rows with ties
@@ -91,7 +91,7 @@ begin
         unresolved := null;  -- a paged undo replaces the caller's records
     end if;
     perform reject_waived_effect(this, e) from effect as e
-    where e.saga = saga_id and stage_of(e) = 'residue' and not coalesce(unresolved ? e.key, false)
+    where e.saga = saga_id and e.stage = 'residue' and not coalesce(unresolved ? e.key, false)
       and (entered.state = 'closed' or not options ? 'reports_waivers');
     return list_effects_to_undo(this, '{}', null, row_limit) || missing(keys)
         || jsonb_build_object('min_version', coalesce(this.min_version, 0), 'waived', array(
@@ -135,7 +135,7 @@ create or replace function fetch_step(saga_id text, effect_key text) returns jso
 begin
     return (
         select jsonb_build_object('state', state, 'version', version, 'request', request, 'result', result,
-            'before', before, 'origin', origin, 'unproven', unproven, 'found', effect.found,
+            'before', before, 'origin', origin_of(effect), 'unproven', unproven, 'found', effect.found,
             'tries', attempt - coalesce(unmade, 0))
         from effect where key = effect_key and saga = saga_id);
 end $$;

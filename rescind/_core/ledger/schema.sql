@@ -49,10 +49,10 @@ create table if not exists effect (
     restoration  jsonb,
     error        text,
     -- The remaining columns are null in rows from older versions, so that those rows still match their journals.
-    landings          jsonb,    -- in-flight deadline of each attempt in `unproven`, by number
+    landings          jsonb,    -- in-flight deadline of each attempt in `unproven`, if there are several
     unmade            int,      -- attempts that started too late to make a call; not counted
     undo_unmade       int,      -- the same for undo attempts
-    origin            jsonb,    -- where and how the step ran, for its compensation
+    origin            jsonb,    -- where and how the step ran, for its compensation: see `origin_of`
     permanent         boolean,  -- it is irreversible, or its request rules out an undo
     resources         text[],   -- paths that the step changes or relies on
     fields            text[],   -- hashed names of the fields that it sets; null for all
@@ -61,10 +61,13 @@ create table if not exists effect (
     first_turn        bigint,   -- when it began and ended, in the order of `turn`: see conflicts.sql
     last_turn         bigint,
     conflict_saga     text,     -- the saga that the last undo attempt conflicted with
-    facts             jsonb     -- further evidence for the undo: see `StepFacts`
-) with (fillfactor = 70);
+    facts             jsonb,    -- further evidence for the undo: see `StepFacts`
+    -- `stage_of` the row, which is derived and so not journaled. The indexes read it instead of `state`, so that the
+    -- usual end of an attempt adds no index entry. A cleared row from before version 7 keeps the default.
+    stage text collate "C" not null default 'active'
+) with (fillfactor = 80);
 
--- What an undo has left to do with an effect. It is indexed, so a change to it needs a migration that drops the index.
+-- What an undo has left to do with an effect. It is stored, so a change to it needs a migration.
 create or replace function stage_of(state text, changed boolean, dirty boolean, unproven int[], restoration jsonb)
 returns text language sql immutable as $$
     select case
@@ -79,12 +82,19 @@ create or replace function stage_of(e effect) returns text language sql immutabl
     select stage_of(e.state, e.changed, e.dirty, e.unproven, e.restoration)
 $$;
 
-create index if not exists effect_stage on effect (saga, stage_of(state, changed, dirty, unproven, restoration), seq);
-create index if not exists effect_request on effect (digest, first_turn);
+create or replace function is_in_stage(e effect, stages text[]) returns boolean language sql immutable as $$
+    select e.stage = any (stages) and stage_of(e) <> 'cleared'
+$$;
+
+update effect set stage = stage_of(effect)
+where to_regclass('effect_stage') is null and stage_of(effect) not in (stage, 'cleared');
+
+create index if not exists effect_stage on effect (saga, stage, seq);
+create index if not exists effect_request on effect (left(digest, 15), first_turn);
 create index if not exists effect_undone on effect ((digest || coalesce(fingerprint, '')), ((facts ->> 'undone_turn')::bigint))
-    where state = 'undone';
-create index if not exists effect_for_people on effect (saga) where state in ('stuck', 'in_doubt');
-create index if not exists effect_disputed on effect (saga) where state = 'resolved' and facts ? 'is_disputed';
+    where restoration is not null;
+create index if not exists effect_for_people on effect (saga) where stage = 'unresolved';
+create index if not exists effect_disputed on effect (saga) where stage = 'residue' and facts ? 'is_disputed';
 
 create table if not exists journal (
     saga  text collate "C" not null,

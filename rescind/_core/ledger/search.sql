@@ -6,7 +6,7 @@
 create or replace function is_live(s saga) returns boolean language plpgsql stable as $$
 begin
     return is_unfinished(s)
-        or exists (select from effect where saga = s.id and state in ('stuck', 'in_doubt'))
+        or exists (select from effect where saga = s.id and stage = 'unresolved')
         or exists (select from gate where key = undo_approval_key(s.id) and saga = s.id and state = 'waiting');
 end $$;
 
@@ -14,8 +14,9 @@ end $$;
 create or replace function workflow_type_of(s saga) returns text language plpgsql stable as $$
 begin
     return coalesce(s.labels ->> 'workflow_type', (
-        select origin ->> 'workflow_type' from effect
-        where saga = s.id and split_part(s.id, '/', 1) || '/' || (origin ->> 'workflow_id') = workflow_of(s.id) limit 1));
+        select origin_of(e) ->> 'workflow_type' from effect as e
+        where saga = s.id and split_part(s.id, '/', 1) || '/' || (origin_of(e) ->> 'workflow_id') = workflow_of(s.id)
+        limit 1));
 end $$;
 
 -- The digests of the saga's reference, which is its short name by default, as in alerts. See `list_reference_keys`.
@@ -113,7 +114,7 @@ begin
             select s from saga as s where s.id = any (array(
                 select id from saga where state in ('open', 'sealed', 'unwinding')
                 union all select id from saga where part <> '{}'
-                union all select saga from effect where state in ('stuck', 'in_doubt')
+                union all select saga from effect where stage = 'unresolved'
                 union all select saga from gate where state = 'waiting' and key = undo_approval_key(saga))))
         select id from (
             (select (s).id, (s).started from (
@@ -145,7 +146,7 @@ end $$;
 create or replace function list_tools(wanted text[]) returns jsonb language sql stable as $$
     select jsonb_build_object('tools', array(
         select jsonb_array_elements_text(route -> 'tools') from worker_route
-        union select tool from effect where state in ('stuck', 'in_doubt') and tool <> ''
+        union select tool from effect where stage = 'unresolved' and tool <> ''
         union select tool from effect
             where saga = any (array(select id from saga order by started desc limit 200)) and tool <> ''
         union select name from unnest(wanted) as name
@@ -157,13 +158,13 @@ create or replace function count_unresolved(prefix text) returns jsonb language 
     select jsonb_build_object('tools', coalesce(jsonb_agg(found order by steps desc, tool), '[]'))
     from (
         select tool, count(*) as steps, count(distinct saga) as sagas from effect
-        where state in ('stuck', 'in_doubt') and starts_with(saga, prefix) and tool <> '' group by tool) as found
+        where stage = 'unresolved' and starts_with(saga, prefix) and tool <> '' group by tool) as found
 $$;
 
 -- The sagas in which a tool has unresolved steps, newest first.
 create or replace function list_unresolved_ids(prefix text, tool_name text) returns jsonb language sql stable as $$
     select jsonb_build_object('ids', array(
         select id from saga where id = any (array(
-            select saga from effect where state in ('stuck', 'in_doubt') and starts_with(saga, prefix) and tool = tool_name))
+            select saga from effect where stage = 'unresolved' and starts_with(saga, prefix) and tool = tool_name))
         order by started desc, id desc))
 $$;

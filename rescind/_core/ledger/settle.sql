@@ -33,7 +33,7 @@ begin
     end if;
     return jsonb_build_object(
         'state', become.state, 'result', become.result, 'request', become.request, 'before', become.before,
-        'origin', become.origin, 'version', become.version, 'unproven', become.unproven,
+        'origin', origin_of(become), 'version', become.version, 'unproven', become.unproven,
         'clock', extract(epoch from clock_timestamp()), 'unanswered_for', seconds_unanswered(become),
         'wait', case when become.unproven = '{}' then 0 else seconds_until(become.landing) end,
         'quiet', case when isfinite(become.landing) then extract(epoch from clock_timestamp() - become.landing) end);

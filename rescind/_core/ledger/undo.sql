@@ -161,7 +161,7 @@ begin
         become.undo_landing := in_seconds(ttl);
         answer := jsonb_build_object(
             'answer', 'go', 'attempt', become.undo_try, 'tries', become.undo_try - coalesce(become.undo_unmade, 0),
-            'request', was.request, 'before', was.before, 'origin', was.origin, 'conflict', become.conflict_saga,
+            'request', was.request, 'before', was.before, 'origin', origin_of(was), 'conflict', become.conflict_saga,
             'result', was.result, 'unproven', was.unproven, 'tool', was.tool, 'version', was.version,
             'found', was.found, 'dirty', was.dirty, 'facts', was.facts, 'unanswered_for', seconds_unanswered(was),
             'copy_wait', seconds_until(coalesce((was.facts ->> 'copy_deadline')::timestamptz, '-infinity')),
@@ -347,7 +347,7 @@ begin
     return exists (
         select
         from (
-            select l as later from effect as l where saga = e.saga and stage_of(l) = 'active' and seq > e.seq
+            select l as later from effect as l where saga = e.saga and stage = 'active' and stage_of(l) = 'active' and seq > e.seq
             order by seq limit 200) as nearest
         where case when (later).state = 'undoing' and (later).undo_landing > clock_timestamp()
             then not are_independent(e, later) end);

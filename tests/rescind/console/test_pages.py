@@ -297,6 +297,7 @@ values ('one/partly/run', 1, now(), 'undo_finish', '{"key": "partly/run/step#1",
 insert into saga (id) values ('one/slow/run');
 insert into stall (saga, kind, problem, action) values ('one/slow/run', 'stalled', 'no worker polls', 'start one');
 insert into purged_saga values ('one/old/run', 'committed', true, now(), now(), 1, '');
+update effect set stage = stage_of(effect);
 select index_saga(s) from saga as s;
 """
 

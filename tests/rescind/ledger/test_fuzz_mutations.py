@@ -32,18 +32,18 @@ STEP_RULES: dict[str, Rule] = {
     ),
     "the lookup is believed while an attempt is in flight": (
         "forward.sql",
-        "if was.landing > clock_timestamp() then",
-        "if false then",
+        "was.repeat = 'looked_up' and was.landing > clock_timestamp()",
+        "false",
     ),
     "a call is sent again with neither lookup nor key": (
         "forward.sql",
-        "if was.repeat = 'never' then",
-        "if false then",
+        "elsif was.repeat = 'never' then",
+        "elsif false then",
     ),
-    "a lookup is not asked for": ("forward.sql", "ask := true;", "ask := false;"),
+    "a lookup is not asked for": ("forward.sql", "'ask', must_look_up", "'ask', false"),
     "a stray report reopens nothing": (
         "journal.sql",
-        "this.state = 'closed' and become.state in ('applied', 'in_doubt')",
+        "this.state = 'closed' and become.state in ('applied', 'stuck', 'in_doubt')",
         "false",
     ),
     "the second attempt's picture replaces the first one's": (
@@ -56,7 +56,11 @@ STEP_RULES: dict[str, Rule] = {
         "where saga = saga_id and (may_be_duplicated(e) or state in ('intended', 'undoing', 'stuck', 'in_doubt'))",
         "where false",
     ),
-    "an undo may be followed by a begin": ("forward.sql", "if this.state <> 'open' then", "if false then"),
+    "an undo may be followed by a begin": (
+        "forward.sql",
+        "if old_saga.state <> 'open' then",
+        "if false then",
+    ),
 }
 
 LOCK_RULES: dict[str, Rule] = {
@@ -104,7 +108,7 @@ APPROVAL_RULES: dict[str, Rule] = {
         "was.state <> 'granted' or is_overdue(was) then",
         "was.state <> 'granted' then",
     ),
-    "people are asked": ("forward.sql", "if approved is null then", "if false then"),
+    "people are asked": ("forward.sql", "if approval is null then", "if false then"),
 }
 
 
