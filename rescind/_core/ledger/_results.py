@@ -269,10 +269,10 @@ class UndoGo:
     dirty: bool = field(default=False, compare=False)
     is_baseline_stale: bool = field(default=False, compare=False)
     is_unprotected: bool = field(default=False, compare=False)
-    unanswered_for: float | None = field(default=None, compare=False)
-    copy_wait: float = field(default=0, compare=False)
     facts: dict[str, StoredJson] | None = field(default=None, compare=False)
     reason: StoredJson = field(default=None, compare=False)
+    unanswered_for: float | None = field(default=None, compare=False)
+    copy_wait: float = field(default=0, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

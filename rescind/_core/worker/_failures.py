@@ -156,7 +156,7 @@ def attempt_in_flight_error(wait: float, message: str | None = None) -> Applicat
         message
         or f"an earlier attempt has not reported and may be in flight for up to {wait:.1f} s; nothing was sent",
         FailedAttempt(state=None),
-        type=InFlight.__name__,
+        type="InFlight",
         next_retry_delay=timedelta(seconds=compute_poll_delay(wait)),
     )
 
