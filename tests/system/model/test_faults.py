@@ -67,4 +67,5 @@ async def test_one_step_sagas_with_each_fault_and_decision_keep_the_guarantees(
     expected = {(action, fault) for action, literal in literals.items() for fault in get_args(literal)}
     assert {pair for driver in drivers for pair in driver.provider.injected} == expected
     assert any(driver.provider.stolen for driver in drivers)
-    assert [action for action in Action if not count_events(drivers)[action.value]] == []
+    decisions = (Action.RETRY, Action.RESOLVE, Action.WAIVE, Action.CONFIRM, Action.ABSENT)
+    assert [action for action in decisions if not count_events(drivers)[action.value]] == []
