@@ -77,8 +77,9 @@ def undoable_transaction(
             each transaction, that returns one of those, a new session or psycopg connection, or a context manager that
             yields one. It must be async if, and only if, `do` is.
         do: The function that makes the change.
-        undo: The function that reverses it. Its arguments are matched as for `undoable`. It may return a `Restoration`,
-            and raise `rescind.evidence.Conflict` to protect another writer's changes.
+        undo: The function that reverses it. Its arguments are matched as for `undoable`, and it may raise
+            `rescind.evidence.Conflict` to protect another writer's changes. It should return None or a `Restoration`.
+            Otherwise the undo is `unverified` if no lookup saw the step before it, as after a worker's crash.
         activity_name: The step's activity type, by default the name of `do`. The compensation's is `undo_` plus this
             name. Set it if one function is `do` in several steps.
         table: The marker table from `marker_table_ddl`, as `name` or `schema.name`.

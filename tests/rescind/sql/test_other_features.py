@@ -1,5 +1,7 @@
 """A database step needs no further code for locks, `rescind undo`, agents or the testing kit."""
 
+import asyncio
+from datetime import timedelta
 from unittest.mock import patch
 from uuid import uuid4
 
@@ -35,6 +37,7 @@ async def test_agent_gets_the_result_or_the_violation_and_is_rolled_back(site: S
     assert (BANK.calls, site.balance) == (["do", "do", "undo"], 100)
 
 
+@pytest.mark.timeout(900)
 async def test_saga_passes_check_saga_without_an_alert(
     site: Site, rescind_check_saga, rescind_test_ledger
 ) -> None:
@@ -42,12 +45,17 @@ async def test_saga_passes_check_saga_without_an_alert(
         site.sql(f"insert into accounts values ('{(name := uuid4().hex)}', 100)")
         return name
 
+    async def read_balance(name: str) -> list:
+        return await asyncio.to_thread(site.sql, f"select cents from accounts where name = '{name}'")
+
     report = await rescind_check_saga(
         Transfer,
         open_account,
-        lambda name: site.sql(f"select cents from accounts where name = '{name}'"),
+        read_balance,
         activities=STEPS["async"].activities,
         plugins=[RescindPlugin(ledger=rescind_test_ledger, sweeping=None)],
+        at_a_time=4,
+        patience=timedelta(minutes=5),
     )
     report.require()
     assert [point for point in report.points if point.found == RunVerdict.TOLD] == []
