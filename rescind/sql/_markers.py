@@ -208,11 +208,12 @@ class Change:
             except CancelledError:  # raised at any point of a thread, so the lookup must decide
                 raise
             except Exception as error:
-                if (result := await self._read_outcome(error)) is None:
+                if (committed := await self._read_outcome(error)) is None:
                     vars(error)[_NO_EFFECT_ATTRIBUTE] = self._unconfirmed is None
                     if remaining and get_sqlstate(error) in _CONTENTION_SQLSTATES:
                         continue
                     raise
+                result = committed
             value = self._function.decode(result)
             is_gradable = value is None and self._function.returns in (None, type(None))
             return _UNDONE if is_gradable and self._final_state == "undone" else value
