@@ -399,7 +399,8 @@ class Compensation:
     async def _grade(self, sighting: Sighting) -> Restoration:
         returned = self._returned
         if returned is None:
-            if self._was_seen or self._tool.authoritative_lookup:
+            # After a rejection, an earlier attempt may have done only the part that the lookup covers.
+            if (self._was_seen or self._tool.authoritative_lookup) and not self._was_rejected:
                 return Restoration.nothing("the lookup no longer finds the effect")
             outcome = "was rejected" if self._was_rejected else "was not called"
             return Restoration.unverified(

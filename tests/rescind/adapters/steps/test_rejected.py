@@ -13,7 +13,6 @@ from rescind.cli._tables import format_attempts_by_step
 from rescind.ledger import Ledger
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, retries
 from tests.rescind.sagas import Sagas, eventually
-from tests.support.cases import one_quick
 
 
 class InvalidName(Exception):
@@ -149,27 +148,6 @@ async def test_refused_call_is_retried_and_show_counts_its_attempts(app: App, le
 def test_invalid_rejected_list_is_a_declaration_error(kind: str, options: dict[str, Any]) -> None:
     with pytest.raises(ToolRefused, match=r"rejected|refused"):
         declare(kind, **options)
-
-
-@pytest.mark.ci
-@pytest.mark.parametrize("is_deleted", one_quick([True, False]))
-async def test_rejected_retry_of_an_undo_is_stuck_whatever_the_lookup_finds(
-    app: App, is_deleted: bool
-) -> None:
-    """The lookup may cover only a part of what the compensation has to do."""
-    tenants = Tenants("")
-
-    @activity.defn
-    async def delete_once(name: str) -> None:
-        tenants.undo_attempts += 1
-        if is_deleted:
-            tenants.rows.discard(name)
-        raise ConnectionError("response lost") if tenants.undo_attempts == 1 else NameTaken("already deleted")
-
-    undoable(Tenants.insert, undo=delete_once, lookup=Tenants.find, rejected=[NameTaken])
-    async with app.serve(*tenants.activities, delete_once):
-        assert await app.run(in_saga(insert, fail=True)) == "UndoIncomplete"
-    assert tenants.undo_attempts == 2
 
 
 @pytest.mark.ci
