@@ -52,7 +52,7 @@ def proves(error: BaseException) -> Evidence | None:
     The result covers the failed transaction, and none that the activity, a script or a procedure committed before it.
     Django commits each statement, unless the activity uses `transaction.atomic`.
     """
-    state = _get_sqlstate([*iter_wrapped(error)][-1])
+    state = get_sqlstate(error)
     if state is None or state in _UNKNOWN_COMMIT_SQLSTATES:
         return None
     if state in _RETRYABLE_SQLSTATES:
@@ -60,7 +60,9 @@ def proves(error: BaseException) -> Evidence | None:
     return REFUSED if state[:2] in _NON_RETRYABLE_SQLSTATE_CLASSES else None
 
 
-def _get_sqlstate(error: BaseException) -> str | None:
+def get_sqlstate(error: BaseException) -> str | None:
+    """Return the SQLSTATE of a driver's error, also inside a wrapper of SQLAlchemy or Django."""
+    *_, error = iter_wrapped(error)
     if isinstance(error, psycopg.Error):
         return error.sqlstate
     attribute = {"psycopg2": "pgcode", "asyncpg": "sqlstate"}.get(type(error).__module__.partition(".")[0])

@@ -9,10 +9,11 @@ from dataclasses import dataclass
 from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
+from uuid import UUID
 
 from temporalio import activity
 
-from rescind import Tool, ToolRefused, undoable
+from rescind import Restoration, Tool, ToolRefused, undoable
 from rescind.evidence import Refused
 from rescind.sql._markers import Change, Function, MarkerTable, classify_error
 from rescind.sql._table import DEFAULT_TABLE, quote_table
@@ -34,6 +35,9 @@ _UNSUPPORTED_OPTIONS = {
     *("lookup", "state", "system", "repeat", "proves", "late_for", "failed_if", "undo_failed_if"),
     *("undo_if_unsure", "absence_only_lookup", "resolve_resources"),
 }
+
+_UNDONE = Restoration.equivalent("the compensation committed together with the step's marker")
+"""This grade outlasts a worker's crash, but it replaces the check for another saga that got the same result."""
 
 
 @dataclass(frozen=True)
@@ -70,7 +74,7 @@ def undoable_transaction(
     Each function receives a session or connection in an open transaction, followed by its activity's arguments. It
     commits by returning and rolls back by raising. It may run more than once before a transaction commits, so it must
     have no effect outside that transaction. The marker is the transaction's first write, so set an isolation level on
-    the engine or connection. Outside a saga, each activity still takes effect once across its retries.
+    the engine or connection. Outside a saga, `do` still takes effect once across its retries, and `undo` fails.
 
     Args:
         database: A SQLAlchemy engine or sessionmaker, or a psycopg pool. Or a function without arguments, called for
@@ -93,8 +97,14 @@ def undoable_transaction(
     if problems := list(_find_problems(database, name, (do, undo), table, options)):
         raise ToolRefused(name or "?", problems)
     markers = MarkerTable(database, quote_table(table), is_async=inspect.iscoroutinefunction(do))
-    forward, function = _define_activity(markers, do, name, is_undo=False)
-    backward, _ = _define_activity(markers, undo, f"undo_{name}", is_undo=True)
+    forward, function = _define_activity(markers, do, name)
+    is_declared = (
+        options.get("lock") or options.get("effect_id") or options.get("detect_conflicts") is not None
+    )
+    if not is_declared and not _may_name_effect(function, undo, options):
+        options["detect_conflicts"], is_declared = False, True  # equal calls add up, as debits do
+    grade = _UNDONE if is_declared else None
+    backward, _ = _define_activity(markers, undo, f"undo_{name}", is_undo=True, grade=grade)
 
     async def look_up() -> Any:
         return await markers.look_up(function)
@@ -102,11 +112,17 @@ def undoable_transaction(
     async def name_system(_: object) -> str:
         return await markers.name_system()
 
-    if not options.get("lock") and not options.get("effect_id"):  # equal calls have separate effects
-        options.setdefault("detect_conflicts", False)
     options |= {**_FIXED_OPTIONS, "system": _adapt(name_system, f"name_system_of_{name}", markers)}
     tool = undoable(forward, undo=backward, lookup=_adapt(look_up, f"find_{name}", markers), **options)
     return TransactionStep(forward, backward, tool)
+
+
+def _may_name_effect(do: Function, undo: Callable[..., Any], options: Mapping[str, object]) -> bool:
+    """Return whether the result may identify a row that an equal call of another saga also gets."""
+    given = inspect.signature(do.call).parameters
+    _, *taken = inspect.signature(undo).parameters.values()
+    is_passed = "undo_args" in options or any(p.name not in given and p.default is p.empty for p in taken)
+    return do.returns is not type(None) and (is_passed or do.returns in (str, UUID))
 
 
 def _find_problems(
@@ -132,7 +148,9 @@ def _find_problems(
         yield str(error)
 
 
-def _define_activity(markers: MarkerTable, call: Any, name: str, *, is_undo: bool) -> tuple[Any, Function]:
+def _define_activity(
+    markers: MarkerTable, call: Any, name: str, *, is_undo: bool = False, grade: Restoration | None = None
+) -> tuple[Any, Function]:
     """Return an activity with the function's signature, without its first parameter."""
     declared = inspect.signature(call)
     parameters = list(declared.parameters.values())[1:]
@@ -151,7 +169,8 @@ def _define_activity(markers: MarkerTable, call: Any, name: str, *, is_undo: boo
 
     async def run(*args: Any, **named: Any) -> Any:
         bound = signature.bind(*args, **named)
-        return await Change(markers, function, bound.args, is_undo=is_undo).run()
+        value = await Change(markers, function, bound.args, is_undo=is_undo).run()
+        return grade if value is None and function.returns in (None, type(None)) else value
 
     defined = _adapt(run, name, markers)
     defined.__signature__, defined.__annotations__, defined.__doc__ = signature, hints, call.__doc__

@@ -31,13 +31,7 @@ from rescind import (
 )
 from rescind.evidence import NOTHING, Evidence, Refused, Unproven, postgres
 from rescind.sql import _table
-from rescind.sql._transaction import (
-    ENDED_MESSAGE,
-    Transaction,
-    get_sqlstate,
-    is_nesting_error,
-    open_transaction,
-)
+from rescind.sql._transaction import ENDED_MESSAGE, Transaction, is_nesting_error, open_transaction
 
 _CONTENTION_SQLSTATES = ("40001", "40P01")
 _MAX_TRANSACTIONS = 5
@@ -47,13 +41,14 @@ _MAX_WAIT_SECONDS = 86_400.0
 _NO_EFFECT_ATTRIBUTE = "rescind_had_no_effect"
 _RESTORATION_ENCODING = b"json/rescind-restoration"
 
-_UNDONE = Restoration.equivalent("the compensation committed together with the step's marker")
-"""Without this grade, an undo is `unverified` if its worker dies after the commit, or the lookup before it fails."""
-
 _BY_HAND = "Check the data, correct it by hand and run `rescind resolve`"
 _BROKEN = f"the function ended its transaction with SQL, so part of its work may be committed. {_BY_HAND}"
 _LOST = (
     f"the step's marker is missing, as after a purge, a restore or a move, so nothing was changed. {_BY_HAND}"
+)
+_UNMATCHED = (
+    "this call does not match exactly one applied step of a saga, so nothing was changed. Let the saga undo its steps, "
+    "and declare a change that undoes no step as a step of its own"
 )
 _SWALLOWED = (
     "the function caught a database error, which had aborted its transaction. Nothing was changed. Let the error "
@@ -178,7 +173,7 @@ class MarkerTable:
         try:
             return await transaction.fetch_row(statement.format(table=self.name), **values) or ()
         except Exception as error:
-            if get_sqlstate(error) not in ("42P01", "3F000"):
+            if postgres.get_sqlstate(error) not in ("42P01", "3F000"):
                 raise
             raise Refused(
                 f"the marker table {self.name} does not exist or is not on the search path. Nothing was changed. "
@@ -187,15 +182,17 @@ class MarkerTable:
 
 
 class Change:
-    """One attempt to run a function at most once. A compensation that undoes no step has a marker of its own."""
+    """One attempt to run a function at most once. A compensation runs only under the marker of its step."""
 
     def __init__(self, table: MarkerTable, function: Function, args: Sequence[Any], *, is_undo: bool) -> None:
         self._table, self._function, self._args = table, function, args
         self._origin, own_key = remembered(Origin), function.build_key()
-        if is_undo and self._origin is None and undo_reason().kind != "unknown":
-            raise Refused(_LOST)
+        if is_undo and self._origin is None:
+            if undo_reason().kind != "unknown":
+                raise Refused(_LOST)
+            raise ApplicationError(_UNMATCHED, type="NoStepToUndo", non_retryable=True)
         self._key = self._origin.key if self._origin else own_key
-        self._final_state = "undone" if is_undo and self._key != own_key else "applied"
+        self._final_state = "undone" if is_undo else "applied"
         self._unconfirmed: _Marker | None = None
         """The marker of a transaction in which the function ran, unless that transaction certainly had no effect."""
         self._has_escaped = self._has_sent_commit = False
@@ -210,13 +207,11 @@ class Change:
             except Exception as error:
                 if (committed := await self._read_outcome(error)) is None:
                     vars(error)[_NO_EFFECT_ATTRIBUTE] = self._unconfirmed is None
-                    if remaining and get_sqlstate(error) in _CONTENTION_SQLSTATES:
+                    if remaining and postgres.get_sqlstate(error) in _CONTENTION_SQLSTATES:
                         continue
                     raise
                 result = committed
-            value = self._function.decode(result)
-            is_gradable = value is None and self._function.returns in (None, type(None))
-            return _UNDONE if is_gradable and self._final_state == "undone" else value
+            return self._function.decode(result)
         raise AssertionError("the last transaction returns or raises")
 
     async def _run_transaction(self) -> bytes:
@@ -274,7 +269,7 @@ class Change:
             await marker.set_state(self._final_state, self._hash_call(), result)
         except Exception as error:
             await self._check_transaction(marker)
-            if has_returned and get_sqlstate(error) == "25P02":
+            if has_returned and postgres.get_sqlstate(error) == "25P02":
                 raise Refused(_SWALLOWED) from error
             if is_nesting_error(error):
                 raise Refused(ENDED_MESSAGE) from error

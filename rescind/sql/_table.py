@@ -7,6 +7,7 @@ DEFAULT_TABLE = "rescind_steps"
 _TABLE_NAME = re.compile(r"(?:[\w-]{1,63}\.)?[\w-]{1,56}", re.ASCII)
 
 _DDL = """\
+do $ddl$ begin
 create table {table} (
     key text primary key,
     state text not null,
@@ -37,7 +38,9 @@ for each statement execute function {function}();
 
 create trigger record_truncate after truncate on {table}
 for each statement execute function {function}();
+end $ddl$;
 """
+"""One statement, because asyncpg accepts no script."""
 
 NAME_SYSTEM = """
 select concat('PostgreSQL ', system_identifier, ', database ', oid,
@@ -62,9 +65,11 @@ returning state, call, result, cast(extract(epoch from created_at) as float8), c
 """Locks a step's marker, after any transaction that holds it. A committed `open` marker reads as `broken`."""
 
 SET_STATE = """
-update {table} set state = :state, call = :call, result = :result, updated_at = clock_timestamp()
-where key = :key and cast(pg_current_xact_id() as text) = :id returning true
+insert into {table} (key, state) select :key, 'open' where cast(pg_current_xact_id() as text) = :id
+on conflict (key) do update set state = :state, call = :call, result = :result, updated_at = clock_timestamp()
+returning true
 """
+"""An UPDATE would scan a small table, which makes unrelated serializable transactions conflict."""
 
 READ_TRANSACTION = "select cast(pg_current_xact_id_if_assigned() as text)"
 
@@ -86,7 +91,7 @@ def quote_table(table: str, suffix: str = "") -> str:
 
 
 def marker_table_ddl(table: str = DEFAULT_TABLE) -> str:
-    """Return the SQL script that creates the marker table, for the application's migrations.
+    """Return the SQL statement that creates the marker table, for the application's migrations.
 
     It needs PostgreSQL 13 or later. Its triggers record purges, so that a deleted marker is not taken for a step that
     never ran. Workers need `SELECT`, `INSERT` and `UPDATE` on the table.

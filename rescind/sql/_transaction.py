@@ -139,12 +139,6 @@ async def _begin(stack: AsyncExitStack, source: Any, *, is_async: bool) -> Trans
     )
 
 
-def get_sqlstate(error: BaseException) -> str | None:
-    """Return the SQLSTATE of an error from psycopg, psycopg2 or asyncpg, also inside SQLAlchemy's wrapper."""
-    original = getattr(error, "orig", error)
-    return getattr(original, "sqlstate", None) or getattr(original, "pgcode", None)
-
-
 def is_nesting_error(error: BaseException) -> bool:
     """Return whether the client library has stopped the function from ending its transaction or beginning another."""
     messages = {

@@ -85,7 +85,7 @@ async def debit_async(db: Any, name: Sensitive[str], cents: int) -> Debited:
 
 
 async def credit_async(db: Any, name: str, cents: int) -> None:
-    await change_balance(db, "undo", name, cents)
+    return await change_balance(db, "undo", name, cents)
 
 
 def debit_sync(db: Any, name: Sensitive[str], cents: int) -> Debited:
@@ -106,7 +106,18 @@ async def restore_balance(db: Any, name: str, before: Debited) -> None:
     await set_balance(db, name, int(before.balance))
 
 
+async def ensure_ticket(db: Any, name: str, cents: int) -> Debited:
+    """Return the same ID to every caller."""
+    await execute(db, "insert into tickets (id) values (7) on conflict (id) do nothing")
+    return Debited(Decimal(7))
+
+
+async def delete_ticket(db: Any, ticket: Debited) -> None:
+    await execute(db, f"delete from tickets where id = {ticket.balance}")
+
+
 STEPS = {
+    "upsert": undoable_transaction(get_client, ensure_ticket, undo=delete_ticket),
     "async": undoable_transaction(get_client, debit_async, undo=credit_async),
     "sync": undoable_transaction(get_client, debit_sync, undo=credit_sync),
     "setter": undoable_transaction(get_client, set_balance, undo=restore_balance),
@@ -132,6 +143,7 @@ class Plan(BaseModel):
     seconds: float = 120
     ending: str = "rollback"
     waits: bool = False
+    own_undos: int = 0
 
 
 class Ended(BaseModel):
@@ -144,7 +156,7 @@ class Ended(BaseModel):
 
 @workflow.defn
 class Debit:
-    """Debits once, and then commits, rolls back, or calls the compensation itself."""
+    """Debits once, may call the compensation itself, and then commits or rolls back."""
 
     is_released = False
 
@@ -162,8 +174,11 @@ class Debit:
             except ActivityError as error:
                 ended.error = getattr(error.cause, "type", None) and str(error.cause.type)
             await workflow.wait_condition(lambda: self.is_released or not plan.waits)
-            if plan.ending == "own call":
-                ended.error = await workflow.execute_activity(step.undo, **options)
+            try:
+                for _ in range(plan.own_undos):
+                    await workflow.execute_activity(step.undo, **options)
+            except ActivityError as error:
+                ended.error = getattr(error.cause, "type", None)
             if plan.ending == "commit":
                 await saga.commit()
             else:

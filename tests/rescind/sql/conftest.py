@@ -35,6 +35,7 @@ task_queue = define_task_queue(
 
 GRANTS = """
 grant select, insert, update on all tables in schema public to public;
+grant delete on tickets to public;
 grant usage on tickets_id_seq to public;
 """
 

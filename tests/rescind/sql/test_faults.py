@@ -1,9 +1,11 @@
 """A step happens once and is undone once, or is escalated, whatever happens to its connection or its database."""
 
 import asyncio
+import dataclasses
 import json
 import os
 import socket
+import threading
 from collections.abc import AsyncGenerator, AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
@@ -13,13 +15,16 @@ from uuid import uuid4
 import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict
+from sqlalchemy import create_engine
+from sqlalchemy.orm import Session
 from temporalio.client import WorkflowFailureError
+from temporalio.testing import ActivityEnvironment
 from temporalio.worker import Worker
 
 from rescind import Grade, Outcome
-from rescind.sql import marker_table_ddl
+from rescind.sql import marker_table_ddl, undoable_transaction
 from tests.rescind.sagas import Handle, eventually, until
-from tests.rescind.sql.bank import ACTIVITIES, BANK, SCHEMA, Debit, execute
+from tests.rescind.sql.bank import BANK, SCHEMA, STEPS, Debit, execute
 from tests.rescind.sql.conftest import CLIENTS, GRANTS, Site, every_client
 from tests.support.databases import create_database
 from tests.support.faults import Fault
@@ -170,6 +175,28 @@ async def test_deadlock_and_serialization_failure_use_no_attempt(site: Site) -> 
     assert (ended.balance, site.balance, site.sql("select seat from tickets")) == (70, 70, [(4,)])
 
 
+def test_unrelated_serializable_steps_do_not_conflict(site: Site) -> None:
+    def wait_for_others(db: Session) -> None:
+        calls.append(db)
+        if len(calls) <= barrier.parties:
+            barrier.wait(120)
+
+    def run(number: int) -> None:
+        environment = ActivityEnvironment()
+        environment.info = dataclasses.replace(environment.info, activity_id=str(number))
+        environment.run(step.do)
+
+    calls, barrier = [], threading.Barrier(2)
+    settings = conninfo_to_dict(site.dsn)
+    engine = create_engine("postgresql+psycopg://", connect_args=settings, isolation_level="SERIALIZABLE")
+    site.stack.callback(engine.dispose)
+    step = undoable_transaction(engine, wait_for_others, undo=wait_for_others)
+    site.sql("insert into rescind_steps values ('earlier', 'applied'); analyze rescind_steps")
+    with ThreadPoolExecutor(2) as threads:
+        list(threads.map(run, range(2)))
+    assert len(calls) == 2
+
+
 @pytest.mark.release
 async def test_reset_repeats_nothing(site: Site) -> None:
     handle = await site.sagas.reset(await site.start_applied(), before_activity=1)
@@ -230,7 +257,7 @@ async def test_lookup_in_another_database_concludes_nothing(site: Site, faults, 
 async def test_copy_of_the_database_counts_only_once_it_is_declared_moved(site: Site, connect_app) -> None:
     async def run_worker(**options) -> Worker:
         client = await connect_app(**options)
-        return Worker(client, task_queue=queue, workflows=[Debit], activities=ACTIVITIES[:2])
+        return Worker(client, task_queue=queue, workflows=[Debit], activities=STEPS["async"].activities)
 
     await site.stack.aclose()
     BANK.client = lambda: psycopg.AsyncConnection.connect(site.admin)

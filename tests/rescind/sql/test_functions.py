@@ -15,7 +15,7 @@ from rescind import Grade, Outcome, Restoration, ToolRefused
 from rescind.evidence import Conflict, Refused
 from rescind.sql import marker_table_ddl, undoable_transaction
 from rescind.sql._transaction import resolve
-from tests.rescind.sql.bank import BANK, credit_async, credit_sync, debit_sync, execute
+from tests.rescind.sql.bank import BANK, Debit, credit_async, credit_sync, debit_sync, execute
 from tests.rescind.sql.conftest import Site, every_client
 
 
@@ -62,11 +62,36 @@ def raise_sqlstate(state: str):
 async def test_step_returns_typed_result_and_is_undone_once(site: Site, kind: str) -> None:
     await site.use(kind)
     assert (await site.run(ending="commit")).balance == 70
-    for ending in ("rollback", "own call"):
-        ended = await site.run(ending=ending)
+    for own_undos in (0, 1):
+        ended = await site.run(own_undos=own_undos)
         assert (ended.balance, ended.report.outcome, site.balance) == (40, Outcome.UNDONE, 70)
         assert (ended.error, Grade.UNVERIFIED in ended.report.grades) == (None, False)
     assert BANK.calls == ["do", "do", "undo", "do", "undo"]
+
+
+@pytest.mark.parametrize(("cents", "own_undos"), [(30, 2), (101, 1)], ids=["undone", "failed"])
+async def test_undo_without_an_applied_step_changes_nothing(site: Site, cents: int, own_undos: int) -> None:
+    ended = await site.run(cents=cents, own_undos=own_undos)
+    assert (ended.error, BANK.calls.count("undo"), site.balance) == ("NoStepToUndo", own_undos - 1, 100)
+
+
+@pytest.mark.parametrize(("step", "is_verified"), [("upsert", False), ("async", True)])
+async def test_undo_is_unverified_if_another_saga_got_the_result_that_it_uses(
+    site: Site, step: str, is_verified: bool
+) -> None:
+    alone = await site.run(step=step)
+    first = await site.start_applied(step=step)
+    site.sql("update accounts set cents = 100")  # so that both debits return the same balance
+    await site.run(step=step, ending="commit")
+    await first.signal(Debit.release)
+    reports = alone.report, (await first.result()).report
+    assert [Grade.UNVERIFIED not in report.grades for report in reports] == [True, is_verified]
+
+
+def test_ddl_is_one_statement(site: Site) -> None:
+    with psycopg.connect(site.admin) as db:
+        db.execute(marker_table_ddl("prepared"), prepare=True)  # as asyncpg sends every statement
+    assert site.sql("select * from prepared") == []
 
 
 @pytest.mark.release
@@ -158,6 +183,14 @@ async def test_compensation_receives_the_typed_result(site: Site) -> None:
     assert (ended.balance, ended.report.outcome, site.balance) == (100, Outcome.UNDONE, 100)
 
 
+async def test_compensation_can_grade_itself(site: Site) -> None:
+    async def grade(_: object) -> Restoration:
+        return Restoration.exact()
+
+    BANK.hooks["undo"] = [grade]
+    assert Grade.EXACT in (await site.run()).report.grades
+
+
 async def test_conflict_goes_to_an_operator(site: Site) -> None:
     BANK.hooks["undo"] = [run_sql(then=Conflict("the account is closed"))]
     await site.until_state(await site.start(), "stuck")
@@ -181,7 +214,7 @@ async def test_unusable_database_is_refused_before_the_function_runs(site: Site)
     assert "rescind_steps" in ended.report.steps[0].model_dump_json()
 
 
-def test_activities_take_effect_once_outside_a_saga(site: Site) -> None:
+def test_step_takes_effect_once_outside_a_saga_and_its_undo_never(site: Site) -> None:
     def connect() -> psycopg.Connection:
         db = psycopg.connect(site.admin, row_factory=dict_row, cursor_factory=psycopg.RawCursor)
         db.execute('set search_path = public, "Odd-One"')  # leaves a transaction open
@@ -193,9 +226,8 @@ def test_activities_take_effect_once_outside_a_saga(site: Site) -> None:
             "cents"
         ]
 
-    def deposit(db: psycopg.Connection, cents: int):
+    def deposit(db: psycopg.Connection, cents: int) -> None:
         withdraw(db, -cents)
-        return Restoration.exact()
 
     site.sql('create schema "Odd-One";' + marker_table_ddl("Odd-One.Marks"))
     step, environment = (
@@ -205,10 +237,11 @@ def test_activities_take_effect_once_outside_a_saga(site: Site) -> None:
     assert [environment.run(step.do, 30) for _ in range(2)] == [70, 70]
     with pytest.raises(ApplicationError) as reused:
         environment.run(step.do, 31)
-    assert reused.value.non_retryable
-    assert [environment.run(step.undo, cents=10) for _ in range(2)] == [Restoration.exact()] * 2
+    with pytest.raises(ApplicationError) as unmatched:
+        environment.run(step.undo, cents=30)
+    assert (reused.value.non_retryable, unmatched.value.non_retryable) == (True, True)
     environment.info = dataclasses.replace(environment.info, activity_id="next")
-    assert (environment.run(step.do, 30), site.balance) == (50, 50)
+    assert (environment.run(step.do, 30), site.balance) == (40, 40)
     site.sql("""update "Odd-One"."Marks" set state = 'undone', result = null""")
     with pytest.raises(Refused):  # as a late attempt would be
         environment.run(step.do, 30)
