@@ -88,7 +88,8 @@ def undoable_transaction(
             name. Set it if one function is `do` in several steps.
         table: The marker table from `marker_table_ddl`, as `name` or `schema.name`.
         options: Options of `undoable`, such as `undo_args`, `rejected`, `acts_on` and `lock`. Those that describe a
-            provider, such as `lookup` and `idempotent`, do not apply.
+            provider, such as `lookup` and `idempotent`, do not apply. Without `lock` or `effect_id`, `detect_conflicts`
+            defaults to False, unless `do` returns a `str` or `UUID`, or `undo` receives its result.
 
     Raises:
         ToolRefused: A function or an option is invalid.

@@ -21,8 +21,8 @@ from sqlalchemy import URL, create_engine, text
 from temporalio.client import Client, WorkflowFailureError, WorkflowQueryFailedError
 from temporalio.worker import Worker
 
-import groups, shop, stock
-from member import JoinThenFail
+import customers, groups, shop, stock
+from member import AddThenFail, JoinThenFail
 from activities import ACTIVITIES
 from invoices import InvoiceOrder, send_invoice
 from rescind import Outcome, RescindPlugin, SagaReport, get_saga_report
@@ -52,8 +52,8 @@ async def start(rescind_test_ledger, rescind_test_temporal):
     async with Worker(
         client,
         task_queue=queue,
-        workflows=[PlaceOrder, InvoiceOrder, JoinThenFail],
-        activities=[*ACTIVITIES, send_invoice, groups.add_member, groups.remove_member],
+        workflows=[PlaceOrder, InvoiceOrder, JoinThenFail, AddThenFail],
+        activities=[*ACTIVITIES, send_invoice, groups.add_member, groups.remove_member, *customers.ADD.activities],
         activity_executor=ThreadPoolExecutor(100),
     ):
         yield lambda workflow, *args: client.start_workflow(
@@ -75,6 +75,12 @@ async def test_sql_step_rolls_back_and_fails_when_sold_out_or_unknown(start):
     sql("update rescind_steps set updated_at = '2000-01-01' where state = 'undone'")
     sql(PURGE)
     assert sql("select state from rescind_steps where key <> ''") == [("applied",)] * 2
+
+async def test_rollback_keeps_only_the_earlier_customer(start):
+    sql("create table customers (email text primary key); insert into customers values ('ada')")
+    assert await finish(await start(AddThenFail, ["ada", "bob"])) is Outcome.UNDONE
+    assert sql("select * from customers") == [("ada",)]
+    assert sql("select state from rescind_steps") == [("undone",)] * 2
 
 async def is_waiting(handle):
     with suppress(WorkflowQueryFailedError):  # before the block is entered
@@ -137,6 +143,15 @@ class JoinThenFail:
                     add_member, args=["staff", user], start_to_close_timeout=timedelta(seconds=20)
                 )
             raise ApplicationError("the group is full")
+
+@workflow.defn
+class AddThenFail:
+    @workflow.run
+    async def run(self, _: str, emails: list[str]) -> None:
+        async with Saga():
+            for email in emails:
+                await workflow.execute_activity("add_customer", email, start_to_close_timeout=timedelta(seconds=20))
+            raise ApplicationError("the shop is closed")
 """
 
 
@@ -151,4 +166,4 @@ def test_sample_steps_work_in_generated_project(tmp_path: Path) -> None:
     decision = text("docs/approvals.md").partition("```json\n")[2].partition("```")[0]
     (tmp_path / "test_recipes.py").write_text(f"{TESTS}\nDECISION = {decision}")
     process = run_pytest(tmp_path, "test_recipes.py", "--tb=short", STOCK_URL="postgresql+psycopg://")
-    assert "6 passed" in process.stdout, process.stdout + process.stderr
+    assert "7 passed" in process.stdout, process.stdout + process.stderr
