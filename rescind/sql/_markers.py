@@ -47,8 +47,8 @@ _LOST = (
     f"the step's marker is missing, as after a purge, a restore or a move, so nothing was changed. {_BY_HAND}"
 )
 _UNMATCHED = (
-    "this call does not match exactly one applied step of a saga, so nothing was changed. Let the saga undo its steps, "
-    "and declare a change that undoes no step as a step of its own"
+    "this call does not match exactly one applied step of an uncommitted saga, so nothing was changed. Let the saga "
+    "undo its steps, and declare a change that undoes no step as a step of its own"
 )
 _SWALLOWED = (
     "the function caught a database error, which had aborted its transaction. Nothing was changed. Let the error "
