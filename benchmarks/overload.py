@@ -41,7 +41,7 @@ _TASK_QUEUE = "overload"
 
 _COUNT_FAULTS_SQL = """
 select count(distinct saga) filter (where event in ('undo_begin', 'unwind')),
-       (select count(*) from rescind.effect where state in ('stuck', 'in_doubt'))
+       (select count(*) from rescind.effect where stage = 'unresolved')
 from rescind.journal
 """
 

@@ -11,7 +11,7 @@ declare
         'last_landing', 'line_hash', 'listed', 'may_be_asked', 'may_land', 'nothing_stands', 'open_saga',
         'refuse_change', 'refuse_left', 'refused', 'reopened', 'sibling_in_doubt', 'start_unwind', 'store_gate',
         'undo_busy', 'undo_question', 'use_gate', 'word_taken', 'words_on', 'grant_access', 'refresh_grants',
-        'resolved_state', 'describe_unresolved'];
+        'resolved_state', 'describe_unresolved', 'find_step_blocker'];
     deadline timestamptz := clock_timestamp() + interval '10 seconds';  -- a worker's default limit for one call
     earlier text[];
     signature regprocedure;

@@ -367,7 +367,8 @@ from saga as s cross join lateral (
 create or replace view effects as
 select saga, seq, key, tool, version, state, fenced, attempt, unproven, landing, changed, dirty, undo_try,
     request, before, result, restoration, error,
-    found as recovered_by_lookup  -- a lookup found the effect, and the attempt that applied it has not reported
+    found as recovered_by_lookup,  -- a lookup found the effect, and the attempt that applied it has not reported
+    stage = 'unresolved' as needs_operator  -- stuck or in doubt; unlike `state`, this is indexed
 from effect;
 
 create or replace view standing as
