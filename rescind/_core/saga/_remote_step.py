@@ -167,19 +167,22 @@ class RemoteStep:
         task = asyncio.current_task()
         if task and task.cancelling():  # the SDK drops a cancellation if the activity succeeds
             await self._fail(params, began, exceptions.CancelledError(), AttemptOutcome.REFUSED)
-        deadline = workflow.now() + self._timeout
+        sent_at = workflow.now()
         try:
             value = encode_value(await self._send(provider_key(params.key)), workflow.payload_converter())
         except (ActivityError, NexusOperationError, asyncio.CancelledError) as error:
             raise_if_evicted()
             self._error = error
             vars(error)["rescind_step"] = params.step  # names the failed step in the report
-            in_flight = self._bound_in_flight_time(error, deadline - workflow.now())
+            in_flight = self._bound_in_flight_time(error, sent_at + self._timeout - workflow.now())
             await self._fail(params, began, error, self._classify(error), in_flight)
         if len(to_json(value)) > MAX_PAYLOAD_BYTES:
             too_large = ApplicationError("the result is too large to record; return a reference instead")
             await self._fail(params, began, too_large, AttemptOutcome.UNKNOWN)
-        return await self._record_outcome(params, began, AttemptOutcome.APPLIED, result=value)
+        in_flight = self._bound_earlier_attempts(workflow.now() - sent_at)
+        return await self._record_outcome(
+            params, began, AttemptOutcome.APPLIED, result=value, in_flight=in_flight
+        )
 
     async def _record_begin(self, forward: StartActivityInput) -> BeginRemoteResult:
         params, margin = forward.args[0], TIMINGS.remote_scheduling_margin
@@ -242,6 +245,20 @@ class RemoteStep:
             if isinstance(error, ActivityError) and get_failure_type(error) in types
             else 0
         )
+
+    @property
+    def _failed_event_id(self) -> int:
+        """The event that started an attempt which raised a non-retryable `ApplicationError` itself, or 0."""
+        error = self._error
+        if isinstance(error, ActivityError) and isinstance(error.cause, ApplicationError):
+            return error.started_event_id if error.cause.non_retryable else 0
+        return 0
+
+    def _bound_earlier_attempts(self, duration: timedelta) -> timedelta:
+        """Return the default delay for a call that has returned, unless it cannot have had an earlier attempt."""
+        policy, tool = (self._activity and self._activity.retry_policy) or RetryPolicy(), self._declared.tool
+        is_first = self._has_one_attempt or duration < policy.initial_interval
+        return timedelta() if is_first else tool.provider_delay - tool.late_for
 
     @property
     def _has_one_attempt(self) -> bool:
@@ -317,9 +334,7 @@ class RemoteStep:
             step=StepRef(**step),
             contradicts_lookup=self._declared.needs_baseline and self._has_failed_definitely,
             rejected_event_id=self._rejected_event_id,
-            failed_event_id=self._error.started_event_id
-            if isinstance(self._error, ActivityError) and self._has_failed_definitely
-            else 0,
+            failed_event_id=self._failed_event_id,
             attempt=began.attempt,
             outcome=outcome,
             result=result,

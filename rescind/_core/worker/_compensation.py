@@ -30,12 +30,13 @@ from rescind._core.protocol._payloads import ReturnedCompensation, StepFacts, Un
 from rescind._core.protocol._report import POSSIBLE_DUPLICATE_MESSAGE
 from rescind._core.worker import _late_requests, _lookup
 from rescind._core.worker._attempt import AttemptContext, forbid_before_image
+from rescind._core.worker._failures import get_tool_error_type
 from rescind._core.worker._isolation import format_conflict
 from rescind._core.worker._lookup import NO_SIGHTING, Sighting
 from rescind._core.worker._runtime import WorkerRuntime, with_fault_injection
 from rescind._core.worker._threads import keep_in_flight, wait_for_threads
 from rescind._core.worker._versions import add_version_note
-from rescind.evidence import Conflict, Refused, classify_error
+from rescind.evidence import Conflict, Refused, Unproven, classify_error
 from rescind.evidence._classification import StatedEvidence
 from rescind.evidence._exception_utils import iter_leaf_errors
 
@@ -90,7 +91,7 @@ def _is_rejection(tool: AnyTool, error: Exception) -> bool:
     """Return whether the provider has declined the compensation, for another reason than a conflict."""
     evidence = classify_error(error, tool.proves)
     is_declined = is_non_retryable(tool, error) or (evidence.nothing_happened and not evidence.try_again)
-    return is_declined and not isinstance(error, Conflict)
+    return is_declined and not isinstance(error, Conflict | Unproven)
 
 
 class UndoCalls:
@@ -194,7 +195,8 @@ class Compensation:
         self._was_seen = self._facts.was_seen or not self._is_adapted
         # An earlier release recorded no system, and a step that was rebuilt from its history has lost it.
         self._is_system_unknown = self._tool.system is not None and not (self._origin and self._origin.system)
-        self._was_recreated = self._was_rejected = False
+        self._was_recreated = False
+        self._rejection: str | None = None
         self._admitted_at = time.monotonic()
         self._is_explicit = calls.params.arguments is not None
         self._extra_attempts = max(0, len(admission.unproven) - admission.found)
@@ -244,7 +246,7 @@ class Compensation:
         except Exception as error:
             if not (is_missing and _is_rejection(self._tool, error)):
                 raise
-            self._was_rejected, sighting = True, await self._look_up()
+            self._rejection, sighting = get_tool_error_type(error), await self._look_up()
             action = decide(_lookup.read_declaration(self._tool), self._collect_facts(sighting))
             if action not in (Action.UNDONE, Action.WAIT):
                 raise
@@ -257,7 +259,12 @@ class Compensation:
         is_keyed = sighting.before is None and (kind.lookup is None or kind.lookup.is_keyed)
         # Before the compensation, the lookup may also lag behind the request that returned.
         drops_copies = self._returned is not None and is_keyed and kind.is_idempotent(self._tool)
-        return _late_requests.compute_undo_wait(self._tool, self._admission, drops_copies=drops_copies)
+        wait = _late_requests.compute_undo_wait(self._tool, self._admission, drops_copies=drops_copies)
+        if self._rejection and not self._was_seen:  # the provider may reject what it does not show yet
+            info = activity.info()
+            undoing_for = (info.started_time - info.scheduled_time).total_seconds()
+            return max(wait, _late_requests.compute_default_wait(self._tool, undoing_for))
+        return wait
 
     def _build_wait(self, sighting: Sighting) -> EffectRemains:
         seconds = self._compute_wait(sighting) - (time.monotonic() - self._admitted_at)
@@ -325,7 +332,7 @@ class Compensation:
     @property
     def _trusts_absence(self) -> bool:
         """Whether the author or the provider confirms a lookup that finds nothing. The workflow's own call runs."""
-        return self._was_rejected or (self._tool.authoritative_lookup and not self._is_explicit)
+        return self._rejection is not None or (self._tool.authoritative_lookup and not self._is_explicit)
 
     def _compare_with_result(self, sighting: Sighting) -> Finding:
         finding, receipt = sighting.finding, self._receipt
@@ -400,9 +407,9 @@ class Compensation:
         returned = self._returned
         if returned is None:
             # After a rejection, an earlier attempt may have done only the part that the lookup covers.
-            if (self._was_seen or self._tool.authoritative_lookup) and not self._was_rejected:
+            if (self._was_seen or self._tool.authoritative_lookup) and not self._rejection:
                 return Restoration.nothing("the lookup no longer finds the effect")
-            outcome = "was rejected" if self._was_rejected else "was not called"
+            outcome = f"was rejected with {self._rejection}" if self._rejection else "was not called"
             return Restoration.unverified(
                 f"the lookup does not find the effect, and the compensation {outcome}"
             )

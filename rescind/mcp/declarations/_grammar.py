@@ -84,7 +84,7 @@ class Server(_Section, frozen=True):
     name: str | None = None
     synchronous: bool = False
     unordered: bool = False
-    max_provider_delay: float = Field(default=0, ge=0, le=86_400)
+    max_provider_delay: float | None = Field(default=None, ge=0, le=86_400)
     cwd: Expression | None = None
     environment: Texts = []
 

@@ -135,10 +135,10 @@ class _ToolBuilder:
 
     def build_write(self, write: DeclaredWrite) -> Tool[Any, DeclaredResult]:
         rule, server = self._rule, self._declaration.file.server
-        fields = self._request.model_fields
+        fields, delay = self._request.model_fields, server.max_provider_delay
         options: dict[str, Any] = {
             "risk": Risk(rule.risk or ("medium" if rule.undo else "high")),
-            "max_provider_delay": timedelta(seconds=server.max_provider_delay),
+            **({} if delay is None else {"max_provider_delay": timedelta(seconds=delay)}),
             "timeout": timedelta(seconds=rule.timeout) if write.has_deadline else NO_DEADLINE,
             "undo_timeout": timedelta(seconds=rule.timeout),
             "retries": _RETRIES,

@@ -35,6 +35,7 @@ from rescind.evidence import Conflict, NothingHappened, Refused
 
 ERRORS = {
     "lost": lambda: ConnectionResetError("the request or its response was lost"),
+    "unretried": lambda: EOFError("listed in the retry policy"),
     "busy": lambda: NothingHappened("try again in two hours", retry_after=7200),
     "refused": lambda: Refused("not allowed"),
     "conflict": lambda: Conflict("changed by another writer"),

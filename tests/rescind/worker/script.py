@@ -204,7 +204,7 @@ class WorkerScript(Script):
             started_time=now,
             start_to_close_timeout=self.declared.start_to_close,
             schedule_to_close_timeout=timedelta(hours=total),
-            retry_policy=RetryPolicy(),
+            retry_policy=RetryPolicy(non_retryable_error_types=["EOFError"]),
         )
 
         async def run() -> Any:

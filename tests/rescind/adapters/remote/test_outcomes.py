@@ -12,6 +12,7 @@ from temporalio.exceptions import ActivityError, ApplicationError, RetryState, T
 from temporalio.worker import StartActivityInput, StartNexusOperationInput
 
 from rescind import undoable_remote
+from rescind._core._timings import TIMINGS
 from rescind._core.adapters._remote import find_remote_declaration
 from rescind._core.saga._remote_step import RemoteStep
 from rescind.evidence._classification import AttemptOutcome
@@ -99,6 +100,20 @@ def test_attempt_is_in_flight_unless_it_has_failed_or_run_out_of_time(
         tuple(step._bound_in_flight_time(make_error(cause), 5 * MINUTE) / MINUTE for cause in causes)
         == minutes
     )
+
+
+def test_request_may_still_arrive_unless_the_only_attempt_was_answered(monkeypatch) -> None:
+    monkeypatch.setattr(TIMINGS, "default_provider_delay_seconds", 60)
+    step = make_step({})
+    step._error = make_error("ListedInThePolicy", RetryState.NON_RETRYABLE_FAILURE)
+    assert step._failed_event_id == 0
+    step._error.__cause__ = ApplicationError("failed", non_retryable=True)
+    assert step._failed_event_id == STARTED_EVENT
+    assert [step._bound_earlier_attempts(taken) for taken in (MINUTE / 100, MINUTE / 10)] == [
+        0 * MINUTE,
+        MINUTE,
+    ]
+    assert not make_step({"idempotent": False})._bound_earlier_attempts(MINUTE)
 
 
 def test_only_the_services_own_final_error_is_a_definite_failure() -> None:
