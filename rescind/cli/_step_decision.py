@@ -74,7 +74,7 @@ async def submit_decision(
     parsed = parse_decision(verb, decision)
     server = await connect()
     view, step = await _require_decidable_step(server, dsn, saga, verb, parsed.step)
-    if verb is Action.RESOLVE and not as_json and sys.stdin.isatty():
+    if verb is Action.RESOLVE and not as_json and sys.stdin.isatty() and sys.stdout.isatty():
         await _confirm_against_lookup(server, view, parsed)
     if verb.needs_proof(is_disputed=step.is_disputed) and (
         proof := await sign_if_required(dsn, parsed.build_statement(verb, view.id), key)

@@ -57,6 +57,7 @@ def invoke(
     environment: Mapping[str, str] | None = None,
     stdin: str = "",
     is_terminal: bool = False,
+    has_screen: bool = False,
 ) -> CommandResult:
     """Run a command to its end. An unexpected exception is raised, not turned into an exit code.
 
@@ -66,8 +67,10 @@ def invoke(
         environment: Replaces the environment of the whole process during the call. Concurrent calls must omit it.
         stdin: The standard input.
         is_terminal: Whether the standard input is a terminal, on which a command asks for confirmation.
+        has_screen: Whether the standard output is a terminal.
     """
-    buffers = [(_Keyboard if is_terminal else io.BytesIO)(stdin.encode()), io.BytesIO(), io.BytesIO()]
+    keyboard, screen = (_Terminal if flag else io.BytesIO for flag in (is_terminal, has_screen))
+    buffers = [keyboard(stdin.encode()), screen(), io.BytesIO()]
     streams = [io.TextIOWrapper(each, "utf-8", "replace", write_through=True) for each in buffers]
     code: Future[int] = Future()
 
@@ -104,7 +107,7 @@ def point_at(address: str, namespace: str, dsn: str) -> Generator[None]:
         yield
 
 
-class _Keyboard(io.BytesIO):
+class _Terminal(io.BytesIO):
     def isatty(self) -> bool:
         return True
 

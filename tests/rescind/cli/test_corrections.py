@@ -166,7 +166,9 @@ async def test_terminal_and_console_ask_before_a_resolve_that_the_lookup_contrad
     await case.expect_alert(SagaStatus.NEEDS_A_PERSON)
     web, words = case.views.web, ("resolve", case.handle.id, CHARGE, "--note", "done")
 
-    declined = await asyncio.to_thread(invoke, rescind, *words, stdin="n\n", is_terminal=True)
+    declined = await asyncio.to_thread(
+        invoke, rescind, *words, stdin="n\n", is_terminal=True, has_screen=True
+    )
     asked = await submit(
         web, await web.get(await get_page_path(case)), action="resolve", who="cleo", note="done"
     )
@@ -174,6 +176,17 @@ async def test_terminal_and_console_ask_before_a_resolve_that_the_lookup_contrad
     assert (declined.code, "still finds" in declined.out, "still finds" in asked.text) == (2, True, True)
     await case.expect(SagaStatus.NEEDS_A_PERSON)
     await submit(web, asked, who="cleo", note="done")
+    await case.expect(SagaStatus.NOT_CLEAN)
+
+
+async def test_resolve_with_redirected_output_does_not_wait_for_an_answer(case: Case) -> None:
+    await start_order(case, "decline")
+    await case.expect_alert(SagaStatus.NEEDS_A_PERSON)
+    words = ("resolve", case.handle.id, CHARGE, "--note", "done")
+
+    result = await asyncio.to_thread(invoke, rescind, *words, stdin="n\n", is_terminal=True)
+
+    assert (result.code, "[y/N]" in result.out + result.err) == (3, False)
     await case.expect(SagaStatus.NOT_CLEAN)
 
 
