@@ -149,6 +149,7 @@ def _dump_saga(saga: LabeledSaga, namespace: str | None) -> dict[str, JsonValue]
         "status": saga.status.value,
         "grades": list(saga.grades),
         "has_possible_duplicate": saga.has_possible_duplicate,
+        "holders": list(saga.holders),
         "workflow_type": saga.workflow_type,
         "reference": saga.reference,
         "started": saga.started.isoformat(),
@@ -171,6 +172,7 @@ def _print_table(
     columns = {
         "started": [f"{saga.started.astimezone():%Y-%m-%d %H:%M:%S}" for saga in sagas],
         "status": [saga.status_text for saga in sagas],
+        "held by": [", ".join(map(_format_label, saga.holders)) for saga in sagas],
         "steps": [f"{saga.effects:>5}" for saga in sagas],
         "type": ["" if saga.id in changes else _format_label(saga.workflow_type) for saga in sagas],
         "reference": [_format_label(saga.reference) for saga in sagas],

@@ -44,12 +44,13 @@ class LabeledSaga(SagaSummary):
     """A saga's summary with its labels, as far as they were recorded.
 
     `has_possible_duplicate` means that an applied step, which is not known to be idempotent, was retried after an
-    attempt with an unknown outcome.
+    attempt with an unknown outcome. `holders` are the operators who hold any of its steps.
     """
 
     workflow_type: str | None = None
     reference: str | None = None
     has_possible_duplicate: bool = False
+    holders: tuple[str, ...] = ()
 
     @property
     def status_text(self) -> str:

@@ -123,6 +123,10 @@ async def is_listed(case: Case) -> bool:
     return case.handle.id in listed.out
 
 
+async def find_holder_in_lists(views: Views, who: str) -> list[bool]:
+    return [who in (await views.run("list")).out, who in (await views.web.get("/sagas")).text]
+
+
 @pytest.mark.parametrize("was_refunded", [False, True], ids=["mistaken", "lookup-lagged"])
 @pytest.mark.parametrize("words", [("retry", CHARGE), ("undo", "--yes")], ids=["retry", "undo"])
 async def test_disputed_resolve_stays_listed_until_the_payment_is_refunded_once(
@@ -235,11 +239,13 @@ async def test_held_step_is_not_undone_on_any_path_and_every_view_names_its_hold
     await views.sweep()
     assert [text for text in texts if "held by anna until" not in text] == []
     assert (await case.expect(SagaStatus.NEEDS_A_PERSON))["steps"][0]["hold"]["who"] == "anna"
+    assert await find_holder_in_lists(views, "anna") == [True, True]
 
     del PAYMENTS[order]  # refunded by hand, but not resolved
     await case.run("hold", CHARGE, "--for", "0")
     await case.expect(SagaStatus.UNDONE)
     assert REFUNDS[order] == 0
+    assert await find_holder_in_lists(views, "anna") == [False, False]
 
 
 async def test_hold_waits_for_the_attempt_in_flight_and_reports_that_it_came_too_late(case: Case) -> None:
