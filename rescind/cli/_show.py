@@ -28,9 +28,10 @@ from rescind.cli._start import format_watch_command
 from rescind.cli._tables import format_attempts_by_step, render_report
 from rescind.cli._terminal import Text, format_command
 from rescind.cli._watch import follow_in_ledger, follow_saga, try_fetch_waits
-from rescind.ledger import Ledger, OpenGate, SagaSummary, SagaView
+from rescind.ledger import Ledger, OpenGate, OpenSaga, SagaSummary, SagaView
 
 _MAX_OTHER_SAGAS_LISTED = 5
+_MAX_STEPS_WITH_ACTION = 100
 
 
 def add_show_commands(
@@ -73,6 +74,7 @@ class _SagaDetails:
 
     view: SagaView
     approvals: list[OpenGate]
+    unresolved: OpenSaga | None
     stall: StalledSaga | None
     waits: list[Wait] | None
     others: list[SagaSummary]
@@ -85,9 +87,12 @@ async def _load_details(connect: ServerConnector, dsn: str | None, saga: str) ->
         namespace_id, _, saga_id = view.id.partition("/")
         siblings = await list_workflow_sagas(ledger, namespace_id, parse_saga_id(saga_id).workflow_id)
         name = get_short_name(view.id)
+        # Unlike `open_effects`, this also works while a failover has paused the sagas.
+        excerpt = await ledger.browse_saga(view.id, _MAX_STEPS_WITH_ACTION)
         return _SagaDetails(
             view,
             approvals=[approval for approval in await ledger.gates(view.id) if approval.saga == view.id],
+            unresolved=excerpt.unresolved if excerpt else None,
             stall=next((stall for stall in await ledger.list_stalls(view.id) if stall.saga == view.id), None),
             waits=await try_fetch_waits(server, view) if server else None,
             others=[other for other in siblings if other.id != view.id and get_short_name(other.id) == name],
@@ -136,7 +141,7 @@ def _print_details(details: _SagaDetails, command: str) -> None:
     console.print(Text(get_short_name(view.id)), soft_wrap=True)
     explained = {wait.step for wait in details.waits or ()}
     remarks = {step: text for step, text in format_attempts_by_step(view).items() if step not in explained}
-    console.print(render_report(build_report_from_ledger(view), remarks), crop=False)
+    console.print(render_report(build_report_from_ledger(view), remarks, details.unresolved), crop=False)
     notices = [format_pending_approval(approval, command) for approval in details.approvals]
     if details.waits:
         notices.append("\n".join(["Waiting for:", *(f"  {wait.text}" for wait in details.waits)]))

@@ -6,13 +6,15 @@ from rich.console import Group, RenderableType
 
 from rescind._core.contract._models import Grade
 from rescind._core.ledger._report import strip_namespace
+from rescind._core.protocol._keys import make_effect_key
 from rescind._core.protocol._report import Outcome, SagaReport, StepReport
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import format_undo_reason
+from rescind._core.reconciliation._payloads import format_next_action, format_unresolved_cause
 from rescind._core.recovery._claim_activity import format_duration
 from rescind._core.recovery._preview_workflow import SagaUndoPreview, StepUndoPreview
 from rescind.cli._terminal import DetailsTable, Facts, Text
-from rescind.ledger import SagaStatus, SagaView
+from rescind.ledger import OpenEffect, OpenSaga, SagaStatus, SagaView
 
 _RISK_STYLES = {"high": "yellow", "critical": "bold red"}
 
@@ -201,10 +203,12 @@ def format_attempts_by_step(view: SagaView) -> dict[str, str]:
     return remarks
 
 
-def render_report(report: SagaReport, remarks: Mapping[str, str] | None = None) -> RenderableType:
+def render_report(
+    report: SagaReport, remarks: Mapping[str, str] | None = None, unresolved: OpenSaga | None = None
+) -> RenderableType:
     """Render the headline, the error, the steps and the remaining effects. Print it with `crop=False`.
 
-    See `render_steps` for `remarks`.
+    See `render_steps` for `remarks`. With `unresolved`, such steps have the cause and action that their alert has.
     """
     parts: list[RenderableType] = [Text(format_headline(report), _get_status_style(report.status))]
     if report.error and report.outcome is not Outcome.CANCELED:
@@ -216,21 +220,27 @@ def render_report(report: SagaReport, remarks: Mapping[str, str] | None = None) 
     parts += [Text(""), render_steps(report, {**(remarks or {}), **{step.step: "" for step in left}})]
     if left:
         parts += [Text(""), Text("Still applied, or outcome unknown:", "bold red")]
+    effects = {effect.key: effect for effect in unresolved.effects} if unresolved else {}
     for step in left:
-        parts += [Text(f"- {step.step}: {format_step_state(step)}", "bold"), Facts(_list_remains(step))]
+        effect = effects.get(make_effect_key(report.saga, step.step))
+        cause = format_unresolved_cause(effect.how) if effect else format_step_state(step)
+        parts += [Text(f"- {step.step}: {cause}", "bold"), Facts(_list_remains(step, effect))]
     if report.beside and report.outcome in _ROLLBACK_OUTCOMES:
         untracked_heading = Text("Untracked calls in the saga block (not undone):", "yellow")
         parts += [Text(""), untracked_heading, Text(f"  {', '.join(report.beside)}")]
     return Group(*parts)
 
 
-def _list_remains(step: StepReport) -> list[tuple[str, str]]:
+def _list_remains(step: StepReport, unresolved: OpenEffect | None) -> list[tuple[str, str]]:
     """A report from a workflow lacks `remains`, and does not say which of its results' fields are sensitive."""
     facts = dict(step.remains.list_facts() if step.remains else ()) | {"call": step.summary}
     if "error" not in facts or step.state is RecordState.RESOLVED:
         facts.pop("error", None)
         facts["error" if step.error and not step.restoration else "note"] = format_step_note(step)
-    facts["hold"] = step.hold.text if step.hold else ""
+    if unresolved:
+        facts["action"] = format_next_action(unresolved)  # it names the holder
+    elif step.hold:
+        facts["hold"] = step.hold.text
     return [(label, text) for label, text in facts.items() if text]
 
 

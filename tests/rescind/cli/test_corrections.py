@@ -147,6 +147,17 @@ async def test_disputed_resolve_stays_listed_until_the_payment_is_refunded_once(
     assert (order in PAYMENTS, REFUNDS[order], await is_listed(case)) == (False, not was_refunded, False)
 
 
+async def test_show_gives_the_cause_and_action_of_the_alert(case: Case) -> None:
+    await start_order(case, "decline")
+    await case.expect_alert(SagaStatus.NEEDS_A_PERSON)
+    [line] = next(alert.effects for alert in case.views.inbox.alerts if case.handle.id in alert.text)
+
+    shown = " ".join((await case.run("show")).split())
+
+    assert f"{CHARGE}: {line.how}" in shown
+    assert f"action: {line.to_do}" in shown
+
+
 async def test_undo_reopens_a_disputed_step_of_a_committed_saga_but_no_waived_one(case: Case) -> None:
     order = await start_order(case, "decline", fail=False)
     await case.handle.result()
