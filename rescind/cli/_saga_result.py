@@ -18,7 +18,12 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core.contract._errors import get_cause_message
 from rescind._core.encryption._config import get_workflow_converter
-from rescind._core.ledger._report import build_report_from_ledger, list_workflow_sagas, strip_namespace
+from rescind._core.ledger._report import (
+    build_report_from_ledger,
+    has_placeholder_summary,
+    list_workflow_sagas,
+    strip_namespace,
+)
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import Outcome, SagaReport, with_outcome, with_undo_status
 from rescind._core.protocol._states import RecordState
@@ -146,7 +151,11 @@ async def _load_current_report(server: Server, earlier: SagaReport, saga: str) -
         return None
     current = await load_ledger_report(server.ledger, f"{await fetch_namespace_id(server.client)}/{saga}")
     # A summary from the history is a timeline label, which may be truncated.
-    summaries = {step.step: step.summary for step in earlier.steps if not step.summary.endswith("…")}
+    summaries = {
+        step.step: step.summary
+        for step in earlier.steps
+        if not (step.summary.endswith("…") or has_placeholder_summary(step))
+    }
     for step in current.steps if current else ():
         step.summary = summaries.get(step.step, step.summary)
     return current

@@ -94,11 +94,19 @@ _STATE_SYMBOLS: Mapping[RecordState, tuple[str, str]] = {
 }
 
 
+def _get_symbol(step: StepReport) -> tuple[str, str]:
+    if step.is_disputed:
+        return _STATE_SYMBOLS[RecordState.STUCK]
+    if step.state is RecordState.RESOLVED and step.restoration and step.restoration.grade is Grade.RESIDUE:
+        return "!", "yellow"
+    return _STATE_SYMBOLS[step.state]
+
+
 def render_steps(report: SagaReport, remarks: Mapping[str, str] | None = None) -> RenderableType:
     """Render one row per step. `remarks` maps the names of running steps to progress notes."""
     table = DetailsTable("", "step", "state", "details")
     for step in report.steps:
-        mark, style = _STATE_SYMBOLS[RecordState.STUCK if step.is_disputed else step.state]
+        mark, style = _get_symbol(step)
         details = _render_step_details(step, (remarks or {}).get(step.step))
         table.add_row(Text(mark, style), Text(step.step), Text(format_step_state(step), style), details)
     if report.counts is None:
@@ -140,7 +148,7 @@ def format_step_note(step: StepReport) -> str:
 
 def format_step_line(step: StepReport, remark: str | None = None) -> str:
     """Format a step as one line, for non-terminal output."""
-    message = f"{_STATE_SYMBOLS[step.state][0]} {step.step:<20} {format_step_state(step):<16} {step.summary}"
+    message = f"{_get_symbol(step)[0]} {step.step:<20} {format_step_state(step):<16} {step.summary}"
     detail = remark or format_step_note(step)
     return f"{message} ({detail})" if detail else message
 

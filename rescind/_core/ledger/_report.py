@@ -98,7 +98,7 @@ def _build_step_report(effect: EffectView, name: str, reported_steps: dict[str, 
         step=name,
         tool=effect.tool or (reported.tool if reported else ""),
         summary=format_tool_name(reported.summary)  # up to 0.4.0, it began with the stored name
-        if reported
+        if reported and not (effect.tool and has_placeholder_summary(reported))
         else summarize_stored_step(effect.tool, effect.request, effect.origin),
         state=effect.state,
         restoration=_parse_if_valid(Restoration, effect.restoration),
@@ -110,6 +110,11 @@ def _build_step_report(effect: EffectView, name: str, reported_steps: dict[str, 
         hold=effect.hold,
         is_disputed=effect.is_disputed,
     )
+
+
+def has_placeholder_summary(step: StepReport) -> bool:
+    """Return whether the workflow that reported a step did not know its request."""
+    return step.summary.endswith("(from an earlier run or a child saga)")
 
 
 def _get_step_error(effect: EffectView, reported: StepReport | None) -> str | None:
