@@ -25,7 +25,8 @@ def render_undo_preview(preview: SagaUndoPreview, *, is_partial: bool) -> Render
     for step in preview.steps:
         table.add_row(
             Text(step.step),
-            step.state.describe(),
+            # An undo includes a resolved step only if it is disputed.
+            "disputed" if step.state is RecordState.RESOLVED else step.state.describe(),
             Text(step.risk or "?", _RISK_STYLES.get(step.risk or "", "")),
             render_undo_window(step),
             _render_preview_details(step),

@@ -104,6 +104,7 @@ class AlertDispatcher:
         params = self._params
         # A decision can be corrected while an all-clear is being sent, and the next one must not count as a duplicate.
         suffix = f"/{self._all_clears}" if self._all_clears else ""
+        disputed = {step.step for step in status.disputed}
         alert = Alert(
             key=provider_key(
                 f"{params.saga}/alert/{workflow.info().first_execution_run_id}/{number}{suffix}"
@@ -116,7 +117,11 @@ class AlertDispatcher:
             failed_at=status.failed_at,
             total=status.total + len(status.disputed),
             effects=[_to_alert_line(step) for step in [*status.steps, *status.disputed][:MAX_ALERT_ITEMS]],
-            closed=[f"{step}: {message}" for step, message in self._progress.closed.items()],
+            closed=[
+                f"{step}: {message}"
+                for step, message in self._progress.closed.items()
+                if step not in disputed
+            ],
         )
         return redact_alert(alert) if status.is_encrypted else alert
 

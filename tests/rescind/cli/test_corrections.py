@@ -3,6 +3,7 @@
 import asyncio
 import html
 import json
+import re
 from collections import Counter
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
@@ -139,6 +140,9 @@ async def test_disputed_resolve_stays_listed_until_the_payment_is_refunded_once(
 
     assert (await case.expect(SagaStatus.NOT_CLEAN))["steps"][0]["is_disputed"]
     assert await is_listed(case)
+    assert re.search(rf"{CHARGE} +disputed", await case.run("undo", "--dry-run"))
+    await case.expect_alert(SagaStatus.NOT_CLEAN)
+    assert [each.closed for each in case.views.inbox.alerts if case.handle.id in each.text][-1] == []
     del FAULTS[order]
     if was_refunded:
         del PAYMENTS[order]
@@ -247,6 +251,8 @@ async def test_held_step_is_not_undone_on_any_path_and_every_view_names_its_hold
         await case.run("show"),
         *[html.unescape((await views.web.get(path)).text) for path in ("/", await get_page_path(case))],
     ]
+    card = texts[-1].partition(f"Decision on {CHARGE}")[2].partition("</section>")[0]
+    assert card.count("held by anna") == 1
     await views.sweep()
     assert [text for text in texts if "held by anna until" not in text] == []
     assert (await case.expect(SagaStatus.NEEDS_A_PERSON))["steps"][0]["hold"]["who"] == "anna"
