@@ -8,7 +8,7 @@ from rescind._core.contract._models import Grade
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._keys import make_effect_key
 from rescind._core.protocol._report import Outcome, SagaReport, StepReport
-from rescind._core.protocol._states import RecordState
+from rescind._core.protocol._states import UNRESOLVED_STATES, RecordState
 from rescind._core.protocol._system_workflows import format_undo_reason
 from rescind._core.reconciliation._payloads import format_next_action, format_unresolved_cause
 from rescind._core.recovery._claim_activity import format_duration
@@ -165,7 +165,7 @@ def _explain_status(report: SagaReport) -> str:
     match report.status:
         case SagaStatus.DONE if states & {RecordState.UNDONE, RecordState.ABSENT}:
             return "committed, without the steps that failed or were rolled back"
-        case SagaStatus.BEING_UNDONE if states & {RecordState.STUCK, RecordState.IN_DOUBT}:
+        case SagaStatus.BEING_UNDONE if states & UNRESOLVED_STATES:
             return "some steps will need an operator"
         case SagaStatus.UNDONE:
             return _explain_undone(report, states)
@@ -224,7 +224,7 @@ def render_report(
         parts.append(Text(format_undo_reason(report.failed_at, report.error)))
     left = [] if report.status is SagaStatus.BEING_UNDONE else report.left
     left = [
-        step for step in report.steps if step.state in _UNRESOLVED_STATES or step.is_disputed or step in left
+        step for step in report.steps if step.state in UNRESOLVED_STATES or step.is_disputed or step in left
     ]
     parts += [Text(""), render_steps(report, {**(remarks or {}), **{step.step: "" for step in left}})]
     if left:
@@ -252,8 +252,6 @@ def _list_remains(step: StepReport, unresolved: OpenEffect | None) -> list[tuple
         facts["hold"] = step.hold.text
     return [(label, text) for label, text in facts.items() if text]
 
-
-_UNRESOLVED_STATES = (RecordState.STUCK, RecordState.IN_DOUBT)
 
 _ROLLBACK_OUTCOMES = frozenset({Outcome.UNDONE, Outcome.CANCELED, Outcome.INCOMPLETE, Outcome.LEFT})
 

@@ -61,6 +61,9 @@ OUTSTANDING_STATES = frozenset(
 )
 """States in which an effect is, or may be, applied."""
 
+UNRESOLVED_STATES = frozenset({RecordState.STUCK, RecordState.IN_DOUBT})
+"""States in which an effect needs an operator."""
+
 CLEARED_STATES = frozenset(RecordState) - OUTSTANDING_STATES
 """States in which an effect never happened, was undone, or was resolved by an operator."""
 
