@@ -87,7 +87,7 @@ begin
             'has_possible_duplicate', exists (
                 select from effect as e
                 where e.saga = s.id and e.state = 'applied' and cardinality(e.unproven) > e.found::int
-                  and (e.origin ->> 'may_duplicate')::boolean),
+                  and ((e.origin ->> 'may_duplicate')::boolean or e.facts ? 'is_early_retry')),
             'holders', array(
                 select distinct current_hold(e) ->> 'who' from effect as e
                 where e.saga = s.id and e.facts ? 'hold' and current_hold(e) is not null order by 1),

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import math
 
-from rescind._core.adapters._step_kind import get_step_kind
-from rescind._core.contract._models import Repeat
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._results import UndoGo
 from rescind._core.worker._attempt import get_activity_state
@@ -21,12 +19,6 @@ def compute_default_wait(tool: AnyTool, unanswered_for: float | None) -> float:
     if unanswered_for is None or not is_default or not get_activity_state().can_be_late:
         return -math.inf
     return tool.provider_delay.total_seconds() - unanswered_for
-
-
-def retries_before_delay(tool: AnyTool, repeat: Repeat) -> bool:
-    """Return whether a retry follows "not found" at once, as in Temporal, because `idempotent` was omitted."""
-    is_unstated = get_step_kind(tool).is_idempotence_unknown
-    return is_unstated and repeat is Repeat.LOOKED_UP and compute_default_wait(tool, 0) > 0
 
 
 def compute_undo_wait(tool: AnyTool, admission: UndoGo, *, drops_copies: bool) -> float:

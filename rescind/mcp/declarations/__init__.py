@@ -13,6 +13,7 @@ This is the reference for declaration files. The guide docs/mcp-declarations.md 
 - `server.synchronous`: Nothing happens after the server has responded, and its reads are current. An error that leaves
   the state unchanged is then a clean rejection, and a lost call that leaves it unchanged is retried.
 - `server.max_provider_delay`: Seconds for which the server may still apply a call after the connection was lost.
+  The default is that of a `Tool`.
 - `server.unordered`: Ignore the order of lists in the state. The undo is graded `equivalent`.
 - `server.cwd`: An expression for the working directory of `run`. The default is the server's.
 - `server.environment`: Variables that select the server's data. The proxy keeps one history for each set of values.

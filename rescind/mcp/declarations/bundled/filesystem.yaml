@@ -6,6 +6,7 @@ version: 1
 server:
   name: secure-filesystem-server
   synchronous: true
+  max_provider_delay: 0
 tools:
   write_file:
     acts_on: &path [$request.path, $before.path]

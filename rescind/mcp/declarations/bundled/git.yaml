@@ -9,6 +9,7 @@ version: 1
 server:
   name: mcp-git
   synchronous: true
+  max_provider_delay: 0
   cwd: $before.repository
 tools:
   # git_reset is not the inverse: it would also unstage what the user had staged.

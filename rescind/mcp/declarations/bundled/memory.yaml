@@ -6,6 +6,7 @@ version: 1
 server:
   name: memory-server
   synchronous: true
+  max_provider_delay: 0
   unordered: true
   environment: [MEMORY_FILE_PATH]
 tools:

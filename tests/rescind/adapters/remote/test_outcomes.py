@@ -113,7 +113,8 @@ def test_request_may_still_arrive_unless_the_only_attempt_was_answered(monkeypat
         0 * MINUTE,
         MINUTE,
     ]
-    assert not make_step({"idempotent": False, "task_queue": "bank"})._bound_earlier_attempts(MINUTE)
+    step._activity.retry_policy = RetryPolicy(maximum_attempts=1)
+    assert not step._bound_earlier_attempts(MINUTE)
 
 
 def test_only_the_services_own_final_error_is_a_definite_failure() -> None:
