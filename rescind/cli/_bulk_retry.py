@@ -11,7 +11,7 @@ from pydantic import JsonValue
 
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
-from rescind._core.protocol._states import OUTSTANDING_STATES, UNRESOLVED_STATES
+from rescind._core.protocol._states import OUTSTANDING_STATES
 from rescind.cli._connection import Server
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._mcp_changes import is_mcp_change, run_upstream_worker
@@ -129,7 +129,7 @@ class BulkRetry:
         self._views[target.saga] = view
         if state not in OUTSTANDING_STATES:
             return RetryResult(target, "cleared", f"already {state.value}")
-        if state not in UNRESOLVED_STATES:
+        if not state.is_unresolved:
             return RetryResult(target, "unresolved", "Not sent, because another retry is in progress.")
         if hold := next((row.hold for row in view.effects if row.key == target.effect.key), None):
             return RetryResult(target, "unresolved", f"Not sent, because it is {hold.text}.")

@@ -20,7 +20,6 @@ from rescind._core.contract._errors import get_cause_message
 from rescind._core.encryption._config import get_workflow_converter
 from rescind._core.ledger._report import (
     build_report_from_ledger,
-    has_placeholder_summary,
     list_workflow_sagas,
     strip_namespace,
 )
@@ -154,7 +153,7 @@ async def _load_current_report(server: Server, earlier: SagaReport, saga: str) -
     summaries = {
         step.step: step.summary
         for step in earlier.steps
-        if not (step.summary.endswith("…") or has_placeholder_summary(step))
+        if not (step.summary.endswith("…") or step.has_placeholder_summary)
     }
     for step in current.steps if current else ():
         step.summary = summaries.get(step.step, step.summary)

@@ -13,7 +13,7 @@ from temporalio.service import RPCError
 
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
 from rescind._core.protocol._report import StepReport
-from rescind._core.protocol._states import OUTSTANDING_STATES, UNRESOLVED_STATES, RecordState
+from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
 from rescind._core.reconciliation._payloads import parse_operator_action
 from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id
 from rescind.cli._exit import ExitCode, Stopped
@@ -104,7 +104,7 @@ def is_decision_complete(verb: Action, result: Answer) -> bool:
     """Return whether a decision has done what it is for, and the lookup agrees."""
     if verb is Action.HOLD:
         return result.state in OUTSTANDING_STATES and not (result.hold and result.hold.in_flight_until)
-    is_closed = result.state not in (*UNRESOLVED_STATES, RecordState.UNDOING)
+    is_closed = not result.state.is_unresolved and result.state is not RecordState.UNDOING
     return (is_closed or verb is Action.REOPEN) and not result.disagreement
 
 
@@ -149,7 +149,7 @@ async def _require_decidable_step(
     if view is None:
         raise Stopped(f"The ledger has no saga {saga!r}. Nothing was sent.", ExitCode.BAD_INPUT)
     steps = build_report_from_ledger(view).steps
-    names = [report.step for report in steps if report.state in UNRESOLVED_STATES or report.is_disputed]
+    names = [report.step for report in steps if report.state.is_unresolved or report.is_disputed]
     problem, advice = f"The saga has no step {step!r}", ""
     for target, effect in zip(steps, view.effects, strict=True):
         if target.step != step:

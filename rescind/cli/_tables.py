@@ -6,9 +6,8 @@ from rich.console import Group, RenderableType
 
 from rescind._core.contract._models import Grade
 from rescind._core.ledger._report import strip_namespace
-from rescind._core.protocol._keys import make_effect_key
 from rescind._core.protocol._report import Outcome, SagaReport, StepReport
-from rescind._core.protocol._states import UNRESOLVED_STATES, RecordState
+from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import format_undo_reason
 from rescind._core.reconciliation._payloads import format_next_action, format_unresolved_cause
 from rescind._core.recovery._claim_activity import format_duration
@@ -165,7 +164,7 @@ def _explain_status(report: SagaReport) -> str:
     match report.status:
         case SagaStatus.DONE if states & {RecordState.UNDONE, RecordState.ABSENT}:
             return "committed, without the steps that failed or were rolled back"
-        case SagaStatus.BEING_UNDONE if states & UNRESOLVED_STATES:
+        case SagaStatus.BEING_UNDONE if any(state.is_unresolved for state in states):
             return "some steps will need an operator"
         case SagaStatus.UNDONE:
             return _explain_undone(report, states)
@@ -223,15 +222,13 @@ def render_report(
     if report.error and report.outcome is not Outcome.CANCELED:
         parts.append(Text(format_undo_reason(report.failed_at, report.error)))
     left = [] if report.status is SagaStatus.BEING_UNDONE else report.left
-    left = [
-        step for step in report.steps if step.state in UNRESOLVED_STATES or step.is_disputed or step in left
-    ]
+    left = [step for step in report.steps if step.state.is_unresolved or step.is_disputed or step in left]
     parts += [Text(""), render_steps(report, {**(remarks or {}), **{step.step: "" for step in left}})]
     if left:
         parts += [Text(""), Text("Still applied, or outcome unknown:", "bold red")]
     effects = {effect.key: effect for effect in unresolved.effects} if unresolved else {}
     for step in left:
-        effect = effects.get(make_effect_key(report.saga, step.step))
+        effect = effects.get(f"{report.saga}/{step.step}")
         cause = format_unresolved_cause(effect.how) if effect else format_step_state(step)
         parts += [Text(f"- {step.step}: {cause}", "bold"), Facts(_list_remains(step, effect))]
     if report.beside and report.outcome in _ROLLBACK_OUTCOMES:

@@ -18,7 +18,7 @@ from rescind._core.protocol._report import (
     StepReport,
     get_step_undo_status,
 )
-from rescind._core.protocol._states import OUTSTANDING_STATES, UNRESOLVED_STATES, RecordState, SagaState
+from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
 from rescind._core.protocol._status import SagaStatus
 
 ModelT = TypeVar("ModelT", bound=BaseModel)
@@ -55,7 +55,7 @@ def build_report_from_ledger(view: SagaView) -> SagaReport:
     steps = [_build_step_report(effect, effect.key.removeprefix(key), by_step) for effect in view.effects]
     if view.state in (SagaState.UNWINDING, SagaState.CLOSED):
         for effect, step in zip(view.effects, steps, strict=True):
-            is_pending = effect.state in OUTSTANDING_STATES and effect.state not in UNRESOLVED_STATES
+            is_pending = effect.state in OUTSTANDING_STATES and not effect.state.is_unresolved
             if not (is_pending and outcome is Outcome.RUNNING):  # its undo has not failed
                 step.compensation = _derive_compensation_status(effect)
     return SagaReport(
@@ -97,7 +97,7 @@ def _build_step_report(effect: EffectView, name: str, reported_steps: dict[str, 
         step=name,
         tool=effect.tool or (reported.tool if reported else ""),
         summary=format_tool_name(reported.summary)  # up to 0.4.0, it began with the stored name
-        if reported and not (effect.tool and has_placeholder_summary(reported))
+        if reported and not (effect.tool and reported.has_placeholder_summary)
         else summarize_stored_step(effect.tool, effect.request, effect.origin),
         state=effect.state,
         restoration=_parse_if_valid(Restoration, effect.restoration),
@@ -111,18 +111,13 @@ def _build_step_report(effect: EffectView, name: str, reported_steps: dict[str, 
     )
 
 
-def has_placeholder_summary(step: StepReport) -> bool:
-    """Return whether the workflow that reported a step did not know its request."""
-    return step.summary.endswith("(from an earlier run or a child saga)")
-
-
 def _get_step_error(effect: EffectView, reported: StepReport | None) -> str | None:
     """Return the step's error, omitting an undo error that has since been resolved or replaced."""
-    if reported and effect.state in UNRESOLVED_STATES and effect.error:
+    if reported and effect.state.is_unresolved and effect.error:
         # The report's text adds context, but is only current if it quotes the ledger's.
         is_current = reported.state is effect.state and effect.error in (reported.error or "")
         return reported.error if is_current else effect.error
-    if reported is None or (reported.state in UNRESOLVED_STATES and reported.state is not effect.state):
+    if reported is None or (reported.state.is_unresolved and reported.state is not effect.state):
         return effect.error if effect.state in OUTSTANDING_STATES else None
     return reported.error or (effect.error if effect.state in OUTSTANDING_STATES else None)
 

@@ -217,6 +217,11 @@ class StepReport(BaseModel):
     is_disputed: bool = False
 
     @property
+    def has_placeholder_summary(self) -> bool:
+        """Whether the workflow that reported the step did not know its request."""
+        return self.summary.endswith("(from an earlier run or a child saga)")
+
+    @property
     def has_possible_duplicate(self) -> bool:
         """Whether the step is applied, and an earlier attempt may have had an effect of its own."""
         return self.state is RecordState.APPLIED and self.error == POSSIBLE_DUPLICATE_MESSAGE

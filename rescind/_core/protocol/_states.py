@@ -18,6 +18,11 @@ class RecordState(StrEnum):
     STUCK = "stuck"
     RESOLVED = "resolved"
 
+    @property
+    def is_unresolved(self) -> bool:
+        """Whether the step needs an operator: it is stuck or in doubt."""
+        return self in (RecordState.STUCK, RecordState.IN_DOUBT)
+
     def describe(self, grade: str | None = None) -> str:
         """Return the state as every view prints it, with the grade of the undo only if that is a limitation."""
         label = self.value.replace("_", " ")
@@ -60,9 +65,6 @@ OUTSTANDING_STATES = frozenset(
     {RecordState.INTENDED, RecordState.APPLIED, RecordState.UNDOING, RecordState.STUCK, RecordState.IN_DOUBT}
 )
 """States in which an effect is, or may be, applied."""
-
-UNRESOLVED_STATES = frozenset({RecordState.STUCK, RecordState.IN_DOUBT})
-"""States in which an effect needs an operator."""
 
 CLEARED_STATES = frozenset(RecordState) - OUTSTANDING_STATES
 """States in which an effect never happened, was undone, or was resolved by an operator."""

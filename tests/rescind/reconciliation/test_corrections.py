@@ -5,6 +5,8 @@ import asyncio
 import pytest
 
 from rescind import Outcome, RecordState, SagaState
+from rescind._core.ledger._report import build_report_from_ledger
+from rescind.cli._tables import format_step_line
 from tests.rescind.child_workflows import WORKFLOWS, ChildSagaInput, MakeFamily, ParentSagaInput
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.reconciliation.driver import B, ReconciliationDriver
@@ -107,3 +109,5 @@ async def test_root_rolls_back_after_a_step_of_its_child_was_waived(
     assert (report.outcome, list(world.things)) == (Outcome.LEFT, ["b"])
     view = await desk.view(handle)
     assert (view.state, view.epoch) == (SagaState.CLOSED, 0)
+    [waived] = build_report_from_ledger(view).left
+    assert ("name=b" in waived.summary, "✓" in format_step_line(waived)) == (True, False)
