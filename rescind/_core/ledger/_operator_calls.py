@@ -53,7 +53,8 @@ class UnresolvedReason(StrEnum):
 class OpenEffect:
     """An effect that has needed an operator from the time `since`.
 
-    `undo_try` is the number of the last undo attempt, and `undo_tries` counts the attempts that made a call.
+    `undo_try` is the number of the last undo attempt, and `undo_tries` counts the attempts that made a call since
+    the effect was last reopened.
     `is_conflict_cleared` means that `conflict_saga` and all other sagas in the way of the undo have been undone.
     `is_committed_duplicate` means that the step took effect twice, and that its saga has committed one effect.
     If the effect `is_disputed`, it is resolved, and `state` is the one to which a new decision returns it.
@@ -237,6 +238,7 @@ class UnresolvedCalls(LedgerConnection):
         seen: LookupFinding | None = None,
         seconds: float | None = None,
         corrects: bool = False,
+        fingerprint: str | None = None,
     ) -> RecordState | Wait | LedgerRefusal:
         """Record an operator's decision on an effect.
 
@@ -250,6 +252,7 @@ class UnresolvedCalls(LedgerConnection):
             seen: The lookup's finding. If it contradicts the verdict `done`, the effect is resolved with residue.
             seconds: How long a hold lasts. Zero ends the current hold, whoever has it.
             corrects: Whether the decision may replace a `done` that the lookup contradicted.
+            fingerprint: The fingerprint of the confirmed result, as for `settle`.
         """
         lookup: JsonValue = (
             None if seen is None else {"words": seen.words[:10_000], "disagrees": seen.disagrees}
@@ -261,7 +264,8 @@ class UnresolvedCalls(LedgerConnection):
             encode_optional_jsonb(result),
         )
         evidence = (JsonDocument(lookup, encrypt=["words"]), dump_author(who))
-        options = JsonDocument({"seconds": seconds, "corrects": True} if corrects else {"seconds": seconds})
+        values: dict[str, JsonValue] = {"seconds": seconds, "fingerprint": fingerprint}
+        options = JsonDocument(values | {"corrects": True} if corrects else values)
         response = await self._call_function(
             _DECODE_RESOLVE, "resolve", at.saga, at.epoch, at.key, *decision, word, *evidence, options
         )

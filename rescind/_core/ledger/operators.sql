@@ -18,7 +18,8 @@ language sql stable as $$
             coalesce(e.facts ? 'is_confirmed', false) as is_confirmed,
             coalesce(e.facts -> 'result_fields', '[]') as result_fields,
             e.conflict_saga, is_conflict_cleared(e) as is_conflict_cleared,
-            e.undo_try - coalesce(e.undo_unmade, 0) as undo_tries, escalated.since,
+            case when is_disputed(e) then 0 else e.undo_try - coalesce(e.undo_unmade, 0) end as undo_tries,  -- once reopened
+            escalated.since,
             is_committed_duplicate(s, e) as is_committed_duplicate,
             case when e.state = 'in_doubt' then 'in_doubt'
                  when is_disputed(e) then 'disputed'
@@ -74,8 +75,8 @@ create or replace function decided_state(e effect, verdict text) returns text la
         when verdict in ('done', 'waive') and e.state in ('stuck', 'in_doubt') then 'resolved'
         when verdict = 'confirm' and (e.state = 'in_doubt' or (e.state = 'stuck' and e.facts ? 'is_confirmed')) then 'applied'
         when verdict = 'absent' and e.state = 'in_doubt' then 'absent'
-        when verdict = 'hold' and e.state in ('stuck', 'undoing') then 'stuck'
-        when verdict = 'hold' and e.state = 'applied' and not is_no_op(e) and is_undo_due(e) then 'applied'  -- until its turn
+        -- A step that awaits its first attempt cannot be held. As a stuck step, it would be retried ahead of its turn.
+        when verdict = 'hold' and (e.state in ('stuck', 'undoing') or (e.state = 'applied' and e.undo_try > 0)) then 'stuck'
     end
 $$;
 
@@ -95,7 +96,7 @@ language sql stable as $$
     order by n desc limit 1
 $$;
 
--- The effect as it was before the decision that closed it, or null if no decision did.
+-- The effect as it was before the decision that closed it, with a fresh set of attempts, or null if no decision did.
 create or replace function reopened_effect(e effect) returns effect language plpgsql stable as $$
 declare
     decision journal := find_change(e, 'state');
@@ -105,6 +106,7 @@ begin
     end if;
     e.state := (find_change(e, 'state', decision.n)).body #>> '{effect,state}';
     e.restoration := null;
+    e.undo_unmade := e.undo_try;
     e.dirty := e.dirty or decision.body -> 'effect' ? 'dirty';
     e.facts := e.facts - 'is_disputed' - 'is_declared_absent';
     return with_facts(e, jsonb_strip_nulls(jsonb_build_object('was_with_operator', true,
@@ -133,7 +135,8 @@ begin
         case when outcome = 'conflict' then outcome when outcome is not null or was.undo_try > 0 then 'final' end));
 end $$;
 
--- `options` has the `seconds` of a hold, of which 0 ends one. With `corrects`, a disputed effect is reopened first.
+-- `options` has the `seconds` of a hold, of which 0 ends one, or the `fingerprint` of a confirmed result. With
+-- `corrects`, a disputed effect is reopened first.
 create or replace function resolve(
     saga_id text, caller_epoch int, effect_key text, verdict text, who text, note text, result_body jsonb,
     word text, seen jsonb, author jsonb, options jsonb
@@ -185,6 +188,7 @@ begin
         end if;
     elsif verdict = 'confirm' then
         become.result := coalesce(result_body, was.result);
+        become.fingerprint := coalesce(options ->> 'fingerprint', case when result_body is null then was.fingerprint end);
         become.found := was.unproven <> '{}';
         -- A repeated confirmation without a result concerns the effect for which the compensation may have returned.
         become.facts := become.facts - 'was_with_operator'

@@ -178,6 +178,11 @@ class WorkerLedger(ObservedLedger):
         )
         return f"{keyed}{_KEY_ID_SEPARATOR}{fingerprint[:8]}"
 
+    def key_fingerprint(self, fingerprint: str) -> str:
+        """Return the stored form of a fingerprint. It keeps the prefix, which tells the ledger how to compare it."""
+        prefix = fingerprint[: fingerprint.find(":") + 1]
+        return prefix + self.key_digest(fingerprint) if self.is_encrypting else fingerprint
+
     def require_digest_key(self, stored: str | None) -> None:
         """Raise `LedgerKeyUnavailable` if a stored digest was made with another key."""
         fingerprint = (stored or "").partition(_KEY_ID_SEPARATOR)[2]
@@ -216,25 +221,20 @@ class _KeyingStore(StoreWrapper):
         self, at: EffectAddress, attempt: int, outcome: AttemptOutcome, **options: Unpack[FinishOptions]
     ) -> Finished:
         if fingerprint := options.get("fingerprint"):
-            options["fingerprint"] = self._key_fingerprint(fingerprint)
+            options["fingerprint"] = self._ledger.key_fingerprint(fingerprint)
         if (facts := options.get("facts")) and "detected" in facts:
-            options["facts"] = facts | {"detected": self._key_fingerprint(str(facts["detected"]))}
+            options["facts"] = facts | {"detected": self._ledger.key_fingerprint(str(facts["detected"]))}
         return await self.inner.finish(at, attempt, outcome, **options)
 
     async def settle(
         self, at: EffectAddress, verdict: RecordState, **options: Unpack[SettleOptions]
     ) -> RecordState | Wait:
         if fingerprint := options.get("fingerprint"):
-            options["fingerprint"] = self._key_fingerprint(fingerprint)
+            options["fingerprint"] = self._ledger.key_fingerprint(fingerprint)
         return await self.inner.settle(at, verdict, **options)
 
     async def find_undone_effect(self, at: EffectAddress, fingerprint: str) -> str | None:
-        return await self.inner.find_undone_effect(at, self._key_fingerprint(fingerprint))
-
-    def _key_fingerprint(self, fingerprint: str) -> str:
-        """Keep the prefix, which tells the ledger how to compare the fingerprint."""
-        prefix = fingerprint[: fingerprint.find(":") + 1]
-        return prefix + self._ledger.key_digest(fingerprint) if self._ledger.is_encrypting else fingerprint
+        return await self.inner.find_undone_effect(at, self._ledger.key_fingerprint(fingerprint))
 
 
 class _ResendingStore(StoreWrapper):

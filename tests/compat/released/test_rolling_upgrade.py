@@ -14,7 +14,7 @@ import psycopg
 import pytest
 from temporalio.client import Client, ScheduleOverlapPolicy, WorkflowFailureError
 
-from rescind.ledger import Ledger, install
+from rescind.ledger import EffectAddress, Ledger, install
 from rescind.recovery import SWEEP_ID
 from tests.compat.discovery import ROOT
 from tests.compat.released.compare import FOLDER
@@ -195,7 +195,9 @@ async def test_hold_outlasts_its_worker_and_binds_an_old_one(depot: Depot) -> No
         await depot.start("terminate-held")
         await depot.end("terminate-held")
         async with Ledger(depot.environment["RESCIND_LEDGER_DSN"], connections=1) as ledger:
-            await ledger.unwind(depot.query("select id from rescind.saga")[0], 0)
+            view = await ledger.show(depot.query("select id from rescind.saga")[0])
+            [charge] = [row for row in view.effects if row.key.endswith("/charge#1")]
+            await ledger.undo_begin(EffectAddress(view.id, 0, charge.key, charge.seq), ttl=0, whole=True)
         assert await decide("hold", "charge#1", "--for", "1h") == 0
     async with depot.worker("old"):
         assert (await decide("undo", "--yes"), await decide("retry", "charge#1")) == (3, 2)

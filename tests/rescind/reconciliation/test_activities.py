@@ -4,10 +4,14 @@ from typing import Any
 
 import pytest
 
+from rescind._core.ledger._operator_calls import LookupFinding
 from rescind._core.ledger._report import build_report_from_ledger
+from rescind._core.ledger._results import StepIsolation
 from rescind._core.protocol._payloads import SagaRef
+from rescind._core.protocol._states import OperatorAction, RecordState
 from rescind._core.reconciliation import _payloads as payloads
 from rescind._core.reconciliation._alert_dispatch import get_alert_severity
+from rescind._core.worker._lookup import compute_fingerprint
 from tests.rescind.recovery.staged import Stage, StagedSaga
 from tests.rescind.toy_world import MAKE_BLIND, MAKE_THING, TELL_WORLD
 
@@ -143,6 +147,53 @@ async def test_rejected_decision_changes_nothing(
 
     assert (rejection.startswith("NotTaken"), reason in rejection) == (True, True)
     assert await stage.read(saga) == f"unwinding 0: {kind}"
+
+
+@pytest.mark.parametrize(
+    ("action", "lookup", "is_disputed"),
+    [
+        ("resolve", "fails", True),
+        ("resolve", "elsewhere", True),
+        ("resolve", "removed", True),
+        ("absent", "fails", True),
+        ("resolve", "misses", False),
+        ("absent", "misses", False),
+        ("waive", "fails", False),
+    ],
+)
+async def test_only_a_waiver_or_a_lookup_that_finds_nothing_clears_a_dispute(
+    stage: Stage, action, lookup, is_disputed
+) -> None:
+    saga = await add_unresolved(stage, "in_doubt", lookup)
+    await stage.ledger.resolve(
+        saga.at(1), OperatorAction.DONE, who="anna", seen=LookupFinding("found", disagrees=True)
+    )
+    if lookup == "removed":
+        stage.register()
+
+    send = stage.get_rejection if action == "absent" and is_disputed else stage.call
+    await send(payloads.OPERATOR_ACTION_ACTIVITY, build_input(saga, action, lookup))
+
+    status = await stage.call(payloads.LIST_UNRESOLVED_ACTIVITY, SagaRef(saga=saga.name, epoch=0))
+    assert (status.steps, bool(status.disputed)) == ([], is_disputed)
+
+
+async def test_confirmed_result_is_identified_by_the_tools_effect_id(stage: Stage) -> None:
+    tool = MAKE_BLIND.model_copy(update={"effect_id": lambda _, thing: thing.name})
+    stage.register(tool)
+    other = await stage.add("in_doubt", owner="gone", tool=tool, isolation=StepIsolation())
+    saga = await add_unresolved(stage, "in_doubt", "none", isolation=StepIsolation())
+    thing = tool.result_type(name=other.name)
+    fingerprint = compute_fingerprint(tool, None, thing, system=None, is_keyless=False)
+    await stage.ledger.settle(
+        other.at(1), RecordState.APPLIED, result=thing.model_dump(), fingerprint=fingerprint
+    )
+
+    await stage.call(
+        payloads.OPERATOR_ACTION_ACTIVITY, build_input(saga, "confirm", "none", {"name": other.name})
+    )
+
+    assert (await stage.ledger.undo_begin(saga.at(1), ttl=1, whole=False)).conflict == other.id
 
 
 async def test_step_cannot_be_declared_absent_while_an_attempt_is_in_flight(stage: Stage) -> None:

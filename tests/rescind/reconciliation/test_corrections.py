@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from temporalio.client import WorkflowUpdateFailedError
 
 from rescind import Outcome, RecordState, SagaState
 from rescind._core.ledger._report import build_report_from_ledger
@@ -60,20 +61,23 @@ async def test_waiver_must_be_reopened_before_a_retry(desk: ReconciliationDriver
     assert list(world.things) == ["a"]
 
 
-async def test_hold_stops_the_workflows_own_retries(desk: ReconciliationDriver, world: World) -> None:
-    """The hold reports the attempt in flight, and the rollback continues with the earlier step."""
+async def test_hold_during_a_rollback_applies_only_to_a_started_undo(
+    desk: ReconciliationDriver, world: World
+) -> None:
+    """The hold reports the attempt in flight. The earlier step cannot be held, and the rollback continues with it."""
     world.plan["unmake a"] = ["held"]
     handle = await desk.start(MakeThings.run, Plan(world=world.name, things=["b", "a"], fail=True))
     await until_called(world, "unmake a")
 
-    for step in ("make_thing#1", "make_thing#2"):
-        await desk.send_action(handle, "hold", step, seconds=3600)
-    holds = [step.hold for step in (await desk.read_ledger_report(handle)).steps]
+    with pytest.raises(WorkflowUpdateFailedError):
+        await desk.send_action(handle, "hold", "make_thing#1", seconds=3600)
+    await desk.send_action(handle, "hold", "make_thing#2", seconds=3600)
+    waiting, held = (await desk.read_ledger_report(handle)).steps
     world.release("unmake a")
 
-    assert [(hold.who, bool(hold.in_flight_until)) for hold in holds] == [("anna", False), ("anna", True)]
-    assert (await desk.failure(handle)).type == "UndoIncomplete"
-    assert (list(world.things), "unmake b" in world.log) == (["b"], False)
+    assert (waiting.hold, held.hold.who, bool(held.hold.in_flight_until)) == (None, "anna", True)
+    await desk.failure(handle)
+    assert world.things == {}
 
 
 async def test_automatic_retry_resumes_when_the_hold_expires(
