@@ -14,6 +14,7 @@ import psycopg
 import pytest
 from temporalio.client import Client, ScheduleOverlapPolicy, WorkflowFailureError
 
+from rescind._core.protocol._states import OperatorAction
 from rescind.ledger import EffectAddress, Ledger, install
 from rescind.recovery import SWEEP_ID
 from tests.compat.discovery import ROOT
@@ -197,8 +198,10 @@ async def test_hold_outlasts_its_worker_and_binds_an_old_one(depot: Depot) -> No
         async with Ledger(depot.environment["RESCIND_LEDGER_DSN"], connections=1) as ledger:
             view = await ledger.show(depot.query("select id from rescind.saga")[0])
             [charge] = [row for row in view.effects if row.key.endswith("/charge#1")]
-            await ledger.undo_begin(EffectAddress(view.id, 0, charge.key, charge.seq), ttl=0, whole=True)
-        assert await decide("hold", "charge#1", "--for", "1h") == 0
+            address = EffectAddress(view.id, 0, charge.key, charge.seq)
+            await ledger.undo_begin(address, ttl=0, whole=True)
+            # An old worker could not take over the reconciliation that `rescind hold` would start.
+            assert await ledger.resolve(address, OperatorAction.HOLD, who="anna", seconds=3600) == "stuck"
     async with depot.worker("old"):
         assert (await decide("undo", "--yes"), await decide("retry", "charge#1")) == (3, 2)
         assert await decide("waive", "charge#1", "--note", "by mistake") == 0
