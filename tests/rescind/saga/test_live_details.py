@@ -30,7 +30,7 @@ async def test_details_show_the_current_steps(sagas: Sagas, world: World, own: l
     handle = await sagas.start(MakeThings.run, plan)
 
     def row(step: str, thing: str) -> str:
-        summary = format_step_summary("toy.make_thing", {"world": world.name, "name": thing, "padding": ""})
+        summary = format_step_summary("toy.make_thing", {"world": world.name, "name": thing})
         return f"| ✓ {step} | applied | {summary} |"
 
     head = [*own, "**running**", "", "| step | state | details |", "|---|---|---|"]
