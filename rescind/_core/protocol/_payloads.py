@@ -522,6 +522,7 @@ class StepFacts(FrozenModel):
         is_confirmed: An operator has confirmed that the step took effect.
         overlapping_call: The compensation's name, if the workflow called it in a way that may overlap the step.
         was_seen: The lookup found the effect just before an undo attempt that failed.
+        is_early_retry: The call was repeated while an earlier request could still arrive.
         copy_deadline: When a stated provider delay ends, counted from the moment when the call returned.
         was_with_operator: An operator has held or reopened the step, and so may have undone it manually.
         undo: Set once the compensation has returned.
@@ -531,6 +532,7 @@ class StepFacts(FrozenModel):
     is_confirmed: bool = False
     overlapping_call: str | None = None
     was_seen: bool = False
+    is_early_retry: bool = False
     copy_deadline: datetime | None = None
     was_with_operator: bool = False
     undo: ReturnedCompensation | None = None

@@ -364,7 +364,8 @@ class Compensation:
             return Finding.UNCLEAR_OWNER
         if sighting.is_unchanged:
             return Finding.EARLIER_EFFECT
-        return Finding.INCONCLUSIVE if is_another and self._tool.effect_id else sighting.finding
+        other_effect = Finding.UNCLEAR_OWNER if self._facts.is_early_retry else Finding.INCONCLUSIVE
+        return other_effect if is_another and self._tool.effect_id else sighting.finding
 
     def _can_have_second(self, returned: ReturnedCompensation) -> bool:
         """Return whether a different result can mean another effect, and not just a change of status."""
