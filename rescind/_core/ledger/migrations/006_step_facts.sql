@@ -14,4 +14,9 @@ alter table if exists resource_use add column if not exists saga text collate "C
 drop index if exists effect_order, resource_use_order;
 
 -- Its existence tells cleanup.sql to fill `saga_index`, which would take too long while the tables are locked.
-create table if not exists unindexed_sagas ();
+do $$
+begin
+    if to_regclass('saga_index') is null then
+        create table if not exists unindexed_sagas ();
+    end if;
+end $$;
