@@ -16,7 +16,7 @@ drop index if exists effect_order, resource_use_order;
 -- Its existence tells cleanup.sql to fill `saga_index`, which would take too long while the tables are locked.
 do $$
 begin
-    if to_regclass('saga_index') is null then
+    if (select max(version) from installed) < 6 then
         create table if not exists unindexed_sagas ();
     end if;
 end $$;
