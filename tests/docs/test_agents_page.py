@@ -51,7 +51,7 @@ def test_agent_sample_commits_on_success_and_rolls_back_on_failure(
     framework: str, python: Path, project: Path, stack_environment: dict[str, str]
 ) -> None:
     """The first run survives a misspelled tool name and commits. A reported failure and a provider error roll back."""
-    for page in ("docs/tutorial.md", "docs/agents.md"):
+    for page in ("docs/tools.md", "docs/agents.md"):
         write_files(page, project)
     (project / "run.py").write_text(RUN_GOALS, encoding="utf-8")
     with scripted_model() as model:

@@ -49,7 +49,7 @@ async def test_chat_sample_survives_worker_kill_and_undoes_early_turn(
     project: Path, stack_environment: dict[str, str]
 ) -> None:
     """The worker dies between a turn's step and its commit. Only turn 3 and the failed turn are undone in the end."""
-    for page in ("docs/tutorial.md", "docs/agents.md"):
+    for page in ("docs/tools.md", "docs/agents.md"):
         write_files(page, project)
     client, name = await Client.connect(stack_environment["TEMPORAL_ADDRESS"]), f"chat-{uuid.uuid4()}"
     chat = client.get_workflow_handle(name)

@@ -37,7 +37,7 @@ def test_relative_links_and_anchors_resolve(page: Path) -> None:
     assert not dead
 
 
-def test_readme_links_to_every_manual_page() -> None:
-    """The README links to every page of the manual."""
-    linked = {match["to"].partition("#")[0] for match in LINK.finditer(prose(ROOT / "README.md"))}
-    assert {str(page.relative_to(ROOT)) for page in ROOT.glob("docs/*.md")} - {"docs/index.md"} <= linked
+def test_index_links_to_every_manual_page() -> None:
+    """The index links to every page of the manual."""
+    linked = {match["to"].partition("#")[0] for match in LINK.finditer(prose(ROOT / "docs/index.md"))}
+    assert {page.name for page in ROOT.glob("docs/*.md")} - {"index.md"} <= linked

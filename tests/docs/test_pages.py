@@ -11,7 +11,7 @@ from activities.catalogue import CATALOGUE
 from rescind.plans import check
 from tests.docs.pages import ROOT, find_blocks, run_pytest, run_python, text, write_files
 
-TUTORIAL = "docs/tutorial.md"
+TUTORIAL = "docs/tools.md"
 PAGES = ["README.md", *sorted(f"docs/{page.name}" for page in ROOT.glob("docs/*.md"))]
 
 RUN_LONG_SAGAS_AND_PLAN = """
@@ -92,7 +92,7 @@ def test_tutorial_conformance_test_passes(tmp_path: Path) -> None:
 
 def test_long_sagas_and_plan(project: Path, stack_environment: dict[str, str]) -> None:
     """The plan takes room 1, so the sagas that also want it release rooms 6 to 8."""
-    for page in ("tutorial", "long-sagas", "plans"):
+    for page in ("tools", "long-sagas", "plans"):
         write_files(f"docs/{page}.md", project)
     assert (
         run_python(project, stack_environment, "-c", RUN_LONG_SAGAS_AND_PLAN)

@@ -16,7 +16,7 @@ from tests.support.real_servers import PASSWORD, USER, run_minio
 
 __all__ = ["database", "project", "server"]
 
-PAGE = "docs/example-tools.md"
+PAGE = "docs/ready-made-tools.md"
 CREATE_REPOSITORY = """
 git init --bare remote.git
 git init --initial-branch=main

@@ -24,7 +24,7 @@ _REOPENED = """- **reopened**: the saga was undone, and then the suspended worke
 """
 _UNUSED = """
 A worker that is suspended while it registers an ECS task definition can leave a second, unused revision
-([example tools](../docs/example-tools.md)). That revision is not counted here.
+([example tools](../docs/ready-made-tools.md)). That revision is not counted here.
 """
 
 
