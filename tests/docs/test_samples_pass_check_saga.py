@@ -102,7 +102,7 @@ async def test_other_services(check, rescind_test_temporal):
 @pytest.mark.parametrize("selection", ["not fallback and not services", "fallback", "services"])
 def test_guide_workflows_pass_check_saga(tmp_path, selection):
     """Every run passes. The two faults that mostly wait are injected only with RESCIND_SOAK."""
-    for page in ("tutorial", "long-sagas", "other-services"):
+    for page in ("tools", "long-sagas", "other-services"):
         write_files(f"docs/{page}.md", tmp_path)
     (tmp_path / "test_guides.py").write_text(CHECKS)
     soak = os.environ.get("RESCIND_SOAK", "")
