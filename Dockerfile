@@ -28,7 +28,7 @@ COPY command_line command_line
 COPY workflows workflows
 COPY activities activities
 COPY embedded embedded
-COPY reports/conformance reports/conformance
+COPY docs/reports/conformance docs/reports/conformance
 COPY deploy/worker_health.py deploy/worker_health.py
 USER 10001:10001
 HEALTHCHECK --interval=60s --timeout=30s --start-period=60s --retries=3 CMD ["python", "deploy/worker_health.py"]

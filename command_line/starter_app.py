@@ -22,7 +22,7 @@ InputT = TypeVar("InputT", bound=BaseModel)
 Flags = ParamSpec("Flags")
 Starter: TypeAlias = Callable[[Client, InputT, WorkflowOptions], Awaitable[WorkflowHandle[Any, Any]]]
 
-CONFORMANCE_REPORTS = Path(__file__).parents[1] / "reports" / "conformance"
+CONFORMANCE_REPORTS = Path(__file__).parents[1] / "docs" / "reports" / "conformance"
 _EXAMPLES_PANEL = "Run example workflows"
 _EXIT_CODES_HELP = (
     "Exit codes: 0 done; 1 undone; 2 invalid input (nothing was started); 3 needs an operator; 4 server or worker "

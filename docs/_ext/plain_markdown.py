@@ -1,5 +1,6 @@
 """Lets the pages stay plain Markdown, so that they also read well on a git host."""
 
+import posixpath
 import re
 from pathlib import Path
 
@@ -7,7 +8,7 @@ from sphinx.application import Sphinx
 from sphinx.util import logging
 
 _LOG = logging.getLogger(__name__)
-_REPOSITORY_LINK = re.compile(r"\[(?P<label>[^\]]+)\]\(\.\./(?P<path>[^)#]+)[^)]*\)")
+_PARENT_LINK = re.compile(r"\[(?P<label>[^\]]+)\]\((?P<path>\.\./[^)#]+)[^)]*\)")
 
 
 def _append_navigation(_app: Sphinx, page: str, source: list[str]) -> None:
@@ -24,15 +25,24 @@ def _replace_repository_links(app: Sphinx, page: str, source: list[str]) -> None
     """Check links to files outside docs/ and show their path instead, since the site does not contain them."""
 
     def format_path(link: re.Match[str]) -> str:
-        label, path = link["label"], link["path"]
+        label, path = link["label"], posixpath.normpath(f"docs/{page}/../{link['path']}")
+        if path.startswith("docs/"):
+            return link[0]
         if not (Path(app.srcdir).parent / path).exists():
             _LOG.warning("broken link: %s is not in the repository", path, location=page)
         return f"`{path}`" if path.endswith(label.strip("`")) else f"{label} (`{path}`)"
 
-    source[0] = _REPOSITORY_LINK.sub(format_path, source[0])
+    source[0] = _PARENT_LINK.sub(format_path, source[0])
+
+
+def _omit_reports_from_navigation(_app: Sphinx, page: str, source: list[str]) -> None:
+    """Build the generated reports as pages that are reached only by links."""
+    if page.startswith("reports/"):
+        source[0] = f"---\norphan: true\n---\n{source[0]}"
 
 
 def setup(app: Sphinx) -> None:
     """Register the extension."""
     app.connect("source-read", _append_navigation)
     app.connect("source-read", _replace_repository_links)
+    app.connect("source-read", _omit_reports_from_navigation)

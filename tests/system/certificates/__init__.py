@@ -1,1 +1,1 @@
-"""Conformance reports of the example tools, generated against local services and stored in reports/conformance."""
+"""Conformance reports of the example tools, generated against local services and stored in docs/reports/conformance."""

@@ -21,7 +21,7 @@ from tests.system.certificates.cases import (
     settings_of,
 )
 
-FOLDER = Path(__file__).parents[3] / "reports" / "conformance"
+FOLDER = Path(__file__).parents[3] / "docs" / "reports" / "conformance"
 AT_A_TIME = 3
 """Providers at a time; most of a check is waiting for its provider."""
 

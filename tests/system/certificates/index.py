@@ -7,9 +7,9 @@ from rescind.testing import Certificate, CertifiedGrade, read_certificates
 
 _INTRODUCTION = """# Conformance reports
 
-Each example tool runs through the [conformance checks](../../docs/testing.md) with the worker's activity wrappers, a
+Each example tool runs through the [conformance checks](../../testing.md) with the worker's activity wrappers, a
 PostgreSQL ledger and injected crashes. Everything runs locally: most tools are tested against
-[fake services](../../tests/README.md), and none against a hosted provider.
+[fake services](../../../tests/README.md), and none against a hosted provider.
 `python -m tests.system.certificates` regenerates these reports, and a test compares them with a fresh run.
 
 """

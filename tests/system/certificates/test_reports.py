@@ -1,4 +1,4 @@
-"""What is kept in reports/conformance is what is seen of the tools now."""
+"""What is kept in docs/reports/conformance is what is seen of the tools now."""
 
 import importlib
 import pkgutil

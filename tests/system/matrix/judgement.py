@@ -73,5 +73,5 @@ def write_report(
         page += f"\nThe Docker container cases were skipped: {why_none}.\n"
     sys.stdout.write("\n".join([page, *judged.problems]) + "\n")
     if not words:
-        (ROOT / "reports" / file_name).write_text(page)
+        (ROOT / "docs" / "reports" / file_name).write_text(page)
     return 1 if judged.problems else 0

@@ -1,4 +1,4 @@
-"""Formats the per-tool failure matrix as reports/failure-matrix-tools.md."""
+"""Formats the per-tool failure matrix as docs/reports/failure-matrix-tools.md."""
 
 from collections.abc import Iterable, Sequence
 
@@ -10,7 +10,7 @@ from tests.system.matrix.tools.verdict import Verdict
 _HEAD = """# Failure matrix by tool
 
 Each saga runs one tool and then a step that is rejected, which forces an undo. One fault is injected into the tool's
-call and another into its undo. All services are [local](../tests/README.md). Faults are injected in the
+call and another into its undo. All services are [local](../../tests/README.md). Faults are injected in the
 fake providers, in proxies in front of PostgreSQL, Docker and the fakes of S3, EC2 and ECS, in a git server, and in the
 system calls that replace a file. Snapshots of the external state before and after are compared, and every effect is
 counted, including those undone later.
