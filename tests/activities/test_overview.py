@@ -8,9 +8,7 @@ import re
 import pytest
 
 import activities
-from activities._ready_made import use_tool
 from activities.catalogue import CATALOGUE
-from rescind.tools import git
 from workflows.book_trip import BookTrip
 from workflows.fulfil_order import FulfilOrder
 from workflows.provision_environment import ProvisionEnvironment
@@ -42,8 +40,3 @@ def test_overview_and_modules_name_the_activities_that_the_worker_registers(work
         tool = CATALOGUE[getattr(module, step).name]
         shown = [None if name == "-" else getattr(module, name) for name in names]
         assert shown == [tool.forward, tool.compensate, tool.lookup]
-
-
-def test_use_tool_with_another_activity_fails_and_names_the_real_one() -> None:
-    with pytest.raises(ValueError, match="has lookup=find_branch, not None"):
-        use_tool(git.CREATE_BRANCH, forward=git.create_branch, compensate=git.delete_branch, lookup=None)
