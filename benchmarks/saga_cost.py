@@ -1,7 +1,8 @@
 """Compare Rescind's cost with that of hand-written sagas and DBOS: `python -m benchmarks.saga_cost`.
 
 The variants take turns in a shuffled order, and each is compared with its baseline in the same round. Only the ratios
-are meaningful, since absolute times depend on the machine. The output is Markdown for docs/performance.md.
+are meaningful, since absolute times depend on the machine. The output is Markdown for docs/performance.md
+and benchmarks/README.md.
 """
 
 import argparse
