@@ -83,6 +83,12 @@ def test_sample_script_prints_documented_output(project: Path, stack_environment
     assert run_python(project, stack_environment, "run.py") == expected
 
 
+def test_readme_program_prints_documented_output(project: Path, stack_environment: dict[str, str]) -> None:
+    write_files("README.md", project)
+    expected = text("README.md").partition("$ python order.py\n")[2].partition("```")[0]
+    assert run_python(project, stack_environment, "order.py") == expected
+
+
 def test_tutorial_conformance_test_passes(tmp_path: Path) -> None:
     """The tutorial's own test passes."""
     write_files(TUTORIAL, tmp_path)
