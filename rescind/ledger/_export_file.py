@@ -25,7 +25,7 @@ def verify_export(file: Iterable[bytes]) -> Verified:
     - `rescind-export`: The first line, with `format` (1), the start time and the selection.
     - `saga`: The `id`, the `saga` row, its `effects` and its journal (`lines`). An entry's `body` is the JSON text that
       was hashed, and `at` is Unix time in microseconds. Rows and entries are as stored, so a step's `origin` may be
-      in the shortened form that docs/upgrading.md describes.
+      in the shortened form that `rescind/_core/ledger/_origins.py` defines.
     - `purged`: A tombstone, whose `head` equals the saga's `head` in an earlier export. An export that selects sagas by
       age has none.
     - `end`: The last line, with the number of sagas and the SHA-256 of all earlier lines.

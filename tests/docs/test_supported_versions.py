@@ -1,4 +1,4 @@
-"""The supported versions in the README match the package metadata, the code and the manual."""
+"""The supported versions in the manual match the package metadata and the code."""
 
 import re
 import tomllib
@@ -14,9 +14,9 @@ DEBIAN = Path("/usr/lib/postgresql")
 PROJECT = tomllib.loads(text("pyproject.toml"))["project"]
 
 
-def read_supported(component: str, page: str = "README.md") -> str:
+def read_supported(component: str) -> str:
     """Return a component's entry in the table of supported versions."""
-    (versions,) = re.findall(rf"^\| {component} \| (.+?) \|", text(page), re.MULTILINE)
+    (versions,) = re.findall(rf"^\| {component} \| (.+?) \|", text("docs/guarantees.md"), re.MULTILINE)
     return versions
 
 
@@ -35,17 +35,9 @@ def test_package_requirements_match_supported_versions() -> None:
 
 
 def test_tested_sdk_versions() -> None:
-    """The speed-only SDK patches apply to exactly the README's range."""
+    """The speed-only SDK patches apply to exactly the supported range."""
     oldest, newest = (int(end.removeprefix("1.")) for end in read_supported("`temporalio`").split(" to "))
     assert list(TESTED_VERSIONS) == [f"1.{minor}" for minor in range(oldest, newest + 1)]
-
-
-@pytest.mark.parametrize(
-    "component", ["Python", "`temporalio`", "`pydantic`", "Temporal server", "PostgreSQL"]
-)
-def test_manual_matches_readme(component: str) -> None:
-    """Both tables list the same versions."""
-    assert read_supported(component, "docs/guarantees.md") == read_supported(component)
 
 
 def test_docs_and_changelog_name_current_version() -> None:

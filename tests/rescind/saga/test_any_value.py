@@ -212,7 +212,7 @@ async def client(connect_app: ConnectApp, task_queue: str) -> AsyncIterator[Clie
     """A client whose worker knows the tool.
 
     The cache holds every workflow, because these are queried and the SDK mishandles queries during an eviction
-    (docs/guarantees.md).
+    (docs/differences.md).
     """
     opened = await connect_app([KEEP])
     async with Worker(opened, task_queue=task_queue, workflows=[KeepAll]):

@@ -46,7 +46,7 @@ DIFFERENCES: dict[str, dict[str, str] | str] = {
     "Missing declarations": "adapters/steps/test_mistakes.py",
     "Restarts and remote steps": "saga/test_child.py",
 }
-"""For each row of the manual's table: the programs that show it and what differs in them, or else its test file."""
+"""For each difference in the manual: the programs that show it and what differs in them, or else its test file."""
 
 EXPECTED = {
     name: set(aspects.split())
@@ -160,9 +160,8 @@ async def test_programs_differ_only_as_listed(app: App, worker: str, names: set[
 
 @pytest.mark.ci
 def test_manual_lists_exactly_these_differences() -> None:
-    section = (ROOT / "docs/guarantees.md").read_text().partition("## Differences from plain Temporal")[2]
-    rows = re.findall(r"^\| \*\*(.+?)\*\* \|.+\| [A-Z].+ \|$", section.partition("\n## ")[0], re.MULTILINE)
-    assert sorted(rows) == sorted(DIFFERENCES)
+    lists = (ROOT / "docs/differences.md").read_text().partition("\n## Missed heartbeats")[0]
+    assert sorted(re.findall(r"^- \*\*(.+?)\.\*\* ", lists, re.MULTILINE)) == sorted(DIFFERENCES)
     assert EXPECTED.keys() <= PROGRAMS.keys()
     assert all(
         (ROOT / "tests/rescind" / path).exists() for path in DIFFERENCES.values() if isinstance(path, str)

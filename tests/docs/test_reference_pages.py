@@ -1,0 +1,119 @@
+"""Compares the names, defaults, commands and flags in api.md and cli.md with the source."""
+
+import ast
+import importlib
+import inspect
+import re
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+import typer.main
+
+import rescind
+from rescind import Saga, SagaReport, Tool, testing, undoable
+from rescind._core.contract._activity_checks import list_option_names
+from rescind.cli import ExitCode
+from rescind.cli._app import app
+from rescind_dev import _pytest_plugin
+from tests.docs.pages import text
+
+API, CLI = text("docs/api.md"), text("docs/cli.md")
+OPTION = re.compile(r"^- `(\w+)`(?: \(`([^`]+)`\))?", re.MULTILINE)
+
+
+def read_section(heading: str) -> str:
+    """Return the part of api.md below a heading, with its subsections."""
+    level = heading.partition(" ")[0]
+    return re.split(rf"\n#{{1,{len(level)}}} ", API.split(f"\n{heading}\n")[1])[0]
+
+
+def list_parameters(function: Any) -> dict[str, Any]:
+    return {name: item.default for name, item in inspect.signature(function).parameters.items()}
+
+
+TOOL_DEFAULTS = dict.fromkeys(list_option_names(Tool)) | {
+    name: field.default for name, field in Tool.model_fields.items()
+}
+
+
+def test_listed_imports_exist() -> None:
+    rows = re.findall(r"^\| `([\w.]+)` \| (.+) \|$", API, re.MULTILINE)
+    assert rows
+    for module, names in rows:
+        assert set(re.findall(r"`(\w+)`", names)) <= set(importlib.import_module(module).__all__)
+
+
+@pytest.mark.parametrize(
+    ("heading", "defaults"),
+    [
+        ("### Arguments", list_parameters(Saga)),
+        ("## `undoable`", TOOL_DEFAULTS | list_parameters(undoable)),
+        ("## `Tool`", TOOL_DEFAULTS),
+    ],
+)
+def test_options_exist_and_have_the_listed_defaults(heading: str, defaults: dict[str, Any]) -> None:
+    options = dict(OPTION.findall(read_section(heading)))
+    assert options
+    assert options.keys() <= defaults.keys()
+    for name, default in options.items():
+        if default and name != "name":
+            assert (
+                eval(default, {key: getattr(rescind, key) for key in ("Retries", "Risk")}) == defaults[name]
+            )
+
+
+def test_no_option_is_missing() -> None:
+    assert dict(OPTION.findall(read_section("### Arguments"))).keys() == list_parameters(Saga).keys() - {
+        "tell"
+    }
+    in_docstring = set(re.findall(r"^    ([a-z_]+): ", inspect.getdoc(undoable) or "", re.MULTILINE))
+    expected = (in_docstring | list_parameters(undoable).keys()) - {"do", "options"}
+    assert expected <= dict(OPTION.findall(read_section("## `undoable`"))).keys()
+
+
+def test_methods_and_functions_have_the_listed_parameters() -> None:
+    methods = read_section("### Methods")
+    members = {name for name in vars(Saga) if not name.startswith("_")}
+    calls = re.findall(r"`(?:await )?(\w+\(.*?\))`", methods)
+    internal = re.findall(r"`(\w+)`", methods.strip().splitlines()[-1])
+    assert {call.partition("(")[0] for call in calls} | set(internal) == members
+    for source in re.findall(r"`await (\w+\(.*?\))`", API):
+        call: Any = ast.parse(source, mode="eval").body
+        owner = next(owner for owner in (Saga, rescind, testing) if hasattr(owner, call.func.id))
+        parameters = [name for name in list_parameters(getattr(owner, call.func.id)) if name != "self"]
+        listed = [argument.id for argument in call.args] + [keyword.arg for keyword in call.keywords]
+        assert listed == parameters[: len(listed)]
+
+
+def test_report_fields_and_fixtures_exist() -> None:
+    items = read_section("## Reports").partition("\n- ")[2]
+    assert set(re.findall(r"`(\w+)`", items)) <= {*SagaReport.model_fields, *dir(SagaReport)}
+    fixtures = {name for name in vars(_pytest_plugin) if name.startswith("rescind_")}
+    assert set(re.findall(r"`(rescind_\w+)`", API)) == fixtures
+
+
+def iter_commands(group: Any, prefix: str = "") -> Iterator[tuple[str, set[str]]]:
+    """Yield each command with its flags. Hidden commands are old names."""
+    for name, command in group.commands.items():
+        if hasattr(command, "commands"):
+            yield from iter_commands(command, f"{name} ")
+        elif not command.hidden:
+            yield prefix + name, {flag for parameter in command.params for flag in parameter.opts}
+
+
+def test_every_command_is_listed_with_flags_that_it_has() -> None:
+    commands = dict(iter_commands(typer.main.get_command(app)))
+    items = dict(re.findall(r"^- `((?:ledger )?\w+)(.*(?:\n  .*)*)", CLI, re.MULTILINE))
+    assert items.keys() == commands.keys()
+    for name, item in items.items():
+        assert set(re.findall(r"--\w[\w-]*", item)) <= commands[name], name
+    assert set(re.findall(r"--\w[\w-]*", CLI)) <= {"--help"}.union(*commands.values())
+    (exceptions,) = re.findall(r"Every command except (.+) takes `--json`", CLI)
+    assert set(re.findall(r"`(\w+)`", exceptions)) == {
+        name for name in commands if "--json" not in commands[name]
+    }
+
+
+def test_every_exit_code_is_listed() -> None:
+    assert [int(code) for code in re.findall(r"^\| (\d+) \|", CLI, re.MULTILINE)] == list(ExitCode)
