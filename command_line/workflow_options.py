@@ -11,8 +11,8 @@ import typer
 from pydantic import BaseModel, JsonValue
 
 from command_line.connection import find_local_services
+from rescind._operator._connection import RPC_TIMEOUT
 from rescind.cli import Again, read_input, refuse_beside_file, short_name, table_row, validate_workflow_input
-from rescind.cli._connection import RPC_TIMEOUT
 from rescind.cli._start import format_static_summary
 
 if TYPE_CHECKING:

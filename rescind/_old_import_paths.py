@@ -9,5 +9,6 @@ ALIASES = {
     "rescind.existing": "rescind.adapters",
     "rescind.records": "rescind.protocol",
     "rescind.reading": "rescind.parsing",
+    "rescind.cli._connection": "rescind._operator._connection",  # The example application of 0.4.0.
     "rescind.cli._rescind": "rescind.cli._main",  # The console script of an existing editable install.
 }

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from rich.console import Console
 
 from rescind._core.contract._tool import AnyTool
+from rescind._operator._connection import ServerConnector
+from rescind._operator._errors import ExitCode
 from rescind.agents import AgentDone, RunAgent, RunAgentInput
-from rescind.cli._connection import ServerConnector
-from rescind.cli._exit import ExitCode
 from rescind.cli._start import StartOptions, start
 from rescind.cli._terminal import Text
 from rescind.plans import PlanRequest

@@ -4,13 +4,17 @@ import asyncio
 import os
 
 from rescind._core.ledger._discovery import use_local_dev_servers
-from rescind.cli._connection import Server, connect, format_server_address, profile
+from rescind._operator._connection import Server, connect, format_server_address, profile
+from rescind._operator._mcp_changes import (
+    connect_to_user_backend,
+    should_use_user_backend,
+    start_user_backend,
+)
 from rescind.cli._dev import dev
 from rescind.cli._doctor import add_doctor_command
 from rescind.cli._init import init
 from rescind.cli._ledger_admin import ledger_app
 from rescind.cli._mcp import PROXY_SETTINGS, proxy
-from rescind.cli._mcp_changes import connect_to_user_backend, should_use_user_backend, start_user_backend
 from rescind.cli._operator_app import create_operator_app
 from rescind.cli._options import HelpPanel
 from rescind.cli._overview import DESCRIPTION, handle_global_options

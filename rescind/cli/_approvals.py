@@ -23,11 +23,18 @@ from rescind._core.protocol._formatting import (
     format_step_summary,
 )
 from rescind._core.protocol._keys import parse_saga_id
+from rescind._operator._connection import Server, ServerConnector
+from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._find_saga import get_short_name, is_named, open_ledger
+from rescind._operator._formatting import format_command
+from rescind._operator._mcp_changes import is_mcp_change, list_change_workflow_ids, run_upstream_worker
+from rescind._operator._submit import (
+    get_approval_details,
+    get_approval_workflow_id,
+    get_pending_step_name,
+    send_approval,
+)
 from rescind.approvals import Verdict
-from rescind.cli._connection import Server, ServerConnector
-from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._find_saga import get_short_name, is_named, open_ledger
-from rescind.cli._mcp_changes import is_mcp_change, list_change_workflow_ids, run_upstream_worker
 from rescind.cli._options import (
     HelpPanel,
     JsonOption,
@@ -40,13 +47,7 @@ from rescind.cli._options import (
 )
 from rescind.cli._signing import sign_if_required
 from rescind.cli._step_decision import require_valid_utf8
-from rescind.cli._submit import (
-    get_approval_details,
-    get_approval_workflow_id,
-    get_pending_step_name,
-    send_approval,
-)
-from rescind.cli._terminal import Text, format_command
+from rescind.cli._terminal import Text
 from rescind.identity import Statement
 from rescind.ledger import OpenGate
 

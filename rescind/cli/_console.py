@@ -7,9 +7,9 @@ from typing import Annotated
 
 import typer
 
-from rescind.cli._connection import ServerConnector
-from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._mcp_changes import build_ledger_options
+from rescind._operator._connection import ServerConnector
+from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._mcp_changes import build_ledger_options
 from rescind.cli._options import HelpPanel
 
 DEFAULT_PORT = 8234

@@ -16,8 +16,8 @@ import typer
 from rich.console import Console
 from temporalio.client import Client
 
+from rescind._operator._errors import ExitCode, Stopped
 from rescind.cli._console import DEFAULT_PORT, find_missing_web_modules
-from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._terminal import Text
 from rescind.ledger import install
 from rescind.reconciliation import ensure_search_attributes

@@ -1,4 +1,4 @@
-"""Exit codes and process exit for all commands."""
+"""Turns the end of a command into a message and an exit code, and exits the process."""
 
 import asyncio
 import logging
@@ -7,7 +7,6 @@ import sys
 import traceback
 from collections.abc import Coroutine
 from contextlib import suppress
-from enum import IntEnum
 from io import TextIOWrapper
 from typing import Any, NoReturn
 
@@ -15,26 +14,7 @@ import typer
 
 from rescind._core.encryption._keys import explain_encryption_error
 from rescind._core.protocol._formatting import escape_control_characters
-
-
-class ExitCode(IntEnum):
-    """The exit code of a command. `NOT_CLEAN` means that an operator is needed, `OUR_BUG` an unexpected error."""
-
-    DONE = 0
-    UNDONE = 1
-    BAD_INPUT = 2
-    NOT_CLEAN = 3
-    UNREACHABLE = 4
-    OUR_BUG = 70  # EX_SOFTWARE in <sysexits.h>
-    INTERRUPTED = 130
-
-
-class Stopped(Exception):
-    """Ends a command: `run` prints the message to standard error and exits with `code`."""
-
-    def __init__(self, message: str, code: ExitCode) -> None:
-        super().__init__(message)
-        self.code = code
+from rescind._operator._errors import ExitCode, Stopped
 
 
 def run(app: typer.Typer | Coroutine[Any, Any, int]) -> NoReturn:

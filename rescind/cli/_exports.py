@@ -1,10 +1,11 @@
 """The public names of `rescind.cli`."""
 
 from rescind._core.protocol._formatting import table_row
+from rescind._operator._connection import Server, connect, format_server_address, profile
+from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._find_saga import load_saga_report
 from rescind.cli._agent import agent_command
-from rescind.cli._connection import Server, connect, format_server_address, profile
-from rescind.cli._exit import ExitCode, Stopped, leave, run
-from rescind.cli._find_saga import load_saga_report
+from rescind.cli._exit import leave, run
 from rescind.cli._input import read_input, refuse_beside_file, short_name, validate_workflow_input
 from rescind.cli._mcp import mcp_command
 from rescind.cli._operator_app import create_operator_app

@@ -12,7 +12,7 @@ from urllib.parse import quote, unquote, urlsplit
 
 import typer
 
-from rescind.cli._exit import ExitCode, Stopped
+from rescind._operator._errors import ExitCode, Stopped
 
 _PROJECT_NAME_PATTERN = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?")  # PEP 508
 _UNKNOWN_SOURCE_LINE = '# "rescind[dev,testing,web] @ URL",  # Fill in a git+https:// or file:// URL.'

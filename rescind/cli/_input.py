@@ -15,7 +15,7 @@ from pydantic_core import ErrorDetails
 
 from rescind import parsing
 from rescind._core.protocol._formatting import escape_control_characters
-from rescind.cli._exit import ExitCode, Stopped
+from rescind._operator._errors import ExitCode, Stopped
 
 ModelT = TypeVar("ModelT", bound=BaseModel)
 

@@ -16,12 +16,12 @@ from rescind._core.ledger._report import build_report_from_ledger, strip_namespa
 from rescind._core.protocol._formatting import escape_control_characters
 from rescind._core.protocol._states import RecordState
 from rescind._core.recovery._keep import KeepSagaInput, KeepSagaResult
-from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id
-from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._find_saga import find_saga, get_short_name, open_ledger
+from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
+from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._find_saga import find_saga, get_short_name, open_ledger
+from rescind._operator._submit import format_keep_result, send_keep
 from rescind.cli._options import HelpPanel, JsonOption, KeyOption, SagaArgument, WhoOption, get_login_name
 from rescind.cli._signing import sign_if_required
-from rescind.cli._submit import format_keep_result, send_keep
 from rescind.identity import Statement
 from rescind.ledger import SagaView
 

@@ -16,9 +16,10 @@ from rescind._core.ledger._discovery import use_local_dev_servers
 from rescind._core.ledger._install import build_install_sql
 from rescind._core.ledger._retention import DEFAULT_BATCH_SIZE, MAX_BATCH_SIZE
 from rescind._core.protocol._formatting import escape_control_characters
-from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._ledger_retention import export_to_file, parse_age, purge_and_print, verify_file
-from rescind.cli._options import CommandGroup, JsonOption, print_json
+from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._filters import parse_age
+from rescind.cli._ledger_retention import export_to_file, purge_and_print, verify_file
+from rescind.cli._options import CommandGroup, JsonOption, parse_option, print_json
 from rescind.ledger import Ledger, LedgerError, Verified, install
 
 ledger_app = typer.Typer(
@@ -175,7 +176,7 @@ def export_ledger(
     Exit codes: 0 exported; 2 invalid input or file not writable; 4 ledger unreachable or unusable.
     """
     with _map_errors_to_exit_codes():
-        age = None if older_than is None else parse_age(older_than)
+        age = None if older_than is None else parse_option(parse_age, older_than, "--older-than")
         asyncio.run(export_to_file(dsn, file, age, saga, as_json=as_json))
 
 
@@ -207,9 +208,8 @@ def purge_ledger(
     if not dsn:  # libpq would choose a default database
         raise typer.BadParameter("--dsn cannot be empty")
     with _map_errors_to_exit_codes():
-        asyncio.run(
-            purge_and_print(dsn, parse_age(older_than), saga, batch_size, dry_run=dry_run, as_json=as_json)
-        )
+        age = parse_option(parse_age, older_than, "--older-than")
+        asyncio.run(purge_and_print(dsn, age, saga, batch_size, dry_run=dry_run, as_json=as_json))
 
 
 @contextmanager

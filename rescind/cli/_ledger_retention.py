@@ -1,38 +1,24 @@
 """The work of the `ledger export` and `ledger purge` commands, and the verification of an exported file."""
 
 import os
-import re
 import sys
 import tempfile
 import time
 from collections.abc import Generator
 from contextlib import contextmanager, nullcontext
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import IO
 
 import typer
 
 from rescind._core.encryption._config import EncryptionConfig
-from rescind.cli._exit import ExitCode, Stopped
+from rescind._operator._errors import ExitCode, Stopped
 from rescind.cli._options import print_json
 from rescind.ledger import Ledger, LedgerError, PurgeResult, Verified, verify_export
 
 _STANDARD_STREAM = Path("-")
-_SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _PROGRESS_INTERVAL_SECONDS = 2.0
-
-
-def parse_age(text: str, option: str = "--older-than") -> timedelta | datetime:
-    """Parse an age with a unit, or an ISO 8601 time in the past. The default time zone is UTC."""
-    if age := re.fullmatch(r"([0-9]{1,9})([smhd])", text):
-        return timedelta(seconds=int(age[1]) * _SECONDS_PER_UNIT[age[2]])
-    try:
-        moment = datetime.fromisoformat(text)
-    except ValueError:
-        message = "expected an age such as 90d, 12h, 30m (minutes) or 0s, or a date such as 2026-01-31"
-        raise typer.BadParameter(message, param_hint=option) from None
-    return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
 
 
 async def export_to_file(

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Annotated
 
 import typer
@@ -19,20 +19,16 @@ from rescind._core.ledger._report import strip_namespace, workflow_id_from_ledge
 from rescind._core.ledger._search import LabeledSaga, SagaFilter, SagaSearch
 from rescind._core.protocol._formatting import escape_control_characters
 from rescind._core.protocol._status import SagaStatus
-from rescind.cli._connection import ServerConnector, fetch_namespace_id
-from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._find_saga import find_saga, get_short_name, open_ledger
-from rescind.cli._ledger_retention import parse_age
-from rescind.cli._mcp_changes import describe_mcp_changes
-from rescind.cli._options import HelpPanel, JsonOption, print_json
-from rescind.cli._terminal import Text, format_command
-from rescind.cli._tool_names import resolve_ledger_tool
+from rescind._operator._connection import ServerConnector, fetch_namespace_id
+from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._filters import REFERENCE_HINT, parse_time
+from rescind._operator._find_saga import find_saga, get_short_name, open_ledger
+from rescind._operator._formatting import format_command
+from rescind._operator._mcp_changes import describe_mcp_changes
+from rescind._operator._tool_names import resolve_ledger_tool
+from rescind.cli._options import HelpPanel, JsonOption, parse_option, print_json
+from rescind.cli._terminal import Text
 from rescind.ledger import Ledger
-
-REFERENCE_HINT = (
-    "A reference matches in full, or by a word of it that contains a digit. "
-    "In an encrypted ledger, the search needs RESCIND_KEYS."
-)
 
 _MAX_LABEL_CHARS = 32
 _OTHER_NAMESPACE_NOTE = (
@@ -76,7 +72,8 @@ def add_list_command(app: typer.Typer, connect: ServerConnector, ledger: Callabl
         wanted = SagaFilter(
             tuple(map(_parse_status, status or ())),
             *(workflow_type, tool, reference),
-            *(parse_time(since, "--since"), parse_time(until, "--until")),
+            parse_option(parse_time, since or "", "--since"),
+            parse_option(parse_time, until or "", "--until"),
         )
         asyncio.run(_print_sagas(connect, ledger(), wanted, after, limit, as_json=as_json))
 
@@ -87,17 +84,6 @@ def _parse_status(text: str) -> SagaStatus:
         if text.lower() in (status.value, status.label):
             return status
     raise typer.BadParameter(f"expected one of {', '.join(SagaStatus)}", param_hint="--status")
-
-
-def parse_time(text: str | None, option: str) -> datetime | None:
-    """Return the time that an age or an ISO 8601 time stands for, or raise `typer.BadParameter`."""
-    if not text:
-        return None
-    age = parse_age(text, option)
-    if isinstance(age, datetime):
-        return age
-    now = datetime.now(UTC)
-    return now - min(age, now - datetime.fromtimestamp(0, UTC))
 
 
 async def _print_sagas(

@@ -15,18 +15,15 @@ from rescind._core.contract._errors import format_validation_errors
 from rescind._core.ledger._locks import LockEntry
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._formatting import escape_control_characters
-from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._locks import normalize_resource_names
-from rescind._core.protocol._states import SagaState
 from rescind._core.recovery._release_locks import ReleaseLocksInput
-from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id
-from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._find_saga import open_ledger
+from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
+from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._find_saga import get_short_name, open_ledger
+from rescind._operator._formatting import explain_lock
+from rescind._operator._submit import send_lock_release
 from rescind.cli._options import HelpPanel, JsonOption, KeyOption, NoteOption, WhoOption, get_login_name
 from rescind.cli._signing import sign_if_required
-from rescind.cli._submit import (
-    send_lock_release,
-)
 from rescind.cli._terminal import DetailsTable
 from rescind.ledger import Ledger
 
@@ -99,7 +96,7 @@ def _select_locks(
         if entry.state != "waiting" and holder in (
             entry.saga,
             strip_namespace(entry.saga),
-            _shorten(entry.saga),
+            get_short_name(entry.saga),
         ):
             held.setdefault(entry.saga, []).append(entry)
     if not held:
@@ -164,24 +161,5 @@ def _render_locks(entries: Sequence[LockEntry]) -> DetailsTable:
     table = DetailsTable("resource", "state", "saga", "since (UTC)", "details")
     for entry in sorted(entries, key=lambda entry: entry.resource):  # stable: holder first, then the queue
         since = f"{entry.since.astimezone(UTC):%m-%d %H:%M:%S}"
-        table.add_row(entry.resource, entry.state, _shorten(entry.saga), since, explain_lock(entry))
+        table.add_row(entry.resource, entry.state, get_short_name(entry.saga), since, explain_lock(entry))
     return table
-
-
-def _shorten(saga: str) -> str:
-    return parse_saga_id(strip_namespace(saga)).short_name
-
-
-def explain_lock(entry: LockEntry) -> str:
-    """Return why the lock is in its state, or an empty string."""
-    match entry.state:
-        case "waiting":
-            return f"for {_shorten(entry.blocked_by)}" if entry.blocked_by else ""
-        case "quarantined":
-            return "a step needs an operator"
-        case "draining":
-            return "an attempt may be in flight"
-        case "held" if entry.saga_state is SagaState.SEALED:
-            return "available once its workflow completes"
-        case "held":
-            return "" if entry.saga_state is SagaState.OPEN else "being undone"

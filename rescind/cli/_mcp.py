@@ -17,7 +17,8 @@ import typer
 from rescind._core.contract._errors import RescindError
 from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._formatting import escape_control_characters
-from rescind.cli._exit import ExitCode, Stopped, leave
+from rescind._operator._errors import ExitCode, Stopped
+from rescind.cli._exit import leave
 from rescind.cli._options import HelpPanel
 from rescind.cli._run_worker import configure_logging
 from rescind.cli._tools import ToolLoader, resolve_tool_names

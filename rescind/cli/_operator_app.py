@@ -5,8 +5,8 @@ from typing import Any
 
 import typer
 
+from rescind._operator._connection import ServerConnector
 from rescind.cli._approvals import add_approval_commands
-from rescind.cli._connection import ServerConnector
 from rescind.cli._console import add_console_command
 from rescind.cli._keep import add_keep_command
 from rescind.cli._ledger_resync import add_restored_command

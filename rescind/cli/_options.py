@@ -2,12 +2,17 @@
 
 import getpass
 import json
+from collections.abc import Callable
 from enum import StrEnum
 from pathlib import Path
-from typing import Annotated, Any, TypeAlias
+from typing import Annotated, Any, TypeAlias, TypeVar
 
 import typer
 from typer.core import TyperGroup
+
+from rescind._operator._errors import ExitCode, Stopped
+
+_ValueT = TypeVar("_ValueT")
 
 SagaArgument: TypeAlias = Annotated[str, typer.Argument(metavar="SAGA", help="Workflow ID or full saga ID.")]
 JsonOption: TypeAlias = Annotated[bool, typer.Option("--json", help="Print JSON.")]
@@ -57,6 +62,14 @@ def _hide_flag_types(params: list[Any]) -> list[Any]:
     return params
 
 
+def parse_option(parse: Callable[[str], _ValueT], text: str, option: str) -> _ValueT:
+    """Parse an option's value, and turn a `ValueError` into a usage error."""
+    try:
+        return parse(text)
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint=option) from None
+
+
 def print_json(value: object) -> None:
     """Print the result of a command that was given `--json`."""
     typer.echo(json.dumps(value, indent=2))
@@ -67,7 +80,5 @@ def get_login_name() -> str:
     try:
         return getpass.getuser()
     except (OSError, KeyError):
-        from rescind.cli._exit import ExitCode, Stopped  # noqa: PLC0415  (`rescind --help` imports this module)
-
         message = "Cannot determine your login name. Nothing was sent. Pass --who."
         raise Stopped(message, ExitCode.BAD_INPUT) from None

@@ -15,8 +15,8 @@ from rich.padding import Padding
 
 from rescind import plans
 from rescind._core.protocol._formatting import escape_control_characters, table_row
-from rescind.cli._connection import ServerConnector
-from rescind.cli._exit import ExitCode, Stopped
+from rescind._operator._connection import ServerConnector
+from rescind._operator._errors import ExitCode, Stopped
 from rescind.cli._input import format_input_path, parse_input_file, short_name
 from rescind.cli._options import HelpPanel, PreApproveOption
 from rescind.cli._rerun_guard import Again

@@ -16,14 +16,14 @@ from rescind._core.ledger._recovery import StalledSaga
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.protocol._states import RecordState
-from rescind._core.protocol._system_workflows import (
-    format_undo_reason,
-)
+from rescind._core.protocol._system_workflows import format_undo_reason
 from rescind._core.reconciliation import _payloads as messages
-from rescind.cli._bulk_retry import DEFAULT_CONCURRENCY
-from rescind.cli._connection import ServerConnector
-from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._find_saga import get_short_name, open_ledger
+from rescind._operator._bulk_retry import DEFAULT_CONCURRENCY
+from rescind._operator._connection import ServerConnector
+from rescind._operator._errors import ExitCode
+from rescind._operator._find_saga import get_short_name, open_ledger
+from rescind._operator._formatting import format_command
+from rescind._operator._unresolved import get_step_name, parse_result_option, suggest_commands
 from rescind.cli._options import (
     HelpPanel,
     JsonOption,
@@ -36,20 +36,11 @@ from rescind.cli._options import (
 )
 from rescind.cli._retry_tool import RetryToolCommand
 from rescind.cli._step_decision import parse_decision, submit_decision
-from rescind.cli._terminal import Facts, Text, format_command
-from rescind.ledger import OpenEffect, OpenSaga, UnresolvedReason
-from rescind.parsing import Unreadable, parse_document
+from rescind.cli._terminal import Facts, Text
+from rescind.ledger import OpenSaga
 from rescind.reconciliation import Action
 
 _MAX_FACT_CHARS = 1_000
-_COMMANDS_BY_CAUSE: Mapping[UnresolvedReason, tuple[str, ...]] = {
-    UnresolvedReason.IN_DOUBT: ("confirm", "absent"),
-    UnresolvedReason.UNTRIED: ("resolve", "waive"),
-}
-_OPTIONS_TO_FILL_IN: Mapping[str, tuple[str, ...]] = {
-    "resolve": ("--note", "WHAT WAS DONE"),
-    "waive": ("--note", "REASON"),
-}
 _SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 StepArgument: TypeAlias = Annotated[str, typer.Argument(metavar="STEP", help="Step name from `unresolved`.")]
@@ -253,14 +244,6 @@ def _parse_seconds(text: str) -> int:
     return int(duration[1]) * _SECONDS_PER_UNIT[duration[2]]
 
 
-def parse_result_option(text: str | None, label: str = "--result") -> JsonValue:
-    """Parse the result of a `confirm`, or raise `Stopped`."""
-    try:
-        return None if text is None else parse_document(text, is_json=True).plain
-    except Unreadable as error:
-        raise Stopped(f"Invalid {label}: {error}. Nothing was sent.", ExitCode.BAD_INPUT) from None
-
-
 async def _print_unresolved_sagas(dsn: str | None, limit: int, command: str, *, as_json: bool) -> bool:
     """Print the open cases, and return whether there are any."""
     async with open_ledger(dsn) as ledger:
@@ -331,30 +314,6 @@ def _print_unresolved_steps(console: Console, saga: OpenSaga, command: str) -> N
     console.print()
 
 
-def list_suggested_verbs(effect: OpenEffect) -> tuple[str, ...]:
-    """Return the decisions that suit the reason why a step is unresolved."""
-    verbs = _COMMANDS_BY_CAUSE.get(effect.how, ("retry", "resolve", "waive"))
-    if effect.hold:
-        return ("resolve", "waive")
-    is_correctable = effect.is_confirmed and "retry" in verbs
-    return ("confirm", *verbs) if is_correctable else verbs
-
-
-def suggest_commands(saga: OpenSaga, effect: OpenEffect, command: str) -> list[str]:
-    """Return a command for each suggested decision. The operator replaces the words in capitals."""
-    target = (strip_namespace(saga.id), get_step_name(saga, effect))
-    looks_like_option = any(name.startswith("-") for name in target)
-    commands: list[str] = []
-    to_fill_in = {**_OPTIONS_TO_FILL_IN, "confirm": ("--result", effect.result_template)}
-    to_fill_in["hold"] = ("--for", "0" if effect.hold else "30m")
-    verbs = list_suggested_verbs(effect)
-    for verb in (*verbs, "hold") if effect.hold or "retry" in verbs else verbs:
-        options = to_fill_in.get(verb, ())
-        arguments = (*options, "--", *target) if looks_like_option else (*target, *options)
-        commands.append(format_command(command, verb, *arguments))
-    return commands
-
-
 def _unresolved_saga_to_json(saga: OpenSaga) -> dict[str, JsonValue]:
     return {
         "saga": strip_namespace(saga.id),
@@ -375,8 +334,3 @@ def _unresolved_saga_to_json(saga: OpenSaga) -> dict[str, JsonValue]:
             for effect in saga.effects
         ],
     }
-
-
-def get_step_name(saga: OpenSaga, effect: OpenEffect) -> str:
-    """Return an unresolved effect's step ID."""
-    return effect.key.removeprefix(f"{strip_namespace(saga.id)}/")

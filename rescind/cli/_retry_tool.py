@@ -15,12 +15,18 @@ from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.protocol._formatting import escape_control_characters
-from rescind.cli._bulk_retry import BulkRetry, RetryResult, RetryTarget, count_errors, list_retry_targets
-from rescind.cli._connection import ServerConnector, fetch_namespace_id
-from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._find_saga import get_short_name, open_ledger
+from rescind._operator._bulk_retry import (
+    BulkRetry,
+    RetryResult,
+    RetryTarget,
+    count_errors,
+    list_retry_targets,
+)
+from rescind._operator._connection import ServerConnector, fetch_namespace_id
+from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._find_saga import get_short_name, open_ledger
+from rescind._operator._tool_names import resolve_ledger_tool
 from rescind.cli._options import print_json
-from rescind.cli._tool_names import resolve_ledger_tool
 
 _MAX_ERRORS_SHOWN = 5
 _MAX_STEPS_SHOWN = 10

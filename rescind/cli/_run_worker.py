@@ -17,8 +17,9 @@ from temporalio.service import RPCError
 from temporalio.worker import Worker
 
 from rescind._core.protocol._formatting import escape_control_characters
-from rescind.cli._connection import Server, server_from_client
-from rescind.cli._exit import ExitCode, Stopped, leave
+from rescind._operator._connection import Server, server_from_client
+from rescind._operator._errors import ExitCode, Stopped
+from rescind.cli._exit import leave
 from rescind.cli._terminal import Text
 from rescind.evidence._exception_utils import error_message, iter_causes
 from rescind.ledger import LedgerError

@@ -17,17 +17,18 @@ from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import SagaReport
 from rescind._core.recovery._waits import Wait
 from rescind._core.worker._workflow_status import describe_workflow
+from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
+from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._find_saga import find_saga, get_short_name, open_ledger
+from rescind._operator._formatting import format_command
+from rescind._operator._saga_result import FinishedSaga, try_fetch_waits
 from rescind.cli._approvals import format_pending_approval
-from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id
-from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._find_saga import find_saga, get_short_name, open_ledger
 from rescind.cli._journal_format import format_journal_json, render_journal
 from rescind.cli._options import HelpPanel, JsonOption, SagaArgument
-from rescind.cli._saga_result import FinishedSaga
 from rescind.cli._start import format_watch_command
 from rescind.cli._tables import format_attempts_by_step, render_report
-from rescind.cli._terminal import Text, format_command
-from rescind.cli._watch import follow_in_ledger, follow_saga, try_fetch_waits
+from rescind.cli._terminal import Text
+from rescind.cli._watch import follow_in_ledger, follow_saga
 from rescind.ledger import Ledger, OpenGate, OpenSaga, SagaSummary, SagaView
 
 _MAX_OTHER_SAGAS_LISTED = 5

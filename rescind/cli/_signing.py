@@ -3,8 +3,8 @@
 import asyncio
 from pathlib import Path
 
-from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._find_saga import open_ledger
+from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._find_saga import open_ledger
 from rescind.identity import Proof, SigningError, Statement, sign_statement
 
 

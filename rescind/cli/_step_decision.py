@@ -13,24 +13,22 @@ from temporalio.service import RPCError
 
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
 from rescind._core.protocol._report import StepReport
-from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
 from rescind._core.reconciliation._payloads import parse_operator_action
-from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id
-from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._find_saga import find_saga, get_short_name, open_ledger
-from rescind.cli._mcp_changes import run_upstream_worker
-from rescind.cli._options import (
-    print_json,
-)
-from rescind.cli._saga_result import load_ledger_report
-from rescind.cli._signing import sign_if_required
-from rescind.cli._submit import (
+from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
+from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._find_saga import find_saga, get_short_name, open_ledger
+from rescind._operator._formatting import format_headline, format_step_note, format_step_state
+from rescind._operator._mcp_changes import run_upstream_worker
+from rescind._operator._saga_result import load_ledger_report
+from rescind._operator._submit import (
     build_decision_rpc_error,
     find_disagreement,
     format_disagreement,
     send_resolution,
 )
-from rescind.cli._tables import format_headline, format_step_note, format_step_state
+from rescind._operator._unresolved import is_decision_complete
+from rescind.cli._options import print_json
+from rescind.cli._signing import sign_if_required
 from rescind.cli._terminal import Text
 from rescind.ledger import SagaView
 from rescind.parsing import Unreadable, reject_lone_surrogates
@@ -98,14 +96,6 @@ async def submit_decision(
     if report:
         console.print(Text(f"{get_short_name(view.id)}: {format_headline(report)}"), soft_wrap=True)
     return ExitCode.DONE if is_done else ExitCode.NOT_CLEAN
-
-
-def is_decision_complete(verb: Action, result: Answer) -> bool:
-    """Return whether a decision has done what it is for, and the lookup agrees."""
-    if verb is Action.HOLD:
-        return result.state in OUTSTANDING_STATES and not (result.hold and result.hold.in_flight_until)
-    is_closed = not result.state.is_unresolved and result.state is not RecordState.UNDOING
-    return (is_closed or verb is Action.REOPEN) and not result.disagreement
 
 
 async def _confirm_against_lookup(server: Server, view: SagaView, decision: OperatorInput) -> None:

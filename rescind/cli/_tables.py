@@ -1,6 +1,6 @@
 """Renders saga reports, saga lists and undo previews for the terminal."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 
 from rich.console import Group, RenderableType
 
@@ -10,8 +10,14 @@ from rescind._core.protocol._report import Outcome, SagaReport, StepReport
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import format_undo_reason
 from rescind._core.reconciliation._payloads import format_next_action, format_unresolved_cause
-from rescind._core.recovery._claim_activity import format_duration
 from rescind._core.recovery._preview_workflow import SagaUndoPreview, StepUndoPreview
+from rescind._operator._formatting import (
+    format_headline,
+    format_step_note,
+    format_step_state,
+    format_undo_heading,
+    format_undo_window,
+)
 from rescind.cli._terminal import DetailsTable, Facts, Text
 from rescind.ledger import OpenEffect, OpenSaga, SagaStatus, SagaView
 
@@ -27,7 +33,7 @@ def render_undo_preview(preview: SagaUndoPreview, *, is_partial: bool) -> Render
             # An undo includes a resolved step only if it is disputed.
             "disputed" if step.state is RecordState.RESOLVED else step.state.describe(),
             Text(step.risk or "?", _RISK_STYLES.get(step.risk or "", "")),
-            render_undo_window(step),
+            _render_undo_window(step),
             _render_preview_details(step),
         )
     parts: list[RenderableType] = [Text(format_undo_heading(preview), "bold"), table]
@@ -42,14 +48,6 @@ def render_undo_preview(preview: SagaUndoPreview, *, is_partial: bool) -> Render
     return Group(*parts)
 
 
-def format_undo_heading(preview: SagaUndoPreview) -> str:
-    """Say how many of the preview's steps would be undone."""
-    undone, total = len([step for step in preview.steps if not step.left]), len(preview.steps)
-    count = "1 step" if undone == total == 1 else f"{undone} steps"
-    count = count if undone == total else f"{undone} of {total} steps"
-    return f"This undoes {count}, in this order:"
-
-
 def render_nothing_to_undo(report: SagaReport, step: str | None) -> RenderableType:
     """Render the message for a saga or step that has nothing left to undo."""
     message = f"Nothing to undo: {step or 'the saga'} is already undone or had no effect."
@@ -60,15 +58,9 @@ def render_nothing_to_undo(report: SagaReport, step: str | None) -> RenderableTy
     return Group(Text(message), Text(""), render_report(report))
 
 
-def render_undo_window(step: StepUndoPreview) -> Text:
-    """Render how long the step can still be undone."""
-    if step.left and not step.undo:
-        return Text("never", "red")
-    if step.window_left is None:
-        return Text("at any time", "dim")
-    if step.window_left < 0:
-        return Text(f"expired {format_duration(-step.window_left)} ago", "red")
-    return Text(f"for {format_duration(step.window_left)} more")
+def _render_undo_window(step: StepUndoPreview) -> Text:
+    is_over = (step.left and not step.undo) or (step.window_left or 0) < 0
+    return Text(format_undo_window(step), "red" if is_over else "dim" if step.window_left is None else "")
 
 
 def _render_preview_details(step: StepUndoPreview) -> Text:
@@ -116,79 +108,11 @@ def render_steps(report: SagaReport, remarks: Mapping[str, str] | None = None) -
     return Group(Text(f"  {totals}; showing {len(report.steps)}:", "dim"), table)
 
 
-def format_step_state(step: StepReport) -> str:
-    """Format a step's state, with the grade of its undo if that is a limitation."""
-    if step.is_disputed:
-        return "disputed"
-    if step.state is RecordState.RESOLVED and step.restoration:
-        return "left in place" if step.restoration.grade is Grade.RESIDUE else "undone manually"
-    return step.state.describe(step.restoration.grade if step.restoration else None)
-
-
-def format_step_note(step: StepReport) -> str:
-    """Return the step's pending approval, error or restoration detail, or an empty string."""
-    if step.waits:
-        received, required = len(step.waits.given), step.waits.people
-        progress = f" ({received} of {required} approvers)" if required > 1 else ""
-        return f"waits for approval{progress} until {step.waits.until.astimezone():%Y-%m-%d %H:%M}"
-    if (
-        step.state in (RecordState.UNDONE, RecordState.RESOLVED)
-        and step.restoration
-        and step.restoration.detail
-    ):
-        return step.restoration.detail
-    if step.hold or (step.error and (step.state is not RecordState.APPLIED or step.has_possible_duplicate)):
-        return "; ".join(filter(None, (step.hold.text if step.hold else None, step.error)))
-    if step.restoration and step.restoration.detail:
-        return step.restoration.detail
-    if not step.changed:
-        return "changed nothing"
-    return "recovered by lookup" if step.recovered_by_lookup else ""
-
-
 def format_step_line(step: StepReport, remark: str | None = None) -> str:
     """Format a step as one line, for non-terminal output."""
     message = f"{_get_symbol(step)[0]} {step.step:<20} {format_step_state(step):<16} {step.summary}"
     detail = remark or format_step_note(step)
     return f"{message} ({detail})" if detail else message
-
-
-def format_headline(report: SagaReport) -> str:
-    """Return the status with its limiting grades, and what it means for this saga."""
-    status, meaning = report.status.describe(report.grades), _explain_status(report)
-    return f"{status}: {meaning}" if meaning else status
-
-
-def _explain_status(report: SagaReport) -> str:
-    states = {step.state for step in report.steps if step.changed}
-    match report.status:
-        case SagaStatus.DONE if states & {RecordState.UNDONE, RecordState.ABSENT}:
-            return "committed, without the steps that failed or were rolled back"
-        case SagaStatus.BEING_UNDONE if any(state.is_unresolved for state in states):
-            return "some steps will need an operator"
-        case SagaStatus.UNDONE:
-            return _explain_undone(report, states)
-        case _:
-            return _STATUS_MEANINGS.get(report.status, "")
-
-
-_STATUS_MEANINGS: Mapping[SagaStatus, str] = {
-    SagaStatus.STALLED: "it makes no progress",
-    SagaStatus.DONE: "all steps are applied",
-    SagaStatus.NEEDS_A_PERSON: "NOT FULLY UNDONE",
-    SagaStatus.PARTLY_UNDONE: "the other steps remain applied",
-    SagaStatus.NOT_CLEAN: "some effects remain in place",
-}
-
-
-def _explain_undone(report: SagaReport, states: Collection[RecordState]) -> str:
-    findings = (
-        (Grade.RESIDUE in report.grades, "some compensations left something behind"),
-        (Grade.UNVERIFIED in report.grades, "some results could not be checked"),
-        (RecordState.RESOLVED in states, "an operator undid some steps manually"),
-    )
-    meaning = "; ".join(text for applies, text in findings if applies) or "all applied steps were rolled back"
-    return f"cancelled; {meaning}" if report.outcome is Outcome.CANCELED else meaning
 
 
 def _get_status_style(status: SagaStatus) -> str:

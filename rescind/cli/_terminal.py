@@ -1,9 +1,7 @@
-"""Escapes untrusted text for the terminal and quotes commands for the shell."""
+"""Escapes untrusted text and lays it out for the terminal."""
 
 from __future__ import annotations
 
-import re
-import shlex
 import textwrap
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -17,9 +15,6 @@ from rich.segment import Segment
 from rich.table import Table
 
 from rescind._core.protocol._formatting import escape_control_characters
-
-_SHELL_SAFE_PATTERN = re.compile(r"[\w@%+=:,./-][\w@%+=:,./#-]*", re.ASCII)
-"""Arguments that need no quoting. `#` starts a comment only at the start of an argument."""
 
 _MIN_DETAILS_WIDTH = 40
 
@@ -91,9 +86,3 @@ class DetailsTable:
             yield line
             if detail and detail is not header[-1]:
                 yield Padding(detail, (0, 0, 0, 7), expand=False)
-
-
-def format_command(command: str, *args: str) -> str:
-    """Build a shell command that is safe to paste. `args` are quoted; `command` is used verbatim."""
-    quoted = [arg if _SHELL_SAFE_PATTERN.fullmatch(arg) else shlex.quote(arg) for arg in args]
-    return " ".join([command, *quoted] if command else quoted)

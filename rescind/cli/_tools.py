@@ -11,9 +11,9 @@ from rich.console import Console, Group, RenderableType
 from rich.padding import Padding
 
 from rescind._core.contract._tool import AnyTool, Risk
+from rescind._operator._tool_names import resolve_tool_name
 from rescind.cli._options import HelpPanel
 from rescind.cli._terminal import Text
-from rescind.cli._tool_names import resolve_tool_name
 from rescind.plans._catalogue_entry import CatalogueEntry, GradeOf, ToolClass, entries, unverified
 from rescind.plans._tool_export import anthropic_tools, mcp_tools, openai_tools
 from rescind.tools._packages import EXTRAS, load_packaged_tools

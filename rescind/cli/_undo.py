@@ -11,37 +11,27 @@ from typing import Annotated, Any, NoReturn
 
 import typer
 from rich.console import Console
-from temporalio.client import WorkflowFailureError, WorkflowHandle
-from temporalio.exceptions import ApplicationError, WorkflowAlreadyStartedError
+from temporalio.client import WorkflowHandle
+from temporalio.exceptions import WorkflowAlreadyStartedError
 from temporalio.service import RPCError
 
-from rescind._core.contract._errors import get_cause_message
 from rescind._core.ledger._report import list_workflow_sagas
 from rescind._core.protocol._operator_input import MAX_OPERATOR_NAME_CHARS
 from rescind._core.protocol._report import Outcome, SagaReport
-from rescind._core.protocol._system_workflows import (
-    UndoSagaInput,
-    undo_id,
-)
-from rescind._core.recovery._payloads import UNDO_REFUSED
+from rescind._core.protocol._system_workflows import UndoSagaInput, undo_id
 from rescind._core.recovery._preview_workflow import SagaUndoPreview
-from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id
-from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._find_saga import find_saga, open_ledger
-from rescind.cli._mcp_changes import is_mcp_change, run_upstream_worker
+from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
+from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._find_saga import find_saga, open_ledger
+from rescind._operator._formatting import format_command
+from rescind._operator._mcp_changes import is_mcp_change, run_upstream_worker
+from rescind._operator._saga_result import FinishedSaga, load_ledger_report, wait_for_undo_result
+from rescind._operator._submit import UndoTarget, build_undo_input, build_undo_target, fetch_undo_preview
 from rescind.cli._options import HelpPanel, JsonOption, KeyOption, WhoOption, get_login_name
 from rescind.cli._rerun_guard import format_other_applied_sagas, select_other_applied_sagas
-from rescind.cli._saga_result import FinishedSaga, load_ledger_report
 from rescind.cli._signing import sign_if_required
-from rescind.cli._submit import (
-    UndoTarget,
-    build_undo_input,
-    build_undo_target,
-    fetch_undo_preview,
-    find_failure_type,
-)
 from rescind.cli._tables import render_nothing_to_undo, render_undo_preview
-from rescind.cli._terminal import Text, format_command
+from rescind.cli._terminal import Text
 from rescind.cli._undo_changes import UndoChangesCommand
 from rescind.cli._watch import follow_saga
 from rescind.identity import Statement
@@ -330,21 +320,3 @@ def _validate_operator_name(who: str) -> str:
         return who
     message = f"--who must be a name of 1 to {MAX_OPERATOR_NAME_CHARS} characters. Nothing was changed."
     raise Stopped(message, ExitCode.BAD_INPUT)
-
-
-async def wait_for_undo_result(server: Server, handle: WorkflowHandle[Any, Any]) -> FinishedSaga:
-    """Wait for the undo workflow and return the report from its result or failure details."""
-    try:
-        return FinishedSaga.from_report(SagaReport.model_validate(await handle.result()))
-    except WorkflowFailureError as error:
-        cause = error.cause
-        if isinstance(cause, ApplicationError) and cause.type == "UndoIncomplete" and cause.details:
-            return FinishedSaga.from_report(SagaReport.model_validate(cause.details[0]))
-        code = ExitCode.BAD_INPUT if find_failure_type(error) == UNDO_REFUSED else ExitCode.NOT_CLEAN
-        raise Stopped(
-            f"The undo stopped early: {get_cause_message(error)}. Its progress is recorded; run the command again to "
-            f"continue. ({server.where})"
-            if code is ExitCode.NOT_CLEAN
-            else f"{get_cause_message(error)}.",
-            code,
-        ) from None

@@ -17,10 +17,10 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 
 from rescind._core.protocol._formatting import escape_control_characters
-from rescind.cli._connection import ServerConnector, fetch_namespace_id
-from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._find_saga import open_ledger
-from rescind.cli._mcp_changes import stop_on_mcp_error
+from rescind._operator._connection import ServerConnector, fetch_namespace_id
+from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._find_saga import open_ledger
+from rescind._operator._mcp_changes import stop_on_mcp_error
 from rescind.cli._options import print_json
 from rescind.ledger import Ledger
 from rescind_dev.user_directory import get_user_directory

@@ -3,7 +3,7 @@
 import asyncio
 from contextlib import AsyncExitStack
 
-from rescind.cli._connection import Server, ServerConnector
+from rescind._operator._connection import Server, ServerConnector
 from rescind.ledger import Ledger
 
 _LEDGER_CONNECTIONS = 4

@@ -13,13 +13,13 @@ from rescind._core.protocol._operator_input import OperatorName, OperatorNote
 from rescind._core.protocol._states import RecordState
 from rescind._core.reconciliation._payloads import format_next_action, format_unresolved_cause
 from rescind._core.recovery._preview_workflow import SagaUndoPreview
-from rescind.approvals import Verdict
-from rescind.cli._reconciliation import (
+from rescind._operator._unresolved import (
     get_step_name,
     list_suggested_verbs,
     parse_result_option,
     suggest_commands,
 )
+from rescind.approvals import Verdict
 from rescind.ledger import OpenEffect, OpenGate, OpenSaga
 from rescind.reconciliation import Action
 

@@ -7,7 +7,6 @@ search form is the same page with `edit` set, which does not refresh.
 import asyncio
 from typing import Literal
 
-import typer
 from pydantic import AwareDatetime, BaseModel, Field
 from starlette.exceptions import HTTPException
 from starlette.responses import RedirectResponse, Response
@@ -17,10 +16,10 @@ from rescind._core.ledger._search import LabeledSaga, SagaFilter, SagaSearch
 from rescind._core.ledger._views import UnreadableCase
 from rescind._core.protocol._status import SagaStatus
 from rescind._core.reconciliation._alerts import format_saga_path
-from rescind.cli._exit import Stopped
-from rescind.cli._find_saga import find_saga
-from rescind.cli._list import REFERENCE_HINT, parse_time
-from rescind.cli._tool_names import resolve_ledger_tool
+from rescind._operator._errors import Stopped
+from rescind._operator._filters import REFERENCE_HINT, parse_time
+from rescind._operator._find_saga import find_saga
+from rescind._operator._tool_names import resolve_ledger_tool
 from rescind.console._forms import describe_unresolved_steps
 from rescind.console._visit import Visit
 from rescind.ledger import Ledger, OpenGate, OpenSaga
@@ -79,9 +78,9 @@ class _ListQuery(BaseModel):
 
     def build_filter(self) -> SagaFilter:
         try:
-            since, until = parse_time(self.since.strip(), "since"), parse_time(self.until.strip(), "until")
-        except typer.BadParameter as error:
-            raise HTTPException(400, f"Invalid time: {error.message}. Go back and correct it.") from None
+            since, until = parse_time(self.since.strip()), parse_time(self.until.strip())
+        except ValueError as error:
+            raise HTTPException(400, f"Invalid time: {error}. Go back and correct it.") from None
         statuses = (self.status,) if self.status else _STATUSES_BY_SCOPE[self.scope]
         return SagaFilter(
             statuses, self.type.strip(), self.tool.strip(), self.reference.strip(), since, until

@@ -10,9 +10,15 @@ from starlette.exceptions import HTTPException
 from starlette.responses import Response, StreamingResponse
 
 from rescind._core.protocol._operator_input import OperatorName, OperatorNote
-from rescind.cli._bulk_retry import BulkRetry, RetryResult, RetryTarget, count_errors, list_retry_targets
-from rescind.cli._connection import fetch_namespace_id
-from rescind.cli._tool_names import resolve_ledger_tool
+from rescind._operator._bulk_retry import (
+    BulkRetry,
+    RetryResult,
+    RetryTarget,
+    count_errors,
+    list_retry_targets,
+)
+from rescind._operator._connection import fetch_namespace_id
+from rescind._operator._tool_names import resolve_ledger_tool
 from rescind.console._guards import read_form
 from rescind.console._rendering import TEMPLATES, build_url
 from rescind.console._visit import Visit

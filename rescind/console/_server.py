@@ -6,8 +6,8 @@ from dataclasses import replace
 import typer
 import uvicorn
 
-from rescind.cli._connection import ServerConnector, profile
-from rescind.cli._exit import ExitCode, Stopped
+from rescind._operator._connection import ServerConnector, profile
+from rescind._operator._errors import ExitCode, Stopped
 from rescind.console._app import create_app
 from rescind.console._backend import Backend
 from rescind.console._config import ConsoleConfig

@@ -7,7 +7,7 @@ from typing import Any, cast
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._operator_input import IdentityMethod
 from rescind._core.protocol._states import RecordState
-from rescind.cli._find_saga import get_short_name
+from rescind._operator._find_saga import get_short_name
 from rescind.ledger import JournalLine, SagaView
 
 _EVENT_LABELS = {

@@ -24,6 +24,7 @@ def run_python(source: str) -> None:
     ("old", "new"),
     [
         ("rescind.reading", "rescind.parsing"),
+        ("rescind.cli._connection", "rescind._operator._connection"),
         ("rescind.cli._rescind", "rescind.cli._main"),
         ("activities.crm_find", "activities.crm.find"),
         ("embedded.ports", "rescind_dev.ports"),

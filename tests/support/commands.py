@@ -24,9 +24,9 @@ from tests.support.forked import CommandResult
 
 LONG_DEADLINES = {
     "rescind._core.reconciliation._activities._STATUS_TIMEOUT_SECONDS": 60,
-    "rescind.cli._connection._POLLER_RECHECKS": 120,
-    "rescind.cli._connection.CONNECT_TIMEOUT_SECONDS": 60,
-    "rescind.cli._connection.RPC_TIMEOUT": timedelta(seconds=60),
+    "rescind._operator._connection._POLLER_RECHECKS": 120,
+    "rescind._operator._connection.CONNECT_TIMEOUT_SECONDS": 60,
+    "rescind._operator._connection.RPC_TIMEOUT": timedelta(seconds=60),
     "rescind.cli._start.RPC_TIMEOUT": timedelta(seconds=60),
     "rescind.cli._watch._LEDGER_TIMEOUT_SECONDS": 60,
     "rescind.cli._watch.PICKUP_TIMEOUT_SECONDS": 60,
@@ -48,7 +48,7 @@ def long_deadlines(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def no_wait_for_worker(long_deadlines: None, monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a command report at once that its task queue has no worker."""
-    monkeypatch.setattr("rescind.cli._connection._POLLER_RECHECKS", 0)
+    monkeypatch.setattr("rescind._operator._connection._POLLER_RECHECKS", 0)
 
 
 def invoke(

@@ -12,10 +12,11 @@ from temporalio.client import Client
 from temporalio.worker import Worker
 
 from rescind._core.protocol._states import OperatorAction, UndoOutcome
-from rescind.cli import ExitCode, Server, Stopped, _bulk_retry
+from rescind._operator import _bulk_retry
+from rescind._operator._bulk_retry import BulkRetry, list_retry_targets
+from rescind._operator._connection import fetch_namespace_id
+from rescind.cli import ExitCode, Server, Stopped
 from rescind.cli._app import app
-from rescind.cli._bulk_retry import BulkRetry, list_retry_targets
-from rescind.cli._connection import fetch_namespace_id
 from rescind.ledger import EffectAddress, Ledger, install
 from tests.rescind.console.workflows import RunSteps, Script
 from tests.rescind.ledger.steps import applied, undoing
@@ -118,7 +119,7 @@ async def test_outage_is_found_previewed_and_retried_with_one_step_failing(desk:
     ]
     assert [(await desk.run(*words))[0] for words in rejected] == [2] * 4
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("rescind.cli._connection._POLLER_RECHECKS", 0)
+        patch.setattr("rescind._operator._connection._POLLER_RECHECKS", 0)
         assert await retry_without_workers(desk) == {"unresolved", "not_sent"}
     assert len(world.log) == calls
 

@@ -7,9 +7,10 @@ import pytest
 from rich.console import Console
 from rich.table import Table
 
+from rescind._operator._formatting import format_command
+from rescind._operator._tool_names import resolve_tool_name
 from rescind.cli import Stopped
-from rescind.cli._terminal import DetailsTable, Text, format_command
-from rescind.cli._tool_names import resolve_tool_name
+from rescind.cli._terminal import DetailsTable, Text
 
 WIPES = "all is well\x1b[2K\x9b2J\u202e"
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Page, expect
 
-from rescind.cli._bulk_retry import BulkRetry, RetryResult, RetryTarget
+from rescind._operator._bulk_retry import BulkRetry, RetryResult, RetryTarget
 from tests.rescind.console.site import Case, Site
 from tests.rescind.console.test_browser import (  # noqa: F401  (the fixtures and marks apply here too)
     ANNA,

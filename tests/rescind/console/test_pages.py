@@ -10,8 +10,8 @@ from psycopg.conninfo import make_conninfo
 from temporalio.client import WorkflowExecutionStatus
 
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
+from rescind._operator._formatting import format_headline
 from rescind.cli import ExitCode, Stopped
-from rescind.cli._tables import format_headline
 from rescind.console._app import create_app
 from rescind.console._backend import Backend
 from rescind.identity import OperatorPolicy

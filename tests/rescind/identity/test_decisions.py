@@ -19,8 +19,8 @@ from rescind._core.identity._verifier import ProofVerifier
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._system_workflows import SWEEPER_NAME
 from rescind._core.recovery._keep import KeepSagaInput
+from rescind._operator._submit import send_keep
 from rescind.cli import Server, Stopped
-from rescind.cli._submit import send_keep
 from rescind.history import UndoChangesInput
 from rescind.identity import OperatorPolicy, Proof, ProofRejected, Statement
 from rescind.ledger import OpenGate

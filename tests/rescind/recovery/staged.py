@@ -37,7 +37,7 @@ from rescind._core.recovery._keep import create_keep_activities
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._saga_activities import create_saga_activities
 from rescind._core.worker._workflow_status import describe_workflow_or_none
-from rescind.cli._connection import fetch_namespace_id
+from rescind._operator._connection import fetch_namespace_id
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Ledger, install
 from rescind.saga import QUERY

@@ -16,9 +16,9 @@ from rescind._core.recovery._history_scan import HistoryScan
 from rescind._core.recovery._keep import KeepSagaInput, KeepSagaWorkflow
 from rescind._core.recovery._ledger_rebuild import reconcile_restored_ledger
 from rescind._core.worker._workflow_status import list_runs
+from rescind._operator._connection import fetch_namespace_id
+from rescind._operator._submit import send_resolution
 from rescind.cli import Server
-from rescind.cli._connection import fetch_namespace_id
-from rescind.cli._submit import send_resolution
 from rescind.ledger import Ledger, LedgerBehind
 from rescind.reconciliation import Action, reconciliation_id
 from rescind.recovery import UndoSagaInput, start_undo

@@ -32,7 +32,7 @@ from rescind._core.recovery._task_queues import record_task_queue
 from rescind._core.worker._ledger import WorkerLedger
 from rescind._core.worker._origin import describe_activity_queue
 from rescind._core.worker._workflow_status import OPEN_RUNS_QUERY
-from rescind.cli._connection import fetch_namespace_id
+from rescind._operator._connection import fetch_namespace_id
 from tests.rescind.recovery.bank import TOOLS
 from tests.rescind.recovery.deployment import Deployment, resume
 from tests.rescind.sagas import eventually, until

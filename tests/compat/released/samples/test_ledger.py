@@ -8,8 +8,8 @@ import pytest
 from typer.testing import CliRunner
 
 from rescind._core.ledger._errors import LedgerKeyUnavailable
+from rescind._operator._find_saga import get_short_name
 from rescind.cli._app import app
-from rescind.cli._find_saga import get_short_name
 from rescind.ledger import Ledger, verify_export
 from rescind.testing import own_temporal
 from tests.compat.released.compare import FOLDER, list_releases

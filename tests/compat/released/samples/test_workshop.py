@@ -6,8 +6,8 @@ from collections.abc import Iterator
 import pytest
 
 from rescind._core.ledger._search import SagaFilter, SagaSearch
+from rescind._operator._find_saga import get_short_name
 from rescind.cli._app import app
-from rescind.cli._find_saga import get_short_name
 from rescind.ledger import Ledger
 from rescind.testing import own_temporal
 from tests.compat.released.compare import FOLDER, find_breaks, list_releases, load_snapshot
@@ -106,7 +106,7 @@ async def test_pinned_step_is_undone_by_its_recorded_version(
         async with run_workshop(address, dsn), Ledger(dsn) as ledger:
             (saga,) = await ledger.sagas_of("pinned", 1)
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr("rescind.cli._connection._POLLER_RECHECKS", 0)
+                patch.setattr("rescind._operator._connection._POLLER_RECHECKS", 0)
                 unserved = await invoke_async(app, "undo", saga.id, "--yes")
             assert (unserved.code, "'workshop-versioned'" in unserved.err) == (4, True), unserved
             assert shelves["price pinned"] == "12.50 fe"

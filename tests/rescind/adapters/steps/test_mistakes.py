@@ -31,8 +31,8 @@ from rescind._core.adapters._undoable import CHILD_SAGA_WORKFLOWS
 from rescind._core.ledger._report import build_report_from_ledger
 from rescind._core.ledger._search import SagaFilter, SagaSearch
 from rescind._core.saga import _step
+from rescind._operator._formatting import format_step_note
 from rescind._temporal_compat import get_workflow_run_method
-from rescind.cli._tables import format_step_note
 from rescind.ledger import Ledger
 from tests.rescind.adapters.steps import forgetful_workflows
 from tests.rescind.adapters.steps.app import SECOND, App, RunBody, call, get_outcome, in_saga, pause

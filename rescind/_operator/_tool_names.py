@@ -4,7 +4,7 @@ from collections.abc import Collection
 
 from rescind._core.contract._tool_names import format_tool_name, list_stored_names
 from rescind._core.ledger._search import SagaSearch
-from rescind.cli._exit import ExitCode, Stopped
+from rescind._operator._errors import ExitCode, Stopped
 from rescind.ledger import Ledger
 from rescind.parsing import nearest
 

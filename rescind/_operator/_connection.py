@@ -20,7 +20,7 @@ from rescind._core.encryption._config import EncryptionConfig
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._discovery import use_local_dev_servers
 from rescind._core.worker._presence import TaskType, has_workers
-from rescind.cli._exit import ExitCode, Stopped
+from rescind._operator._errors import ExitCode, Stopped
 
 DEFAULT_ADDRESS = "localhost:7233"
 CONNECT_TIMEOUT_SECONDS = 8.0  # so that a command reports an unreachable server within ten seconds
@@ -153,7 +153,7 @@ async def find_unpolled_task_types(client: Client, task_queue: str, dsn: str | N
     A killed worker still counts for up to three minutes. `dsn` defaults to `RESCIND_LEDGER_DSN`. If the ledger cannot
     be read, only pollers count.
     """
-    from rescind.cli._find_saga import open_ledger  # noqa: PLC0415  (it imports this module)
+    from rescind._operator._find_saga import open_ledger  # noqa: PLC0415  (it imports this module)
 
     async def select_idle(types: Sequence[TaskType], ledger: Ledger | None) -> list[TaskType]:
         checks = (has_workers(client, ledger, task_queue, kind, within=MAX_POLLER_AGE) for kind in types)

@@ -1,4 +1,4 @@
-"""Determines a closed workflow's report and exit code: from the ledger, or from its history if there is no ledger."""
+"""Determines a saga's report, waits and exit code: from the ledger, or from its history if there is no ledger."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -18,23 +18,22 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core.contract._errors import get_cause_message
 from rescind._core.encryption._config import get_workflow_converter
-from rescind._core.ledger._report import (
-    build_report_from_ledger,
-    list_workflow_sagas,
-    strip_namespace,
-)
+from rescind._core.ledger._report import build_report_from_ledger, list_workflow_sagas, strip_namespace
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import Outcome, SagaReport, with_outcome, with_undo_status
 from rescind._core.protocol._states import RecordState
 from rescind._core.recovery._history import parse_or_none, read_steps_from_history
+from rescind._core.recovery._payloads import UNDO_REFUSED
 from rescind._core.recovery._saga_report import FAILURE_TYPES_WITH_REPORT, get_refreshed_report
+from rescind._core.recovery._waits import Wait, fetch_waits
 from rescind._core.saga._saga import QUERY
 from rescind._core.worker._workflow_status import describe_workflow
+from rescind._operator._connection import Server, fetch_namespace_id
+from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._find_saga import open_ledger
+from rescind._operator._submit import find_failure_type
 from rescind.agents._payloads import AGENT_REFUSED
-from rescind.cli._connection import Server, fetch_namespace_id
-from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._find_saga import open_ledger
-from rescind.ledger import SagaStatus
+from rescind.ledger import SagaStatus, SagaView
 from rescind.plans._payloads import PLAN_REFUSED
 
 _EXIT_CODES_BY_OUTCOME: Mapping[Outcome, ExitCode] = {
@@ -195,3 +194,31 @@ async def build_report_from_history(
     saga = f"{description.id}/{first_run or description.run_id}"
     steps = await read_steps_from_history(handle, get_workflow_converter(server.client, handle.id))
     return SagaReport(saga=saga, outcome=Outcome.RUNNING, steps=[step.report for step in steps])
+
+
+async def wait_for_undo_result(server: Server, handle: WorkflowHandle[Any, Any]) -> FinishedSaga:
+    """Wait for the undo workflow and return the report from its result or failure details."""
+    try:
+        return FinishedSaga.from_report(SagaReport.model_validate(await handle.result()))
+    except WorkflowFailureError as error:
+        cause = error.cause
+        if isinstance(cause, ApplicationError) and cause.type == "UndoIncomplete" and cause.details:
+            return FinishedSaga.from_report(SagaReport.model_validate(cause.details[0]))
+        code = ExitCode.BAD_INPUT if find_failure_type(error) == UNDO_REFUSED else ExitCode.NOT_CLEAN
+        raise Stopped(
+            f"The undo stopped early: {get_cause_message(error)}. Its progress is recorded; run the command again to "
+            f"continue. ({server.where})"
+            if code is ExitCode.NOT_CLEAN
+            else f"{get_cause_message(error)}.",
+            code,
+        ) from None
+
+
+async def try_fetch_waits(server: Server, view: SagaView) -> list[Wait] | None:
+    """Return the saga's delayed work, or None if Temporal does not respond."""
+    if not view.status.is_in_progress:
+        return []
+    try:
+        return await fetch_waits(server.client, strip_namespace(view.id), view.effects, view.state)
+    except RPCError:
+        return None

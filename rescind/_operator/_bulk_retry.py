@@ -12,10 +12,10 @@ from pydantic import JsonValue
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.protocol._states import OUTSTANDING_STATES
-from rescind.cli._connection import Server
-from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._mcp_changes import is_mcp_change, run_upstream_worker
-from rescind.cli._submit import send_resolution
+from rescind._operator._connection import Server
+from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._mcp_changes import is_mcp_change, run_upstream_worker
+from rescind._operator._submit import send_resolution
 from rescind.ledger import Ledger, LedgerError, OpenEffect, SagaView
 from rescind.reconciliation import Action
 

@@ -43,10 +43,10 @@ from rescind._core.worker._presence import has_workers
 from rescind._core.worker._start_recovery import choose_application_queue
 from rescind._core.worker._versions import lacks_current_version
 from rescind._core.worker._workflow_status import describe_owner_workflow
+from rescind._operator._connection import Server, find_unpolled_task_types, recheck_unpolled_task_types
+from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._find_saga import open_ledger
 from rescind.approvals import Verdict
-from rescind.cli._connection import Server, find_unpolled_task_types, recheck_unpolled_task_types
-from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._find_saga import open_ledger
 from rescind.ledger import OpenGate, SagaView
 from rescind.reconciliation import Action, Answer
 

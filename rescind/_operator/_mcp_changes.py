@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from rescind._core.contract._errors import RescindError
 from rescind._core.ledger._discovery import use_local_dev_servers
-from rescind.cli._connection import Server
-from rescind.cli._exit import ExitCode, Stopped
+from rescind._operator._connection import Server
+from rescind._operator._errors import ExitCode, Stopped
 from rescind.ledger import Ledger, LedgerError
 from rescind_dev.settings import CONFIGURED_BY
 from rescind_dev.user_directory import get_user_directory, has_backend_data

@@ -6,7 +6,7 @@ from dataclasses import replace
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._keys import escape_saga_key, parse_saga_id
 from rescind._core.protocol._states import SagaState
-from rescind.cli._exit import ExitCode, Stopped
+from rescind._operator._errors import ExitCode, Stopped
 from rescind.ledger import Ledger, PurgedSaga, SagaView
 
 

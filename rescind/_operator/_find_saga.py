@@ -8,9 +8,9 @@ from dataclasses import replace
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace, workflow_id_from_ledger_id
 from rescind._core.protocol._keys import escape_saga_key, parse_saga_id
 from rescind._core.protocol._report import SagaReport
-from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._mcp_changes import build_ledger_options, list_change_workflow_ids
-from rescind.cli._purged_sagas import reject_purged_saga
+from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._mcp_changes import build_ledger_options, list_change_workflow_ids
+from rescind._operator._purged_sagas import reject_purged_saga
 from rescind.ledger import Ledger, LedgerError, SagaView
 
 _MAX_SAGAS_SEARCHED = 10_000

@@ -1,0 +1,125 @@
+"""Describes sagas, steps, locks and undo previews as plain text, and quotes commands for the shell."""
+
+import re
+import shlex
+from collections.abc import Collection, Mapping
+
+from rescind._core.contract._models import Grade
+from rescind._core.ledger._locks import LockEntry
+from rescind._core.protocol._report import Outcome, SagaReport, StepReport
+from rescind._core.protocol._states import RecordState, SagaState
+from rescind._core.recovery._claim_activity import format_duration
+from rescind._core.recovery._preview_workflow import SagaUndoPreview, StepUndoPreview
+from rescind._operator._find_saga import get_short_name
+from rescind.ledger import SagaStatus
+
+_SHELL_SAFE_PATTERN = re.compile(r"[\w@%+=:,./-][\w@%+=:,./#-]*", re.ASCII)
+"""Arguments that need no quoting. `#` starts a comment only at the start of an argument."""
+
+
+def format_command(command: str, *args: str) -> str:
+    """Build a shell command that is safe to paste. `args` are quoted; `command` is used verbatim."""
+    quoted = [arg if _SHELL_SAFE_PATTERN.fullmatch(arg) else shlex.quote(arg) for arg in args]
+    return " ".join([command, *quoted] if command else quoted)
+
+
+def format_step_state(step: StepReport) -> str:
+    """Format a step's state, with the grade of its undo if that is a limitation."""
+    if step.is_disputed:
+        return "disputed"
+    if step.state is RecordState.RESOLVED and step.restoration:
+        return "left in place" if step.restoration.grade is Grade.RESIDUE else "undone manually"
+    return step.state.describe(step.restoration.grade if step.restoration else None)
+
+
+def format_step_note(step: StepReport) -> str:
+    """Return the step's pending approval, error or restoration detail, or an empty string."""
+    if step.waits:
+        received, required = len(step.waits.given), step.waits.people
+        progress = f" ({received} of {required} approvers)" if required > 1 else ""
+        return f"waits for approval{progress} until {step.waits.until.astimezone():%Y-%m-%d %H:%M}"
+    if (
+        step.state in (RecordState.UNDONE, RecordState.RESOLVED)
+        and step.restoration
+        and step.restoration.detail
+    ):
+        return step.restoration.detail
+    if step.hold or (step.error and (step.state is not RecordState.APPLIED or step.has_possible_duplicate)):
+        return "; ".join(filter(None, (step.hold.text if step.hold else None, step.error)))
+    if step.restoration and step.restoration.detail:
+        return step.restoration.detail
+    if not step.changed:
+        return "changed nothing"
+    return "recovered by lookup" if step.recovered_by_lookup else ""
+
+
+def format_headline(report: SagaReport) -> str:
+    """Return the status with its limiting grades, and what it means for this saga."""
+    status, meaning = report.status.describe(report.grades), _explain_status(report)
+    return f"{status}: {meaning}" if meaning else status
+
+
+def _explain_status(report: SagaReport) -> str:
+    states = {step.state for step in report.steps if step.changed}
+    match report.status:
+        case SagaStatus.DONE if states & {RecordState.UNDONE, RecordState.ABSENT}:
+            return "committed, without the steps that failed or were rolled back"
+        case SagaStatus.BEING_UNDONE if any(state.is_unresolved for state in states):
+            return "some steps will need an operator"
+        case SagaStatus.UNDONE:
+            return _explain_undone(report, states)
+        case _:
+            return _STATUS_MEANINGS.get(report.status, "")
+
+
+_STATUS_MEANINGS: Mapping[SagaStatus, str] = {
+    SagaStatus.STALLED: "it makes no progress",
+    SagaStatus.DONE: "all steps are applied",
+    SagaStatus.NEEDS_A_PERSON: "NOT FULLY UNDONE",
+    SagaStatus.PARTLY_UNDONE: "the other steps remain applied",
+    SagaStatus.NOT_CLEAN: "some effects remain in place",
+}
+
+
+def _explain_undone(report: SagaReport, states: Collection[RecordState]) -> str:
+    findings = (
+        (Grade.RESIDUE in report.grades, "some compensations left something behind"),
+        (Grade.UNVERIFIED in report.grades, "some results could not be checked"),
+        (RecordState.RESOLVED in states, "an operator undid some steps manually"),
+    )
+    meaning = "; ".join(text for applies, text in findings if applies) or "all applied steps were rolled back"
+    return f"cancelled; {meaning}" if report.outcome is Outcome.CANCELED else meaning
+
+
+def format_undo_heading(preview: SagaUndoPreview) -> str:
+    """Say how many of the preview's steps would be undone."""
+    undone, total = len([step for step in preview.steps if not step.left]), len(preview.steps)
+    count = "1 step" if undone == total == 1 else f"{undone} steps"
+    count = count if undone == total else f"{undone} of {total} steps"
+    return f"This undoes {count}, in this order:"
+
+
+def format_undo_window(step: StepUndoPreview) -> str:
+    """Say how long the step can still be undone."""
+    if step.left and not step.undo:
+        return "never"
+    if step.window_left is None:
+        return "at any time"
+    if step.window_left < 0:
+        return f"expired {format_duration(-step.window_left)} ago"
+    return f"for {format_duration(step.window_left)} more"
+
+
+def explain_lock(entry: LockEntry) -> str:
+    """Return why the lock is in its state, or an empty string."""
+    match entry.state:
+        case "waiting":
+            return f"for {get_short_name(entry.blocked_by)}" if entry.blocked_by else ""
+        case "quarantined":
+            return "a step needs an operator"
+        case "draining":
+            return "an attempt may be in flight"
+        case "held" if entry.saga_state is SagaState.SEALED:
+            return "available once its workflow completes"
+        case "held":
+            return "" if entry.saga_state is SagaState.OPEN else "being undone"

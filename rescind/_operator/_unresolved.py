@@ -1,0 +1,67 @@
+"""The decisions that suit an unresolved step, and whether one has settled it."""
+
+from collections.abc import Mapping
+
+from pydantic import JsonValue
+
+from rescind._core.ledger._report import strip_namespace
+from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
+from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._formatting import format_command
+from rescind.ledger import OpenEffect, OpenSaga, UnresolvedReason
+from rescind.parsing import Unreadable, parse_document
+from rescind.reconciliation import Action, Answer
+
+_COMMANDS_BY_CAUSE: Mapping[UnresolvedReason, tuple[str, ...]] = {
+    UnresolvedReason.IN_DOUBT: ("confirm", "absent"),
+    UnresolvedReason.UNTRIED: ("resolve", "waive"),
+}
+_OPTIONS_TO_FILL_IN: Mapping[str, tuple[str, ...]] = {
+    "resolve": ("--note", "WHAT WAS DONE"),
+    "waive": ("--note", "REASON"),
+}
+
+
+def get_step_name(saga: OpenSaga, effect: OpenEffect) -> str:
+    """Return an unresolved effect's step ID."""
+    return effect.key.removeprefix(f"{strip_namespace(saga.id)}/")
+
+
+def list_suggested_verbs(effect: OpenEffect) -> tuple[str, ...]:
+    """Return the decisions that suit the reason why a step is unresolved."""
+    verbs = _COMMANDS_BY_CAUSE.get(effect.how, ("retry", "resolve", "waive"))
+    if effect.hold:
+        return ("resolve", "waive")
+    is_correctable = effect.is_confirmed and "retry" in verbs
+    return ("confirm", *verbs) if is_correctable else verbs
+
+
+def suggest_commands(saga: OpenSaga, effect: OpenEffect, command: str) -> list[str]:
+    """Return a command for each suggested decision. The operator replaces the words in capitals."""
+    target = (strip_namespace(saga.id), get_step_name(saga, effect))
+    looks_like_option = any(name.startswith("-") for name in target)
+    commands: list[str] = []
+    to_fill_in = {**_OPTIONS_TO_FILL_IN, "confirm": ("--result", effect.result_template)}
+    to_fill_in["hold"] = ("--for", "0" if effect.hold else "30m")
+    verbs = list_suggested_verbs(effect)
+    for verb in (*verbs, "hold") if effect.hold or "retry" in verbs else verbs:
+        options = to_fill_in.get(verb, ())
+        arguments = (*options, "--", *target) if looks_like_option else (*target, *options)
+        commands.append(format_command(command, verb, *arguments))
+    return commands
+
+
+def parse_result_option(text: str | None, label: str = "--result") -> JsonValue:
+    """Parse the result of a `confirm`, or raise `Stopped`."""
+    try:
+        return None if text is None else parse_document(text, is_json=True).plain
+    except Unreadable as error:
+        raise Stopped(f"Invalid {label}: {error}. Nothing was sent.", ExitCode.BAD_INPUT) from None
+
+
+def is_decision_complete(verb: Action, result: Answer) -> bool:
+    """Return whether a decision has done what it is for, and the lookup agrees."""
+    if verb is Action.HOLD:
+        return result.state in OUTSTANDING_STATES and not (result.hold and result.hold.in_flight_until)
+    is_closed = not result.state.is_unresolved and result.state is not RecordState.UNDOING
+    return (is_closed or verb is Action.REOPEN) and not result.disagreement
