@@ -10,7 +10,7 @@ from temporalio.common import SearchAttributeKey
 
 from rescind._core.adapters._compensation_calls import CompensationCall
 from rescind._core.contract._models import FrozenModel, Grade, Restoration
-from rescind._core.protocol._checkpoint import BeginUnwindInput, SagaCheckpoint
+from rescind._core.protocol._checkpoint import BeginUnwindInput
 from rescind._core.protocol._keys import make_effect_key
 from rescind._core.protocol._payloads import (
     ActivitySpec,
@@ -208,31 +208,6 @@ class CheckChildResult(StepResult):
     untracked_calls: tuple[str, ...] = ()
 
 
-class FindCompensatedStepInput(SagaRef):
-    """Requests the newest step of an earlier run or a child saga that `call` compensates. Sent by runs of 0.3.0.
-
-    Attributes:
-        call: The workflow's call.
-        inherited: The steps of the workflow's earlier runs.
-        children: The step names of the child sagas that have ended in this run.
-        claimed: The steps that other calls have matched.
-    """
-
-    call: CompensationCall
-    inherited: SagaCheckpoint
-    children: list[str]
-    claimed: list[str]
-
-    def is_eligible(self, match: MatchedStep) -> bool:
-        """Return whether the run can undo this step."""
-        inherited = (self.inherited.step_prefix + step for step in self.inherited.standing())
-        is_known = (
-            match.step.startswith(tuple(f"{child}/" for child in self.children)) or match.step in inherited
-        )
-        is_free = match.step not in self.claimed and match.state in COMPENSATED_STATES
-        return match.saga == self.saga and is_known and is_free
-
-
 class RecordExplicitUndoInput(SagaRef):
     """The `step` is nested, because an input with a `tool` is routed to that tool's workers.
 
@@ -267,9 +242,6 @@ CHECK_CHILD_ACTIVITY = ActivitySpec(
     "rescind.check_child", CheckChildInput, CheckChildResult, start_to_close=timedelta(seconds=30)
 )
 """Records the child's step as in doubt if it may have made calls on a worker without the plugin."""
-FIND_COMPENSATED_STEP_ACTIVITY = ActivitySpec(
-    "rescind.find_compensated_step", FindCompensatedStepInput, BeginUnwindResult
-)
 RECORD_EXPLICIT_UNDO_ACTIVITY = ActivitySpec(
     "rescind.record_explicit_undo", RecordExplicitUndoInput, StepResult
 )

@@ -25,9 +25,8 @@ from rescind._core.ledger._recovery import EffectOutline, SagaOutline, UndoReque
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._results import OutstandingEffectRow, RecordedStep, UndoGo
 from rescind._core.protocol import _saga_activities as specs
-from rescind._core.protocol._keys import SagaId, make_effect_key, parse_saga_id
+from rescind._core.protocol._keys import make_effect_key
 from rescind._core.protocol._payloads import (
-    BeginUnwindResult,
     StepResult,
     UndoSpec,
     build_undo_spec,
@@ -47,7 +46,7 @@ def create_own_undo_activities(runtime: WorkerRuntime) -> Sequence[Any]:
 
     @activity.defn(name=specs.MATCH_COMPENSATION_ACTIVITY.name)
     async def match_compensation(params: specs.MatchCompensationInput) -> specs.MatchCompensationResult:
-        found = _iter_matches(runtime, params.root, params.tools, params.call)
+        found = iter_matches(runtime, params.root, params.tools, params.call)
         every = [match async for match in found if match.key.startswith(params.key_prefix)]
         exact = [match for match in every if not match.has_further_arguments]
         matches = exact if exact or not params.is_current else every
@@ -63,32 +62,7 @@ def create_own_undo_activities(runtime: WorkerRuntime) -> Sequence[Any]:
     async def record_overlapping_call(
         params: specs.RecordOverlappingCallInput,
     ) -> specs.RecordOverlappingCallResult:
-        root, name = runtime.ledger_saga_id(params.root), params.call.name
-        restoration = Restoration.unverified(
-            f"the workflow called the compensation {name} again, which may have undone this step a second time"
-        )
-        repeated: list[str] = []
-        async for keys, digests in _iter_overlapped_keys(runtime, params):
-            repeated += await runtime.ledger.record_overlapping_call(root, keys, name, restoration, digests)
-        return specs.RecordOverlappingCallResult(repeated=repeated[-_MAX_MATCHES:], restoration=restoration)
-
-    @activity.defn(name=specs.FIND_COMPENSATED_STEP_ACTIVITY.name)
-    async def find_compensated_step(params: specs.FindCompensatedStepInput) -> BeginUnwindResult:
-        """Serve a run of 0.3.0, which makes the call as written unless it gets a step."""
-        saga, call = parse_saga_id(params.saga), params.call
-        root, tools = (
-            str(SagaId(saga.workflow_id, saga.first_run_id)),
-            list(find_compensated_tools(call.service, call.name)),
-        )
-        matches = [
-            match
-            async for match in _iter_matches(runtime, root, tools, call)
-            if params.is_eligible(match)
-            and (match.state is RecordState.UNDONE or not match.has_further_arguments)
-        ]
-        if not matches:
-            await record_overlapping_call(specs.RecordOverlappingCallInput(root=root, tools=tools, call=call))
-        return BeginUnwindResult(standing=[max(matches, key=lambda match: match.seq)] if matches else [])
+        return await record_overlap(runtime, params)
 
     @activity.defn(name=specs.RECORD_EXPLICIT_UNDO_ACTIVITY.name)
     async def record_explicit_undo(params: specs.RecordExplicitUndoInput) -> StepResult:
@@ -107,13 +81,21 @@ def create_own_undo_activities(runtime: WorkerRuntime) -> Sequence[Any]:
     async def request_undo(params: specs.RequestUndoInput) -> RequestUndoResult:
         return await _request_undo(runtime, params)
 
-    return (
-        match_compensation,
-        record_overlapping_call,
-        find_compensated_step,
-        record_explicit_undo,
-        request_undo,
+    return (match_compensation, record_overlapping_call, record_explicit_undo, request_undo)
+
+
+async def record_overlap(
+    runtime: WorkerRuntime, params: specs.RecordOverlappingCallInput
+) -> specs.RecordOverlappingCallResult:
+    """Record the workflow's own call to a compensation on the steps that it may undo."""
+    root, name = runtime.ledger_saga_id(params.root), params.call.name
+    restoration = Restoration.unverified(
+        f"the workflow called the compensation {name} again, which may have undone this step a second time"
     )
+    repeated: list[str] = []
+    async for keys, digests in _iter_overlapped_keys(runtime, params):
+        repeated += await runtime.ledger.record_overlapping_call(root, keys, name, restoration, digests)
+    return specs.RecordOverlappingCallResult(repeated=repeated[-_MAX_MATCHES:], restoration=restoration)
 
 
 async def _iter_pages(
@@ -137,7 +119,7 @@ async def _iter_overlapped_keys(
         return
     call, digests = params.call, params.call.digest_arguments()
     declarations = find_compensated_tools(call.service, call.name)
-    found = _iter_matches(runtime, params.root, params.tools, call)
+    found = iter_matches(runtime, params.root, params.tools, call)
     matches = {match.key: match.state async for match in found}
     has_match = any(state in OUTSTANDING_STATES for state in matches.values())
 
@@ -183,9 +165,10 @@ def add_overlap_doubt(tool: AnyTool, admission: UndoGo, restoration: Restoration
     )
 
 
-async def _iter_matches(
+async def iter_matches(
     runtime: WorkerRuntime, root: str, tools: Sequence[str], call: CompensationCall
 ) -> AsyncIterator[MatchedStep]:
+    """Yield the steps of `tools` under `root` whose undo the call matches, exactly or with further arguments."""
     declarations = find_compensated_tools(call.service, call.name)
     async for page in _iter_pages(runtime, root, tools):
         for effect in page:

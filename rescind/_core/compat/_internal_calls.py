@@ -1,0 +1,27 @@
+"""How 0.3.0 recognized Rescind's own calls: by the types of their arguments.
+
+Delete it together with `Patch.EXPLICIT_INTERNAL_CALLS`.
+"""
+
+from collections.abc import Sequence
+
+from rescind._core.adapters._compensation_calls import find_compensated_tools
+from rescind._core.adapters._remote import find_remote_declaration
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind._core.saga._block import enclosing_blocks
+from rescind._core.saga._registry import find_registry, find_unkeyed_block
+
+
+def depends_on_argument_types(name: str, args: Sequence[object], queue: str) -> bool:
+    """Return whether the application's call runs differently if it is taken for Rescind's, as it was in 0.3.0."""
+    modules = (type(arg).__module__ for arg in args)
+    if not any(
+        module.startswith("rescind.") and not module.startswith("rescind.tools.") for module in modules
+    ):
+        return False
+    # Any other call runs unchanged either way. It gets no marker, which a worker of 0.3.0 could not replay.
+    unkeyed = find_unkeyed_block()
+    is_in_saga = bool(enclosing_blocks.get() or (unkeyed and not unkeyed.has_exited))
+    declaration = UNDOABLE_ACTIVITIES.get(name) or find_remote_declaration(None, name, queue)
+    is_declared = bool(declaration or find_compensated_tools(None, name))
+    return is_in_saga or (is_declared and find_registry() is not None)
