@@ -1,6 +1,23 @@
 # A single-machine deployment of Rescind; see docs/deployment.md. All ports are published on loopback.
 # The default passwords are FOR LOCAL USE ONLY. Copy deploy/example.env to .env and change them before
-# anyone else can reach this machine.
+# anyone else can reach this machine. Anyone with access to the Docker engine can read them.
+#
+# Temporal listens on port 7233, its Web UI on 8233, the console on 8234 and the ledger on 5433. Temporal, its Web UI,
+# the console, git and the fake providers have no authentication or TLS. Before you expose one, put an authenticating
+# TLS proxy in front of it, and give the console a login.
+#
+# The files in deploy/ must be world-readable. If a setup job fails, the workers do not start: read
+# `docker compose logs JOB`, then run `up` again. `docker compose down` keeps the data unless you add `--volumes`.
+# Upgrade Temporal one minor version at a time, with the same tag for the images `server` and `admin-tools`. A major
+# PostgreSQL upgrade needs `pg_upgrade` or a dump.
+#
+# To connect your own systems, put the workers' settings in docker-compose.override.yml.
+# - Containers: do not mount the Docker socket, which would give saga input root access to the host. Deploy to ECS, or
+#   give one worker a rootless engine on a disposable machine.
+# - AWS: set the S3, ECS and EC2 endpoints to empty values, and set S3_REGION. Prefer a task role. The bundled `s3`
+#   service shares the workers' key, so remove it and its `depends_on` entry before you put a real key in .env.
+# - Git over SSH: mount a key and a known_hosts file.
+# - Files: mount a folder and list it in RESCIND_FILE_ROOTS.
 x-database: &database
   image: postgres:18.6
   restart: unless-stopped

@@ -1,4 +1,9 @@
-"""Measures the memory of export and purge, and their effect on running steps: `python -m benchmarks.retention`."""
+"""Measures the memory of export and purge, and their effect on running steps: `python -m benchmarks.retention`.
+
+It fills a ledger with committed sagas of three steps. While `export`, `verify --file` and `purge` each run, it samples
+the command's memory and keeps running sagas on the same resources. It also prints the bytes that a saga occupies
+before the purge, and as a tombstone after it.
+"""
 
 import asyncio
 import sys

@@ -19,7 +19,7 @@ def test_example_env_names_every_variable_with_its_default() -> None:
     used = {found["name"]: found["default"] or "" for found in INTERPOLATED.finditer(COMPOSE.read_text())}
     told = example_env()
     del told["COMPOSE_PROJECT_NAME"]  # read by Compose itself
-    derived = {"RESCIND_S3_ENDPOINT"}  # docs/deployment.md: set only to leave the S3 server for AWS
+    derived = {"RESCIND_S3_ENDPOINT"}  # set only to leave the S3 server for AWS
     assert {name: value for name, value in used.items() if name not in derived} == told
 
 
