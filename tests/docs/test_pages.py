@@ -9,7 +9,7 @@ import yaml
 
 from activities.catalogue import CATALOGUE
 from rescind.plans import check
-from tests.docs.pages import ROOT, find_blocks, run_pytest, run_python, text, write_files
+from tests.docs.pages import ROOT, find_blocks, run_python, text, write_files
 
 TUTORIAL = "docs/tools.md"
 PAGES = ["README.md", *sorted(f"docs/{page.name}" for page in ROOT.glob("docs/*.md"))]
@@ -21,13 +21,14 @@ from temporalio.client import WorkflowFailureError
 from temporalio.worker import Worker
 from rescind import RescindPlugin
 from rescind.cli import connect, run
-from long_stays import BookGroup, BookInBatches, BookStay, BookWithFallback, FrontDesk, TryRoom
+from fallback import BookWithFallback
+from long_stays import BookGroup, BookInBatches, BookStay, FrontDesk
 from rooms import RESERVE_ROOM, open_hotel
 from run_plan import ExecutePlan, run_plan
 
 async def main():
     client = await connect(plugins=[RescindPlugin([RESERVE_ROOM])])
-    workflows = [BookGroup, BookInBatches, BookStay, BookWithFallback, ExecutePlan, FrontDesk, TryRoom]
+    workflows = [BookGroup, BookInBatches, BookStay, BookWithFallback, ExecutePlan, FrontDesk]
     async with Worker(client, task_queue="stays", workflows=workflows):
         step = {"id": "room", "tool": "hotel.reserve_room", "arguments": {"hotel": "grand", "room": 1}}
         await run_plan(client, {"steps": [step]})
@@ -40,7 +41,6 @@ async def main():
         ):
             with suppress(WorkflowFailureError):
                 await client.execute_workflow(workflow.run, rooms, id=str(uuid4()), task_queue="stays")
-        assert await client.execute_workflow(TryRoom.run, 13, id=str(uuid4()), task_queue="stays") == "cancelled"
         desk = await client.start_workflow(FrontDesk.run, id=str(uuid4()), task_queue="stays")
         for room in (9, 10):
             await desk.execute_update(FrontDesk.book, args=[f"b-{room}", [room]])
@@ -76,24 +76,10 @@ def test_yaml_plan_is_valid() -> None:
     assert not check(yaml.safe_load(plan), CATALOGUE).problems
 
 
-def test_sample_script_prints_documented_output(project: Path, stack_environment: dict[str, str]) -> None:
-    """The script prints the documented output and exits with 0."""
-    write_files(TUTORIAL, project)
-    expected = text(TUTORIAL).partition("$ python run.py\n")[2].partition("```")[0]
-    assert run_python(project, stack_environment, "run.py") == expected
-
-
 def test_readme_program_prints_documented_output(project: Path, stack_environment: dict[str, str]) -> None:
     write_files("README.md", project)
     expected = text("README.md").partition("$ python order.py\n")[2].partition("```")[0]
     assert run_python(project, stack_environment, "order.py") == expected
-
-
-def test_tutorial_conformance_test_passes(tmp_path: Path) -> None:
-    """The tutorial's own test passes."""
-    write_files(TUTORIAL, tmp_path)
-    process = run_pytest(tmp_path)
-    assert process.returncode == 0, process.stdout + process.stderr
 
 
 def test_long_sagas_and_plan(project: Path, stack_environment: dict[str, str]) -> None:

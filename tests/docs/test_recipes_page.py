@@ -7,7 +7,7 @@ import pytest
 from tests.docs.pages import run_pytest, text, use_recipe, write_files, write_project
 
 TESTS = """
-import asyncio, os, socket, subprocess, sys
+import asyncio, os, subprocess, sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -15,13 +15,12 @@ from uuid import uuid4
 
 import psycopg
 import pytest
-from aiosmtpd.smtp import SMTP
 from psycopg.conninfo import conninfo_to_dict
 from sqlalchemy import URL, create_engine, text
 from temporalio.client import Client, WorkflowFailureError, WorkflowQueryFailedError
 from temporalio.worker import Worker
 
-import customers, groups, shop, stock
+import customers, groups, invoices, shop, stock
 from member import AddThenFail, JoinThenFail
 from activities import ACTIVITIES
 from invoices import InvoiceOrder, send_invoice
@@ -86,36 +85,29 @@ async def is_waiting(handle):
     with suppress(WorkflowQueryFailedError):  # before the block is entered
         return any(step.waits for step in (await handle.query("rescind_report", result_type=SagaReport)).steps)
 
-class Mailbox(list):
-    async def handle_DATA(self, server, session, envelope):
-        if envelope.rcpt_tos == ["unknown@example.com"]:
-            return "550 no such user"
-        self.append(envelope.rcpt_tos)
-        if envelope.rcpt_tos == ["lost@example.com"]:
-            server.transport.abort()
-        return "250 OK"
-
 @pytest.mark.parametrize(
-    ("verdict", "user", "outcome", "emails", "payments"),
+    ("verdict", "is_lost", "outcome", "emails", "payments"),
     [
-        ("approve", "ada", Outcome.COMPLETED, 1, 1),
-        ("reject", "ada", Outcome.UNDONE, 0, 0),
-        ("approve", "unknown", Outcome.UNDONE, 0, 0),
-        ("approve", "lost", Outcome.INCOMPLETE, 1, 0),
+        ("approve", False, Outcome.COMPLETED, 1, 1),
+        ("reject", False, Outcome.UNDONE, 0, 0),
+        ("approve", True, Outcome.INCOMPLETE, 1, 0),
     ],
 )
-async def test_email_waits_for_decision(start, monkeypatch, verdict, user, outcome, emails, payments):
-    mailbox, loop = Mailbox(), asyncio.get_running_loop()
-    monkeypatch.setattr(socket, "getfqdn", lambda: "localhost")
-    async with await loop.create_server(lambda: SMTP(mailbox), "127.0.0.1", 0) as server:
-        monkeypatch.setenv("SMTP_HOST", "127.0.0.1")
-        monkeypatch.setenv("SMTP_PORT", str(server.sockets[0].getsockname()[1]))
-        handle = await start(InvoiceOrder, "chair", f"{user}@example.com")
-        while not await is_waiting(handle):
-            await asyncio.sleep(0.1)
-        assert (len(mailbox), len(shop.list_records())) == (0, 1)
-        await handle.execute_update(verdict, DECISION)
-        assert await finish(handle) is outcome
+async def test_email_waits_for_decision(start, monkeypatch, verdict, is_lost, outcome, emails, payments):
+    mailbox = []
+
+    def send(message):
+        mailbox.append(message)
+        if is_lost:
+            raise ConnectionError("the reply was lost")
+
+    monkeypatch.setattr(invoices, "print", send, raising=False)
+    handle = await start(InvoiceOrder)
+    while not await is_waiting(handle):
+        await asyncio.sleep(0.1)
+    assert (len(mailbox), len(shop.list_records())) == (0, 1)
+    await handle.execute_update(verdict, DECISION)
+    assert await finish(handle) is outcome
     assert (len(mailbox), len(shop.list_records())) == (emails, payments)
 
 async def test_rollback_keeps_only_the_earlier_membership(start):
@@ -161,9 +153,9 @@ def test_sample_steps_work_in_generated_project(tmp_path: Path) -> None:
     write_project(tmp_path)
     use_recipe(tmp_path, "stock", "reserve", "release")
     write_files("docs/approvals.md", tmp_path)
-    write_files("docs/evidence.md", tmp_path)
+    (tmp_path / "groups.py").write_text(text("tests/docs/samples/providers.py.txt"))
     (tmp_path / "member.py").write_text(JOIN_THEN_FAIL)
     decision = text("docs/approvals.md").partition("```json\n")[2].partition("```")[0]
     (tmp_path / "test_recipes.py").write_text(f"{TESTS}\nDECISION = {decision}")
     process = run_pytest(tmp_path, "test_recipes.py", "--tb=short", STOCK_URL="postgresql+psycopg://")
-    assert "7 passed" in process.stdout, process.stdout + process.stderr
+    assert "6 passed" in process.stdout, process.stdout + process.stderr

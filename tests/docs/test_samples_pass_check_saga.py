@@ -6,6 +6,26 @@ import pytest
 
 from tests.docs.pages import run_pytest, write_files
 
+SHIPPING = """
+from datetime import timedelta
+from temporalio import workflow
+from rescind import Saga, undoable_remote
+import checkout
+
+undoable_remote("book", service="Shipping", undo="cancel", idempotent=True, refused=["NoCourier"])
+
+@workflow.defn
+class ChargeAndShip:
+    @workflow.run
+    async def run(self, order: str) -> None:
+        shipping = workflow.create_nexus_client(service="Shipping", endpoint="shipping")
+        options = {"schedule_to_close_timeout": timedelta(minutes=2)}
+        async with Saga() as saga:
+            await workflow.execute_activity("Charge", order, task_queue="payments", **options)
+            await shipping.execute_operation("book", order, **options)
+            await saga.commit()
+"""
+
 CHECKS = """
 import os
 from itertools import count
@@ -16,11 +36,12 @@ from temporalio import activity
 from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
 from temporalio.client import Client
 
-from checkout import Checkout
-from long_stays import BookGroup, BookInBatches, BookStay, BookWithFallback, FrontDesk, TryRoom
+from fallback import BookWithFallback
+from long_stays import BookGroup, BookInBatches, BookStay, FrontDesk
 from rescind import RescindPlugin
 from rescind.testing import Fault
 from rooms import RESERVE_ROOM, open_hotel
+from shipping import ChargeAndShip
 
 pytestmark = pytest.mark.asyncio
 numbers = count(100)
@@ -54,9 +75,6 @@ class Hotels:
 async def test_stay(check):
     await check(BookStay, lambda: [next(numbers), next(numbers)], read_rooms)
 
-async def test_rollback(check):
-    await check(TryRoom, lambda: next(numbers), read_rooms)
-
 @pytest.mark.parametrize("workflow", [BookGroup, BookInBatches])
 async def test_children_and_continue_as_new(check, workflow):
     await check(workflow, lambda: [[next(numbers)], [next(numbers)]], read_rooms, workflows=[BookStay])
@@ -71,7 +89,7 @@ async def test_entity(check):
 ROWS = set()
 
 def define(name, function):
-    async def call(order: str, cents: int):
+    async def call(order: str):
         return function((order, "payment", activity.info().activity_id))
     return activity.defn(name=name)(call)
 
@@ -92,7 +110,7 @@ async def test_other_services(check, rescind_test_temporal):
     functions = {"Charge": ROWS.add, "Refund": ROWS.discard, "FindCharge": lambda row: row in ROWS or None}
     payments = {"activities": [define(*item) for item in functions.items()], "nexus_service_handlers": [Shipping()]}
     read = lambda order: [kind for owner, kind, _ in list(ROWS) if owner == order]
-    report = await check(Checkout, lambda: str(next(numbers)), read, workers={"payments": payments})
+    report = await check(ChargeAndShip, lambda: str(next(numbers)), read, workers={"payments": payments})
     assert report.without_faults == ("book",)
 """
 
@@ -104,6 +122,7 @@ def test_guide_workflows_pass_check_saga(tmp_path, selection):
     """Every run passes. The two faults that mostly wait are injected only with RESCIND_SOAK."""
     for page in ("tools", "long-sagas", "other-services"):
         write_files(f"docs/{page}.md", tmp_path)
+    (tmp_path / "shipping.py").write_text(SHIPPING)
     (tmp_path / "test_guides.py").write_text(CHECKS)
     soak = os.environ.get("RESCIND_SOAK", "")
     process = run_pytest(tmp_path, "test_guides.py", "--tb=short", "-k", selection, ALL_FAULTS=soak)

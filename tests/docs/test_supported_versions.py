@@ -58,7 +58,8 @@ def find_debian_servers() -> list[Path]:
 @pytest.mark.skipif(not find_debian_servers(), reason="Debian's PostgreSQL is not installed")
 def test_conformance_checks_pass_on_oldest_installed_postgresql(tmp_path: Path) -> None:
     """A tool passes the conformance checks on the oldest supported version that is installed."""
-    write_files("docs/tools.md", tmp_path)
+    for page in ("docs/tools.md", "docs/testing.md"):
+        write_files(page, tmp_path)
     with own_database(find_debian_servers()[0]) as dsn:
-        process = run_pytest(tmp_path, RESCIND_TEST_LEDGER_DSN=dsn)
+        process = run_pytest(tmp_path, "test_prices.py", RESCIND_TEST_LEDGER_DSN=dsn)
     assert process.returncode == 0, process.stdout + process.stderr

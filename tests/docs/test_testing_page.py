@@ -7,7 +7,8 @@ import psycopg
 import pytest
 
 from rescind.testing import CertifiedGrade, Fault, Law, own_database, read_certificates
-from tests.docs.pages import find_blocks, run_pytest, text, write_files, write_project
+from tests.docs.pages import find_blocks, replace_text, run_pytest, text, write_files, write_project
+from tests.docs.test_quick_start_page import read_transcript
 
 pytestmark = pytest.mark.timeout(300)  # the samples start their own PostgreSQL
 PAGE = "docs/testing.md"
@@ -17,7 +18,7 @@ PAGE = "docs/testing.md"
 def samples(tmp_path: Path) -> Path:
     """A folder with the guide's files and those that they import."""
     write_project(tmp_path)
-    for page in ("docs/compensations.md", PAGE):
+    for page in ("docs/tools.md", PAGE):
         write_files(page, tmp_path)
     return tmp_path
 
@@ -27,9 +28,10 @@ def read_table(heading: str) -> dict[str, str]:
     return dict(re.findall(r"^\| (.+?) \| (.+?) \|$", section, re.MULTILINE)[1:])
 
 
-def assert_documented_output(test: str, output: str) -> None:
-    duration = re.compile(r"\s+\d+\.\d s\s+")
-    for line in dict(find_blocks(PAGE, "output"))[test].splitlines():
+def assert_shown(shown: str, output: str) -> None:
+    """Each line is printed, apart from its duration. `...` stands for omitted lines."""
+    duration = re.compile(r"\s+[\d.]+ s\b")
+    for line in set(shown.splitlines()) - {"..."}:
         assert duration.sub(" ", line.strip()) in duration.sub(" ", output), output
 
 
@@ -44,12 +46,19 @@ def test_law_docstring_lists_every_conformance_check() -> None:
 
 
 @pytest.mark.release
-def test_hand_written_sample_fails_as_shown(samples: Path, stack_environment: dict[str, str]) -> None:
-    address = stack_environment["TEMPORAL_ADDRESS"]
-    process = run_pytest(samples, "test_manual.py", RESCIND_TEST_TEMPORAL_ADDRESS=address)
+def test_saga_sample_passes_as_shown(samples: Path) -> None:
+    ((command, shown),) = read_transcript(text(PAGE))
+    process = run_pytest(samples, *command.split()[1:])
+    assert process.returncode == 0, process.stdout + process.stderr
+    assert_shown(shown, process.stdout)
+
+
+@pytest.mark.release
+def test_saga_sample_without_declaration_fails_as_shown(samples: Path) -> None:
+    replace_text(samples / "activities.py", "undoable(charge,", "# undoable(charge,")
+    process = run_pytest(samples, "test_order.py")
     assert process.returncode == pytest.ExitCode.TESTS_FAILED, process.stdout + process.stderr
-    assert "1 failed" in process.stdout, process.stdout
-    assert_documented_output("test_manual", process.stdout)
+    assert_shown(dict(find_blocks(PAGE, "output"))["test_order"], process.stdout)
 
 
 def test_tool_sample_is_graded_exact_and_writes_report(samples: Path) -> None:
@@ -71,4 +80,4 @@ def test_tool_sample_without_comparison(samples: Path) -> None:
         with psycopg.connect(dsn) as connection:
             assert connection.execute("select count(*) > 0 from rescind.saga").fetchone() == (True,)
     assert process.returncode == pytest.ExitCode.TESTS_FAILED
-    assert_documented_output("test_set_price", process.stdout)
+    assert_shown(dict(find_blocks(PAGE, "output"))["test_set_price"], process.stdout)

@@ -63,7 +63,7 @@ class Declaration:
     | `tool` | A `Tool` that marks its writes with its key |
 
     Attributes:
-        is_recommended: docs/evidence.md or docs/compensations.md recommends it for this provider.
+        is_recommended: docs/evidence.md or docs/tools.md recommends it for this provider.
     """
 
     provider: type[Provider]

@@ -1,4 +1,4 @@
-"""The `SetFields` and early answer samples work. test_testing_page.py covers the price tool."""
+"""The room tool, the `SetFields` sample and the early answer work. test_testing_page.py covers the price tool."""
 
 import importlib
 import sqlite3
@@ -43,6 +43,34 @@ class Club:
         self.members["anna"]["plan"] = "gold"
 
 
+class Hotel:
+    """The reservations of the room tool, and their owners."""
+
+    def sql(self, statement: str) -> list[tuple]:
+        with closing(sqlite3.connect("grand.sqlite")) as db, db:
+            return db.execute(statement).fetchall()
+
+    async def snapshot(self) -> list[tuple]:
+        return self.sql("select room, key from taken order by room")
+
+    async def reset(self) -> None:
+        self.sql("delete from taken")
+
+    async def disturb(self) -> None:
+        self.sql("update taken set key = 'another guest'")
+
+
+@pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")
+async def test_room_tool_is_graded_exact(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write_files("docs/tools.md", tmp_path)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    rooms = importlib.import_module("rooms")
+    rooms.open_hotel("grand").close()
+    report = await check_tool(rooms.RESERVE_ROOM, rooms.ReserveRoom(hotel="grand", room=7), Hotel())
+    assert report.require().grade is CertifiedGrade.EXACT
+
+
 async def test_set_fields_sample(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A tool made of the sample's activities is graded exact."""
     (tmp_path / "members.py").write_text(text("tests/docs/samples/members.py.txt"))
@@ -66,7 +94,7 @@ async def test_early_answer_sample(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, connect_app: ConnectApp
 ) -> None:
     """The caller has the failure while the compensation is still blocked, and a success after the commit."""
-    write_files("docs/compensations.md", tmp_path)
+    write_files("docs/tools.md", tmp_path)
     (tmp_path / "repricing.py").write_text(text("tests/docs/samples/repricing.py.txt"))
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
