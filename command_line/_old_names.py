@@ -14,9 +14,19 @@ _NAMES_BY_MODULE = {
     ),
 }
 
+_RENAMED_IN_0_3 = {
+    "CERTIFICATES": "CONFORMANCE_REPORTS",
+    "DIRECTORY": "DATA_DIRECTORY",
+    "GATED": "IRREVERSIBLE_TOOL",
+    "ledger": "get_ledger_dsn",
+    "server": "connect_to_server",
+    "stand_ins": "find_local_services",
+}
+
 
 def get_old_name(name: str) -> object:
     """Return the object that `starter.NAME` was, or raise `AttributeError`."""
+    name = _RENAMED_IN_0_3.get(name, name)
     if name == "DATA_DIRECTORY":
         return connection.get_data_directory()
     for module, names in _NAMES_BY_MODULE.items():

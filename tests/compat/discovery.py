@@ -10,10 +10,11 @@ from typing import Any
 from temporalio import workflow
 
 import rescind
-from rescind._core.saga._patches import Marker, Patch
 
 ROOT = Path(rescind.__file__).parents[1]
 PACKAGES = ("rescind", "rescind_dev", "activities", "workflows", "embedded")
+PROGRAMS = ("starter", "starter_business", "worker", "command_line", "demo")
+"""The other packages and modules that a release has had in the root. `benchmarks` is only run, never imported."""
 
 
 @cache
@@ -36,7 +37,7 @@ def iter_globals(*packages: str) -> Iterator[Any]:
 
 def is_product_class(value: object) -> bool:
     """Return True for a class that this repository defines."""
-    return isinstance(value, type) and value.__module__.partition(".")[0] in PACKAGES
+    return isinstance(value, type) and value.__module__.partition(".")[0] in PACKAGES + PROGRAMS
 
 
 @cache
@@ -75,6 +76,8 @@ def find_patch_calls(tree: ast.Module) -> list[ast.Call]:
 
 def find_product_patch_ids() -> set[str]:
     """Return every patch ID in the SDK and the example workflows. The prefixes of computed IDs have their own tests."""
+    from rescind._core.saga._patches import Marker, Patch  # noqa: PLC0415  (this module also runs on old releases)
+
     calls = (call for tree in parse_modules("workflows").values() for call in find_patch_calls(tree))
     return find_strings(*calls) | {
         patch.value for patch in (*Patch, *Marker) if not patch.value.endswith("-")

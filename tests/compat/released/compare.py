@@ -25,6 +25,16 @@ def load_snapshot(name: str) -> dict[str, Any]:
     return json.loads((FOLDER / name).read_bytes())
 
 
+def format_json(value: Any, indent: str = "") -> str:
+    """Return JSON in which each small dictionary takes one line."""
+    if len(line := json.dumps(value)) <= 400 or not isinstance(value, dict):
+        return line
+    entries = (
+        f"{indent} {json.dumps(key)}: {format_json(item, indent + ' ')}" for key, item in value.items()
+    )
+    return "{\n" + ",\n".join(entries) + f"\n{indent}}}"
+
+
 def find_breaks(old: Any, new: Any, path: str = "") -> list[str]:
     """Return one message for each incompatible difference."""
     if not (isinstance(old, dict) and isinstance(new, dict)):

@@ -4,7 +4,6 @@ Run this once, in a checkout of the release without uncommitted changes to the S
 """
 
 import asyncio
-import json
 import os
 import runpy
 import subprocess
@@ -19,9 +18,10 @@ from temporalio.client import Client
 from rescind.ledger import Ledger
 from rescind.testing import own_temporal
 from tests.compat.discovery import ROOT
-from tests.compat.released.compare import FOLDER
+from tests.compat.released.compare import FOLDER, format_json
 from tests.compat.released.interfaces import snapshot_interfaces
 from tests.compat.released.inventory import snapshot_api
+from tests.compat.released.record_application import record_application
 from tests.compat.released.samples import dump_database, write_compressed
 from tests.compat.released.samples.mcp_folder import record_mcp_folder
 from tests.compat.released.samples.record_examples import record_examples
@@ -37,16 +37,6 @@ from tests.compat.released.workers import (
     run_worker,
 )
 from tests.rescind.ledger.postgres import Server
-
-
-def format_json(value: Any, indent: str = "") -> str:
-    """Return JSON in which each small dictionary takes one line."""
-    if len(line := json.dumps(value)) <= 400 or not isinstance(value, dict):
-        return line
-    entries = (
-        f"{indent} {json.dumps(key)}: {format_json(item, indent + ' ')}" for key, item in value.items()
-    )
-    return "{\n" + ",\n".join(entries) + f"\n{indent}}}"
 
 
 async def _fill_ledger(environment: dict[str, str], folder: Path) -> None:
@@ -92,7 +82,6 @@ def record_release(folder: Path) -> None:
     folder.mkdir(exist_ok=True)
     snapshots = {
         "api.json": snapshot_api,
-        "scripts.json": lambda: snapshot_api(["starter", "worker"]),
         "ledger_commands.json": lambda: record_ledger(folder / "ledger.sql.gz"),
         "interfaces.json": snapshot_interfaces,
         "stored_names.json": snapshot_stored_names,
@@ -101,6 +90,7 @@ def record_release(folder: Path) -> None:
         if not (folder / name).exists():
             (folder / name).write_text(format_json(snapshot()) + "\n")
     samples = {  # Each is named by the file that it writes last.
+        "application.zip": lambda folder: record_application(folder, "HEAD"),
         "former-ports.json": record_examples,
         "mcp_folder.zip": record_mcp_folder,
         "migration.json": record_migration,

@@ -18,7 +18,16 @@ from tests.compat.released.stored_names import snapshot_stored_names
 
 pytestmark = pytest.mark.ci
 
+_REPLACED_IN_0_3 = [
+    "starter_business",
+    *(f"demo.{name}" for name in ("business", "case", "cases", "story", "workers")),
+    *(f"demo.commands/{name}" for name in ("DIRECTORY", "Folder", "QUICK_DEATH", "QUICK_DEATHS")),
+]
+
 KNOWN_CHANGES = {
+    "0.1.0/programs.json": [*_REPLACED_IN_0_3, "starter/provision", "demo.commands/up"],
+    "0.2.0/programs.json": [*_REPLACED_IN_0_3, "demo.models", "demo.orders.by_hand", "demo.orders.compare"],
+    "0.3.0/programs.json": ["demo.orders.by_hand"],
     "0.1.0/api.json": [
         # Internals of the fake AWS server and of `python -m embedded up`.
         *(f"embedded.aws/{name}" for name in ("Environ", "LOG", "NO_TOKEN", "READS", "StartResponse")),
@@ -32,9 +41,13 @@ KNOWN_CHANGES = {
         "workflows.book_trip/Trip/members/hotels",
         "workflows.book_trip/Trip/members/blind_hotels",
         "workflows.provision_environment/Environment/members/pre_approved",
-    ]
+    ],
 }
-"""Entries that had already changed in 0.2.0. `0.1.0/api.json` has the public modules that `0.1.0.json` omits."""
+"""Entries that had changed in a release before a snapshot protected them. Do not add to this list.
+
+Those of `programs.json` only implemented a command line, whose interface is its flags, output and exit codes.
+`0.1.0/api.json` has the public modules that `0.1.0.json` omits.
+"""
 
 current_interfaces, current_stored_names = cache(snapshot_interfaces), cache(snapshot_stored_names)
 
@@ -48,7 +61,7 @@ def assert_compatible(released: dict[str, Any], current: dict[str, Any]) -> None
         pytest.fail("\n".join(breaks), pytrace=False)
 
 
-@pytest.mark.parametrize("snapshot", list_snapshots("api.json") + list_snapshots("scripts.json"))
+@pytest.mark.parametrize("snapshot", list_snapshots("api.json") + list_snapshots("programs.json"))
 def test_python_api_is_compatible_with_release_snapshot(snapshot: str) -> None:
     released = load_snapshot(snapshot)
     for path in KNOWN_CHANGES.get(snapshot, ()):
