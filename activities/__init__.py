@@ -1,7 +1,8 @@
 """The steps of the example workflows, with one module per external system.
 
-A step is a `Tool` that pairs up to three Temporal activities. The activity applies an effect, the compensation undoes
-it, and the lookup finds out whether a call took effect when its response was lost.
+A step has up to three functions. The activity applies an effect, the compensation undoes it, and the lookup finds out
+whether a call took effect when its response was lost. A step in lower case is a plain activity that is declared with
+`undoable`, and one in capitals is a `Tool`.
 
     Step                Module              Activity            Compensation        Lookup
 
@@ -21,17 +22,17 @@ it, and the lookup finds out whether a call took effect when its response was lo
     3 SEND_EMAIL        smtp_emails         send_email          correct_email       -
 
     BookTrip
-    1 BOOK_FLIGHT       flights             book_flight         cancel_flight       find_flight
-    2 BOOK_ROOM         hotels              book_room           cancel_room         find_room
-      BOOK_ROOM_BLIND   hotels              book_room_blind     cancel_room_blind   -
+    1 book_seats        airline_seats       book_seats          cancel_seats        find_seats
+    2 book_stay         hotel_stays         book_stay           cancel_stay         find_stay
+      book_blind_stay   hotel_stays         book_blind_stay     cancel_blind_stay   -
     3 SEND_EMAIL        smtp_emails         send_email          correct_email       -
 
 A row without a number is a variant of the step above it. `NOTIFY` cannot be undone, so it needs approval. The steps
 without a lookup are never repeated after an unknown outcome.
 
-To write a step, copy `flights.py` and add the tool to `catalogue.py`, which the worker registers. To use one from
-`rescind.tools`, copy `s3_buckets.py`. `payments.py` and `sms.py` have further tools for plans and agents,
-`operations.py` notifies operators, and `settings.py` reads the providers' addresses.
+To write a step, copy `airline_seats.py` and add its activity and compensation to `ACTIVITIES` in `catalogue.py`. To use
+one from `rescind.tools`, add it to `TOOLS` there. `flights.py`, `hotels.py`, `payments.py` and `sms.py` have tools for
+plans and agents, `operations.py` notifies operators, and `settings.py` reads the providers' addresses.
 """
 
 from temporalio import workflow

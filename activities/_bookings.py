@@ -1,9 +1,9 @@
-"""Client shared by the flight and hotel tools: book, look up and cancel by idempotency key."""
+"""Client shared by the flight and hotel steps, which books, looks up and cancels."""
 
 from __future__ import annotations
 
 from datetime import date
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, Literal, TypeAlias, TypeVar
 from urllib.parse import quote
 
 import httpx
@@ -11,10 +11,12 @@ from pydantic import BaseModel, ConfigDict, Field, JsonValue, ValidationError
 
 from activities._http import Unreadable, get_uncached, send_request
 from activities.settings import settings
-from rescind import Request, Restoration, WhenNew
+from rescind import Request, Restoration, Result, WhenNew
 from rescind.evidence import REFUSED, Conflict, Evidence
 from rescind.evidence.http import proves
 from rescind.tools.money import format_amount
+
+ResultT = TypeVar("ResultT", bound=Result)
 
 _HTTP_CONFLICT, _HTTP_GONE = 409, 410
 
@@ -41,6 +43,11 @@ class BookingResponse(BaseModel):
     status: str
     price: int
     currency: str
+
+    def to_result(self, model: type[ResultT], **requested: str) -> ResultT:
+        """Return a step's result, with this booking's reference and price and the given fields."""
+        booked = {"booking": self.reference, "price": self.price, "currency": self.currency}
+        return model.model_validate(booked | requested)
 
 
 class _CancellationResponse(BaseModel):
@@ -107,27 +114,33 @@ class BookingClient:
 
     async def find_by_key(self, key: str) -> BookingResponse | None:
         """Return the booking made with this key, or None if it is missing or cancelled."""
-        response = await get_uncached(
-            self._name, self._build_url("by-key", key), expected=(200, 404, _HTTP_GONE)
-        )
-        return response.parse_as(BookingResponse) if response.status == 200 else None
+        return await self._find(self._build_url("by-key", key))
 
-    async def cancel_by_key(self, request: Request, key: str, undo_key: str) -> Restoration:
-        """Cancel the key's booking and block further bookings with the key.
-
-        The cancellation is sent even if no booking is found, because the read may be stale.
+    async def cancel_if_unchanged(self, reference: str, request: Request, key: str) -> Restoration:
+        """Cancel a booking that still matches the request that made it.
 
         Raises:
             Conflict: The booking was modified, or the provider has no record of it. Nothing was cancelled.
         """
-        booking = await self.find_by_key(key)
-        if booking is not None:
-            self._require_unchanged(booking, request)
-        return await self._cancel(self._build_url("by-key", key), {"Idempotency-Key": undo_key})
+        return await self._cancel_if_unchanged(self._build_url(reference), request, key)
+
+    async def cancel_by_key(self, request: Request, key: str, undo_key: str) -> Restoration:
+        """Like `cancel_if_unchanged`, for the booking made with `key`. The key cannot make a booking afterwards."""
+        return await self._cancel_if_unchanged(self._build_url("by-key", key), request, undo_key)
 
     async def cancel_by_reference(self, reference: str) -> Restoration:
         """Cancel a booking without checking for changes, for providers that have no lookup."""
         return await self._cancel(self._build_url(reference), {})
+
+    async def _find(self, url: str) -> BookingResponse | None:
+        response = await get_uncached(self._name, url, expected=(200, 404, _HTTP_GONE))
+        return response.parse_as(BookingResponse) if response.status == 200 else None
+
+    async def _cancel_if_unchanged(self, url: str, request: Request, key: str) -> Restoration:
+        """Send the cancellation even if no booking is found, because the read may be stale."""
+        if booking := await self._find(url):
+            self._require_unchanged(booking, request)
+        return await self._cancel(url, {"Idempotency-Key": key})
 
     async def _cancel(self, url: str, headers: dict[str, str]) -> Restoration:
         response = await send_request(

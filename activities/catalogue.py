@@ -1,12 +1,24 @@
-"""The application's tool catalogue. Register new tools here."""
+"""Everything that the worker registers. Add new steps here."""
 
+from collections.abc import Callable
+
+from activities.airline_seats import BOOK_SEATS, book_seats, cancel_seats
 from activities.chat import NOTIFY
 from activities.crm import FIND_ORDER, SET_STATUS
 from activities.docker_containers import DEPLOY_CONTAINER
 from activities.ecs_services import DEPLOY_SERVICE
 from activities.flights import BOOK_FLIGHT
 from activities.git_branches import CREATE_BRANCH
+from activities.hotel_stays import (
+    BOOK_BLIND_STAY,
+    BOOK_STAY,
+    book_blind_stay,
+    book_stay,
+    cancel_blind_stay,
+    cancel_stay,
+)
 from activities.hotels import BOOK_ROOM, BOOK_ROOM_BLIND
+from activities.operations import NOTICES
 from activities.payments import TRANSFER_MONEY
 from activities.postgres_schema import ADD_COLUMN, MIGRATE, RENAME_TABLE
 from activities.s3_buckets import CREATE_BUCKET
@@ -20,7 +32,18 @@ from rescind.tools.git import FIND_BRANCH
 from rescind.tools.s3 import FIND_BUCKET, PUT_OBJECT
 from rescind.tools.webhook import POST_EVENT
 
-CATALOGUE = Catalogue(
+ACTIVITIES: list[Callable[..., object]] = [
+    book_seats,
+    cancel_seats,
+    book_stay,
+    cancel_stay,
+    book_blind_stay,
+    cancel_blind_stay,
+    *NOTICES,
+]
+"""The plain activities, including those declared with `undoable` and their compensations."""
+
+TOOLS = Catalogue(
     [
         CREATE_BRANCH,
         CREATE_BUCKET,
@@ -47,3 +70,7 @@ CATALOGUE = Catalogue(
         FIND_BUCKET,
     ]
 )
+"""The steps declared with `Tool`. The starter offers them to plans, agents and MCP clients."""
+
+CATALOGUE = Catalogue([*TOOLS, BOOK_SEATS, BOOK_STAY, BOOK_BLIND_STAY])
+"""Lets a worker that was written for 0.4.0 or earlier, and so does not register `ACTIVITIES`, run every workflow."""

@@ -1,41 +1,25 @@
-"""Tool that books a flight. The undo cancels the booking and reports any fee."""
+"""The flight booking as a `Tool`, for plans, agents and the trips that 0.4.0 or earlier started.
+
+`airline_seats.py` has the same step as a plain activity.
+"""
 
 from datetime import timedelta
-from typing import Annotated, Literal
 
-from pydantic import Field
 from temporalio import activity
 
-from activities._bookings import BookingClient, BookingResponse, IsoDate, classify_booking_error
+from activities._bookings import classify_booking_error
 from activities._http import identify_by_url
-from rescind import Absent, Applied, Call, Receipt, Request, Restoration, Result, Tool, Unknown
+from activities.airline_seats import AIRLINE, BookFlight, FlightBooking
+from rescind import Absent, Applied, Call, Receipt, Restoration, Tool, Unknown
 
-_AIRLINE_CLIENT = BookingClient("the airline", "flights_url")
-
-
-class BookFlight(Request):
-    """Book seats on a flight. `day` is a date such as 2026-11-30. The flexible rate has no cancellation fee."""
-
-    flight: Annotated[str, Field(pattern=r"^[A-Z0-9]{2}[0-9]{1,4}$", examples=["LH123"])]
-    day: IsoDate
-    passenger: Annotated[str, Field(min_length=1, max_length=200)]
-    seats: Annotated[int, Field(ge=1, le=9)] = 1
-    rate: Literal["standard", "flexible"] = "standard"
-
-
-class FlightBooking(Result):
-    """A flight booking. The price is in the currency's smallest unit."""
-
-    booking: str
-    flight: str
-    price: int
-    currency: str
+__all__ = ["BOOK_FLIGHT", "BookFlight", "FlightBooking", "book_flight", "cancel_flight", "find_flight"]
 
 
 @activity.defn
 async def book_flight(call: Call[BookFlight]) -> FlightBooking:
     """Book the seats. The airline deduplicates requests by idempotency key."""
-    return _build_result(call, await _AIRLINE_CLIENT.book(call.request, call.key))
+    booking = await AIRLINE.book(call.request, call.key)
+    return booking.to_result(FlightBooking, flight=call.request.flight)
 
 
 @activity.defn
@@ -46,14 +30,16 @@ async def cancel_flight(receipt: Receipt[BookFlight, FlightBooking]) -> Restorat
         Conflict: The booking was modified after the step. Nothing was cancelled.
     """
     call = receipt.call
-    return await _AIRLINE_CLIENT.cancel_by_key(call.request, call.key, call.undo_key)
+    return await AIRLINE.cancel_by_key(call.request, call.key, call.undo_key)
 
 
 @activity.defn
 async def find_flight(call: Call[BookFlight]) -> Applied[FlightBooking] | Absent | Unknown:
     """Look up the booking by the call's idempotency key."""
-    booking = await _AIRLINE_CLIENT.find_by_key(call.key)
-    return Applied(result=_build_result(call, booking)) if booking else Absent()
+    booking = await AIRLINE.find_by_key(call.key)
+    return (
+        Applied(result=booking.to_result(FlightBooking, flight=call.request.flight)) if booking else Absent()
+    )
 
 
 BOOK_FLIGHT: Tool[BookFlight, FlightBooking] = Tool(
@@ -70,9 +56,3 @@ BOOK_FLIGHT: Tool[BookFlight, FlightBooking] = Tool(
     max_provider_delay=timedelta(seconds=3),
     classify_error=classify_booking_error,
 )
-
-
-def _build_result(call: Call[BookFlight], booking: BookingResponse) -> FlightBooking:
-    return FlightBooking(
-        booking=booking.reference, flight=call.request.flight, price=booking.price, currency=booking.currency
-    )

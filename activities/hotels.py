@@ -1,45 +1,35 @@
-"""Hotel booking tools for two suppliers: one with idempotency keys and a lookup, and one with neither."""
+"""The hotel bookings as `Tool`s, for plans, agents and the trips that 0.4.0 or earlier started.
+
+`hotel_stays.py` has the same steps as plain activities.
+"""
 
 from datetime import timedelta
-from typing import Annotated, Literal
 
-from pydantic import Field
 from temporalio import activity
 
-from activities._bookings import BookingClient, BookingResponse, IsoDate, classify_booking_error
+from activities._bookings import classify_booking_error
 from activities._http import identify_by_url
-from rescind import Absent, Applied, Call, Receipt, Repeat, Request, Restoration, Result, Tool, Unknown
+from activities.hotel_stays import BLIND_SUPPLIER, SUPPLIER, BookRoom, RoomBooking
+from rescind import Absent, Applied, Call, Receipt, Repeat, Restoration, Tool, Unknown
 
-_SUPPLIER_CLIENT = BookingClient("the hotel supplier", "hotels_url")
-_NON_IDEMPOTENT_SUPPLIER_CLIENT = BookingClient(
-    "the hotel supplier without idempotency keys", "hotels_url", "blind/bookings"
-)
-
-
-class BookRoom(Request):
-    """Book hotel rooms. `arrival` is a date such as 2026-11-30. The flexible rate has no cancellation fee."""
-
-    hotel: Annotated[str, Field(min_length=1, max_length=200)]
-    guest: Annotated[str, Field(min_length=1, max_length=200)]
-    arrival: IsoDate
-    nights: Annotated[int, Field(ge=1, le=30)]
-    rooms: Annotated[int, Field(ge=1, le=9)] = 1
-    rate: Literal["standard", "flexible"] = "standard"
-
-
-class RoomBooking(Result):
-    """A hotel booking. The price is in the currency's smallest unit."""
-
-    booking: str
-    hotel: str
-    price: int
-    currency: str
+__all__ = [
+    "BOOK_ROOM",
+    "BOOK_ROOM_BLIND",
+    "BookRoom",
+    "RoomBooking",
+    "book_room",
+    "book_room_blind",
+    "cancel_room",
+    "cancel_room_blind",
+    "find_room",
+]
 
 
 @activity.defn
 async def book_room(call: Call[BookRoom]) -> RoomBooking:
     """Book the rooms. The supplier deduplicates requests by idempotency key."""
-    return _build_result(call, await _SUPPLIER_CLIENT.book(call.request, call.key))
+    booking = await SUPPLIER.book(call.request, call.key)
+    return booking.to_result(RoomBooking, hotel=call.request.hotel)
 
 
 @activity.defn
@@ -50,14 +40,14 @@ async def cancel_room(receipt: Receipt[BookRoom, RoomBooking]) -> Restoration:
         Conflict: The booking was modified after the step. Nothing was cancelled.
     """
     call = receipt.call
-    return await _SUPPLIER_CLIENT.cancel_by_key(call.request, call.key, call.undo_key)
+    return await SUPPLIER.cancel_by_key(call.request, call.key, call.undo_key)
 
 
 @activity.defn
 async def find_room(call: Call[BookRoom]) -> Applied[RoomBooking] | Absent | Unknown:
     """Look up the booking by the call's idempotency key."""
-    booking = await _SUPPLIER_CLIENT.find_by_key(call.key)
-    return Applied(result=_build_result(call, booking)) if booking else Absent()
+    booking = await SUPPLIER.find_by_key(call.key)
+    return Applied(result=booking.to_result(RoomBooking, hotel=call.request.hotel)) if booking else Absent()
 
 
 BOOK_ROOM: Tool[BookRoom, RoomBooking] = Tool(
@@ -79,13 +69,14 @@ BOOK_ROOM: Tool[BookRoom, RoomBooking] = Tool(
 @activity.defn
 async def book_room_blind(call: Call[BookRoom]) -> RoomBooking:
     """Book the rooms with a supplier that does not deduplicate, so the request is sent only once."""
-    return _build_result(call, await _NON_IDEMPOTENT_SUPPLIER_CLIENT.book(call.request, None))
+    booking = await BLIND_SUPPLIER.book(call.request, None)
+    return booking.to_result(RoomBooking, hotel=call.request.hotel)
 
 
 @activity.defn
 async def cancel_room_blind(receipt: Receipt[BookRoom, RoomBooking]) -> Restoration:
     """Cancel the booking by its reference. This supplier has no lookup, so later changes go undetected."""
-    return await _NON_IDEMPOTENT_SUPPLIER_CLIENT.cancel_by_reference(receipt.result.booking)
+    return await BLIND_SUPPLIER.cancel_by_reference(receipt.result.booking)
 
 
 BOOK_ROOM_BLIND: Tool[BookRoom, RoomBooking] = Tool(
@@ -105,9 +96,3 @@ BOOK_ROOM_BLIND: Tool[BookRoom, RoomBooking] = Tool(
     undo_timeout=timedelta(seconds=12),
     classify_error=classify_booking_error,
 )
-
-
-def _build_result(call: Call[BookRoom], booking: BookingResponse) -> RoomBooking:
-    return RoomBooking(
-        booking=booking.reference, hotel=call.request.hotel, price=booking.price, currency=booking.currency
-    )

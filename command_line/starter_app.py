@@ -82,9 +82,9 @@ async def _run_saga(start: Starter[InputT], argument: InputT, options: WorkflowO
 
 
 def _load_tools() -> Iterable[Tool[Any, Any]]:
-    from activities.catalogue import CATALOGUE  # noqa: PLC0415  (slow import)
+    from activities.catalogue import TOOLS  # noqa: PLC0415  (slow import)
 
-    return CATALOGUE
+    return TOOLS
 
 
 def _load_tools_for_worker() -> Iterable[Tool[Any, Any]]:

@@ -52,7 +52,7 @@ def build_business_failures() -> list[Scenario]:
             "Trips: the hotel rejects the booking",
             TRIP_OPTIONS,
             partial(_set_up_trip, [BOOKING_REJECTED]),
-            "book_room#1",
+            "book_stay#1",
             "trip",
         ),
     ]
@@ -83,7 +83,7 @@ def _set_up_order(
 ) -> Generator[tuple[str, ...]]:
     options = create_order(context.environment, name)
     if fault:
-        _inject_fault(context, fault | {"contains": f"{name}@"})
+        inject_fault(context.environment, fault | {"contains": f"{name}@"})
     yield options
 
 
@@ -93,10 +93,13 @@ def _set_up_trip(
 ) -> Generator[tuple[str, ...]]:
     """Inject the faults. The retry after a lost response is deduplicated and returns the first booking."""
     for fault in faults:
-        _inject_fault(context, fault | {"contains": name})
+        inject_fault(context.environment, fault | {"contains": name})
     yield ("--trip", name, "--traveller", name, "--email", f"{name}@example.com", "--hotel", "Grand")
 
 
-def _inject_fault(context: DemoContext, fault: dict[str, str]) -> None:
-    address = context.environment["RESCIND_SANDBOX_ADMIN_URL"] + "/faults"
-    httpx.post(address, json=fault, trust_env=False).raise_for_status()
+def inject_fault(settings: Mapping[str, str], fault: dict[str, str]) -> None:
+    """Schedule a fault in the fake providers, or raise `StandInError` if they do not know it."""
+    response = httpx.post(settings["RESCIND_SANDBOX_ADMIN_URL"] + "/faults", json=fault, trust_env=False)
+    if response.is_client_error:
+        raise StandInError(f"The fake providers rejected the fault, so none was scheduled: {response.text}")
+    response.raise_for_status()

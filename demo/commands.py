@@ -74,11 +74,24 @@ def order(name: str, *, directory: DirectoryOption = DEFAULT_DIRECTORY) -> None:
     from demo.business_scenarios import create_order  # noqa: PLC0415  (slow import)
 
     with _exit_on_service_error():
-        services = running(directory)
-        if services is None:
-            raise StandInError("No local services are running. Start them with `make up`.")
-        options = create_order(environment(services), name)
+        options = create_order(_find_environment(directory), name)
     typer.echo(f"The order {name} is on hold. To fulfil it:\n\npython starter.py order {shlex.join(options)}")
+
+
+@app.command("fault")
+def schedule_fault(operation: str, fault: str, *, directory: DirectoryOption = DEFAULT_DIRECTORY) -> None:
+    """Make the next call to a fake provider fail, for example `fault hotels.book drop_after`."""
+    from demo.business_scenarios import inject_fault  # noqa: PLC0415  (slow import)
+
+    with _exit_on_service_error():
+        inject_fault(_find_environment(directory), {"operation": operation, "fault": fault})
+
+
+def _find_environment(directory: Path) -> dict[str, str]:
+    services = running(directory)
+    if services is None:
+        raise StandInError("No local services are running. Start them with `make up`.")
+    return environment(services)
 
 
 def _raise_keyboard_interrupt(_number: int, _frame: FrameType | None) -> None:

@@ -1,19 +1,27 @@
-"""Example saga that books a trip with several suppliers."""
+"""Example saga that books a trip with several suppliers, by calling plain activities that are declared undoable."""
 
 import asyncio
+from datetime import timedelta
 from typing import Annotated, Self
 
 from pydantic import BaseModel, Field, ValidationError, model_validator
 from temporalio import workflow
+from temporalio.common import RetryPolicy
 
 from rescind import Saga
 
 with workflow.unsafe.imports_passed_through():
-    from activities.flights import BOOK_FLIGHT, BookFlight
-    from activities.hotels import BOOK_ROOM, BOOK_ROOM_BLIND, BookRoom, RoomBooking
+    from activities.airline_seats import BookFlight, book_seats
+    from activities.hotel_stays import BookRoom, RoomBooking, book_blind_stay, book_stay
     from activities.operations import NOTICES
     from activities.smtp_emails import SEND_EMAIL, Address, SendEmail
     from workflows._input import ValidatedInput
+    from workflows._old_trips import always_raise_saga_undone, book_with_tools
+
+OPTIONS = workflow.ActivityConfig(
+    start_to_close_timeout=timedelta(seconds=10),
+    retry_policy=RetryPolicy(initial_interval=timedelta(milliseconds=500), maximum_attempts=4),
+)
 
 
 class Trip(ValidatedInput):
@@ -69,8 +77,12 @@ class BookTrip:
         # order and retries each compensation: see rescind/_core/saga/_stack.py.
         locks = [("trips", trip.trip)]
         async with Saga(locks=locks, reference=f"Trip {trip.trip}", on_failure=NOTICES) as saga:
-            flight = await saga.step(BOOK_FLIGHT, trip.flight, name="book_flight")
-            rooms = await _book_rooms(saga, trip)
+            always_raise_saga_undone(saga)
+            if workflow.patched("trip-with-plain-activities"):
+                flight = await workflow.execute_activity(book_seats, trip.flight, **OPTIONS)
+                rooms = await _book_rooms(trip)
+            else:  # 0.4.0 or earlier started this run
+                flight, rooms = await book_with_tools(saga, trip.flight, trip.hotels, trip.blind_hotels)
             mail = await saga.step(
                 SEND_EMAIL, _build_confirmation_email(trip, flight.booking, rooms), name="send_email"
             )
@@ -83,10 +95,12 @@ class BookTrip:
         )
 
 
-async def _book_rooms(saga: Saga, trip: Trip) -> list[RoomBooking]:
+async def _book_rooms(trip: Trip) -> list[RoomBooking]:
     """Book all rooms concurrently. If one fails, the saga waits for the others before undoing them."""
-    with_lookup = [saga.step(BOOK_ROOM, room, name="book_room") for room in trip.hotels]
-    without_lookup = [saga.step(BOOK_ROOM_BLIND, room, name="book_room") for room in trip.blind_hotels]
+    with_lookup = [workflow.execute_activity(book_stay, room, **OPTIONS) for room in trip.hotels]
+    without_lookup = [
+        workflow.execute_activity(book_blind_stay, room, **OPTIONS) for room in trip.blind_hotels
+    ]
     return await asyncio.gather(*with_lookup, *without_lookup)
 
 

@@ -3,14 +3,17 @@
 import secrets
 import uuid
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import httpx
 import pytest
+from temporalio.testing import ActivityEnvironment
 
 from activities._http import Unreadable
+from activities.airline_seats import book_seats, cancel_seats
 from activities.flights import BOOK_FLIGHT, BookFlight
+from activities.hotel_stays import book_stay, cancel_stay
 from activities.hotels import BOOK_ROOM, BOOK_ROOM_BLIND, BookRoom
 from rescind import Absent, Applied, Call, Grade, Receipt, Repeat, Tool
 from rescind.evidence import REFUSED, UNKNOWN, Conflict, NothingHappened, classify_error
@@ -251,3 +254,21 @@ async def test_booking_that_the_provider_never_had_is_a_conflict(
     elsewhere = made.model_copy(update={"booking": "ELSEWHERE"})
     with pytest.raises(Conflict):
         await kind.tool.compensate(receipt(make_call(kind.request(who)), elsewhere))
+
+
+@pytest.mark.parametrize(
+    ("kind", "book", "cancel"), [(KINDS[0], book_seats, cancel_seats), (KINDS[1], book_stay, cancel_stay)]
+)
+async def test_plain_compensation_cancels_only_a_known_and_unmodified_booking(
+    sandbox: FakeProviders, kind: Kind, book: Any, cancel: Any, who: str
+) -> None:
+    environment = ActivityEnvironment()
+    environment.info = replace(environment.info, activity_id=str(uuid.uuid4()))
+    made = await environment.run(book, kind.request(who))
+    with pytest.raises(Conflict, match="was modified"):
+        await environment.run(cancel, kind.request(who, rate="flexible"), made)
+    with pytest.raises(Conflict, match="has no record"):
+        await environment.run(cancel, kind.request(who), made.model_copy(update={"booking": "ELSEWHERE"}))
+    assert len(await sandbox.list_active_bookings(kind.system, who)) == 1
+    assert (await environment.run(cancel, kind.request(who), made)).grade is Grade.RESIDUE
+    assert await sandbox.list_active_bookings(kind.system, who) == []

@@ -8,11 +8,13 @@ import re
 import pytest
 
 import activities
-from activities.catalogue import CATALOGUE
+from activities.catalogue import ACTIVITIES, TOOLS
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from workflows.book_trip import BookTrip
 from workflows.fulfil_order import FulfilOrder
 from workflows.provision_environment import ProvisionEnvironment
 
+STEP_CALLS = ("saga.step", "workflow.execute_activity")
 each_workflow = pytest.mark.parametrize("workflow", [ProvisionEnvironment, FulfilOrder, BookTrip])
 
 
@@ -27,7 +29,7 @@ def test_overview_lists_each_step_with_the_module_that_the_workflow_imports(work
     nodes = list(ast.walk(ast.parse(inspect.getsource(inspect.getmodule(workflow)))))
     imports = (node for node in nodes if isinstance(node, ast.ImportFrom))
     origins = {alias.name: node.module for node in imports for alias in node.names}
-    calls = (node for node in nodes if isinstance(node, ast.Call) and ast.unparse(node.func) == "saga.step")
+    calls = (node for node in nodes if isinstance(node, ast.Call) and ast.unparse(node.func) in STEP_CALLS)
     steps = {ast.unparse(call.args[0]) for call in calls}
     listed = {step: f"activities.{module}" for step, module, *_ in read_overview(workflow)}
     assert listed == {step: origins[step] for step in steps}
@@ -37,6 +39,11 @@ def test_overview_lists_each_step_with_the_module_that_the_workflow_imports(work
 def test_overview_and_modules_name_the_activities_that_the_worker_registers(workflow: type) -> None:
     for step, module_name, *names in read_overview(workflow):
         module = importlib.import_module(f"activities.{module_name}")
-        tool = CATALOGUE[getattr(module, step).name]
         shown = [None if name == "-" else getattr(module, name) for name in names]
-        assert shown == [tool.forward, tool.compensate, tool.lookup]
+        if step.isupper():
+            tool = TOOLS[getattr(module, step).name]
+            assert shown == [tool.forward, tool.compensate, tool.lookup]
+        else:
+            declared = UNDOABLE_ACTIVITIES[step].declared
+            assert shown == [declared.do, declared.undo, declared.lookup]
+            assert {declared.do, declared.undo} <= set(ACTIVITIES)

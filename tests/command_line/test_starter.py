@@ -211,4 +211,4 @@ async def test_recovery_by_lookup_is_in_table_report_and_journal(
             "where h.saga like %s and h.recovered_by_lookup and e.recovered_by_lookup",
             (f"%/trip-{name}/%",),
         ).fetchall()
-    assert found == [("finish", "hotels.book", "applied")]
+    assert found == [("finish", "hotels.book_stay", "applied")]

@@ -26,7 +26,7 @@ async def test_hotel_timeout_without_booking_cancels_flight(business: Business) 
     failure = await business.failure(BookTrip.run, wanted)
     assert failure.type == "SagaUndone"
     report = report_of(failure)
-    assert states(report) == {"book_flight#1": "undone", "book_room#1": "absent"}
+    assert states(report) == {"book_seats#1": "undone", "book_stay#1": "absent"}
     assert str(report.error).startswith("the hotel supplier did not respond within ")
     assert await business.count_bookings(wanted) == {"flights": 0, "hotels": 0, "blind": 0}
     assert await business.sandbox.mails(wanted.email) == []
@@ -55,7 +55,7 @@ async def test_supplier_without_lookup_is_called_once_and_left_in_doubt(
     }
     (left,) = report.left
     assert "look in hotels" in str(left.error)
-    assert "Plaza" in str(left.error)
+    assert "hotel=Plaza" in left.summary
     assert "rsc-" in str(left.error)
 
 

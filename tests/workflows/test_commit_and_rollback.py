@@ -75,7 +75,7 @@ async def test_sold_out_hotel_is_called_once_and_flight_is_cancelled(business: B
     before = await calls_of_hotels(business)
     failure = await business.failure(BookTrip.run, wanted)
     assert "is sold out. Nothing was booked" in failure.message
-    assert states(report_of(failure)) == {"book_flight#1": "undone", "book_room#1": "absent"}
+    assert states(report_of(failure)) == {"book_seats#1": "undone", "book_stay#1": "absent"}
     assert await calls_of_hotels(business) == [before[0] + 1, before[1]]
     assert await business.count_bookings(wanted) == {"flights": 0, "hotels": 0, "blind": 0}
 

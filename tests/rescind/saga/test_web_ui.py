@@ -106,15 +106,15 @@ def test_saga_details_show_step_awaiting_retry_and_undo_after_cancellation(
         wait_until_throttled(application)
         show(page, f"{stack.web_ui}/namespaces/default/workflows/trip-{name}")
         _, _, current = metadata(page)
-        expect(row(current, "book_flight#1")).to_contain_text("applied")
-        expect(row(current, "book_room#1")).to_contain_text("intended")
+        expect(row(current, "book_seats#1")).to_contain_text("applied")
+        expect(row(current, "book_stay#1")).to_contain_text("intended")
         cancel(application, f"trip-{name}")
         starter.communicate(timeout=120)
         assert starter.returncode == 1  # the airline keeps a fee
         page.reload()
         _, _, current = metadata(page)
-        expect(row(current, "book_flight#1")).to_contain_text("undone: residue")
-        expect(row(current, "book_room#1")).to_contain_text("absent")
+        expect(row(current, "book_seats#1")).to_contain_text("undone: residue")
+        expect(row(current, "book_stay#1")).to_contain_text("absent")
 
 
 def test_approving_by_the_form(application: Application, stack: Description, page: Page) -> None:

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from activities.catalogue import CATALOGUE
+from activities.catalogue import TOOLS
 from embedded import Description, environment
 from embedded.environment import only
 from embedded.moved_ports import remember_ports
@@ -43,7 +43,7 @@ async def test_local_stack_maps_every_name_that_has_a_port_to_the_current_one(st
     moved, names = json.loads(local["RESCIND_MOVED_SYSTEMS"]), {"kept"}
     request = SimpleNamespace(cluster="default", service="shop", webhook="ops")
     with only(local):
-        for tool in CATALOGUE:
+        for tool in TOOLS:
             if tool.system and not tool.name.startswith(
                 ("billing.", "container.", "files.", "git.", "postgres.")
             ):

@@ -8,7 +8,7 @@ import pytest
 
 import activities
 import rescind.tools
-from activities.catalogue import CATALOGUE
+from activities.catalogue import TOOLS
 from rescind import Tool
 from rescind.testing import Certificate, CertifiedGrade, Law, Verdict, certified_grades, read_certificates
 from tests.system.certificates.cases import CONTAINER, ENGINE
@@ -39,7 +39,7 @@ async def test_fresh_conformance_report_matches_stored_report(
 async def test_nothing_is_missing(made: dict[str, Certificate]) -> None:
     """Every check has a certificate that is kept, and every tool of the catalogue has one."""
     assert made.keys() - KEPT.keys() == set()
-    assert {each.tool for each in KEPT.values()} == {tool.name for tool in CATALOGUE}
+    assert {each.tool for each in KEPT.values()} == {tool.name for tool in TOOLS}
 
 
 def test_markdown_reports_and_index_match_json_reports() -> None:
@@ -65,7 +65,7 @@ def test_every_writing_tool_escalates_at_another_instance() -> None:
         (each.tool, check.verdict)
         for each in KEPT.values()
         for check in each.laws
-        if check.law is Law.OTHER_INSTANCE and not CATALOGUE[each.tool].read_only
+        if check.law is Law.OTHER_INSTANCE and not TOOLS[each.tool].read_only
     }
     assert verdicts == {(name, Verdict.PASSED) for name, tool in tools.items() if not tool.read_only}
 
@@ -75,5 +75,5 @@ def test_catalogue_passes_and_only_irreversible_tools_are_unverified() -> None:
     assert [each.failed for each in KEPT.values() if each.failed] == []
     grades = certified_grades(list(KEPT.values()))
     unverified = {name for name, grade in grades.items() if grade is CertifiedGrade.UNVERIFIED}
-    assert unverified == {tool.name for tool in CATALOGUE if not tool.is_reversible}
+    assert unverified == {tool.name for tool in TOOLS if not tool.is_reversible}
     assert grades["flights.book"] is CertifiedGrade.RESIDUE
