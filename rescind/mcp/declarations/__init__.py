@@ -1,6 +1,6 @@
 """Turns the tools of an MCP server into Rescind tools, with compensations declared in YAML.
 
-This is the reference for declaration files. The guide docs/mcp-declarations.md has an example.
+This is the reference for declaration files. docs/mcp-declarations.md has an example.
 
 **Top-level keys**
 
@@ -23,7 +23,8 @@ This is the reference for declaration files. The guide docs/mcp-declarations.md 
 
 - `reads`: If true, the tool changes nothing and is not recorded.
 - `state`: Named reads of everything that the call changes. Their earlier values are stored only in the ledger. Temporal
-  receives the request, the response and digests of the new state.
+  receives the request, the response and digests of the new state. If the state differs from the original after the
+  undo, the step is stuck. An outside write that leaves an equal state is not noticed.
 - `before`: Named reads that run once, before `state`, and are not compared.
 - `require`: What the undo needs, as a list of `{that: CONDITION, else: MESSAGE}`.
 - `applied`: True if `after` is the work of this call alone, false if it is not, and null if that cannot be decided. If
@@ -39,6 +40,7 @@ This is the reference for declaration files. The guide docs/mcp-declarations.md 
 - `undo`: A list of actions. Without it, the tool is irreversible. The call is refused if no action applies, an argument
   is invalid or a program is missing. Parts that use `after` or `result` are only checked when they run.
 - `partly_undone`: True if `after` is the state between two undo actions, so that a retry may run all of them again.
+  Without it, a crash between two actions is reported as a conflict.
 - `acts_on`: Expressions that name the changed resources, as paths. The dry run uses them to relate changes. Plan
   validation uses those of the form `$request.FIELD`.
 - `conflicts_on`: The exact resource names for conflict detection, if `acts_on` has other spellings or is too broad.
@@ -62,6 +64,11 @@ This is the reference for declaration files. The guide docs/mcp-declarations.md 
 
 **Resource names**
 
+An undo is a conflict while a newer change to the same resource is applied. By default, two calls share a resource if
+their `state` has the same read with the same arguments. If different reads reach the same data, name it in `acts_on`,
+with one spelling in all rules: paths that differ in case, or in links that a remote server follows, count as different.
+Declared tools do not wait for a saga's `locks`.
+
 A name is a path, and overlaps its parents and children. Only its first 31 segments count, and a call with more than 100
 names counts as changing their parents. Absolute paths are shared by all local servers with the declaration's `name`.
 Other names are separate for each history of the proxy, or for each `data_id` of `DeclaredTools`. A call without an
@@ -80,7 +87,9 @@ effect blocks no undo in the proxy. In a workflow it does, because its saga may 
 - `text`: In `select`, the unparsed text of the response.
 - `item`: The current item of a read with `each`.
 
-Negate a path as `!(a.b)`. Write text that has a dollar sign inside it as `$'TEXT'`.
+Negate a path as `!(a.b)`. Write `$$` for a literal dollar sign, and text that has one inside it as `$'TEXT'`. Quote an
+expression that contains brackets or commas. Arguments and responses are never evaluated. A plan refers to a call's
+response as `STEP.value.FIELD`.
 
 **Functions added to JMESPath**
 
@@ -101,7 +110,8 @@ Negate a path as `!(a.b)`. Write text that has a dollar sign inside it as `$'TEX
 **Local programs**
 
 `run` starts a program without a shell, with `LC_ALL=C`. Its value is the output without the final newline. An
-expression gives one argument, or one for each item of a list.
+expression gives one argument, or one for each item of a list. Rescind cannot know every program that executes its
+arguments, so check yours.
 
 - The program must be a literal name on `PATH` or an absolute path.
 - A value that starts with `-` is rejected unless the last literal before it is `--`. It is always rejected for package

@@ -1,4 +1,4 @@
-"""The official `everything` server answers alike with and without the proxy, except for what docs/mcp.md lists."""
+"""The official `everything` server answers alike with and without the proxy, except for the documented limits."""
 
 import asyncio
 import json
