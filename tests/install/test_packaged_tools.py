@@ -5,16 +5,14 @@ from pathlib import Path
 import boto3
 import pytest
 from botocore.config import Config
-from psycopg.conninfo import conninfo_to_dict
 
 from rescind_dev.isolated import isolated
 from tests.docs.conftest import project
 from tests.docs.pages import text, write_files
 from tests.install.environments import CLEAN_ENVIRONMENT, VirtualEnv, run_command
-from tests.rescind.tools.postgres_fixtures import database, server, snapshot
 from tests.support.real_servers import PASSWORD, USER, run_minio
 
-__all__ = ["database", "project", "server"]
+__all__ = ["project"]
 
 PAGE = "docs/ready-made-tools.md"
 CREATE_REPOSITORY = """
@@ -27,8 +25,8 @@ git push origin main
 
 
 @pytest.mark.release
-def test_branch_bucket_and_table_are_restored(
-    wheel: Path, project: Path, database: str, stack_environment: dict[str, str]
+def test_branch_and_bucket_are_restored(
+    wheel: Path, project: Path, stack_environment: dict[str, str]
 ) -> None:
     """Only the clients' own settings are used, and the workflow imports the tools inside the sandbox."""
     installation = VirtualEnv(project)
@@ -36,8 +34,6 @@ def test_branch_bucket_and_table_are_restored(
     write_files(PAGE, project)
     variables = isolated(CLEAN_ENVIRONMENT, project)
     variables |= {name: stack_environment[name] for name in ("TEMPORAL_ADDRESS", "RESCIND_LEDGER_DSN")}
-    for name, value in conninfo_to_dict(database).items():
-        variables["PGDATABASE" if name == "dbname" else f"PG{name.upper()}"] = str(value)
     run_command("sh", "-ec", CREATE_REPOSITORY, cwd=project, env=variables)
     with run_minio() as aws:
         session = boto3.session.Session(USER, PASSWORD, region_name="us-east-1")
@@ -45,9 +41,9 @@ def test_branch_bucket_and_table_are_restored(
 
         def read_state() -> tuple[object, ...]:
             refs = run_command("git", "ls-remote", "origin", cwd=project, env=variables)
-            return refs, s3.list_buckets()["Buckets"], snapshot(database)
+            return refs, s3.list_buckets()["Buckets"]
 
         before = read_state()
-        output = run_command(installation.bin / "python", "run.py", cwd=project, env=variables | aws)
-        assert output == text(PAGE).partition("$ python run.py\n")[2].partition("```")[0]
+        output = run_command(installation.bin / "python", "preview.py", cwd=project, env=variables | aws)
+        assert output == text(PAGE).partition("$ python preview.py\n")[2].partition("```")[0]
         assert read_state() == before

@@ -6,6 +6,11 @@ goes to the same endpoint.
 
 The tool allows for reads that are 300 seconds stale, whatever `RESCIND_AWS_SHOWN_WITHIN` is. It relies on EC2
 remembering idempotency keys permanently.
+
+The undo waits for the shutdown. It is a conflict if it would delete a volume that was attached later.
+
+The tool needs the IAM permissions `ec2:RunInstances`, `CreateTags`, `DescribeInstances`, `ModifyInstanceAttribute` and
+`TerminateInstances`.
 """
 
 from rescind.tools._packages import guard_imports

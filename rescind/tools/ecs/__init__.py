@@ -11,6 +11,10 @@ moved, the undo deploys a copy of the previous revision that names those digests
 the undo is `unverified`, and deploying the tag that already runs needs approval.
 
 `RegisterTaskDefinition` has no idempotency key, so a paused worker can leave an unused revision.
+
+The tool needs the IAM permissions `ecs:RegisterTaskDefinition`, `DeregisterTaskDefinition`, `DescribeTaskDefinition`,
+`ListTaskDefinitions`, `TagResource`, `CreateService`, `UpdateService`, `DeleteService`, `DescribeServices`, `ListTasks`
+and `DescribeTasks`, and `iam:PassRole` for the task's own roles.
 """
 
 from rescind.tools._packages import guard_imports

@@ -11,6 +11,8 @@ look alike; use a subdirectory.
 Machines that were cloned from one image give their folders the same name, so the tool also records the host's name and
 boot ID. Any worker restores a file that the step wrote. If a worker with another host name or boot ID finds the file in
 its previous state, the undo is `unverified` and a lookup is inconclusive.
+
+The tool follows no symbolic links and replaces no file over 256 KiB. On macOS it does not preserve ACLs.
 """
 
 from rescind.tools._packages import guard_imports

@@ -12,6 +12,9 @@ A rejected atomic push updates no ref, so errors are classified as follows.
 - No effect, not retried: a hook declines.
 - No effect, retried: connection refused; the ref has moved.
 - Unknown, retried: the remote dies in the push.
+
+By default, the aliases are the remotes of the worker's repository. The tools assume that a request acts within five
+seconds, so a later effect can be missed.
 """
 
 from rescind.tools._packages import guard_imports

@@ -45,6 +45,14 @@ kind of object such as an operator or a role.
 
 **Concurrency.** Reading the schema can wait for DDL on any table, so concurrent migrations may need several attempts.
 Writing the marker is DDL and fires the database's event triggers, except those that the migration itself installs.
+
+**Limitations.** If an added column has a generated default such as `now()`, the undo drops its values in later rows,
+even those that a client set. If `down` uses an enum value that `up` adds, PostgreSQL cannot try it, so any change to
+existing data needs approval. So do changes to foreign tables, large objects and rows that the role cannot read.
+Unrelated writes can cause a conflict if a table has no unique key, or if `down` removes over 10,000 values from a
+column. If scanned tables grow to three times the limit on rows, an undo that changes values is a conflict until the
+limit is raised. An `up` that ends by removing all that it created is rejected, because it may contain a down section
+under an unknown heading.
 """
 
 from rescind.tools._packages import guard_imports

@@ -7,6 +7,19 @@ request past its deadline.
 `s3.put_object` rejects a write to a bucket with a default retention period. Without versioning, it does not overwrite
 an archived object. Its undo is escalated if the previous version has expired or a lock blocks it, and reports residue
 if a lifecycle rule has moved that version to another storage class.
+
+An object of more than 256 KiB is overwritten only if the bucket has versioning. One that is overwritten within 15
+minutes of enabling versioning may be lost. On a server that ignores `If-Match` on delete, an undo can remove a
+concurrent write. Give a custom endpoint the same address on all workers, and use one tenant if its bucket names are per
+tenant.
+
+**IAM permissions**
+
+- `s3.create_bucket`: `s3:CreateBucket`, `TagResource` or `PutBucketTagging`, `GetBucketTagging`, `ListBucket`,
+  `ListAllMyBuckets`, `ListBucketVersions`, `ListBucketMultipartUploads` and `DeleteBucket`.
+- `s3.put_object`: `s3:ListBucket`, `GetObject`, `PutObject`, `DeleteObject` and `GetBucketVersioning`. With versioning,
+  also `ListBucketVersions`, `GetObjectVersion`, `DeleteObjectVersion` and `GetBucketObjectLockConfiguration`. Without
+  it, also `GetObjectTagging`, `PutObjectTagging`, `GetObjectAcl` and `PutObjectAcl`.
 """
 
 from rescind.tools._packages import guard_imports

@@ -5,6 +5,12 @@ A step's system is the mail server's host and port. The login may change, and th
 A failure before the message is transmitted has no effect. An untrusted certificate fails the step immediately; to trust
 your own certificate authority, set `SSL_CERT_FILE` on the worker. A correction is resent, with the same Message-ID,
 only after a worker crash or an operator's `retry`.
+
+By default, the undo sends a correction in the same thread and reports residue. With `on_undo="leave"`, a later failure
+causes a critical alert instead.
+
+SMTP has no lookup, so an unconfirmed message is in doubt, and neither a copy nor a correction is sent. Search the
+server's log for the Message-ID, which starts with the step's key. Bounces are not detected.
 """
 
 from rescind.tools._packages import guard_imports
