@@ -1,41 +1,53 @@
-"""The agent samples run against a scripted model in a project that has only the installed package."""
+"""The programs of the pages on agents and plans run in the generated project, and print what the pages show."""
 
 import os
+import re
+import shlex
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from embedded.scripted_model import Http, calls, scripted_model
 from tests.compat.separate_project.test_separate_project import environment_with
-from tests.docs.pages import run_python, write_files
+from tests.docs.pages import replace_text, run_python, text, write_files, write_project
+from tests.docs.test_quick_start_page import is_shown, read_transcript
 from tests.install.conftest import wheel
 from tests.install.environments import run_command
 from tests.rescind.agents.scenarios import report_outcome
+from tests.support.forked import kill_on_exit, read_until, start
+from tests.support.polling import wait_until
 
 __all__ = ["wheel"]
 
-RUN_GOALS = """
-import importlib, os, sys, uuid
-from temporalio.client import Client, WorkflowFailureError
-from temporalio.worker import Worker
-from rescind.cli import run
-from rooms import open_hotel
+PAGE = "docs/agents.md"
 
-async def main():
-    sample = importlib.import_module(sys.argv[1])
-    client = await Client.connect(os.environ["TEMPORAL_ADDRESS"], plugins=sample.plugins())
-    queue = str(uuid.uuid4())
-    async with Worker(client, task_queue=queue, workflows=[sample.Travel]):
-        for goal in ("A room for tonight", "Two rooms", "Another room"):
-            try:
-                print(await client.execute_workflow(sample.Travel.run, goal, id=str(uuid.uuid4()), task_queue=queue))
-            except WorkflowFailureError as error:
-                print(error.cause.type)
-    print(open_hotel("Ritz").execute("select room from taken").fetchall())
-    return 0
+# For each framework, the file with its workflow, and the import and the plugin that its worker needs.
+FRAMEWORKS = {
+    "assistant.py": ("", "PydanticAIPlugin()"),
+    "with_openai_agents.py": (
+        "from temporalio.openai_agents import OpenAIAgentsPlugin",
+        "OpenAIAgentsPlugin()",
+    ),
+    "with_langgraph.py": (
+        "from temporalio.langgraph import LangGraphPlugin\nfrom order_graph import graph",
+        'LangGraphPlugin(graphs={"orders": graph})',
+    ),
+}
 
-run(main())
-"""
+
+def write_agent_project(folder: Path) -> None:
+    """Write the generated project, apply the page's diff to it, and add the page's files."""
+    write_project(folder)
+    for old, new in re.findall(r"(?m)^-(.+)\n\+(.+)$", text(PAGE)):
+        replace_text(folder / "activities.py", old, new)
+    write_files(PAGE, folder)
+
+
+def use_real_model(project: Path) -> None:
+    """Change the line that the page tells its reader to change."""
+    (line,) = re.findall(r"`(MODEL = .+?)`", text(PAGE))
+    replace_text(project / "model.py", "MODEL = FunctionModel(follow_script)", line)
 
 
 @pytest.fixture(scope="module")
@@ -46,29 +58,95 @@ def python(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.release
 @pytest.mark.timeout(900)  # the first builds a wheel and an environment
-@pytest.mark.parametrize("framework", ["with_pydantic_ai", "with_openai_agents", "with_langgraph"])
+def test_agent_transcript_commits_approved_order_and_undoes_rejected_one(
+    python: Path, project: Path, stack_environment: dict[str, str]
+) -> None:
+    """Each `ask.py` waits until a later command decides on its receipt."""
+    write_agent_project(project)
+    environment = stack_environment | {"PYTHONUNBUFFERED": "1"}
+
+    def to_arguments(command: str) -> list[str]:
+        return [str(python), *shlex.split(re.sub("^rescind", "python -m rescind", command))[1:]]
+
+    def run(command: str) -> str:
+        return run_command(*to_arguments(command), cwd=project, env=environment)
+
+    with ExitStack() as terminals:
+
+        def launch(command: str):
+            return terminals.enter_context(
+                kill_on_exit(start(to_arguments(command), environment, cwd=project))
+            )
+
+        worker = launch("python agent_worker.py")
+        read_until(worker, "Ctrl-C")
+        for command, shown in read_transcript(text(PAGE).partition("## Rules")[0])[1:]:  # after `pip install`
+            if "ask.py" in command:
+                asking, answer, name = launch(command), shown, command.split()[2]
+                wait_until(lambda name=name: name in run("rescind approvals"), 300)
+                continue
+            output = run(command)
+            # Other tests' requests may be pending on these servers.
+            assert is_shown(f"...{shown}" if command == "rescind approvals" else shown, output), output
+            if command.split()[1] in ("approve", "reject"):
+                assert is_shown(answer, printed := asking.stdout.read()), printed
+        worker.terminate()
+        assert re.findall(r"The receipt for order (\d+)", worker.stdout.read()) == ["31"]
+
+
+@pytest.mark.release
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("framework", FRAMEWORKS)
 def test_agent_sample_commits_on_success_and_rolls_back_on_failure(
     framework: str, python: Path, project: Path, stack_environment: dict[str, str]
 ) -> None:
     """The first run survives a misspelled tool name and commits. A reported failure and a provider error roll back."""
-    for page in ("docs/tools.md", "docs/agents.md"):
-        write_files(page, project)
-    (project / "run.py").write_text(RUN_GOALS, encoding="utf-8")
+    write_agent_project(project)
+    use_real_model(project)
+    (project / framework).replace(project / "assistant.py")
+    imports, plugin = FRAMEWORKS[framework]
+    replace_text(project / "agent_worker.py", "PydanticAIPlugin()", plugin)
+    replace_text(project / "agent_worker.py", "from assistant", f"{imports}\nfrom assistant")
+    for name in ("agent_worker.py", "ask.py"):  # a killed worker's polls must not take the next test's tasks
+        replace_text(project / name, '"assistant"', repr(framework))
     with scripted_model() as model:
         model.answers = [
-            calls(("hotel_reserve_room", {"hotel": "Ritz", "room": 101})),
-            calls(("hotel-reserve_room", {"hotel": "Ritz", "room": 101})),
-            report_outcome(success=True, summary="Room 101 is yours."),
-            calls(("hotel-reserve_room", {"hotel": "Ritz", "room": 103})),
-            report_outcome(success=False, summary="Only one room is free."),
-            calls(("hotel-reserve_room", {"hotel": "Ritz", "room": 102})),
+            calls(("activity_reserve", {"order": "1", "item": "chair"})),
+            calls(("activity-reserve", {"order": "1", "item": "chair"})),
+            report_outcome(success=True, summary="The chair is yours."),
+            calls(("activity-reserve", {"order": "2", "item": "table"})),
+            report_outcome(success=False, summary="Only one table is left."),
+            calls(("activity-reserve", {"order": "3", "item": "bed"})),
             Http(400),
         ]
         environment = {"PATH": os.environ["PATH"]} | stack_environment | model.environment()
-        output = run_command(python, "run.py", framework, cwd=project, env=environment)
-    printed = [line for line in output.splitlines() if not line.startswith("\x1b")]  # not SDK Core's log
-    assert printed == ["Room 101 is yours.", "SagaUndone", "SagaUndone", "[(101,)]"]
-    assert model.heard() == ['{"room":102}']
+        with kill_on_exit(start([str(python), "agent_worker.py"], environment, cwd=project)) as worker:
+            read_until(worker, "Ctrl-C")
+            printed = [
+                run_command(
+                    python,
+                    "ask.py",
+                    f"{framework}-{goal}",
+                    goal,
+                    cwd=project,
+                    env=environment,
+                    exit_code=code,
+                )
+                for goal, code in (("chair", 0), ("tables", 1), ("bed", 1))
+            ]
+    assert [line.partition(":")[0] for line in printed] == ["The chair is yours.\n", "undone", "undone"]
+    assert "400" in printed[2]
+    assert run_python(project, stack_environment, "shop.py") == "order 1 (chair): reservation-1\n"
+    assert model.heard() == ['{"value":"reservation-3"}']
+
+
+def test_plan_prints_preview_and_rolls_back(project: Path, stack_environment: dict[str, str]) -> None:
+    """The courier declines, so no payment remains."""
+    write_agent_project(project)
+    write_files("docs/plans.md", project)
+    shown = dict(read_transcript(text("docs/plans.md")))["python run_plan.py"]
+    assert run_python(project, stack_environment, "run_plan.py") == shown
+    assert run_python(project, stack_environment, "shop.py") == ""
 
 
 UNDO_A_NOTE = """
@@ -106,7 +184,7 @@ def test_wrapped_tool_rollback_removes_new_note_and_keeps_existing(
     project: Path, stack_environment: dict[str, str]
 ) -> None:
     """The rollback removes the new note, and keeps the one that made a call fail."""
-    write_files("docs/agents.md", project)
+    write_files(PAGE, project)
     (project / "note-2.txt").write_text("old")
     assert "['saved', " in run_python(project, stack_environment, "-c", UNDO_A_NOTE)
     assert {path.name: path.read_text() for path in project.glob("note-*")} == {"note-2.txt": "old"}

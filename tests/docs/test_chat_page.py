@@ -2,19 +2,19 @@
 
 import json
 import os
-import sqlite3
 import subprocess
 import sys
 import threading
 import uuid
-from contextlib import AbstractContextManager, closing
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 import pytest
 from temporalio.client import Client, WorkflowUpdateStage
 
 from embedded.scripted_model import Held, calls, scripted_model
-from tests.docs.pages import write_files
+from tests.docs.pages import run_python
+from tests.docs.test_agents_page import use_real_model, write_agent_project
 from tests.rescind.agents.chat_scenarios import read_output, undo
 from tests.rescind.agents.scenarios import DONE, GIVE_UP
 from tests.rescind.sagas import eventually
@@ -30,10 +30,12 @@ import asyncio, os, sys
 from temporalio.client import Client
 from temporalio.worker import Worker
 from chat import Chat
-from with_pydantic_ai import plugins
+from pydantic_ai.durable_exec.temporal import PydanticAIPlugin
+from rescind import RescindPlugin
+from toolbox import TOOLS
 
 async def main():
-    client = await Client.connect(os.environ["TEMPORAL_ADDRESS"], plugins=plugins())
+    client = await Client.connect(os.environ["TEMPORAL_ADDRESS"], plugins=[PydanticAIPlugin(), RescindPlugin(TOOLS)])
     # Pydantic AI imports its price list in the first turn, which on a busy machine can pass for a deadlock.
     await Worker(client, task_queue=sys.argv[1], workflows=[Chat], debug_mode=True).run()
 
@@ -41,23 +43,23 @@ asyncio.run(main())
 """
 
 
-def reserve(room: int):
-    return calls(("hotel-reserve_room", {"hotel": "Ritz", "room": room}))
+def reserve(order: int):
+    return calls(("activity-reserve", {"order": str(order), "item": "chair"}))
 
 
 async def test_chat_sample_survives_worker_kill_and_undoes_early_turn(
     project: Path, stack_environment: dict[str, str]
 ) -> None:
     """The worker dies between a turn's step and its commit. Only turn 3 and the failed turn are undone in the end."""
-    for page in ("docs/tools.md", "docs/agents.md"):
-        write_files(page, project)
+    write_agent_project(project)
+    use_real_model(project)
     client, name = await Client.connect(stack_environment["TEMPORAL_ADDRESS"]), f"chat-{uuid.uuid4()}"
     chat = client.get_workflow_handle(name)
 
-    async def reserve_rooms(rooms: range) -> None:
-        for room in rooms:
-            model.answers = [reserve(room), GIVE_UP if room == 5 else DONE]
-            assert (await chat.execute_update("say", f"Room {room}") == "done") is (room != 5)
+    async def reserve_orders(orders: range) -> None:
+        for order in orders:
+            model.answers = [reserve(order), GIVE_UP if order == 5 else DONE]
+            assert (await chat.execute_update("say", f"Order {order}") == "done") is (order != 5)
 
     def start_worker() -> AbstractContextManager[subprocess.Popen[str]]:
         environment = {"PATH": os.environ["PATH"]} | stack_environment | model.environment()
@@ -68,14 +70,14 @@ async def test_chat_sample_survives_worker_kill_and_undoes_early_turn(
     first_run = await client.start_workflow("Chat", args=[0, []], id=name, task_queue=name)
     with scripted_model() as model:
         with start_worker():
-            await reserve_rooms(range(1, KILLED_IN))
+            await reserve_orders(range(1, KILLED_IN))
             model.answers = [reserve(KILLED_IN), Held(DONE, killed := threading.Event()), DONE]
             turn = await chat.start_update("say", "Another", wait_for_stage=WorkflowUpdateStage.ACCEPTED)
             await eventually(lambda: len(model.answers) == 1, within=60)
         killed.set()
         with start_worker():
             assert await turn.result() == "done"
-            await reserve_rooms(range(KILLED_IN + 1, TURNS + 1))
+            await reserve_orders(range(KILLED_IN + 1, TURNS + 1))
             model.answers = [
                 calls(("history", {"before": None})),
                 calls(("history", {"before": 4})),
@@ -90,8 +92,5 @@ async def test_chat_sample_survives_worker_kill_and_undoes_early_turn(
     assert len(json.dumps(newest)) < 4_000
     assert ([turn["turn"] for turn in oldest["turns"]], oldest["next_before"]) == ([3, 2, 1], None)
     assert [(turn["turn"], turn["status"]) for turn in undone] == [(3, "undone")]
-    with closing(sqlite3.connect(project / "Ritz.sqlite")) as hotel:
-        assert {room for (room,) in hotel.execute("select room from taken")} == {*range(1, TURNS + 1)} - {
-            3,
-            5,
-        }
+    records = run_python(project, stack_environment, "shop.py").splitlines()
+    assert {int(line.split()[1]) for line in records} == {*range(1, TURNS + 1)} - {3, 5}

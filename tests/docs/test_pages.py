@@ -5,16 +5,13 @@ import sys
 from pathlib import Path
 
 import pytest
-import yaml
 
-from activities.catalogue import CATALOGUE
-from rescind.plans import check
 from tests.docs.pages import ROOT, find_blocks, run_python, text, write_files
 
 TUTORIAL = "docs/tools.md"
 PAGES = ["README.md", *sorted(f"docs/{page.name}" for page in ROOT.glob("docs/*.md"))]
 
-RUN_LONG_SAGAS_AND_PLAN = """
+RUN_LONG_SAGAS = """
 from contextlib import suppress
 from uuid import uuid4
 from temporalio.client import WorkflowFailureError
@@ -24,16 +21,13 @@ from rescind.cli import connect, run
 from fallback import BookWithFallback
 from long_stays import BookGroup, BookInBatches, BookStay, FrontDesk
 from rooms import RESERVE_ROOM, open_hotel
-from run_plan import ExecutePlan, run_plan
 
 async def main():
     client = await connect(plugins=[RescindPlugin([RESERVE_ROOM])])
-    workflows = [BookGroup, BookInBatches, BookStay, BookWithFallback, ExecutePlan, FrontDesk]
+    workflows = [BookGroup, BookInBatches, BookStay, BookWithFallback, FrontDesk]
     async with Worker(client, task_queue="stays", workflows=workflows):
-        step = {"id": "room", "tool": "hotel.reserve_room", "arguments": {"hotel": "grand", "room": 1}}
-        await run_plan(client, {"steps": [step]})
         for workflow, rooms in (
-            (BookGroup, [[2], [3]]),
+            (BookGroup, [[1], [2], [3]]),
             (BookInBatches, [[4], [5]]),
             (BookGroup, [[6], [1]]),
             (BookInBatches, [[7], [1]]),
@@ -70,23 +64,14 @@ def test_tutorial_needs_no_checkout() -> None:
     assert imported - available - sys.stdlib_module_names == {"rescind"}
 
 
-def test_yaml_plan_is_valid() -> None:
-    """The sample plan passes validation against the example tools."""
-    plan = text("docs/plans.md").partition("```yaml\n")[2].partition("```")[0]
-    assert not check(yaml.safe_load(plan), CATALOGUE).problems
-
-
 def test_readme_program_prints_documented_output(project: Path, stack_environment: dict[str, str]) -> None:
     write_files("README.md", project)
     expected = text("README.md").partition("$ python order.py\n")[2].partition("```")[0]
     assert run_python(project, stack_environment, "order.py") == expected
 
 
-def test_long_sagas_and_plan(project: Path, stack_environment: dict[str, str]) -> None:
-    """The plan takes room 1, so the sagas that also want it release rooms 6 to 8."""
-    for page in ("tools", "long-sagas", "plans"):
+def test_long_sagas(project: Path, stack_environment: dict[str, str]) -> None:
+    """The first saga takes room 1, so the others that want it release rooms 6 to 8."""
+    for page in ("tools", "long-sagas"):
         write_files(f"docs/{page}.md", project)
-    assert (
-        run_python(project, stack_environment, "-c", RUN_LONG_SAGAS_AND_PLAN)
-        == "[1, 2, 3, 4, 5, 9, 10]\n[1]\n"
-    )
+    assert run_python(project, stack_environment, "-c", RUN_LONG_SAGAS) == "[1, 2, 3, 4, 5, 9, 10]\n[1]\n"
