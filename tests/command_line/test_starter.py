@@ -180,7 +180,7 @@ async def test_trip_books_flight_and_two_rooms_and_exits_0(
 async def test_trip_with_hotel_in_doubt_names_booking_and_exits_3(
     application: Application, sandbox: FakeProviders, name: str
 ) -> None:
-    """The message names the hotel, the guest, the key and the system to look in; the flight is given back."""
+    """The message names the hotel, the guest, the key and the system to look in; a confirmed booking is cancelled."""
     await sandbox.inject_fault("blind.book", "drop_after", contains=name)
     ran = trip(application, name, "--blind-hotel", "Grand")
     assert ran.code == 3, ran
@@ -188,6 +188,15 @@ async def test_trip_with_hotel_in_doubt_names_booking_and_exits_3(
     for word in ("NOTFULLYUNDONE", "lookinhotels", "Grand", name, "rsc-"):
         assert word in said
     assert await sandbox.list_active_bookings("flights", name) == []
+
+    (found,) = await sandbox.list_active_bookings("blind", name)
+    booking = {"booking": found["reference"], "hotel": "Grand", "price": found["price"], "currency": "eur"}
+    result = json.dumps({"value": booking})
+    ran = application.starter(
+        "confirm", f"trip-{name}", "book_blind_stay#1", "--result", result, "--note", "found"
+    )
+    assert ran.code == 0, ran
+    assert await sandbox.list_active_bookings("blind", name) == []
 
 
 @pytest.mark.release
@@ -211,4 +220,4 @@ async def test_recovery_by_lookup_is_in_table_report_and_journal(
             "where h.saga like %s and h.recovered_by_lookup and e.recovered_by_lookup",
             (f"%/trip-{name}/%",),
         ).fetchall()
-    assert found == [("finish", "hotels.book_stay", "applied")]
+    assert found == [("settle", "hotels.book_stay", "applied")]

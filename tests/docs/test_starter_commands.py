@@ -1,11 +1,13 @@
-"""Every `starter.py` command of the example application in the manual runs as it is written."""
+"""Every `starter.py` command in the manual runs as it is written, and prints what it shows."""
 
 import os
 import pty
 import re
 import shlex
+import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -22,6 +24,8 @@ from tests.support.stack_fixture import server_binary_variables
 pytestmark = pytest.mark.timeout(600)
 
 EXIT_CODES = {
+    "trip --trip rome": 1,
+    "order --order 1001 --customer cus_unknown": 1,
     "provision --name red": 1,
     "provision --name blue": 3,
     "undo provision-green": 3,
@@ -37,7 +41,7 @@ def list_commands(page: str) -> list[list[str]]:
     return [
         command
         for command in commands
-        if command[0] == "starter.py" or command[2] in ("put", "take", "order")
+        if command[0] == "starter.py" or command[2] in ("put", "take", "order", "fault")
     ]
 
 
@@ -62,15 +66,39 @@ def make_up(directory: Path) -> Iterator[dict[str, str]]:
             up.stdout.read()
 
 
+def kill_worker(directory: Path) -> None:
+    """Kill the worker of `make up`, and wait until its successor polls."""
+
+    def list_pids() -> list[str]:
+        return re.findall(r"process (\d+) polls", (directory / "log" / "worker.log").read_text())
+
+    (killed,) = list_pids()
+    os.kill(int(killed), signal.SIGKILL)
+    while not set(list_pids()) - {killed}:
+        time.sleep(0.2)
+
+
 def check_exit_code(command: list[str], code: int, output: str) -> None:
     line = " ".join(command[1:])
     expected = next((value for start, value in EXIT_CODES.items() if line.startswith(start)), 0)
     assert code == expected, (line, output)
 
 
+def check_documented_output(page: str, printed: str) -> None:
+    """The page's output was printed in the same order, apart from its line breaks and omissions."""
+    blocks = re.findall(r"^```(?:console|text)\n(.*?)^```", text(page), re.DOTALL | re.MULTILINE)
+    remaining = " ".join(printed.split())
+    for block in blocks:
+        for passage in re.split(r"(?m)^\$ .*|\.\.\.", block):
+            if passage := " ".join(passage.split()):
+                assert passage in remaining, (passage, printed)
+                remaining = remaining.partition(passage)[2]
+
+
 @pytest.mark.release
-def test_example_page_commands_exit_with_expected_codes(tmp_path: Path) -> None:
+def test_example_page_commands_print_documented_output_and_exit_codes(tmp_path: Path) -> None:
     """A command that waits for approval ends after the decision from another terminal."""
+    printed = ""
     with make_up(tmp_path) as environment, ExitStack() as terminals:
         commands = list_commands("docs/example.md")
         while commands:
@@ -79,13 +107,18 @@ def test_example_page_commands_exit_with_expected_codes(tmp_path: Path) -> None:
                 waiting = command, terminals.enter_context(kill_on_exit(start(command, environment)))
                 read_until(waiting[1], "starter.py approve")
                 continue
+            if command[1:3] == ["approve", "provision-teal"]:
+                kill_worker(tmp_path)
             result = run(command, environment)
             check_exit_code(command, result.code, result.out + result.err)
+            printed += result.out
             if command[1] in ("approve", "reject"):
                 output = waiting[1].stdout.read()
                 check_exit_code(waiting[0], waiting[1].wait(), output)
+                printed += output
             elif command[1:3] == ["demo", "order"]:
-                commands.insert(0, shlex.split(result.out.splitlines()[-1])[1:])
+                commands.append(shlex.split(result.out.splitlines()[-1])[1:])
+    check_documented_output("docs/example.md", printed)
 
 
 @pytest.mark.release
