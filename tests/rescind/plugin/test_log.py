@@ -9,8 +9,11 @@ import pytest
 from temporalio import activity, workflow
 from temporalio.client import Client, WorkflowFailureError
 from temporalio.common import RetryPolicy
+from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
+from rescind._core.plugin._worker_setup import TOOL_TRACEBACK_FILTER
+from rescind._core.protocol._payloads import FailedAttempt
 from rescind.reconciliation import Alert
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_workflows import MakeThings, Plan
@@ -77,6 +80,15 @@ async def test_failed_activity_logs_traceback_unless_refused(
     assert (first.exc_info is None) is (words is not None)
     assert "\n" not in first.getMessage()
     assert words is None or first.getMessage().endswith(words)
+
+
+@pytest.mark.parametrize("is_wrapped", [True, False])
+def test_log_line_names_an_application_error_type_once(is_wrapped: bool) -> None:
+    error = ApplicationError("no funds", FailedAttempt(state=None), type="Declined")
+    error.__cause__ = ApplicationError("no funds", type="Declined") if is_wrapped else None
+    record = logging.makeLogRecord({"msg": "failed", "exc_info": (type(error), error, None)})
+    TOOL_TRACEBACK_FILTER.filter(record)
+    assert record.getMessage() == "failed: Declined: no funds"
 
 
 @pytest.mark.parametrize("alerts", [[], [Pager()]])
