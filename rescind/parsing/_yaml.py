@@ -248,7 +248,7 @@ class _JsonValueBuilder:
         value, size = self._anchors[anchor]
         self._size += size
         if self._size > _MAX_EXPANDED_SIZE:
-            raise Unreadable("the aliases expand beyond the size limit. Use fewer or smaller aliases")
+            raise Unreadable("the aliases expand beyond the size limit of 4 MB. Use fewer or smaller aliases")
         if self._is_expecting_key():
             if not isinstance(value, str):
                 raise Unreadable(f"line {line}: a key must be a string")

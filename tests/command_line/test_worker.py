@@ -89,7 +89,7 @@ def test_worker_without_usable_ledger_exits_4_with_cause(idle_application: Appli
     assert (unset.code, away.code, empty.code) == (4, 4, 4), (unset, away, empty)
     assert "RESCIND_LEDGER_DSN is not set" in unset.err
     assert "ledger is unreachable" in away.err
-    assert "python -m rescind.ledger install" in empty.err
+    assert "rescind ledger install" in empty.err
 
 
 def test_embedded_worker_starts_and_stops_its_own_services(
