@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from activities.catalogue import CATALOGUE
+from activities.catalogue import TOOLS
 from activities.settings import ignore_personal_accounts
 from embedded.environment import only
 from rescind import Tool
@@ -72,5 +72,5 @@ def test_listed_imports_provide_every_packaged_tool() -> None:
     lines = [line.strip() for line in CliRunner().invoke(app, ["tools"]).stdout.splitlines()]
     names: dict[str, object] = {}
     exec("\n".join(line for line in lines if line.startswith("from rescind.")), names)
-    packaged = {tool.name for tool in CATALOGUE if tool.forward.__module__.startswith("rescind.")}
+    packaged = {tool.name for tool in TOOLS if tool.forward.__module__.startswith("rescind.")}
     assert {value.name for value in names.values() if isinstance(value, Tool)} == packaged != set()
