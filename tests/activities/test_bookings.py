@@ -11,9 +11,9 @@ import pytest
 from temporalio.testing import ActivityEnvironment
 
 from activities._http import Unreadable
-from activities.airline_seats import book_seats, cancel_seats
+from activities.airline_seats import BOOK_SEATS, book_seats, cancel_seats
 from activities.flights import BOOK_FLIGHT, BookFlight
-from activities.hotel_stays import book_stay, cancel_stay
+from activities.hotel_stays import BOOK_BLIND_STAY, BOOK_STAY, book_stay, cancel_stay
 from activities.hotels import BOOK_ROOM, BOOK_ROOM_BLIND, BookRoom
 from rescind import Absent, Applied, Call, Grade, Receipt, Repeat, Tool
 from rescind.evidence import REFUSED, UNKNOWN, Conflict, NothingHappened, classify_error
@@ -272,3 +272,17 @@ async def test_plain_compensation_cancels_only_a_known_and_unmodified_booking(
     assert len(await sandbox.list_active_bookings(kind.system, who)) == 1
     assert (await environment.run(cancel, kind.request(who), made)).grade is Grade.RESIDUE
     assert await sandbox.list_active_bookings(kind.system, who) == []
+
+
+@pytest.mark.parametrize(
+    ("plain", "tool"), [(BOOK_SEATS, BOOK_FLIGHT), (BOOK_STAY, BOOK_ROOM), (BOOK_BLIND_STAY, BOOK_ROOM_BLIND)]
+)
+async def test_plain_step_has_the_safeguards_of_its_tool(
+    plain: Tool[Any, Any], tool: Tool[Any, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for option in ("repeats", "provider_delay", "undo_timeout", "proves", "risk"):
+        assert getattr(plain, option) == getattr(tool, option), option
+    request = plain.request_type.model_construct()
+    for port in (1, 2):
+        monkeypatch.setenv(f"RESCIND_{tool.name.partition('.')[0].upper()}_URL", f"http://127.0.0.1:{port}")
+        assert f":{port}" in await plain.system(request)

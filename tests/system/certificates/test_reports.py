@@ -10,6 +10,7 @@ import activities
 import rescind.tools
 from activities.catalogue import TOOLS
 from rescind import Tool
+from rescind._core.adapters._declaration import get_adapter
 from rescind.testing import Certificate, CertifiedGrade, Law, Verdict, certified_grades, read_certificates
 from tests.system.certificates.cases import CONTAINER, ENGINE
 from tests.system.certificates.generate import FOLDER, make
@@ -67,7 +68,9 @@ def test_every_writing_tool_escalates_at_another_instance() -> None:
         for check in each.laws
         if check.law is Law.OTHER_INSTANCE and not TOOLS[each.tool].read_only
     }
-    assert verdicts == {(name, Verdict.PASSED) for name, tool in tools.items() if not tool.read_only}
+    # tests/activities/test_bookings.py compares the steps declared with `undoable` with their tools.
+    writing = (name for name, tool in tools.items() if not (tool.read_only or get_adapter(tool)))
+    assert verdicts == {(name, Verdict.PASSED) for name in writing}
 
 
 def test_catalogue_passes_and_only_irreversible_tools_are_unverified() -> None:
