@@ -1,6 +1,9 @@
-"""Describes a tool's result for an operator who has to confirm it."""
+"""Describes a tool's result for an operator who has to confirm it, and parses the operator's answer."""
 
 from typing import Any
+
+from pydantic import JsonValue
+from pydantic_core import to_json
 
 from rescind._core.adapters._signature import is_wrapped_result
 from rescind._core.contract._tool import AnyTool
@@ -30,6 +33,23 @@ def list_result_fields(tool: AnyTool) -> list[ResultField]:
         if name not in ignored
     ]
     return fields if len(fields) <= _MAX_FIELDS else []
+
+
+def parse_confirmed_result(tool: AnyTool, supplied: JsonValue) -> object:
+    """Return the result that an operator supplied, or raise `ValidationError`."""
+    model = tool.result_type
+    result = model.model_validate_json(to_json(supplied))
+    if is_wrapped_result(model) and "value" not in result.model_fields_set and not _can_return_none(tool):
+        # `{}` looked like a wrapper without a value, but can only be the return value itself.
+        return model.model_validate_json(to_json({"value": supplied}))
+    return result
+
+
+def _can_return_none(tool: AnyTool) -> bool:
+    """Return whether an `undoable` activity's return type allows None, or is unknown."""
+    schema: dict[str, Any] = tool.result_type.model_json_schema()["properties"]["value"]
+    alternatives: list[dict[str, Any]] = schema.get("anyOf", [schema])
+    return any("$ref" not in each and each.get("type", "null") == "null" for each in alternatives)
 
 
 def _follow_references(schema: dict[str, Any], root: dict[str, Any]) -> dict[str, Any]:
