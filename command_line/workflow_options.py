@@ -186,6 +186,7 @@ def parse_trip_flags(
         "flight": _drop_unset({"flight": flight, "day": day, "passenger": traveller}),
         "hotels": [stay | {"hotel": name} for name in hotel or ()],
         "blind_hotels": [stay | {"hotel": name} for name in blind_hotel or ()],
+        "version": 2,
     }
     params = (
         read_input(file, Trip) if file else validate_workflow_input(data, Trip, source="The command line")

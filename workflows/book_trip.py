@@ -2,7 +2,7 @@
 
 import asyncio
 from datetime import timedelta
-from typing import Annotated, Self
+from typing import Annotated, Literal, Self
 
 from pydantic import BaseModel, Field, ValidationError, model_validator
 from temporalio import workflow
@@ -16,7 +16,7 @@ with workflow.unsafe.imports_passed_through():
     from activities.operations import NOTICES
     from activities.smtp_emails import SEND_EMAIL, Address, SendEmail
     from workflows._input import ValidatedInput
-    from workflows._old_trips import always_raise_saga_undone, book_with_tools
+    from workflows._old_trips import book_with_tools
 
 OPTIONS = workflow.ActivityConfig(
     start_to_close_timeout=timedelta(seconds=10),
@@ -33,6 +33,8 @@ class Trip(ValidatedInput):
         flight: The flight to book.
         hotels: Rooms to book at the supplier that has a lookup API.
         blind_hotels: Rooms to book at the supplier that has none.
+        version: 2 books with plain activities, and `starter.py trip` passes it. 1 books with the tools of 0.4.0.
+            Unlike a patch, the input keeps a run on the same steps when it is reset.
     """
 
     trip: Annotated[str, Field(pattern=r"^[\w.-]{1,64}$", examples=["trip-17"])]
@@ -40,6 +42,7 @@ class Trip(ValidatedInput):
     flight: BookFlight
     hotels: list[BookRoom] = Field(default_factory=list[BookRoom])
     blind_hotels: list[BookRoom] = Field(default_factory=list[BookRoom])
+    version: Literal[1, 2] = 1
 
     @model_validator(mode="after")
     def _require_room(self) -> Self:
@@ -69,7 +72,8 @@ class BookTrip:
         If the outcome of the final email is unknown, the flight and rooms are still cancelled.
 
         Raises:
-            SagaUndone: A step failed and all other steps were undone.
+            ActivityError: A booking failed and all other steps were undone.
+            SagaUndone: The same, if the step that failed is a `Tool`.
             UndoIncomplete: A step failed and some effects may remain. The report lists them.
         """
         trip.require()
@@ -77,12 +81,11 @@ class BookTrip:
         # order and retries each compensation: see rescind/_core/saga/_stack.py.
         locks = [("trips", trip.trip)]
         async with Saga(locks=locks, reference=f"Trip {trip.trip}", on_failure=NOTICES) as saga:
-            always_raise_saga_undone(saga)
-            if workflow.patched("trip-with-plain-activities"):
+            if trip.version == 1:
+                flight, rooms = await book_with_tools(saga, trip.flight, trip.hotels, trip.blind_hotels)
+            else:
                 flight = await workflow.execute_activity(book_seats, trip.flight, **OPTIONS)
                 rooms = await _book_rooms(trip)
-            else:  # 0.4.0 or earlier started this run
-                flight, rooms = await book_with_tools(saga, trip.flight, trip.hotels, trip.blind_hotels)
             mail = await saga.step(
                 SEND_EMAIL, _build_confirmation_email(trip, flight.booking, rooms), name="send_email"
             )

@@ -12,7 +12,7 @@ import starter
 from activities.flights import BookFlight
 from activities.hotels import BookRoom
 from embedded.world import World
-from rescind import SagaReport
+from rescind import Outcome, SagaReport, get_saga_report
 from tests.rescind.sagas import Handle, until
 from tests.rescind.tools.fake_providers import FakeProviders, new_address
 from tests.support.application import Application
@@ -51,6 +51,15 @@ class Business:
             await running.result()
         assert isinstance(failed.value.cause, ApplicationError)
         return failed.value.cause
+
+    async def rollback(self, workflow: Any, *args: Any) -> SagaReport:
+        """Run a workflow that has to fail and be undone, and return its report."""
+        running = await self.start(workflow, *args)
+        with pytest.raises(WorkflowFailureError):
+            await running.result()
+        report = await get_saga_report(running)
+        assert report.outcome is Outcome.UNDONE
+        return report
 
     async def decide(self, running: Handle, verb: str, *options: str) -> None:
         """Wait until the saga asks for an approval, then `approve` or `reject` with starter.py."""
@@ -100,6 +109,7 @@ def new_trip(*hotels: str, blind: tuple[str, ...] = ()) -> Trip:
         flight=BookFlight(flight="LH123", day="2027-01-10", passenger=who),
         hotels=[room(hotel) for hotel in hotels],
         blind_hotels=[room(hotel) for hotel in blind],
+        version=2,
     )
 
 

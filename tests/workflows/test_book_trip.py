@@ -23,9 +23,7 @@ async def test_hotel_timeout_without_booking_cancels_flight(business: Business) 
     """Flight given back, no mail, and operations know which hotel it was."""
     wanted = new_trip("Grand")
     await business.sandbox.inject_fault("hotels.book", "hang", calls=None, contains=wanted.hotels[0].guest)
-    failure = await business.failure(BookTrip.run, wanted)
-    assert failure.type == "SagaUndone"
-    report = report_of(failure)
+    report = await business.rollback(BookTrip.run, wanted)
     assert states(report) == {"book_seats#1": "undone", "book_stay#1": "absent"}
     assert str(report.error).startswith("the hotel supplier did not respond within ")
     assert await business.count_bookings(wanted) == {"flights": 0, "hotels": 0, "blind": 0}
@@ -64,8 +62,7 @@ async def test_two_hotels_one_refused_the_other_slow(business: Business) -> None
     wanted = new_trip("Slow", "Refused")
     await business.sandbox.inject_fault("hotels.book", "late", contains='"Slow"', seconds=1.5)
     await business.sandbox.inject_fault("hotels.book", "refuse", contains='"Refused"', calls=None)
-    failure = await business.failure(BookTrip.run, wanted)
-    assert failure.type == "SagaUndone"
+    await business.rollback(BookTrip.run, wanted)
     assert not any(each["under_way"] for each in await business.sandbox.calls("hotels.book"))
     assert await business.count_bookings(wanted) == {"flights": 0, "hotels": 0, "blind": 0}
 

@@ -73,9 +73,9 @@ async def test_sold_out_hotel_is_called_once_and_flight_is_cancelled(business: B
     wanted = new_trip(f"Full {uuid.uuid4()}")
     await business.sandbox.mark_sold_out("hotels", wanted.hotels[0].hotel)
     before = await calls_of_hotels(business)
-    failure = await business.failure(BookTrip.run, wanted)
-    assert "is sold out. Nothing was booked" in failure.message
-    assert states(report_of(failure)) == {"book_seats#1": "undone", "book_stay#1": "absent"}
+    report = await business.rollback(BookTrip.run, wanted)
+    assert "is sold out. Nothing was booked" in report.error
+    assert states(report) == {"book_seats#1": "undone", "book_stay#1": "absent"}
     assert await calls_of_hotels(business) == [before[0] + 1, before[1]]
     assert await business.count_bookings(wanted) == {"flights": 0, "hotels": 0, "blind": 0}
 

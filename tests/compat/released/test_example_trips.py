@@ -12,7 +12,7 @@ from tests.compat.released.workers import create_environment, run_worker
 from tests.rescind.ledger.conftest import server
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.namespaces import new_namespace
-from tests.rescind.sagas import until
+from tests.rescind.sagas import Sagas, until
 from tests.rescind.tools.fake_providers import FakeProviders
 from tests.workflows.business import Business, new_trip, report_of, states
 from tests.workflows.conftest import sandbox
@@ -23,33 +23,42 @@ pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
 
 
 @pytest.mark.parametrize("release", list_releases("application.zip"))
-async def test_trips_of_a_killed_released_worker_are_finished_or_rolled_back(
+async def test_trips_of_a_killed_released_worker_are_finished_rolled_back_or_reset(
     release: str, sandbox: FakeProviders, server: Server, tmp_path: Path
 ) -> None:
-    """The released worker dies during the hotel's call, after it has booked the flight."""
+    """The released worker dies during the hotel's call, after it has booked the flight.
+
+    A reset to the first workflow task must not book that flight again under another step's name.
+    """
     address = sandbox.environment["TEMPORAL_ADDRESS"]
     client = await Client.connect(address, namespace=await new_namespace(address, "trips"))
     environment = create_environment(server, uuid.uuid4().hex, address, client.namespace)
     business = Business(client, sandbox, "trips", "")
-    kept, undone, new = new_trip("Grand"), new_trip("Grand"), new_trip("Grand", blind=("Plaza",))
+    kept, undone, reset = old = [new_trip("Grand") for _ in range(3)]
+    new = new_trip("Grand", blind=("Plaza",))
     earlier_calls = len(await sandbox.calls("hotels.book"))
 
-    async def have_both_called_the_hotel() -> bool:
-        return len({call["key"] for call in (await sandbox.calls("hotels.book"))[earlier_calls:]}) == 2
+    async def have_all_called_the_hotel() -> bool:
+        return len({call["key"] for call in (await sandbox.calls("hotels.book"))[earlier_calls:]}) == len(old)
 
     await sandbox.inject_fault("hotels.book", "hang_after", calls=None)
     released = environment | {"APPLICATION": str(FOLDER / release / "application.zip")}
     async with run_worker("trips.py", "trips", released, FOLDER / f"rescind-{release}.zip", tmp_path):
-        finishing, failing = [await business.start("BookTrip", trip.model_dump()) for trip in (kept, undone)]
-        await until(have_both_called_the_hotel)
+        finishing, failing, resetting = [
+            await business.start("BookTrip", trip.model_dump(exclude={"version"})) for trip in old
+        ]
+        await until(have_all_called_the_hotel)
+    resetting = await Sagas(client, None, "trips").reset(resetting, before_activity=1)
     await sandbox.clear_faults()
     await sandbox.inject_fault("mail.rcpt", "refuse", contains=undone.email)
 
     async with run_worker("trips.py", "trips", environment | {"APPLICATION": str(ROOT)}, ROOT, tmp_path):
         await business.run("BookTrip", new.model_dump())
         await finishing.result()
+        await resetting.result()
         report = report_of(await business.failed(failing))
     assert states(report) == {"book_flight#1": "undone", "book_room#1": "undone", "send_email#1": "absent"}
-    assert await business.count_bookings(kept) == {"flights": 1, "hotels": 1, "blind": 0}
+    for trip in (kept, reset):
+        assert await business.count_bookings(trip) == {"flights": 1, "hotels": 1, "blind": 0}
     assert await business.count_bookings(undone) == {"flights": 0, "hotels": 0, "blind": 0}
     assert await business.count_bookings(new) == {"flights": 1, "hotels": 1, "blind": 1}
