@@ -39,8 +39,8 @@ def parse_confirmed_result(tool: AnyTool, supplied: JsonValue) -> object:
     """Return the result that an operator supplied, or raise `ValidationError`."""
     model = tool.result_type
     result = model.model_validate_json(to_json(supplied))
-    if is_wrapped_result(model) and "value" not in result.model_fields_set and not _can_return_none(tool):
-        # `{}` looked like a wrapper without a value, but can only be the return value itself.
+    if is_wrapped_result(model) and getattr(result, "value", None) is None and not _can_return_none(tool):
+        # An object such as `{}` looked like a wrapper around None, but can only be the return value itself.
         return model.model_validate_json(to_json({"value": supplied}))
     return result
 

@@ -30,7 +30,7 @@ def declare(returns):
 
 
 @pytest.mark.parametrize("returns", [Booking, str, int])
-@pytest.mark.parametrize("supplied", [{}, {"changed": True}])
+@pytest.mark.parametrize("supplied", [{}, {"changed": True}, {"value": None}])
 def test_result_without_a_value_is_rejected(returns, supplied):
     with pytest.raises(ValidationError):
         parse_confirmed_result(declare(returns), supplied)
