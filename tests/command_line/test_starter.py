@@ -191,10 +191,9 @@ async def test_trip_with_hotel_in_doubt_names_booking_and_exits_3(
 
     (found,) = await sandbox.list_active_bookings("blind", name)
     booking = {"booking": found["reference"], "hotel": "Grand", "price": found["price"], "currency": "eur"}
-    result = json.dumps({"value": booking})
-    ran = application.starter(
-        "confirm", f"trip-{name}", "book_blind_stay#1", "--result", result, "--note", "found"
-    )
+    confirm = ("confirm", f"trip-{name}", "book_blind_stay#1", "--note", "found", "--result")
+    assert application.starter(*confirm, "{}").code == 2
+    ran = application.starter(*confirm, json.dumps(booking))
     assert ran.code == 0, ran
     assert await sandbox.list_active_bookings("blind", name) == []
 

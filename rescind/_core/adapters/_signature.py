@@ -111,7 +111,7 @@ class _DecodableAs:
     """Annotates a field whose JSON value must be convertible to `hint`, an activity's parameter or return type."""
 
     def __init__(self, hint: Any) -> None:
-        self._hint = hint
+        self.hint = hint
 
     def __get_pydantic_core_schema__(self, _: Any, __: GetCoreSchemaHandler) -> CoreSchema:
         """Reject plan arguments that the activity could not decode."""
@@ -120,29 +120,29 @@ class _DecodableAs:
     def __get_pydantic_json_schema__(self, _: CoreSchema, handler: GetJsonSchemaHandler) -> dict[str, Any]:
         """Return the JSON schema shown to planners."""
         try:
-            return handler(TypeAdapter(self._hint).core_schema)
+            return handler(TypeAdapter(self.hint).core_schema)
         except Exception:  # noqa: BLE001  (a type without a schema accepts any value)
             return {}
 
     def _validate_value(self, value: object) -> object:
         if (
             value is None
-            or self._hint is Any
+            or self.hint is Any
             or _is_snapshot(value)
             or _get_wrapped_payload(value) is not None
         ):
             return value
         with suppress(Exception):
-            value_to_type(self._hint, value)
+            value_to_type(self.hint, value)
             return value
         with suppress(Exception):
-            decode_value(cast("JsonValue", value), self._hint, get_payload_converter())
+            decode_value(cast("JsonValue", value), self.hint, get_payload_converter())
             return value
         try:
-            TypeAdapter(self._hint).validate_json(to_json(value))
+            TypeAdapter(self.hint).validate_json(to_json(value))
         except PydanticUserError:  # only the application's converter knows this type
             if activity.in_activity():
-                raise ValueError(f"the payload converter cannot read this value as {self._hint}") from None
+                raise ValueError(f"the payload converter cannot read this value as {self.hint}") from None
         return value
 
 
@@ -318,6 +318,11 @@ class _ResultWithState(_Result):
 def is_wrapped_result(model: type[Result]) -> bool:
     """Return whether a result model has an existing activity's return value in its field `value`."""
     return issubclass(model, _Result)
+
+
+def get_wrapped_type(model: type[Result]) -> Any:
+    """Return the activity's return type, given the model that wraps its values."""
+    return next(item.hint for item in model.model_fields["value"].metadata if isinstance(item, _DecodableAs))
 
 
 def _is_serialized_result(value: object) -> bool:

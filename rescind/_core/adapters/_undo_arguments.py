@@ -131,17 +131,17 @@ def _are_compatible(first: Any, second: Any) -> bool:
 
 def _find_result_problem(kind: Any, returns: Any, *, has_failed_if: bool, undo_if_unsure: bool) -> str | None:
     """Describe why a parameter cannot receive the result. `failed_if` may rule out a part of a union."""
-    fits, name = [_can_hold(kind, member) for member in _list_members(returns)], inspect.formatannotation
+    fits, name = [can_hold(kind, member) for member in _list_members(returns)], inspect.formatannotation
     if returns is NoneType:
         return "the activity returns None"
     if not (any(fits) if has_failed_if else all(fits)):
         return f"its type {name(kind)} cannot hold the activity's result, which is {name(returns)}"
-    if undo_if_unsure and not _can_hold(kind, NoneType):
+    if undo_if_unsure and not can_hold(kind, NoneType):
         return f"its type {name(kind)} cannot hold the result None, which undo_if_unsure passes"
     return None
 
 
-def _can_hold(kind: Any, value_type: Any) -> bool:
+def can_hold(kind: Any, value_type: Any) -> bool:
     """Return False only if the annotations show that some value of `value_type` is not a `kind`."""
     holders = _list_members(kind)
     return all(any(_is_subtype(member, holder) for holder in holders) for member in _list_members(value_type))

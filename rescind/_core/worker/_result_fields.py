@@ -1,11 +1,10 @@
-"""Describes a tool's result for an operator who has to confirm it, and parses the operator's answer."""
+"""Describes a tool's result for an operator who has to confirm it."""
 
+from types import NoneType
 from typing import Any
 
-from pydantic import JsonValue
-from pydantic_core import to_json
-
-from rescind._core.adapters._signature import is_wrapped_result
+from rescind._core.adapters._signature import get_wrapped_type, is_wrapped_result
+from rescind._core.adapters._undo_arguments import can_hold
 from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._operator_input import ResultField
 
@@ -35,21 +34,14 @@ def list_result_fields(tool: AnyTool) -> list[ResultField]:
     return fields if len(fields) <= _MAX_FIELDS else []
 
 
-def parse_confirmed_result(tool: AnyTool, supplied: JsonValue) -> object:
-    """Return the result that an operator supplied, or raise `ValidationError`."""
+def is_missing_value(tool: AnyTool, result: object) -> bool:
+    """Return whether a result wraps None, as `{}` does, although the activity's return type rules that out."""
     model = tool.result_type
-    result = model.model_validate_json(to_json(supplied))
-    if is_wrapped_result(model) and getattr(result, "value", None) is None and not _can_return_none(tool):
-        # An object such as `{}` looked like a wrapper around None, but can only be the return value itself.
-        return model.model_validate_json(to_json({"value": supplied}))
-    return result
-
-
-def _can_return_none(tool: AnyTool) -> bool:
-    """Return whether an `undoable` activity's return type allows None, or is unknown."""
-    schema: dict[str, Any] = tool.result_type.model_json_schema()["properties"]["value"]
-    alternatives: list[dict[str, Any]] = schema.get("anyOf", [schema])
-    return any("$ref" not in each and each.get("type", "null") == "null" for each in alternatives)
+    return (
+        is_wrapped_result(model)
+        and getattr(result, "value", None) is None
+        and not can_hold(get_wrapped_type(model), NoneType)
+    )
 
 
 def _follow_references(schema: dict[str, Any], root: dict[str, Any]) -> dict[str, Any]:

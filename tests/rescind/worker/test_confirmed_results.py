@@ -1,15 +1,14 @@
 """The result that an operator confirms must fit the activity's return type."""
 
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Literal
 from uuid import uuid4
 
 import pytest
-from pydantic import ValidationError
 from temporalio import activity
 
 from rescind import undoable
-from rescind._core.worker._result_fields import parse_confirmed_result
+from rescind._core.worker._result_fields import is_missing_value
 
 
 @dataclass
@@ -29,23 +28,27 @@ def declare(returns):
     return undoable(activity.defn(name=name)(book), undo=activity.defn(name=f"un{name}")(cancel))
 
 
-@pytest.mark.parametrize("returns", [Booking, str, int])
+def is_rejected(returns, supplied):
+    tool = declare(returns)
+    return is_missing_value(tool, tool.result_type.model_validate(supplied))
+
+
+@pytest.mark.parametrize("returns", [Booking, str, list[str], dict, Literal["a", 1]])
 @pytest.mark.parametrize("supplied", [{}, {"changed": True}, {"value": None}])
 def test_result_without_a_value_is_rejected(returns, supplied):
-    with pytest.raises(ValidationError):
-        parse_confirmed_result(declare(returns), supplied)
+    assert is_rejected(returns, supplied)
 
 
 @pytest.mark.parametrize(
-    ("returns", "supplied", "value"),
+    ("returns", "supplied"),
     [
-        (None, {}, None),
-        (Any, {}, None),
-        (Booking | None, {}, None),
-        (dict, {}, {}),
-        (Booking, {"reference": "b-1"}, {"reference": "b-1"}),
-        (Booking, {"value": {"reference": "b-1"}}, {"reference": "b-1"}),
+        (None, {}),
+        (Any, {}),
+        (Booking | None, {}),
+        (dict, {"value": {}}),
+        (int, 0),
+        (Booking, {"reference": "b-1"}),
     ],
 )
-def test_result_of_the_return_type_is_accepted(returns, supplied, value):
-    assert parse_confirmed_result(declare(returns), supplied).value == value
+def test_result_of_the_return_type_is_accepted(returns, supplied):
+    assert not is_rejected(returns, supplied)
