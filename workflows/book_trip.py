@@ -2,9 +2,16 @@
 
 import asyncio
 from datetime import timedelta
-from typing import Annotated, Literal, Self
+from typing import Annotated, Any, Literal, Self
 
-from pydantic import BaseModel, Field, ValidationError, model_validator
+from pydantic import (
+    BaseModel,
+    Field,
+    SerializerFunctionWrapHandler,
+    ValidationError,
+    model_serializer,
+    model_validator,
+)
 from temporalio import workflow
 from temporalio.common import RetryPolicy
 
@@ -33,8 +40,8 @@ class Trip(ValidatedInput):
         flight: The flight to book.
         hotels: Rooms to book at the supplier that has a lookup API.
         blind_hotels: Rooms to book at the supplier that has none.
-        version: 2 books with plain activities, and `starter.py trip` passes it. 1 books with the tools of 0.4.0.
-            Unlike a patch, the input keeps a run on the same steps when it is reset.
+        version: 2 books with plain activities, and is what the flags of `starter.py trip` pass. 1 books with the
+            tools of 0.4.0. Unlike a patch, the input keeps a run on the same steps when it is reset.
     """
 
     trip: Annotated[str, Field(pattern=r"^[\w.-]{1,64}$", examples=["trip-17"])]
@@ -49,6 +56,11 @@ class Trip(ValidatedInput):
         if not (self.hotels or self.blind_hotels):
             raise ValueError("at least one room is required in hotels or blind_hotels")
         return self
+
+    @model_serializer(mode="wrap")
+    def _omit_version_1(self, serialize: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        """Keep the input readable for workers of 0.4.0, which reject unknown fields."""
+        return {name: value for name, value in serialize(self).items() if (name, value) != ("version", 1)}
 
 
 class Booked(BaseModel):

@@ -34,7 +34,7 @@ async def test_trips_of_a_killed_released_worker_are_finished_rolled_back_or_res
     client = await Client.connect(address, namespace=await new_namespace(address, "trips"))
     environment = create_environment(server, uuid.uuid4().hex, address, client.namespace)
     business = Business(client, sandbox, "trips", "")
-    kept, undone, reset = old = [new_trip("Grand") for _ in range(3)]
+    kept, undone, reset = old = [new_trip("Grand").model_copy(update={"version": 1}) for _ in range(3)]
     new = new_trip("Grand", blind=("Plaza",))
     earlier_calls = len(await sandbox.calls("hotels.book"))
 
@@ -44,9 +44,7 @@ async def test_trips_of_a_killed_released_worker_are_finished_rolled_back_or_res
     await sandbox.inject_fault("hotels.book", "hang_after", calls=None)
     released = environment | {"APPLICATION": str(FOLDER / release / "application.zip")}
     async with run_worker("trips.py", "trips", released, FOLDER / f"rescind-{release}.zip", tmp_path):
-        finishing, failing, resetting = [
-            await business.start("BookTrip", trip.model_dump(exclude={"version"})) for trip in old
-        ]
+        finishing, failing, resetting = [await business.start("BookTrip", trip.model_dump()) for trip in old]
         await until(have_all_called_the_hotel)
     resetting = await Sagas(client, None, "trips").reset(resetting, before_activity=1)
     await sandbox.clear_faults()
