@@ -45,10 +45,14 @@ async def take_snapshot(deployment: Deployment) -> World:
 
 
 def list_undo_attempts(view: SagaView) -> list[str]:
-    """Return the tool of each undo attempt, in order."""
-    tools = {effect.key: effect.tool for effect in view.effects}
-    bodies = [line.body for line in view.journal if line.event == "undo_begin"]
-    return [tools[body["key"]] for body in bodies if "undo_try" in body["effect"]]
+    """Return the tool of each undo attempt, in order, except those that ended in a wait for the provider's delay."""
+    tools, attempts = {effect.key: effect.tool for effect in view.effects}, []
+    for line in view.journal:
+        if line.event == "undo_begin" and "undo_try" in line.body["effect"]:
+            attempts.append(tools[line.body["key"]])
+        elif line.event == "undo_finish" and "undo_unmade" in line.body["effect"]:
+            attempts.pop()
+    return attempts
 
 
 @pytest.mark.parametrize("fault", [Fault.HOLD, Fault.HANG_AFTER])
