@@ -31,7 +31,7 @@ def test_two_start_at_once(empty_dsn: str) -> None:
 
 async def test_worker_on_an_empty_database(empty_dsn: str) -> None:
     """It hears what is missing and the command that mends it."""
-    with pytest.raises(LedgerNotInstalled, match=r"has no ledger.*python -m rescind\.ledger install"):
+    with pytest.raises(LedgerNotInstalled, match=r"has no ledger.*rescind ledger install"):
         await Ledger(empty_dsn).__aenter__()
 
 

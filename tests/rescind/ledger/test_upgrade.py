@@ -107,7 +107,7 @@ async def test_functions_of_the_version_before(old_dsn: str) -> None:
 async def test_new_worker_on_the_old_ledger(old_dsn: str) -> None:
     """It does not start, and says what is installed first; the others go on."""
     with pytest.raises(
-        LedgerNotInstalled, match=rf"version 3.*requires version {VERSION}.*rescind\.ledger install"
+        LedgerNotInstalled, match=rf"version 3.*requires version {VERSION}.*rescind ledger install"
     ):
         await Ledger(old_dsn).__aenter__()
 
