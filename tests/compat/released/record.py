@@ -27,6 +27,7 @@ from tests.compat.released.samples.mcp_folder import record_mcp_folder
 from tests.compat.released.samples.record_examples import record_examples
 from tests.compat.released.samples.record_gallery import record_gallery
 from tests.compat.released.samples.record_migration import record_migration
+from tests.compat.released.samples.record_pantry import record_pantry
 from tests.compat.released.samples.record_workshop import record_workshop
 from tests.compat.released.stored_names import snapshot_stored_names
 from tests.compat.released.workers import (
@@ -96,6 +97,7 @@ def record_release(folder: Path) -> None:
         "migration.json": record_migration,
         "gallery_ledger.sql.gz": record_gallery,
         "workshop_ledger.sql.gz": record_workshop,
+        "pantry_ledger.sql.gz": record_pantry,
     }
     for name, record in samples.items():
         if not (folder / name).exists():

@@ -1,12 +1,11 @@
 """The current code reads the ledger that each release wrote. `test_pending_work.py` continues the same sagas."""
 
-import gzip
-
 import psycopg
 import pytest
 
 from rescind.ledger import Ledger, install
 from tests.compat.released.compare import FOLDER, find_breaks, list_releases, load_snapshot
+from tests.compat.released.samples import add_roles, read_compressed
 from tests.compat.released.workers import LEDGER_VERSIONS, create_environment, describe_ledger_commands
 from tests.rescind.ledger.conftest import admin_dsn, server
 from tests.rescind.ledger.postgres import Server
@@ -28,7 +27,7 @@ def environment(
     """Restore and upgrade the dump. `admin_dsn` creates the roles that it refers to."""
     environment = create_environment(server, f"dump_{release}", stack_environment["TEMPORAL_ADDRESS"])
     with psycopg.connect(environment["RESCIND_LEDGER_ADMIN_DSN"]) as connection:
-        connection.execute(gzip.decompress((FOLDER / release / "ledger.sql.gz").read_bytes()))
+        connection.execute(add_roles(read_compressed(FOLDER / release / "ledger.sql.gz")))
         version = connection.execute("select max(version) from rescind.installed").fetchone()
         assert version == (LEDGER_VERSIONS[release],)
     install(environment["RESCIND_LEDGER_ADMIN_DSN"])

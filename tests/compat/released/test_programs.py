@@ -5,13 +5,19 @@ what `rescind init orders` of 0.3.0 generates, with a placeholder for Rescind's 
 """
 
 import os
+import re
 import shutil
 import sqlite3
+import subprocess
 import sys
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
+import psycopg
 import pytest
+from psycopg.conninfo import conninfo_to_dict
+from sqlalchemy import URL
 
 from rescind.ledger import install
 from rescind.testing import own_temporal
@@ -22,6 +28,7 @@ from tests.docs.pages import run_pytest, run_python
 from tests.rescind.ledger.conftest import server
 from tests.rescind.ledger.postgres import Server
 from tests.support.forked import kill_on_exit, read_until, start
+from tests.support.polling import wait_until
 from tests.support.stack_fixture import server_binary_variables
 
 __all__ = ["project", "server"]
@@ -32,6 +39,7 @@ PROGRAMS = Path(__file__).parent / "programs"
 RECORD_QUERIES = {
     "init": "select key from records",
     "init_0_4": "select kind || '/' || order_id from records where cancel_key is null",
+    "init_0_5": "select kind || '/' || order_id from records where cancel_key is null",
 }
 
 # The frozen programs exit normally, so the Temporal SDK could crash them during interpreter shutdown.
@@ -52,6 +60,39 @@ def test_released_program_prints_documented_output(
     released = (project / "printed.txt").read_text()
     expected = released.replace("had taken effect and is undone", "took effect and was undone")
     assert run_python(project, stack_environment, "-c", RUN_AND_EXIT) == expected
+
+
+@pytest.fixture
+def own_environment(server: Server, tmp_path: Path) -> Iterator[dict[str, str]]:
+    """Separate servers, because the current manual's programs use the same task queues and IDs."""
+    with own_temporal() as address:
+        environment = os.environ | create_environment(server, tmp_path.name, address)
+        install(environment["RESCIND_LEDGER_ADMIN_DSN"], workers=["worker"])
+        yield environment
+
+
+def test_first_saga_refunds_its_charge(own_environment: dict[str, str], tmp_path: Path) -> None:
+    shutil.copytree(PROGRAMS / "readme_0_5", tmp_path, dirs_exist_ok=True)
+    assert run_python(tmp_path, own_environment, "order.py") == (tmp_path / "printed.txt").read_text()
+
+
+def test_recipe_returns_the_payment_and_the_stock(
+    own_environment: dict[str, str], server: Server, tmp_path: Path
+) -> None:
+    shutil.copytree(PROGRAMS / "recipe_0_5", tmp_path, dirs_exist_ok=True)
+    command, log = [sys.executable, "-m", "uvicorn", "provider:app", "--port=0"], tmp_path / "uvicorn.log"
+    dsn = server.create_database("recipe_stock")
+    with log.open("w") as out, kill_on_exit(subprocess.Popen(command, cwd=tmp_path, stdout=out, stderr=out)):
+        wait_until(lambda: "running on" in log.read_text(), 150)
+        environment = own_environment | {
+            "PAYMENTS_URL": re.findall(r"http://\S+", log.read_text())[0],
+            "STOCK_URL": URL.create("postgresql+psycopg", query=conninfo_to_dict(dsn)).render_as_string(),
+        }
+        run_python(tmp_path, environment, "stock.py")
+        assert run_python(tmp_path, environment, "buy.py") == (tmp_path / "printed.txt").read_text()
+    with psycopg.connect(dsn) as db:
+        assert dict(db.execute("select * from stock").fetchall()) == {"chair": 1, "piano": 1}
+    assert re.findall(r"POST (\S+/refund)", log.read_text()) == ["/payments/1/refund"]
 
 
 @pytest.mark.parametrize(("program", "query"), RECORD_QUERIES.items(), ids=RECORD_QUERIES)
@@ -84,7 +125,7 @@ def test_generated_project_commits_rolls_back_and_undoes(
 
 
 @pytest.mark.timeout(400)
-@pytest.mark.parametrize("program", ["init", "init_0_4", "tutorial_0_4"])
+@pytest.mark.parametrize("program", ["init", "init_0_4", "init_0_5", "tutorial_0_4"])
 def test_released_program_passes_its_own_tests(program: str, tmp_path: Path) -> None:
     """The long test of 0.3.0, which injects every fault as that of 0.4.0 does, runs only with `RESCIND_SOAK`."""
     shutil.copytree(PROGRAMS / program, tmp_path, dirs_exist_ok=True)

@@ -1,8 +1,8 @@
 """A ledger that was upgraded from any release equals a newly installed one."""
 
 import asyncio
-import gzip
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -17,6 +17,7 @@ from rescind._core.ledger._connection import VERSION
 from rescind._core.ledger._install import build_install_sql, load_sql_scripts
 from rescind.ledger import EffectAddress, Ledger, install
 from tests.compat.released.compare import FOLDER, list_releases
+from tests.compat.released.samples import read_compressed
 from tests.compat.released.workers import LEDGER_VERSIONS
 from tests.rescind.ledger import version_3
 from tests.rescind.ledger.postgres import Server
@@ -89,10 +90,15 @@ def install_with_shared_roles(dsn: str) -> None:
 
 
 def restore_release(dsn: str, release: str) -> None:
+    """Restore a release's ledger with the shared roles, which a new ledger no longer has since 0.5.0."""
     if release == "0.1.0":
         version_3.install(dsn)
-    else:
-        run_sql(dsn, gzip.decompress((FOLDER / release / "ledger.sql.gz").read_bytes()).decode())
+        return
+    dump = read_compressed(FOLDER / release / "ledger.sql.gz").decode()
+    dump, is_separate = re.subn(r" TO rescind_owner_\w+;", " TO rescind_owner;", dump)
+    run_sql(dsn, dump.replace(" TO worker;", " TO rescind_worker;") if is_separate else dump)
+    if is_separate:
+        run_sql(dsn, "select grant_role_access('rescind_reader', 'reader')")
 
 
 def count_backends(dsn: str, condition: str) -> int:

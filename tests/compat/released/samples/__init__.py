@@ -9,13 +9,14 @@ the current code.
 | `gallery_histories.json.gz`, `encrypted_histories.json.gz` | Every workflow run of a session with `gallery.py` |
 | `gallery_ledger.sql.gz`, `gallery_export.jsonl.gz`, `gallery_walls.json` | That session's ledger and external state |
 | `workshop_*` | The same for `workshop.py`, which uses what 0.4.0 added, and the JSON fields of commands |
+| `pantry_*` | The same for `pantry.py`, which uses what 0.5.0 added. Its database has the table of `rescind.sql` |
 | `example_ledger.sql.gz`, `former-ports.json` | The examples' ledger with its before-images, and the stack's ports |
 | `*_views.json.gz` | What the release itself read from each ledger |
 | `migration.json` | By PostgreSQL version: a database dump with a migration's marker, and the step's receipt |
 | `mcp_folder.zip` | The per-user backend's folder, with its ledger as an SQL dump |
 | `mcp_histories.json.gz` | That backend's runs of `rescind.McpInspect` |
 
-Release 0.3.0 has no workshop, views, example ledger or MCP histories.
+Release 0.3.0 has no workshop, views, example ledger or MCP histories, and the pantry begins with 0.5.0.
 """
 
 import base64
@@ -54,6 +55,13 @@ def dump_database(dsn: str) -> bytes:
     dump = subprocess.check_output([binaries() / "pg_dump", "--inserts", dsn])
     # Remove psql commands, and a setting that PostgreSQL before 17 rejects.
     return re.sub(rb"(?m)^(\\(un)?restrict|SET transaction_timeout).*\n", b"", dump)
+
+
+def add_roles(dump: bytes) -> bytes:
+    """Return SQL that first creates a dump's missing roles. Since 0.5.0, each ledger has an owner of its own."""
+    roles = set(re.findall(rb" TO (rescind_owner_\w+|rescind_ledger_worker);", dump))
+    create = b"do $$ begin create role %b; exception when duplicate_object then null; end $$;\n"
+    return b"".join(create % role for role in roles) + dump
 
 
 async def read_ledger(dsn: str) -> dict[str, Any]:

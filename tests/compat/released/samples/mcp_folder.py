@@ -27,7 +27,7 @@ from temporalio.service import RPCError
 from rescind.recovery import SWEEP_ID
 from tests.compat.discovery import ROOT
 from tests.compat.released.compare import FOLDER
-from tests.compat.released.samples import TEST_KEYS, dump_database, save_histories
+from tests.compat.released.samples import TEST_KEYS, add_roles, dump_database, save_histories
 from tests.rescind.mcp.backend.support import stop_backend
 from tests.rescind.mcp.proxies import PATIENT, Proxy, connect, notes_command
 from tests.support.stack_fixture import server_binary_variables
@@ -97,6 +97,8 @@ class McpUser:
     def create_servers(self, source: Path) -> None:
         """Create the servers' data with the code in `source`, load any dump, and put the notes server on the PATH."""
         (self.private / "backend").mkdir(parents=True)
+        if (dump := self.root / "ledger.sql").exists():
+            dump.write_bytes(add_roles(dump.read_bytes()))
         arguments = [source, self.private / "backend", self.root / "ledger.sql"]
         variables = self.variables | {"PYTHONPATH": str(source)}
         subprocess.run([sys.executable, "-P", "-c", _CREATE_SERVERS, *arguments], env=variables, check=True)

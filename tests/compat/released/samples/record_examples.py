@@ -8,6 +8,7 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
+from unittest.mock import patch
 
 from temporalio.client import Client
 
@@ -60,7 +61,12 @@ async def _run_examples(variables: dict[str, str], folder: Path) -> None:
 
 
 def record_examples(folder: Path) -> None:
-    with tempfile.TemporaryDirectory() as directory, Stack(directory, ui_port=0) as stack:
+    with (
+        # The examples deploy to the fake ECS, so the stack need not contact the machine's Docker engine.
+        patch("embedded.engine.sockets", return_value=[]),
+        tempfile.TemporaryDirectory() as directory,
+        Stack(directory, ui_port=0) as stack,
+    ):
         variables = environment(stack.description)
         variables |= {
             "PYTHONPATH": os.environ["PYTHONPATH"],
