@@ -13,7 +13,6 @@ import psycopg
 import pytest
 
 from rescind._core.ledger import _install as installer
-from rescind._core.ledger._connection import VERSION
 from rescind._core.ledger._install import build_install_sql, load_sql_scripts
 from rescind.ledger import EffectAddress, Ledger, install
 from tests.compat.released.compare import FOLDER, list_releases
@@ -110,7 +109,7 @@ def count_backends(dsn: str, condition: str) -> int:
 @pytest.mark.parametrize("release", ["0.1.0", *list_releases("ledger.sql.gz")])
 def test_migrated_ledger_equals_fresh_ledger(dsn: str, fresh: dict[str, str], release: str) -> None:
     restore_release(dsn, release)
-    if release == "0.1.0" or LEDGER_VERSIONS[release] < VERSION:
+    if release != list(LEDGER_VERSIONS)[-1]:  # no script may have changed since the latest release
         assert list_differences(describe_schema(dsn), fresh)
     install(dsn)
     assert list_differences(describe_schema(dsn), fresh) == []
@@ -151,14 +150,29 @@ def test_incomplete_ledger_of_the_same_version_is_completed(dsn: str, fresh: dic
     assert list_differences(describe_schema(dsn), fresh) == []
 
 
-def test_installer_of_0_3_0_leaves_current_ledger_unchanged(
-    dsn: str, fresh: dict[str, str], tmp_path: Path
+def test_upgrade_from_0_5_0_rebuilds_no_table_or_index(dsn: str) -> None:
+    """Workers wait for the installation, so its duration must not grow with the ledger."""
+
+    def list_files() -> set[tuple[str, int]]:
+        with psycopg.connect(dsn) as connection:
+            query = "select relname, relfilenode from pg_class where relnamespace = 'rescind'::regnamespace"
+            return set(connection.execute(f"{query} and relkind in ('r', 'i')"))
+
+    restore_release(dsn, "0.5.0")
+    before = list_files()
+    install(dsn)
+    assert before - list_files() == set()
+
+
+@pytest.mark.parametrize("release", ["0.3.0", "0.5.0"])
+def test_released_installer_leaves_current_ledger_unchanged(
+    dsn: str, fresh: dict[str, str], release: str, tmp_path: Path
 ) -> None:
     install_with_shared_roles(dsn)
     program = "import sys, rescind.ledger as ledger; ledger.install(sys.argv[1])"
     finished = subprocess.run(
         [sys.executable, "-c", program, dsn],
-        env=os.environ | {"PYTHONPATH": str(FOLDER / "rescind-0.3.0.zip")},
+        env=os.environ | {"PYTHONPATH": str(FOLDER / f"rescind-{release}.zip")},
         cwd=tmp_path,
         capture_output=True,
         text=True,
