@@ -27,21 +27,30 @@ install_packages() {
   as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
 }
 
-# Start a Docker engine unless one is running. Containers use the host's network, so no bridge is needed.
+# Start a Docker engine for this run alone, and name it to the tests. The machine's own engine is never contacted.
+# Containers use the host's network, so no bridge is needed.
 start_docker() {
-  docker_log=$(mktemp)
-  if docker --host unix:///var/run/docker.sock version >/dev/null 2>&1; then return; fi
-  as_root rm -f /var/run/docker.pid
-  as_root dockerd --iptables=false --ip6tables=false --bridge=none >"$docker_log" 2>&1 &
-  dockerd_pid=$!
-  trap 'as_root kill "$dockerd_pid" 2>/dev/null || true; wait "$dockerd_pid" 2>/dev/null || true' EXIT
-  for _ in $(seq 60); do
-    docker --host unix:///var/run/docker.sock version >/dev/null 2>&1 && return
+  docker_dir=$(mktemp -d /tmp/rescind-ci-docker.XXXXXX)  # the path of a socket must be short
+  export RESCIND_DOCKER_SOCKET=$docker_dir/socket
+  as_root dockerd --host "unix://$RESCIND_DOCKER_SOCKET" --group "$(id -gn)" \
+    --data-root "$docker_dir/data" --exec-root "$docker_dir/exec" --pidfile "$docker_dir/pid" \
+    --iptables=false --ip6tables=false --bridge=none >"$docker_dir/log" 2>&1 &
+  dockerd_job=$!
+  trap stop_docker EXIT
+  for _ in $(seq 120); do
+    docker --host "unix://$RESCIND_DOCKER_SOCKET" version >/dev/null 2>&1 && return
     sleep 0.5
   done
   echo "the Docker engine did not start:" >&2
-  tail -n 20 "$docker_log" >&2
+  tail -n 20 "$docker_dir/log" >&2
   exit 1
+}
+
+stop_docker() {
+  as_root kill "$(cat "$docker_dir/pid" 2>/dev/null)" 2>/dev/null || true
+  wait "$dockerd_job" 2>/dev/null || true
+  as_root umount "$docker_dir/exec/netns/default" 2>/dev/null || true  # the engine leaves this mount behind
+  as_root rm -rf "$docker_dir" || true
 }
 
 install_packages

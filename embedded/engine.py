@@ -1,39 +1,46 @@
-"""Selects the container provider: a local Docker engine if available, otherwise fake ECS."""
+"""Selects the container provider: fake ECS, unless RESCIND_DOCKER_SOCKET names a Docker engine."""
 
 import stat
 from collections.abc import Mapping
 from pathlib import Path
 
+from embedded.environment import SOCKET_VARIABLE
 from embedded.state import ContainerProvider
+from rescind_dev.errors import StandInError
 
 SYSTEM = Path("/var/run/docker.sock")
-"""The socket of the system-wide Docker engine."""
+"""The socket of the system-wide Docker engine. It is only ever suggested."""
 
 
 def choose_provider(environment: Mapping[str, str], *, system: Path = SYSTEM) -> ContainerProvider:
-    """Return Docker if a local engine has or can build the demo images, otherwise ECS.
+    """Return Docker if RESCIND_DOCKER_SOCKET is set, and build the demo images there. Otherwise open no socket.
 
     Ignores Docker contexts and DOCKER_HOST, and never pulls an image.
-    """
-    reasons: list[str] = []
-    for socket in sockets(environment, system=system):
-        from embedded.demo_image import EngineError, connected, make_images  # noqa: PLC0415 - Docker's client is slow
 
-        try:
-            with connected(socket) as client:
-                missing = make_images(client)
-        except EngineError as error:
-            reasons.append(f"{socket}: {error}")
-            continue
-        if not missing:
-            return ContainerProvider(name="docker", why=f"Docker is running at {socket}", socket=socket)
-        reasons.append(f"{socket}: cannot build the demo image: {missing}")
-    reason = "; ".join(reasons) or "no local Docker socket found"
-    return ContainerProvider(name="ecs", why=reason)
+    Raises:
+        StandInError: The engine does not respond, or the images cannot be built.
+    """
+    setting = environment.get(SOCKET_VARIABLE)
+    if not setting:
+        return ContainerProvider(name="ecs", why=f"fake; to use Docker, set {SOCKET_VARIABLE}={system}")
+    from embedded.demo_image import EngineError, connected, make_images  # noqa: PLC0415 - Docker's client is slow
+
+    socket = Path(setting.removeprefix("unix://")).absolute()
+    try:
+        with connected(socket) as client:
+            problem = make_images(client)
+    except EngineError as error:
+        problem = str(error)
+    if problem:
+        raise StandInError(
+            f"Cannot build the demo's image on the Docker engine at {socket}: {problem}. Nothing was started. Set "
+            f"{SOCKET_VARIABLE} to the socket of a running engine, or unset it to deploy to the fake ECS."
+        )
+    return ContainerProvider(name="docker", why=f"{SOCKET_VARIABLE} is {socket}", socket=socket)
 
 
 def sockets(environment: Mapping[str, str], *, system: Path = SYSTEM) -> list[Path]:
-    """Return the local Docker sockets that exist, system-wide first."""
+    """Return the local Docker sockets that exist, system-wide first, without opening them."""
     paths = [system]
     if runtime := environment.get("XDG_RUNTIME_DIR"):
         paths.append(Path(runtime) / "docker.sock")

@@ -12,6 +12,7 @@ from embedded.errors import NotLoopbackError
 from embedded.moved_ports import map_moved_systems
 from embedded.state import Description
 from rescind_dev import postgres
+from rescind_dev._docker import NO_DOCKER_HOST
 from rescind_dev.isolated import isolated
 from rescind_dev.settings import settings
 
@@ -21,7 +22,7 @@ AWS_SHOWN_WITHIN = 0.5
 REPEATABLE_READ = "&options=-c%20default_transaction_isolation%3Drepeatable%5C%20read"
 """An isolation level that some applications use. It hides writes committed while a tool waits for a lock."""
 STRIPE_KEY = "sk_test_stand_in"
-SOCKET_VARIABLE = "RESCIND_DOCKER_SOCKET"  # set only if the container provider is Docker
+SOCKET_VARIABLE = "RESCIND_DOCKER_SOCKET"  # selects Docker as the container provider
 _MOVED_VARIABLE = "RESCIND_MOVED_SYSTEMS"  # set only if a fake service has changed its port
 # Variables that contain addresses, all validated by `require_stand_ins`.
 ADDRESSES = (
@@ -29,7 +30,7 @@ ADDRESSES = (
     *("TEMPORAL_ADDRESS", "RESCIND_GIT_REMOTES", "RESCIND_CHAT_WEBHOOKS", "RESCIND_S3_ENDPOINT"),
     *("RESCIND_ECS_ENDPOINT", "AWS_ENDPOINT_URL", "RESCIND_CRM_URL", "RESCIND_FLIGHTS_URL"),
     *("RESCIND_EC2_ENDPOINT", "RESCIND_SMS_URL", "RESCIND_PAYMENTS_URL", "RESCIND_WEBHOOKS"),
-    "RESCIND_FILE_ROOTS",  # paths, as git remotes may be
+    *("RESCIND_FILE_ROOTS", "RESCIND_DOCKER_HOST"),  # paths, as git remotes may be
     *("RESCIND_HOTELS_URL", "RESCIND_SMTP", "RESCIND_STRIPE_API_BASE", "RESCIND_SANDBOX_ADMIN_URL"),
 )
 # `addresses` has values for these settings, but the user's own take precedence.
@@ -59,6 +60,7 @@ def addresses(stack: Description) -> dict[str, str]:
         **({SOCKET_VARIABLE: str(socket)} if socket else {}),
         **({_MOVED_VARIABLE: json.dumps(moved)} if moved else {}),
         **settings(stack),
+        "RESCIND_DOCKER_HOST": f"unix://{socket}" if socket else NO_DOCKER_HOST,
         "RESCIND_DATABASES": json.dumps({"app": database("app", "app") + REPEATABLE_READ}),
         "RESCIND_TEMPORAL_ADDRESS": temporal,
         "RESCIND_GIT_REMOTES": json.dumps({"app": str(stack.directory / "git" / "app.git")}),

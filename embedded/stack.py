@@ -5,6 +5,7 @@ log, which keeps IDs but not timestamps. The application's database defaults to 
 assume otherwise.
 """
 
+import os
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
@@ -13,6 +14,7 @@ from functools import partial
 from pathlib import Path
 
 from embedded import git
+from embedded._docker_steps import list_docker_notes
 from embedded.engine import choose_provider
 from embedded.moved_ports import remember_ports
 from embedded.state import Description
@@ -35,14 +37,22 @@ class Stack(stack.Servers[Description]):
     ports = (*stack.PORTS, *_FAKE_SERVICES)
     databases: Mapping[str, str] = {"app": "app", "sandbox": SANDBOX_LOGIN}
 
+    def _start_all(self, notes: list[str], port_reservations: ExitStack) -> None:
+        has_data = (self.directory / "postgres").exists()
+        super()._start_all(notes, port_reservations)
+        if has_data and (advice := list_docker_notes(self.description)):
+            self._description = self.description.model_copy(update={"notes": (*notes, *advice)})
+            self._description.write()
+
     def _choose_ports(self, notes: list[str], reservations: ExitStack) -> dict[str, int]:
         self._former_ports = remember_ports(self.directory, _FAKE_SERVICES)
         return super()._choose_ports(notes, reservations)
 
     def _build_description(self, found: state.Description, environment: dict[str, str]) -> Description:
+        del environment  # it is isolated, so it names no Docker engine
         (self.directory / "files" / "app").mkdir(parents=True, exist_ok=True)
         return Description(
-            **dict(found), containers=choose_provider(environment), former_ports=self._former_ports
+            **dict(found), containers=choose_provider(os.environ), former_ports=self._former_ports
         )
 
     def _list_extra_programs(

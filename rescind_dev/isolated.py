@@ -7,6 +7,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from rescind_dev._docker import NO_DOCKER_HOST
+
 # Variables with these prefixes can name a real account, server, repository, container engine or secret.
 FOREIGN_PREFIXES = (
     *("AWS_", "BOTO_", "ECS_", "S3_", "MOTO_", "TEMPORAL_", "GIT_", "GITHUB_", "GITLAB_", "GH_"),
@@ -53,6 +55,7 @@ def isolated(base: Mapping[str, str], directory: Path) -> dict[str, str]:
         **{name: str(blank) for name in BLANK_FILES},
         **{name: str(empty) for name in EMPTY_FOLDERS},
         "AWS_EC2_METADATA_DISABLED": "true",
+        "DOCKER_HOST": NO_DOCKER_HOST,
         "GIT_CONFIG_NOSYSTEM": "1",
         "GIT_ATTR_NOSYSTEM": "1",
         "GIT_TERMINAL_PROMPT": "0",

@@ -11,6 +11,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from embedded.botocore_files import read_once
+from rescind_dev._docker import NO_DOCKER_HOST
 from rescind_dev.user_directory import DIRECTORY_VARIABLE
 from tests.support.app import connect_app, ledger_dsn
 from tests.support.application import application, empty_operations_queue, idle_application
@@ -57,7 +58,9 @@ def isolate_from_earlier_files(request: pytest.FixtureRequest) -> None:
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:
-    """Keep commands and proxies away from the backend of the user who runs the tests."""
+    """Keep commands and proxies away from the backend and the Docker engine of the user who runs the tests."""
+    os.environ["DOCKER_HOST"] = NO_DOCKER_HOST
+    os.environ.pop("RESCIND_DOCKER_HOST", None)
     directory = os.environ[DIRECTORY_VARIABLE] = tempfile.mkdtemp(prefix="rescind-mcp-")
     session.config.add_cleanup(lambda: shutil.rmtree(directory, ignore_errors=True))
 

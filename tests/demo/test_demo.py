@@ -17,7 +17,7 @@ from embedded.environment import only
 from embedded.world import snapshot
 from embedded.world._aws import s3_client
 from tests.docs.pages import text
-from tests.support.containers import none_stays
+from tests.support.containers import ENGINE_SETTING, none_stays
 from tests.support.forked import kill_on_exit, read_until, start
 from tests.support.stack_fixture import fresh_stack
 
@@ -26,7 +26,8 @@ pytestmark = pytest.mark.timeout(600)
 
 def demo(directory: Path, *args: str, **settings: str) -> AbstractContextManager[subprocess.Popen[str]]:
     """The demo as a process; killed at the end if it still runs."""
-    variables = isolated(os.environ, directory) | {"COLUMNS": "80", "PYTHONUNBUFFERED": "1"} | settings
+    variables = isolated(os.environ, directory) | {"COLUMNS": "80", "PYTHONUNBUFFERED": "1"}
+    variables |= ENGINE_SETTING | settings
     return kill_on_exit(
         start([sys.executable, "-m", "demo", "--directory", str(directory), *args], variables)
     )

@@ -1,5 +1,6 @@
 """What docker-compose.yml promises, read from the file, since images can't be pulled everywhere."""
 
+import os
 import re
 import shutil
 import subprocess
@@ -170,6 +171,7 @@ def test_compose_itself_takes_the_file(settings: str, tmp_path: Path) -> None:
     env.write_text((ROOT / "deploy/example.env").read_text() if settings == "example.env" else "")
     command = ["docker-compose", "--env-file", str(env), "--file", str(COMPOSE), "config"]
     clean = {"PATH": "/usr/bin:/bin", "COMPOSE_PROJECT_NAME": "rescind", "HOME": str(tmp_path)}
+    clean["DOCKER_HOST"] = os.environ["DOCKER_HOST"]  # no engine
     answer = subprocess.run(command, capture_output=True, text=True, check=False, env=clean)
     assert answer.returncode == 0, answer.stderr
     assert "WARNING" not in answer.stderr

@@ -17,7 +17,7 @@ import pytest
 from embedded import isolated
 from embedded.scripted_model import calls, scripted_model
 from tests.docs.pages import ROOT, text
-from tests.support.containers import none_stays
+from tests.support.containers import ENGINE_SETTING, none_stays
 from tests.support.forked import kill_on_exit, read_until, run, start
 from tests.support.stack_fixture import server_binary_variables
 
@@ -53,7 +53,7 @@ def test_readme_repeats_commands_of_example_page() -> None:
 def make_up(directory: Path) -> Iterator[dict[str, str]]:
     """Run the services and a worker, and yield the environment of a second terminal."""
     settings = {"RESCIND_DIRECTORY": str(directory), "PYTHONUNBUFFERED": "1"}
-    environment = isolated(os.environ, directory) | server_binary_variables() | settings
+    environment = isolated(os.environ, directory) | server_binary_variables() | ENGINE_SETTING | settings
     with (
         none_stays(("green", "red", "blue", "teal")),
         kill_on_exit(start(["-m", "demo", "up", "--ui-port", "0"], environment)) as up,

@@ -6,39 +6,96 @@ import signal
 import socket
 import sys
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
+from embedded import StandInError, environment, running
 from embedded.demo_image import IMAGE, connected, find_busybox, unfit
-from embedded.engine import choose_provider, sockets
+from embedded.engine import choose_provider
 from embedded.world._docker import read_containers
-from tests.docs.errors.sockets import get_refused_address
+from rescind.ledger import install
+from tests.support.application import LEDGER_LOGIN, Application
+from tests.support.containers import ENGINE_SETTING, none_stays
 from tests.support.polling import wait_until
+from tests.support.stack_fixture import fresh_stack
 
-ENGINES = sockets(os.environ)
-needs_engine = pytest.mark.skipif(not ENGINES, reason="no Docker engine has a socket here")
-
-
-def test_no_engine_on_a_socket(tmp_path: Path) -> None:
-    """ECS is used; DOCKER_HOST and contexts are not looked at."""
-    settings = {
-        "HOME": str(tmp_path),
-        "DOCKER_HOST": f"tcp://{get_refused_address()}",
-        "DOCKER_CONTEXT": "real",
-    }
-    found = choose_provider(settings, system=tmp_path / "docker.sock")
-    assert (found.name, found.why) == ("ecs", "no local Docker socket found")
+needs_engine = pytest.mark.skipif(not ENGINE_SETTING, reason="RESCIND_DOCKER_SOCKET is not set")
 
 
-def test_unresponsive_docker_socket_falls_back_to_ecs_with_reason(tmp_path: Path) -> None:
-    """ECS is used, and the reason names the socket; one in the user's runtime folder is found."""
+@pytest.fixture
+def listener() -> Iterator[socket.socket]:
+    """A socket named docker.sock, whose `accept` raises `BlockingIOError` unless a client has connected."""
     # The path of a socket has to be short.
-    with tempfile.TemporaryDirectory(dir="/tmp") as folder, socket.socket(socket.AF_UNIX) as listener:
-        listener.bind(f"{folder}/docker.sock")
-        found = choose_provider({"XDG_RUNTIME_DIR": folder}, system=tmp_path / "docker.sock")
-    assert found.name == "ecs"
-    assert found.why.startswith(f"{folder}/docker.sock: ")
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder, socket.socket(socket.AF_UNIX) as bound:
+        bound.bind(f"{folder}/docker.sock")
+        bound.listen()
+        bound.setblocking(False)
+        yield bound
+
+
+@pytest.mark.parametrize("setting", [{}, {"RESCIND_DOCKER_SOCKET": ""}], ids=["unset", "empty"])
+def test_no_socket_is_opened_without_the_setting(listener: socket.socket, setting: dict[str, str]) -> None:
+    path = Path(listener.getsockname())
+    usual = dict.fromkeys(("DOCKER_HOST", "RESCIND_DOCKER_HOST"), f"unix://{path}")
+    found = choose_provider(usual | {"XDG_RUNTIME_DIR": str(path.parent)} | setting, system=path)
+    assert (found.name, found.socket) == ("ecs", None)
+    with pytest.raises(BlockingIOError):
+        listener.accept()
+
+
+def test_requested_engine_that_does_not_respond_stops_the_start(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("RESCIND_DOCKER_SOCKET", str(tmp_path / "missing"))
+    with pytest.raises(StandInError, match="RESCIND_DOCKER_SOCKET"), fresh_stack(tmp_path):
+        pass
+    assert running(tmp_path) is None
+
+
+def test_workers_get_the_requested_engine_or_an_impossible_one(stack) -> None:
+    """Without an address, Docker's client and the container tool would fall back to the machine's engine."""
+
+    def list_engines(path: Path | None) -> list[Path]:
+        containers = stack.containers.model_copy(update={"socket": path})
+        variables = environment(stack.model_copy(update={"containers": containers}), {})
+        return [
+            Path(variables[name].removeprefix("unix://")) for name in ("RESCIND_DOCKER_HOST", "DOCKER_HOST")
+        ]
+
+    assert [path.parent for path in list_engines(None)] == [Path(os.devnull)] * 2
+    assert list_engines(Path("/requested.sock"))[0] == Path("/requested.sock")
+
+
+@needs_engine
+@pytest.mark.timeout(600)
+def test_directory_with_docker_steps_says_how_to_continue_and_that_works(tmp_path: Path, monkeypatch) -> None:
+    name = f"kept{os.getpid()}"
+
+    def list_containers() -> list[str]:
+        return [container for container in read_containers(ENGINE_SETTING) if container.startswith(name)]
+
+    @contextmanager
+    def run_application() -> Iterator[Application]:
+        with fresh_stack(tmp_path) as stack:
+            assert not [note for note in stack.description.notes if "Docker" in note]
+            application = Application(environment(stack.description), "kept")
+            install(application.environment["RESCIND_LEDGER_ADMIN_DSN"], workers=[LEDGER_LOGIN])
+            with application.worker():
+                yield application
+
+    with none_stays(name):
+        with run_application() as application:
+            options = ("--on=docker", "--network=none", "--pre-approve=chat.notify", "--task-queue=kept")
+            assert application.run("starter.py", "provision", f"--name={name}", *options).code == 0
+        with monkeypatch.context() as patch:
+            patch.delenv("RESCIND_DOCKER_SOCKET")
+            with fresh_stack(tmp_path):
+                assert any("RESCIND_DOCKER_SOCKET=" in note for note in running(tmp_path).notes)
+        assert len(list_containers()) == 1
+        with run_application() as application:
+            application.run("starter.py", "undo", f"provision-{name}", "--note=done")
+        assert list_containers() == []
 
 
 def test_programs_that_do_not_fit(tmp_path: Path) -> None:

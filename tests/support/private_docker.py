@@ -12,12 +12,16 @@ from pathlib import Path
 
 import docker
 
+from tests.support.containers import ENGINE_SETTING
+
 START_LIMIT = 60.0
 """Seconds."""
 
 
 def why_no_engine() -> str:
     """Why a Docker engine can't be started here; empty if it can."""
+    if not ENGINE_SETTING:
+        return "the tests use Docker only if RESCIND_DOCKER_SOCKET is set"
     if os.geteuid() != 0:
         return "dockerd starts only as root"
     return "" if shutil.which("dockerd") else "there is no dockerd on the PATH"
