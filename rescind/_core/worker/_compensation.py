@@ -1,4 +1,4 @@
-"""What an admitted undo attempt does: collect the facts, follow the rules of evidence, and grade the result."""
+"""What an admitted undo attempt does: collect the facts, and act as `protocol/_undo_rules.py` decides."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from temporalio.exceptions import ApplicationError
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import ExplicitUndoCall
-from rescind._core.adapters._lookup import EMPTY_RESULT, Baseline
+from rescind._core.adapters._lookup import Baseline
 from rescind._core.adapters._signature import encode_value, get_payload_converter
 from rescind._core.adapters._step_kind import can_duplicate, get_step_kind
 from rescind._core.contract._errors import truncate_and_escape
@@ -25,9 +25,10 @@ from rescind._core.contract._models import Applied, Call, Grade, Receipt, Repeat
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._results import UndoGo
-from rescind._core.protocol._evidence import Action, Facts, Finding, Stage, decide
+from rescind._core.protocol._evidence import Action, Finding
 from rescind._core.protocol._payloads import ReturnedCompensation, StepFacts, UndoInput, parse_origin
 from rescind._core.protocol._report import POSSIBLE_DUPLICATE_MESSAGE
+from rescind._core.protocol._undo_rules import UndoFacts, decide_undo, grade_undo, interpret_undo
 from rescind._core.worker import _late_requests, _lookup
 from rescind._core.worker._attempt import AttemptContext, forbid_before_image
 from rescind._core.worker._failures import get_tool_error_type
@@ -187,24 +188,12 @@ class Compensation:
 
     def __init__(self, calls: UndoCalls, admission: UndoGo, receipt: Receipt[Any, Any]) -> None:
         self._calls, self._admission, self._receipt, self._tool = calls, admission, receipt, calls.tool
-        self._facts = StepFacts.model_validate(admission.facts or {})
-        self._returned = self._facts.undo
+        self._stored = StepFacts.model_validate(admission.facts or {})
         self._origin = parse_origin(admission.origin)
-        # The lookup of a `Tool` is consistent by contract. Any other must first show that it can see the effect.
         self._is_adapted = get_step_kind(self._tool).lookup is not None
-        self._was_seen = self._facts.was_seen or not self._is_adapted
-        # An earlier release recorded no system, and a step that was rebuilt from its history has lost it.
-        self._is_system_unknown = self._tool.system is not None and not (self._origin and self._origin.system)
-        self._was_recreated = False
+        self._is_explicit = calls.params.arguments is not None
         self._rejection: str | None = None
         self._admitted_at = time.monotonic()
-        self._is_explicit = calls.params.arguments is not None
-        self._extra_attempts = max(0, len(admission.unproven) - admission.found)
-        may_duplicate = (
-            self._origin.may_duplicate if self._origin else can_duplicate(self._tool, self._tool.repeats)
-        )
-        # A duplicate that is on record gets an undo of its own afterwards.
-        self._may_have_duplicate = may_duplicate and self._extra_attempts > 0 and not admission.dirty
 
     async def run(self) -> Restoration:
         """Return the restoration once the step is undone.
@@ -218,37 +207,74 @@ class Compensation:
         return restoration.model_copy(update={"detail": add_version_note(restoration.detail, self._origin)})
 
     async def _follow_rules(self) -> Restoration:
-        if self._returned:
-            self._calls.explicit_value = self._returned.value
+        if self._stored.undo:
+            self._calls.explicit_value = self._stored.undo.value
         sighting = await self._calls.check_system(self._receipt.call) or await self._look_up()
         while True:
             facts = self._collect_facts(sighting)
-            match decide(_lookup.read_declaration(self._tool), facts):
+            match decide_undo(facts):
                 case Action.COMPENSATE:
-                    sighting = await self._compensate_and_look_up(sighting)
+                    sighting = await self._compensate_and_look_up(sighting, facts)
                 case Action.NO_EFFECT:
                     return Restoration.nothing("the effect existed before the call, so it was left in place")
                 case Action.UNDONE:
-                    return await self._grade(sighting)
+                    return await self._grade(facts)
                 case Action.VERIFY_LATER:
                     raise EffectRemains(self._describe_remains(sighting), self._compute_delay())
                 case Action.WAIT:
                     raise self._build_wait(sighting)
                 case _:
-                    raise self._build_escalation(sighting, facts)
+                    raise self._build_escalation(sighting, interpret_undo(facts).finding)
 
-    async def _compensate_and_look_up(self, sighting: Sighting) -> Sighting:
+    def _collect_facts(self, sighting: Sighting) -> UndoFacts:
+        tool, admission, origin, receipt = self._tool, self._admission, self._origin, self._receipt
+        extra_attempts = max(0, len(admission.unproven) - admission.found)
+        may_duplicate = origin.may_duplicate if origin else can_duplicate(tool, tool.repeats)
+        found = sighting.result if isinstance(sighting.result, Applied) and not sighting.mismatch else None
+        return UndoFacts(
+            declared=_lookup.read_declaration(tool),
+            is_adapted=self._is_adapted,
+            is_authoritative=tool.authoritative_lookup,
+            has_effect_id=tool.effect_id is not None,
+            states_sharing=bool(tool.effect_id or tool.lock or tool.detect_conflicts is not None),
+            states_delay=bool(tool.late_for),
+            states_verify_within=tool.verify_within is not None,
+            stored=self._stored,
+            extra_attempts=extra_attempts,
+            # A duplicate that is on record gets an undo of its own afterwards.
+            may_have_duplicate=may_duplicate and extra_attempts > 0 and not admission.dirty,
+            has_conflict=admission.conflict is not None,
+            is_baseline_stale=admission.is_baseline_stale,
+            is_unprotected=admission.is_unprotected,
+            # An earlier release recorded no system, and a step that was rebuilt from its history has lost it.
+            is_system_unknown=tool.system is not None and not (origin and origin.system),
+            is_explicit=self._is_explicit,
+            was_escalated=self._calls.params.look_first,
+            rejection=self._rejection,
+            may_land=self._compute_wait(sighting) > 0,
+            is_overdue=self._seconds_to_verify <= 0,
+            finding=sighting.finding,
+            attributed=sighting.compare_with_result(
+                tool, receipt.call.request, receipt.result, is_keyless=self._stored.is_keyless
+            ),
+            now=sighting.now,
+            before=sighting.before,
+            is_unchanged=sighting.is_unchanged,
+            identity=self._identify(found.result) if found else None,
+            reason=sighting.reason,
+        )
+
+    async def _compensate_and_look_up(self, sighting: Sighting, facts: UndoFacts) -> Sighting:
         """Raise the compensation's error, unless it is the provider's way of saying that the effect is gone."""
         is_missing = sighting.finding is Finding.NOTHING and not self._is_explicit
         self._calls.has_found_nothing = is_missing
         try:
-            await self._compensate(sighting)
+            await self._compensate(sighting, facts)
         except Exception as error:
             if not (is_missing and _is_rejection(self._tool, error)):
                 raise
             self._rejection, sighting = get_tool_error_type(error), await self._look_up()
-            action = decide(_lookup.read_declaration(self._tool), self._collect_facts(sighting))
-            if action not in (Action.UNDONE, Action.WAIT):
+            if decide_undo(self._collect_facts(sighting)) not in (Action.UNDONE, Action.WAIT):
                 raise
             return sighting
         return await self._look_up()
@@ -258,9 +284,11 @@ class Compensation:
         # An activity's own before-image also replaces the baseline, but makes no provider drop a copy.
         is_keyed = sighting.before is None and (kind.lookup is None or kind.lookup.is_keyed)
         # Before the compensation, the lookup may also lag behind the request that returned.
-        drops_copies = self._returned is not None and is_keyed and kind.is_idempotent(self._tool)
+        drops_copies = self._stored.undo is not None and is_keyed and kind.is_idempotent(self._tool)
         wait = _late_requests.compute_undo_wait(self._tool, self._admission, drops_copies=drops_copies)
-        if self._rejection and not self._was_seen:  # the provider may reject what it does not show yet
+        if (
+            self._rejection and self._is_adapted and not self._stored.was_seen
+        ):  # the provider may reject what it does not show yet
             info = activity.info()
             undoing_for = (info.started_time - info.scheduled_time).total_seconds()
             return max(wait, _late_requests.compute_default_wait(self._tool, undoing_for))
@@ -276,7 +304,7 @@ class Compensation:
     def _is_verified(self) -> bool:
         """Whether the lookup runs after the compensation. A `Tool` otherwise checks its own work."""
         tool, admission = self._tool, self._admission
-        has_open_request = bool(admission.unproven) or self._facts.copy_deadline is not None
+        has_open_request = bool(admission.unproven) or self._stored.copy_deadline is not None
         may_have_second = has_open_request and tool.repeats is Repeat.LOOKED_UP
         # With a stated delay, the compensation itself waits for an unanswered request.
         may_land_later = math.isfinite(_late_requests.compute_default_wait(tool, admission.unanswered_for))
@@ -284,13 +312,13 @@ class Compensation:
         return not admission.dirty and (is_declared or may_have_second or may_land_later)
 
     async def _look_up(self) -> Sighting:
-        if self._returned:
+        if self._stored.undo:
             if not self._is_verified:
                 return NO_SIGHTING
             sighting = await self._calls.look_up(self._receipt.call, share=1)
             return (
                 replace(sighting, before=Baseline(lookup="absent"))
-                if self._returned.was_recreated
+                if self._stored.undo.was_recreated
                 else sighting
             )
         looks_first = self._calls.params.look_first or self._tool.authoritative_lookup
@@ -299,155 +327,47 @@ class Compensation:
         sighting = await self._calls.look_up(
             self._receipt.call, share=1 if self._calls.params.look_first else 0.5
         )
-        self._was_seen |= isinstance(sighting.result, Applied) and not sighting.is_unchanged
+        if self._is_adapted and isinstance(sighting.result, Applied) and not sighting.is_unchanged:
+            self._stored = self._stored.model_copy(update={"was_seen": True})
         if sighting.error and self._tool.authoritative_lookup and not self._is_explicit:
             raise RuntimeError(
                 f"the compensation was not called, because {sighting.reason}"
             ) from sighting.error
         return sighting
 
-    def _collect_facts(self, sighting: Sighting) -> Facts:
-        if self._returned:
-            return Facts(
-                stage=Stage.COMPENSATED,
-                finding=self._compare_with_compensated(sighting, self._returned),
-                may_have_duplicate=self._may_have_duplicate,
-                may_land=self._compute_wait(sighting) > 0,
-                is_overdue=self._seconds_to_verify <= 0,
-            )
-        return Facts(
-            stage=Stage.UNDO_DUE,
-            finding=self._compare_with_result(sighting),
-            has_conflict=self._admission.conflict is not None,
-            has_overlap=self._facts.overlapping_call is not None and not self._is_explicit,
-            may_be_gone=(
-                self._calls.params.look_first
-                or self._trusts_absence
-                or (self._facts.was_with_operator and self._is_adapted)
-            )
-            and not self._is_system_unknown,
-            may_land=self._compute_wait(sighting) > 0,
-        )
-
-    @property
-    def _trusts_absence(self) -> bool:
-        """Whether the author or the provider confirms a lookup that finds nothing. The workflow's own call runs."""
-        return self._rejection is not None or (self._tool.authoritative_lookup and not self._is_explicit)
-
-    def _compare_with_result(self, sighting: Sighting) -> Finding:
-        finding, receipt = sighting.finding, self._receipt
-        if not (self._is_explicit or self._facts.is_confirmed):  # both say that this effect is to go
-            finding = sighting.compare_with_result(
-                self._tool, receipt.call.request, receipt.result, is_keyless=self._facts.is_keyless
-            )
-        may_lag = self._tool.late_for and not self._was_seen
-        if finding is Finding.EARLIER_EFFECT and self._admission.is_baseline_stale:  # it has been undone
-            if sighting.is_unchanged:
-                finding, self._was_recreated = sighting.finding, True
-            elif may_lag or sighting.finding is not Finding.NOTHING:
-                return Finding.UNCLEAR_OWNER
-        is_doubtful = finding is Finding.NOTHING and may_lag and not self._trusts_absence
-        return Finding.INCONCLUSIVE if is_doubtful else finding
-
-    def _compare_with_compensated(self, sighting: Sighting, returned: ReturnedCompensation) -> Finding:
-        if sighting.now and sighting.now.lookup == "empty":
-            return Finding.INCONCLUSIVE
-        if not isinstance(sighting.result, Applied):
-            return sighting.finding
-        identity = None if sighting.mismatch else self._identify(sighting.result.result)
-        is_another = identity is not None and identity not in returned.effects
-        if sighting.before is None:  # the lookup finds only effects of this step
-            return (
-                Finding.SECOND_EFFECT if is_another and self._can_have_second(returned) else sighting.finding
-            )
-        if self._may_have_duplicate:
-            return Finding.UNCLEAR_OWNER
-        if sighting.is_unchanged:
-            return Finding.EARLIER_EFFECT
-        other_effect = Finding.UNCLEAR_OWNER if self._facts.is_early_retry else Finding.INCONCLUSIVE
-        return other_effect if is_another and self._tool.effect_id else sighting.finding
-
-    def _can_have_second(self, returned: ReturnedCompensation) -> bool:
-        """Return whether a different result can mean another effect, and not just a change of status."""
-        tool = self._tool
-        if len(returned.effects) > self._extra_attempts or get_step_kind(tool).is_idempotent(tool):
-            return False
-        return self._may_have_duplicate or tool.effect_id is not None or not self._is_adapted
-
     def _identify(self, result: Any) -> str | None:
         return _lookup.identify_effect(self._tool, self._receipt.call.request, result)
 
-    async def _compensate(self, sighting: Sighting) -> None:
-        earlier, receipt, arguments = self._returned, self._receipt, self._calls.params.arguments
+    async def _compensate(self, sighting: Sighting, facts: UndoFacts) -> None:
+        earlier, receipt, arguments = self._stored.undo, self._receipt, self._calls.params.arguments
         if earlier and isinstance(sighting.result, Applied):  # the workflow's arguments name the first effect
             receipt, arguments = receipt.model_copy(update={"result": sighting.result.result}), None
         try:
             restoration = await self._calls.compensate(receipt, arguments, self._admission.attempt)
         except Exception:
-            await self._record_sighting()
+            if (
+                self._stored.was_seen
+            ):  # the failed call may have worked, and then no later attempt can see the effect
+                await self._calls.record_fact("was_seen", value=True)
             raise
-        self._returned = ReturnedCompensation(
+        returned = ReturnedCompensation(
             effects=(*(earlier.effects if earlier else ()), self._identify(receipt.result)),
             restoration=earlier.restoration
             if earlier and restoration.grade is Grade.NOTHING
             else restoration,
             value=self._calls.explicit_value,
-            was_seen=self._was_seen or self._was_recreated,
-            was_recreated=self._was_recreated,
+            was_seen=facts.was_seen or facts.was_recreated,
+            was_recreated=facts.was_recreated,
             at=self._calls.now(),
         )
-        if self._is_verified or self._may_have_duplicate:  # otherwise the attempt's outcome is recorded next
-            await self._calls.record_fact("undo", self._returned.model_dump(mode="json"))
+        self._stored = self._stored.model_copy(update={"undo": returned})
+        if self._is_verified or facts.may_have_duplicate:  # otherwise the attempt's outcome is recorded next
+            await self._calls.record_fact("undo", returned.model_dump(mode="json"))
 
-    async def _record_sighting(self) -> None:
-        """The failed call may have worked, and then no later attempt can see the effect."""
-        if self._is_adapted and self._was_seen and not self._facts.was_seen:
-            await self._calls.record_fact("was_seen", value=True)
-
-    async def _grade(self, sighting: Sighting) -> Restoration:
-        returned = self._returned
-        if returned is None:
-            # After a rejection, an earlier attempt may have done only the part that the lookup covers.
-            if (self._was_seen or self._tool.authoritative_lookup) and not self._rejection:
-                return Restoration.nothing("the lookup no longer finds the effect")
-            outcome = f"was rejected with {self._rejection}" if self._rejection else "was not called"
-            return Restoration.unverified(
-                f"the lookup does not find the effect, and the compensation {outcome}"
-            )
-        if self._is_system_unknown and returned.restoration.grade is Grade.NOTHING:
-            return Restoration.unverified(
-                "nothing was found to undo, but the system on which the step acted is not recorded"
-            )
-        is_gone = (
-            sighting.finding is Finding.NOTHING or sighting.is_unchanged or sighting.result is EMPTY_RESULT
-        )
-        is_graded = returned.restoration.grade is not Grade.UNVERIFIED
-        if is_graded or not is_gone or not (self._is_adapted or self._tool.verify_within is not None):
-            return returned.restoration
-        if doubt := await self._find_doubt(sighting, returned):
-            return Restoration.unverified(f"the undo succeeded, but {doubt}")
-        return Restoration.equivalent("the lookup no longer finds the effect")
-
-    async def _find_doubt(self, sighting: Sighting, returned: ReturnedCompensation) -> str | None:
-        """Return why the lookup proves too little, although it no longer finds the effect."""
-        before = sighting.before
-        if sighting.result is EMPTY_RESULT:
-            return sighting.reason
-        if before and before.digest and not sighting.is_unchanged:
-            return (
-                "the lookup no longer finds what existed before the call either; check whether it was removed"
-            )
-        if not returned.was_seen:
-            return "the lookup did not find the effect before the undo either"
-        if before and before.lookup == "unavailable":
-            return "the lookup gave no result before the call, so the effect may have existed already"
-        tool = self._tool
-        is_declared = not self._is_adapted or tool.effect_id or tool.lock or tool.detect_conflicts is not None
-        if (before and self._admission.is_unprotected) or (
-            not is_declared and await self._calls.has_twin(self._receipt)
-        ):
-            return "another saga may rely on the same effect; declare effect_id= to have that checked"
-        return None
+    async def _grade(self, facts: UndoFacts) -> Restoration:
+        """Search the ledger for another saga's equal call only if that would change the grade."""
+        alone, shared = grade_undo(facts), grade_undo(replace(facts, has_twin=True))
+        return shared if shared != alone and await self._calls.has_twin(self._receipt) else alone
 
     @property
     def _verify_within(self) -> float:
@@ -457,7 +377,7 @@ class Compensation:
 
     @property
     def _seconds_to_verify(self) -> float:
-        elapsed = (self._calls.now() - self._returned.at).total_seconds() if self._returned else 0
+        elapsed = (self._calls.now() - self._stored.undo.at).total_seconds() if self._stored.undo else 0
         return self._verify_within - elapsed
 
     def _compute_delay(self) -> timedelta:
@@ -471,11 +391,11 @@ class Compensation:
         problem = truncate_and_escape(why or "the lookup still finds the effect")
         return f"the compensation reported success and is not called again, but {problem}"
 
-    def _build_escalation(self, sighting: Sighting, facts: Facts) -> Exception:
-        if facts.finding is Finding.OTHER_SYSTEM:
+    def _build_escalation(self, sighting: Sighting, finding: Finding) -> Exception:
+        if finding is Finding.OTHER_SYSTEM:
             return UndoBlocked(sighting.reason)
-        if facts.stage is Stage.COMPENSATED:
-            if facts.finding in (Finding.NO_LOOKUP, Finding.INCONCLUSIVE, Finding.UNCLEAR_OWNER):
+        if self._stored.undo:
+            if finding in (Finding.NO_LOOKUP, Finding.INCONCLUSIVE, Finding.UNCLEAR_OWNER):
                 return PossibleDuplicate()
             return StillFound(
                 f"{self._describe_remains(sighting)} after {self._verify_within:g} s. The lookup is repeated. "
@@ -483,14 +403,14 @@ class Compensation:
             )
         if self._admission.conflict:
             return Conflict(format_conflict(self._admission.conflict, self._tool))
-        if facts.finding is Finding.UNCLEAR_OWNER:
+        if finding is Finding.UNCLEAR_OWNER:
             return sighting.error or UnclearEffect(
                 "the lookup found an effect before the call, and nothing shows that the call added one of its own, so "
                 f"the compensation was not called. {_RESOLVE_ADVICE}. To avoid this, declare effect_id= or a lookup by "
                 "idempotency key"
             )
         message = (
-            f"the workflow called {self._facts.overlapping_call} itself, which may have undone some or all of this "
+            f"the workflow called {self._stored.overlapping_call} itself, which may have undone some or all of this "
             f"step, so the compensation was not called. {_RESOLVE_ADVICE}. To avoid this, replace such calls with "
             "saga.undo, declare effect_id= or acts_on= if they concern other effects, or declare undoes_remainder=True "
             "if that is true of the compensation"
