@@ -9,11 +9,10 @@ from dataclasses import dataclass
 from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
-from uuid import UUID
 
 from temporalio import activity
 
-from rescind import Restoration, Tool, ToolRefused, undoable
+from rescind import Tool, ToolRefused, undoable
 from rescind.evidence import Refused
 from rescind.sql._markers import Change, Function, MarkerTable, classify_error
 from rescind.sql._table import DEFAULT_TABLE, quote_table
@@ -35,9 +34,6 @@ _UNSUPPORTED_OPTIONS = {
     *("lookup", "state", "system", "repeat", "proves", "late_for", "failed_if", "undo_failed_if"),
     *("undo_if_unsure", "absence_only_lookup", "resolve_resources"),
 }
-
-_UNDONE = Restoration.equivalent("the compensation committed together with the step's marker")
-"""This grade outlasts a worker's crash, but it replaces the check for another saga that got the same result."""
 
 
 @dataclass(frozen=True)
@@ -82,14 +78,14 @@ def undoable_transaction(
             yields one. It must be async if, and only if, `do` is.
         do: The function that makes the change.
         undo: The function that reverses it. Its arguments are matched as for `undoable`, and it may raise
-            `rescind.evidence.Conflict` to protect another writer's changes. It should return None or a `Restoration`.
-            Otherwise the undo is `unverified` if no lookup saw the step before it, as after a worker's crash.
+            `rescind.evidence.Conflict` to protect another writer's changes. It may return a `Restoration`.
         activity_name: The step's activity type, by default the name of `do`. The compensation's is `undo_` plus this
             name. Set it if one function is `do` in several steps.
         table: The marker table from `marker_table_ddl`, as `name` or `schema.name`.
         options: Options of `undoable`, such as `undo_args`, `rejected`, `acts_on` and `lock`. Those that describe a
-            provider, such as `lookup` and `idempotent`, do not apply. Without `lock` or `effect_id`, `detect_conflicts`
-            defaults to False, unless `do` returns a `str` or `UUID`, or `undo` receives its result.
+            provider, such as `lookup` and `idempotent`, do not apply. State whether sagas can share a row:
+            `detect_conflicts=False` if calls are independent, and otherwise `lock` or `effect_id`. Without that, the
+            undo is `unverified` if another saga made an equal call, or has since used a resource in `acts_on`.
 
     Raises:
         ToolRefused: A function or an option is invalid.
@@ -99,13 +95,8 @@ def undoable_transaction(
         raise ToolRefused(name or "?", problems)
     markers = MarkerTable(database, quote_table(table), is_async=inspect.iscoroutinefunction(do))
     forward, function = _define_activity(markers, do, name)
-    is_declared = (
-        options.get("lock") or options.get("effect_id") or options.get("detect_conflicts") is not None
-    )
-    if not is_declared and not _may_name_effect(function, undo, options):
-        options["detect_conflicts"], is_declared = False, True  # equal calls add up, as debits do
-    grade = _UNDONE if is_declared else None
-    backward, _ = _define_activity(markers, undo, f"undo_{name}", is_undo=True, grade=grade)
+    forward.rescind_is_transactional = True
+    backward, _ = _define_activity(markers, undo, f"undo_{name}", is_undo=True)
 
     async def look_up() -> Any:
         return await markers.look_up(function)
@@ -116,14 +107,6 @@ def undoable_transaction(
     options |= {**_FIXED_OPTIONS, "system": _adapt(name_system, f"name_system_of_{name}", markers)}
     tool = undoable(forward, undo=backward, lookup=_adapt(look_up, f"find_{name}", markers), **options)
     return TransactionStep(forward, backward, tool)
-
-
-def _may_name_effect(do: Function, undo: Callable[..., Any], options: Mapping[str, object]) -> bool:
-    """Return whether the result may identify a row that an equal call of another saga also gets."""
-    given = inspect.signature(do.call).parameters
-    _, *taken = inspect.signature(undo).parameters.values()
-    is_passed = "undo_args" in options or any(p.name not in given and p.default is p.empty for p in taken)
-    return do.returns is not type(None) and (is_passed or do.returns in (str, UUID))
 
 
 def _find_problems(
@@ -150,7 +133,7 @@ def _find_problems(
 
 
 def _define_activity(
-    markers: MarkerTable, call: Any, name: str, *, is_undo: bool = False, grade: Restoration | None = None
+    markers: MarkerTable, call: Any, name: str, *, is_undo: bool = False
 ) -> tuple[Any, Function]:
     """Return an activity with the function's signature, without its first parameter."""
     declared = inspect.signature(call)
@@ -170,8 +153,7 @@ def _define_activity(
 
     async def run(*args: Any, **named: Any) -> Any:
         bound = signature.bind(*args, **named)
-        value = await Change(markers, function, bound.args, is_undo=is_undo).run()
-        return grade if value is None and function.returns in (None, type(None)) else value
+        return await Change(markers, function, bound.args, is_undo=is_undo).run()
 
     defined = _adapt(run, name, markers)
     defined.__signature__, defined.__annotations__, defined.__doc__ = signature, hints, call.__doc__

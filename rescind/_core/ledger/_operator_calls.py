@@ -59,6 +59,7 @@ class OpenEffect:
     `is_committed_duplicate` means that the step took effect twice, and that its saga has committed one effect.
     If the effect `is_disputed`, it is resolved, and `state` is the one to which a new decision returns it.
     `is_confirmed` means that its result is from an operator, and `result_fields` are those that a `confirm` takes.
+    `is_reopened` means that an operator has withdrawn a decision and not yet made another, whatever `how` says.
     """
 
     key: str
@@ -80,6 +81,7 @@ class OpenEffect:
     result: StoredJson = None
     is_disputed: bool = False
     is_confirmed: bool = False
+    is_reopened: bool = False
     hold: Hold | None = None
     result_fields: tuple[ResultField, ...] = ()
 

@@ -226,6 +226,17 @@ begin
           and greatest(other.first_turn, other.last_turn) > e.first_turn));
 end $$;
 
+-- Whether another saga may rely on what the step's undo changes: it made an equal call, which for an upsert returns the
+-- same row whether it came earlier or later, or it has used one of the step's resources since.
+create or replace function has_neighbour(saga_id text, effect_key text) returns jsonb language plpgsql stable as $$
+declare
+    e effect := known_effect(saga_id, effect_key);
+begin
+    return jsonb_build_object('has_neighbour',
+        exists (select from equal_calls(e) as other where may_be_applied(other))
+        or exists (select from uses_since(saga_id, e.resources, e.first_turn, false) as other where may_be_applied(other)));
+end $$;
+
 -- Whether another saga has compensated the same effect, or an equal call, since the step began. What the step's lookup
 -- found before the call may then have been gone when the call arrived.
 create or replace function is_baseline_stale(e effect) returns boolean language plpgsql stable as $$
@@ -241,10 +252,16 @@ begin
         where (step).saga <> e.saga and split_part((step).saga, '/', 1) = split_part(e.saga, '/', 1));
 end $$;
 
--- Whether two calls yielded one external effect. A call has no fingerprint until it reports its result.
+-- A call has no fingerprint until it reports its result, and then matches any that has an ID. A database step's (`row:`)
+-- is the exception, because the steps that earlier releases committed have none either.
+create or replace function may_match(a text, b text) returns boolean language sql immutable as $$
+    select coalesce(a = b, coalesce(a, b) <> '' and not starts_with(coalesce(a, b), 'row:'))
+$$;
+
+-- Whether two calls yielded one external effect.
 create or replace function is_same_effect(a effect, b effect) returns boolean language sql immutable as $$
     select (a.digest = b.digest or (is_declared_id(a.fingerprint) and is_declared_id(b.fingerprint)))
-       and (coalesce(a.fingerprint = b.fingerprint, coalesce(a.fingerprint, b.fingerprint) <> '')
+       and (may_match(a.fingerprint, b.fingerprint)
             or a.facts ->> 'detected' = b.fingerprint or b.facts ->> 'detected' = a.fingerprint)
 $$;
 
@@ -331,7 +348,7 @@ $$;
 create or replace function is_same_purged_effect(e effect, other purged_effect) returns boolean
 language sql immutable as $$
     select (e.digest = other.digest or (is_declared_id(e.fingerprint) and is_declared_id(other.fingerprint)))
-       and coalesce(e.fingerprint = other.fingerprint, coalesce(e.fingerprint, other.fingerprint) <> '')
+       and may_match(e.fingerprint, other.fingerprint)
 $$;
 
 -- The purged saga that was the last to use a resource before the effect did, or null.
@@ -447,10 +464,11 @@ create or replace function has_recorded_conflict(e effect) returns boolean langu
         where other.saga = e.conflict_saga and may_be_applied(other))
 $$;
 
--- Whether the effect is stuck on a conflict with other sagas, all of which have been undone since.
+-- Whether the effect is stuck on a conflict with other sagas, all of which have been undone since, so that it is
+-- retried.
 create or replace function is_conflict_cleared(e effect) returns boolean language sql stable as $$
     select case when e.state = 'stuck' and e.conflict_saga is not null
-        then (find_conflict(e)).other_saga is null and not has_recorded_conflict(e) else false end
+        then (find_conflict(e)).other_saga is null and not has_recorded_conflict(e) and not awaits_decision(e) else false end
 $$;
 
 -- For a dry run: the saga that an undo of the effect would conflict with.

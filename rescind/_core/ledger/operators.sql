@@ -15,7 +15,7 @@ language sql stable as $$
             origin_of(e) as origin,
             case when is_disputed(e) then e.restoration ->> 'detail' else e.error end as error,
             is_disputed(e) is true as is_disputed, current_hold(e) as hold,
-            coalesce(e.facts ? 'is_confirmed', false) as is_confirmed,
+            coalesce(e.facts ? 'is_confirmed', false) as is_confirmed, awaits_decision(e) as is_reopened,
             coalesce(e.facts -> 'result_fields', '[]') as result_fields,
             e.conflict_saga, is_conflict_cleared(e) as is_conflict_cleared,
             case when is_disputed(e) then 0 else e.undo_try - coalesce(e.undo_unmade, 0) end as undo_tries,  -- once reopened
@@ -25,6 +25,7 @@ language sql stable as $$
                  when is_disputed(e) then 'disputed'
                  when is_committed_duplicate(s, e) then 'untried'
                  when escalated.outcome = 'final' and escalated.verdict = 'reopen' then 'reopened'
+                 when awaits_decision(e) and escalated.verdict is distinct from 'reopen' then 'reopened'
                  when escalated.outcome in ('conflict', 'final') then escalated.outcome
                  when e.undo_try > 0 or escalated.outcome in ('no_worker', 'failed') then 'failed'
                  else 'untried' end as cause
@@ -155,7 +156,9 @@ begin
     if word is not null and is_decision_recorded(saga_id, effect_key, word) then
         return jsonb_build_object('answer', 'resolved', 'state', stored.state);
     elsif verdict = 'reopen' and was.key is not null then
-        perform store_reopened(entered, stored, was, detail);
+        -- The claim of `rescind undo` is the only caller without a decision ID.
+        perform store_reopened(entered, stored, was,
+            detail || jsonb_build_object('is_for_undo', nullif(word is null and is_disputed(stored), false)));
         return jsonb_build_object('answer', 'resolved', 'state', was.state);
     end if;
     become := was;
@@ -192,7 +195,7 @@ begin
         become.found := was.unproven <> '{}';
         -- A repeated confirmation without a result concerns the effect for which the compensation may have returned.
         become.facts := become.facts - 'was_with_operator'
-            - case when was.state = 'stuck' and result_body is null then '' else 'undo' end;
+            - case when was.state = 'stuck' and result_body is null then '{}' else undo_call_facts() end;
         become := with_facts(become, '{"is_confirmed": true}');
     elsif verdict = 'absent' then
         become := with_facts(become, '{"is_declared_absent": true}');

@@ -48,7 +48,7 @@ end $$;
 -- Whether reconciliation retries a stuck effect on its schedule. A conflict that names a saga is retried too, but that
 -- retry detects what a successor has done since.
 create or replace function is_retried(e effect) returns boolean language sql stable as $$
-    select e.state = 'stuck' and coalesce(not e.permanent, e.undo_try > 0) and coalesce((
+    select e.state = 'stuck' and not awaits_decision(e) and coalesce(not e.permanent, e.undo_try > 0) and coalesce((
         select body ->> 'outcome' not in ('conflict', 'final') from journal
         where saga = e.saga and body ->> 'key' = e.key and body -> 'effect' ->> 'state' = 'stuck'
         order by n desc limit 1), true)

@@ -25,6 +25,24 @@ create or replace function current_hold(e effect) returns jsonb language sql sta
     end
 $$;
 
+-- Whether the saga's current owner is an undo that an operator requested after the journal entry `after`.
+create or replace function is_requested_since(saga_id text, after bigint) returns boolean language sql stable as $$
+    select coalesce((
+        select body ? 'who' from journal where saga = saga_id and event = 'claim' and n > after order by n desc limit 1), false)
+$$;
+
+-- Record that a call of the compensation may have taken effect without returning, and when it ended at the latest.
+create or replace function with_unknown_undo(e effect, ended timestamptz, known jsonb) returns effect
+language sql stable as $$
+    select with_facts(e, jsonb_build_object(
+        'unknown_undo', coalesce(e.facts -> 'unknown_undo', '{}') || known || jsonb_build_object('at', ended)))
+$$;
+
+-- The facts that concern the compensation's calls for one effect, and not for a second or a corrected one.
+create or replace function undo_call_facts() returns text[] language sql immutable as $$
+    select '{undo,was_seen,unknown_undo,may_be_half_undone}'::text[]
+$$;
+
 -- A workflow that does not know of an operator's waiver, as after a reset, must not report the saga as undone.
 create or replace function reject_waived_effect(this saga, was effect) returns void language plpgsql as $$
 begin
@@ -134,6 +152,11 @@ begin
         become.state := 'stuck';
         become.error := case was.state when 'applied' then 'a hold stopped its undo' else was.error end;
         answer := rejection('not_fitting', 'effect', become.state) || jsonb_build_object('hold', current_hold(was));
+    elsif awaits_decision(was) and not is_requested_since(saga_id, find_reopening(was)) then
+        -- This also stops the sweeper, a reset workflow and the reconciliation of an earlier release.
+        become.state := 'stuck';
+        become.error := case was.state when 'applied' then 'it was reopened, and the lookup finds its effect' else was.error end;
+        answer := rejection('not_fitting', 'effect', become.state);
     elsif wait > 0 then
         become.fenced := true;
         answer := jsonb_build_object('answer', 'busy', 'wait', wait);
@@ -157,13 +180,18 @@ begin
         locked := case when locks is not null then grant_locks(saga_id, 'undo', locks) end;
         become.state := 'undoing';
         become.conflict_saga := other_saga;
+        if isfinite(was.undo_landing) then  -- the previous attempt never reported, as when its worker was killed
+            become := with_unknown_undo(become, was.undo_landing, '{}');
+        end if;
         become.undo_try := was.undo_try + 1;
         become.undo_landing := in_seconds(ttl);
         answer := jsonb_build_object(
             'answer', 'go', 'attempt', become.undo_try, 'tries', become.undo_try - coalesce(become.undo_unmade, 0),
             'request', was.request, 'before', was.before, 'origin', origin_of(was), 'conflict', become.conflict_saga,
             'result', was.result, 'unproven', was.unproven, 'tool', was.tool, 'version', was.version,
-            'found', was.found, 'dirty', was.dirty, 'facts', was.facts, 'unanswered_for', seconds_unanswered(was),
+            'found', was.found, 'dirty', was.dirty, 'unanswered_for', seconds_unanswered(was),
+            'facts', coalesce(jsonb_set(become.facts, '{unknown_undo,seconds_ago}', to_jsonb(
+                extract(epoch from clock_timestamp() - (become.facts #>> '{unknown_undo,at}')::timestamptz))), become.facts),
             'copy_wait', seconds_until(coalesce((was.facts ->> 'copy_deadline')::timestamptz, '-infinity')),
             'is_baseline_stale', case when was.before is null or was.facts ? 'undo' then false else is_baseline_stale(was) end,
             'reason', coalesce(own_reason, case when not this.undo_reason ? 'is_partial' then this.undo_reason end),
@@ -186,7 +214,9 @@ language plpgsql as $$
 declare
     entered saga := enter(saga_id, null);
     was effect := known_effect(saga_id, effect_key);
-    become effect := with_facts(was, jsonb_build_object(fact, fact_value));
+    become effect := case fact
+        when 'unknown_undo' then with_unknown_undo(was, clock_timestamp(), fact_value)
+        else with_facts(was, jsonb_build_object(fact, fact_value)) end;
 begin
     if was.state in ('undoing', 'stuck') and become is distinct from was then
         perform store('record_facts', entered, entered, was, become);
@@ -232,7 +262,7 @@ begin
     end if;
     if try_outcome = 'undone' and was.state in ('undoing', 'stuck') then
         become.state := case when was.dirty then 'applied' else 'undone' end;
-        become.facts := was.facts - 'undo' - 'other_results';
+        become.facts := was.facts - undo_call_facts() - 'other_results';
         become.dirty := coalesce(jsonb_array_length(other_results) > 1, false);
         if other_results is not null then
             become.result := nullif(other_results -> 0, 'null');

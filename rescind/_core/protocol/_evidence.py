@@ -79,7 +79,7 @@ class Facts:
         keeps_failing: So many attempts have failed that another is unlikely to return.
         has_conflict: Another saga wrote or relies on the same resource.
         has_overlap: The workflow made a call to the compensation that may have undone some or all of the step.
-        may_be_gone: The undo was escalated, the provider rejected it, or the lookup is declared authoritative.
+        may_be_gone: The undo was escalated, was rejected or may have worked, or the lookup is declared authoritative.
         may_land: A request of the step may still take effect, because the provider's delay has not passed.
         may_have_duplicate: Another attempt may have had an effect of its own.
         is_overdue: The time for verifying the compensation has passed.
@@ -110,8 +110,8 @@ def decide(declared: Declared, facts: Facts) -> Action:
     6. Outcome unknown: The lookup finds nothing, or only what existed before the call. -> No effect
     7. Undo due: The call only found what existed before it. -> No effect
     8. Undo due: Another saga relies on the effect, or it may have existed before the call. -> Escalate
-    9. Undo due: The lookup finds nothing, and it is authoritative, or there was an overlapping call, an escalation or
-       a rejected compensation. -> Undone
+    9. Undo due: The lookup finds nothing, and it is authoritative, or there was an overlapping call, an escalation, a
+       rejected compensation, or one with an unknown outcome before which the lookup found the effect. -> Undone
     10. Undo due: There was no overlapping call. -> Compensate
     11. Compensation returned: The lookup finds a second effect of the step. -> Compensate
     12. Compensation returned: The lookup finds nothing new. Or no lookup can tell, and no attempt may have left a

@@ -501,6 +501,7 @@ class ReturnedCompensation(FrozenModel):
         value: Its encoded return value, if the workflow called it.
         was_seen: Whether the lookup found the effect just before.
         was_recreated: Whether the call had created the effect again, after another saga undid the earlier one.
+        may_be_repeated: Whether an earlier call with an unknown outcome may have undone the same effect.
         at: When it last returned.
     """
 
@@ -509,7 +510,20 @@ class ReturnedCompensation(FrozenModel):
     value: JsonValue = None
     was_seen: bool
     was_recreated: bool = False
+    may_be_repeated: bool = False
     at: datetime
+
+
+class UnknownCompensation(FrozenModel):
+    """The latest call of a step's compensation that may have taken effect without returning.
+
+    Attributes:
+        has_read_key: Whether the call read its idempotency key. A worker that was killed could not report that.
+        seconds_ago: The time since it ended, or since its attempt's deadline, by the ledger's clock.
+    """
+
+    has_read_key: bool = False
+    seconds_ago: float = 0
 
 
 class StepFacts(FrozenModel):
@@ -521,7 +535,9 @@ class StepFacts(FrozenModel):
         is_keyless: The call found an earlier effect in place, and sent no idempotency key.
         is_confirmed: An operator has confirmed that the step took effect.
         overlapping_call: The compensation's name, if the workflow called it in a way that may overlap the step.
-        was_seen: The lookup found the effect just before an undo attempt that failed.
+        was_seen: The lookup found the effect just before a call of the compensation.
+        unknown_undo: Set once a call of the compensation has had an unknown outcome.
+        may_be_half_undone: The compensation failed again after the effect had disappeared from the lookup.
         is_early_retry: The call was repeated while an earlier request could still arrive.
         copy_deadline: When a stated provider delay ends, counted from the moment when the call returned.
         was_with_operator: An operator has held or reopened the step, and so may have undone it manually.
@@ -532,6 +548,8 @@ class StepFacts(FrozenModel):
     is_confirmed: bool = False
     overlapping_call: str | None = None
     was_seen: bool = False
+    unknown_undo: UnknownCompensation | None = None
+    may_be_half_undone: bool = False
     is_early_retry: bool = False
     copy_deadline: datetime | None = None
     was_with_operator: bool = False

@@ -2,6 +2,18 @@
 
 `worker/_compensation.py` fills in an `UndoFacts`, does what `decide_undo` returns, and reports what `grade_undo`
 returns. Nothing here calls a provider or the ledger, or reads a clock.
+
+A compensation that raised, timed out or lost its worker may have done all of its work, or none, or half: it may have
+cancelled a booking, which is all that the lookup sees, and then failed to refund it. No fact tells these apart, so:
+
+| After an unknown outcome | The compensation | The grade |
+|---|---|---|
+| A repeat is harmless, as with an idempotency key | is repeated | as usual |
+| The lookup saw the effect, and no longer does | is not repeated | `unverified`: half may remain |
+| The lookup still finds the effect | is repeated, after the provider's delay if that counts | as usual |
+| No lookup can tell | is repeated, likewise | `unverified`: it may have run twice |
+
+An error which proves that the request had no effect, and a final failure, are not unknown outcomes.
 """
 
 from dataclasses import dataclass
@@ -9,7 +21,16 @@ from dataclasses import dataclass
 from rescind._core.adapters._lookup import Baseline
 from rescind._core.contract._models import Grade, Restoration
 from rescind._core.protocol._evidence import Action, Declared, Facts, Finding, Stage, decide
-from rescind._core.protocol._payloads import ReturnedCompensation, StepFacts
+from rescind._core.protocol._payloads import ReturnedCompensation, StepFacts, UnknownCompensation
+
+_REPEAT_NOTE = (
+    "the compensation was repeated after an attempt with an unknown outcome, so it may have run twice"
+)
+
+_SHARED_ROW_NOTE = (
+    "another saga made an equal call or used the same resource, and the undo may have removed its work. Declare "
+    "detect_conflicts=False if such calls are independent, and otherwise acts_on= with lock=True, or effect_id="
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -21,6 +42,12 @@ class UndoFacts:
         is_adapted: The lookup is the application's own function. Unlike that of a `Tool`, which is consistent by
             contract, it must first show that it can see the effect.
         is_authoritative: The lookup is declared authoritative.
+        is_transactional: The step and its compensation each commit together with the marker that the lookup reads.
+        checks_itself: The compensation reads the provider's state before it changes anything, as that of a `Tool`
+            with a lookup must, or the provider of a `Tool` deduplicates it.
+        sends_key: The compensation uses `idempotency_key()`.
+        repeat_delay: The seconds that must pass between an unknown outcome and the compensation's next call.
+        undo_delay: The declared seconds for which the provider may need to finish an undo, or zero.
         has_effect_id: `effect_id` is declared.
         states_sharing: `effect_id`, `lock` or `detect_conflicts` is declared.
         states_delay: A `max_provider_delay` above zero is declared.
@@ -29,7 +56,8 @@ class UndoFacts:
         extra_attempts: The number of forward attempts that may have had a further effect.
         may_have_duplicate: One of them was not deduplicated, and no second effect is on record.
         has_conflict: Another saga wrote or relies on the same resource.
-        has_twin: Another saga made an equal call, and may rely on the same effect.
+        has_twin: Another saga may rely on the same effect, for example because it made an equal call.
+        own_identity: The hash that identifies the effect which the call returned, if that is known.
         is_baseline_stale: Another saga has undone the same effect since the step began.
         is_unprotected: The ledger would not notice another saga that relies on the effect.
         is_system_unknown: `system` is declared, but the step has no record of it.
@@ -50,6 +78,11 @@ class UndoFacts:
     declared: Declared
     is_adapted: bool = False
     is_authoritative: bool = False
+    is_transactional: bool = False
+    checks_itself: bool = False
+    sends_key: bool = False
+    repeat_delay: float = 0
+    undo_delay: float = 0
     has_effect_id: bool = False
     states_sharing: bool = False
     states_delay: bool = False
@@ -60,6 +93,7 @@ class UndoFacts:
     may_have_duplicate: bool = False
     has_conflict: bool = False
     has_twin: bool = False
+    own_identity: str | None = None
     is_baseline_stale: bool = False
     is_unprotected: bool = False
     is_system_unknown: bool = False
@@ -89,6 +123,11 @@ class UndoFacts:
         return self.now is not None and self.now.lookup == "empty"
 
     @property
+    def sees_effect(self) -> bool:
+        """Whether the lookup shows something that was not there before the call."""
+        return self.is_found and not (self.is_unchanged or self.is_empty)
+
+    @property
     def is_gone(self) -> bool:
         """Whether the lookup shows nothing that the step added."""
         return self.finding is Finding.NOTHING or self.is_unchanged or (self.is_empty and not self.is_found)
@@ -96,7 +135,7 @@ class UndoFacts:
     @property
     def was_seen(self) -> bool:
         """Whether the lookup is known to be able to see the step's effect."""
-        return self.stored.was_seen or not self.is_adapted
+        return self.stored.was_seen or self.is_transactional or not self.is_adapted
 
     @property
     def was_recreated(self) -> bool:
@@ -105,8 +144,46 @@ class UndoFacts:
 
 
 def decide_undo(facts: UndoFacts) -> Action:
-    """Return what the undo attempt does next."""
-    return decide(facts.declared, interpret_undo(facts))
+    """Return what the undo attempt does next. `RETRY` means that it fails, so that the next one repeats the lookup."""
+    # A lookup that is down must not turn into a second refund.
+    needs_lookup = _may_have_worked(facts) or (facts.is_authoritative and not facts.is_explicit)
+    if needs_lookup and facts.finding is Finding.FAILED and not facts.stored.undo:
+        return Action.RETRY
+    action = decide(facts.declared, interpret_undo(facts))
+    return Action.WAIT if action is Action.COMPENSATE and compute_repeat_wait(facts) > 0 else action
+
+
+def _get_unsafe_call(facts: UndoFacts) -> UnknownCompensation | None:
+    """Return the earlier call of the compensation with an unknown outcome, unless a repeat of it is harmless."""
+    declared = facts.declared
+    # A provider without keys may store the key as a reference and still refund twice, so both are needed.
+    is_deduplicated = facts.is_transactional or (declared.is_idempotent and facts.sends_key)
+    is_harmless = is_deduplicated or declared.undoes_remainder or declared.undo_if_unsure
+    return None if is_harmless else facts.stored.unknown_undo
+
+
+def _may_have_worked(facts: UndoFacts) -> bool:
+    """Return whether the lookup decides about a repeat. The workflow's own call keeps its retries, and its result."""
+    return _get_unsafe_call(facts) is not None and facts.stored.was_seen and not facts.is_explicit
+
+
+def compute_repeat_wait(facts: UndoFacts) -> float:
+    """Return the seconds for which an earlier call of the compensation may still take effect, or show in the lookup."""
+    unknown = _get_unsafe_call(facts)
+    is_awaited = facts.is_adapted and not facts.is_explicit
+    return facts.repeat_delay - unknown.seconds_ago if unknown and is_awaited else 0
+
+
+def is_blind_repeat(facts: UndoFacts) -> bool:
+    """Return whether a call of the compensation would follow one that no lookup has shown to have failed."""
+    unknown = _get_unsafe_call(facts)
+    if unknown is None:
+        return False
+    # What the lookup finds may be a neighbour's payment, or the step's second one.
+    can_be_another = facts.before is not None or facts.extra_attempts > 0
+    is_another = can_be_another and facts.identity not in (None, facts.own_identity)
+    is_too_early = unknown.seconds_ago < max(facts.repeat_delay, facts.undo_delay)
+    return not facts.sees_effect or is_another or is_too_early
 
 
 def interpret_undo(facts: UndoFacts) -> Facts:
@@ -121,12 +198,13 @@ def interpret_undo(facts: UndoFacts) -> Facts:
             is_overdue=facts.is_overdue,
         )
     may_be_manual = facts.was_escalated or (stored.was_with_operator and facts.is_adapted)
+    has_vanished = _may_have_worked(facts) and (facts.is_gone or facts.is_empty)
     return Facts(
         stage=Stage.UNDO_DUE,
-        finding=_compare_with_result(facts),
+        finding=Finding.NOTHING if has_vanished else _compare_with_result(facts),
         has_conflict=facts.has_conflict,
         has_overlap=stored.overlapping_call is not None and not facts.is_explicit,
-        may_be_gone=(may_be_manual or _trusts_absence(facts)) and not facts.is_system_unknown,
+        may_be_gone=(may_be_manual or has_vanished or _trusts_absence(facts)) and not facts.is_system_unknown,
         may_land=facts.may_land,
     )
 
@@ -175,8 +253,25 @@ def _can_have_second(facts: UndoFacts, returned: ReturnedCompensation) -> bool:
 def grade_undo(facts: UndoFacts) -> Restoration:
     """Return the restoration of a step that `decide_undo` has found undone."""
     returned = facts.stored.undo
-    if returned is None:
-        return _grade_absence(facts)
+    restoration = _grade_returned(facts, returned) if returned else _grade_absence(facts)
+    # A compensation that found nothing to undo has done nothing twice, and has removed nobody's work.
+    if returned and returned.restoration.grade is Grade.NOTHING:
+        return restoration
+    if facts.is_transactional and facts.has_twin and not facts.states_sharing:
+        # The marker proves that the compensation ran once, but says nothing about other writers.
+        restoration = _add_doubt(restoration, _SHARED_ROW_NOTE)
+    if returned and returned.may_be_repeated:
+        restoration = _add_doubt(restoration, _REPEAT_NOTE, keeps_grade=facts.checks_itself)
+    return restoration
+
+
+def _add_doubt(restoration: Restoration, doubt: str, *, keeps_grade: bool = False) -> Restoration:
+    """Put a doubt before the detail, and withdraw a clean grade. Residue is the graver finding, and stays."""
+    grade = restoration.grade if keeps_grade or restoration.grade is Grade.RESIDUE else Grade.UNVERIFIED
+    return Restoration(grade=grade, detail="; ".join(filter(None, (doubt, restoration.detail))))
+
+
+def _grade_returned(facts: UndoFacts, returned: ReturnedCompensation) -> Restoration:
     if facts.is_system_unknown and returned.restoration.grade is Grade.NOTHING:
         return Restoration.unverified(
             "nothing was found to undo, but the system on which the step acted is not recorded"
@@ -191,6 +286,17 @@ def grade_undo(facts: UndoFacts) -> Restoration:
 
 def _grade_absence(facts: UndoFacts) -> Restoration:
     """Grade a step whose effect the lookup does not find, although no compensation has returned."""
+    stored = facts.stored
+    is_finished = facts.is_authoritative or facts.is_transactional or stored.was_with_operator
+    if (
+        stored.was_seen
+        and (stored.unknown_undo or stored.may_be_half_undone)
+        and not (is_finished or facts.rejection)
+    ):
+        return Restoration.unverified(
+            "the lookup no longer finds the effect, so the compensation was not called again. It never returned, so "
+            "check that it did all of its work. If a repeat is harmless, declare undoes_remainder=True"
+        )
     # After a rejection, an earlier attempt may have done only the part that the lookup covers.
     if (facts.was_seen or facts.is_authoritative) and not facts.rejection:
         return Restoration.nothing("the lookup no longer finds the effect")
@@ -209,8 +315,7 @@ def _find_doubt(facts: UndoFacts, returned: ReturnedCompensation) -> str | None:
         return "the lookup did not find the effect before the undo either"
     if before and before.lookup == "unavailable":
         return "the lookup gave no result before the call, so the effect may have existed already"
-    if (before and facts.is_unprotected) or (
-        facts.has_twin and facts.is_adapted and not facts.states_sharing
-    ):
+    is_undeclared = facts.is_adapted and not (facts.states_sharing or facts.is_transactional)
+    if (before and facts.is_unprotected) or (facts.has_twin and is_undeclared):
         return "another saga may rely on the same effect; declare effect_id= to have that checked"
     return None

@@ -16,10 +16,10 @@ from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
 from rescind._core._timings import TIMINGS
-from rescind._core.adapters._activity_context import ExplicitUndoCall
+from rescind._core.adapters._activity_context import ExplicitUndoCall, ProvidedKey
 from rescind._core.adapters._lookup import Baseline
 from rescind._core.adapters._signature import encode_value, get_payload_converter
-from rescind._core.adapters._step_kind import can_duplicate, get_step_kind
+from rescind._core.adapters._step_kind import TOOL_KIND, can_duplicate, get_step_kind, states_sharing
 from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.contract._models import Applied, Call, Grade, Receipt, Repeat, Restoration, UndoReason
 from rescind._core.contract._tool import AnyTool
@@ -28,10 +28,17 @@ from rescind._core.ledger._results import UndoGo
 from rescind._core.protocol._evidence import Action, Finding
 from rescind._core.protocol._payloads import ReturnedCompensation, StepFacts, UndoInput, parse_origin
 from rescind._core.protocol._report import POSSIBLE_DUPLICATE_MESSAGE
-from rescind._core.protocol._undo_rules import UndoFacts, decide_undo, grade_undo, interpret_undo
+from rescind._core.protocol._undo_rules import (
+    UndoFacts,
+    compute_repeat_wait,
+    decide_undo,
+    grade_undo,
+    interpret_undo,
+    is_blind_repeat,
+)
 from rescind._core.worker import _late_requests, _lookup
 from rescind._core.worker._attempt import AttemptContext, forbid_before_image
-from rescind._core.worker._failures import get_tool_error_type
+from rescind._core.worker._failures import TooLate, get_tool_error_type
 from rescind._core.worker._isolation import format_conflict
 from rescind._core.worker._lookup import NO_SIGHTING, Sighting
 from rescind._core.worker._runtime import WorkerRuntime, with_fault_injection
@@ -95,6 +102,11 @@ def _is_rejection(tool: AnyTool, error: Exception) -> bool:
     return is_declined and not isinstance(error, Conflict | Unproven)
 
 
+def _has_unknown_outcome(tool: AnyTool, error: Exception) -> bool:
+    """Return whether a compensation that raised may nevertheless have finished, as after a lost response."""
+    return not (classify_error(error, tool.proves).nothing_happened or _is_rejection(tool, error))
+
+
 class UndoCalls:
     """Calls a tool's functions within the time of one undo attempt."""
 
@@ -105,11 +117,17 @@ class UndoCalls:
         self.explicit_value: JsonValue = None
         self.has_compensated = False
         self.has_found_nothing = False
+        self._keys: list[ProvidedKey] = []
         self._deadline, self._started, self._has_called = deadline, time.monotonic(), False
 
     def now(self) -> datetime:
         """Return the time by the clock of Temporal's server, which all workers share."""
         return activity.info().started_time + timedelta(seconds=time.monotonic() - self._started)
+
+    @property
+    def has_read_key(self) -> bool:
+        """Whether the compensation has called `idempotency_key()` in this attempt."""
+        return any(key.was_read for key in self._keys)
 
     async def check_system(self, call: Call[Any]) -> Sighting | None:
         """Return a sighting if this worker reaches another system than the step did."""
@@ -137,7 +155,7 @@ class UndoCalls:
         assert self.tool.compensate is not None  # noqa: S101  (registered only for tools with a compensation)
         compensate, context = with_fault_injection(self.tool.compensate), self._build_context()
         context.explicit_undo = explicit = None if arguments is None else ExplicitUndoCall(arguments)
-        context.undo_reason, context.is_compensation = self.reason, True
+        context.undo_reason, context.is_compensation, context.provided_keys = self.reason, True, self._keys
         extend = functools.partial(
             self.runtime.ledger.extend_undo, self.runtime.effect_address(self.params), attempt
         )
@@ -160,17 +178,20 @@ class UndoCalls:
         )
 
     async def has_twin(self, receipt: Receipt[Any, Any]) -> bool:
-        """Return whether another saga's equal call may have got the same result since the step began."""
+        """Return whether another saga may rely on the step's effect, although the ledger found no conflict."""
+        address = self.runtime.effect_address(self.params)
         with suppress(LedgerUnavailable):
-            return await _lookup.has_twin(
-                self.runtime, self.runtime.effect_address(self.params), receipt.result
-            )
+            if get_step_kind(self.tool).is_transactional:
+                return await self.runtime.ledger.has_neighbour(address)
+            return await _lookup.has_twin(self.runtime, address, receipt.result)
         return True
 
-    async def record_fact(self, name: str, value: JsonValue) -> None:
-        """Record a member of `StepFacts`. During an outage the store sends it again in the background."""
+    async def record_fact(self, name: str, value: JsonValue) -> bool:
+        """Record a member of `StepFacts`. Return False during an outage, after which the store sends it again."""
         with suppress(LedgerUnavailable):
             await self.runtime.steps.record_fact(self.runtime.effect_address(self.params), name, value)
+            return True
+        return False
 
     def _next_timeout(self) -> timedelta:
         """Return the full undo timeout for the attempt's first call and the remaining time for later calls."""
@@ -222,7 +243,10 @@ class Compensation:
                 case Action.VERIFY_LATER:
                     raise EffectRemains(self._describe_remains(sighting), self._compute_delay())
                 case Action.WAIT:
-                    raise self._build_wait(sighting)
+                    raise self._build_wait(facts)
+                case Action.RETRY:
+                    message = f"the compensation was not called, because {sighting.reason}"
+                    raise RuntimeError(message) from sighting.error
                 case _:
                     raise self._build_escalation(sighting, interpret_undo(facts).finding)
 
@@ -231,12 +255,21 @@ class Compensation:
         extra_attempts = max(0, len(admission.unproven) - admission.found)
         may_duplicate = origin.may_duplicate if origin else can_duplicate(tool, tool.repeats)
         found = sighting.result if isinstance(sighting.result, Applied) and not sighting.mismatch else None
+        kind, unknown = get_step_kind(tool), self._stored.unknown_undo
         return UndoFacts(
             declared=_lookup.read_declaration(tool),
             is_adapted=self._is_adapted,
             is_authoritative=tool.authoritative_lookup,
+            is_transactional=kind.is_transactional,
+            checks_itself=(tool.lookup is not None and not self._is_adapted)
+            or (kind is TOOL_KIND and kind.is_idempotent(tool)),
+            sends_key=self._calls.has_read_key
+            or kind.undo_names_key
+            or bool(unknown and unknown.has_read_key),
+            repeat_delay=_late_requests.get_repeat_delay(tool),
+            undo_delay=tool.verify_within.total_seconds() if tool.verify_within else 0,
             has_effect_id=tool.effect_id is not None,
-            states_sharing=bool(tool.effect_id or tool.lock or tool.detect_conflicts is not None),
+            states_sharing=states_sharing(tool),
             states_delay=bool(tool.late_for),
             states_verify_within=tool.verify_within is not None,
             stored=self._stored,
@@ -244,6 +277,7 @@ class Compensation:
             # A duplicate that is on record gets an undo of its own afterwards.
             may_have_duplicate=may_duplicate and extra_attempts > 0 and not admission.dirty,
             has_conflict=admission.conflict is not None,
+            own_identity=self._identify(receipt.result),
             is_baseline_stale=admission.is_baseline_stale,
             is_unprotected=admission.is_unprotected,
             # An earlier release recorded no system, and a step that was rebuilt from its history has lost it.
@@ -251,7 +285,7 @@ class Compensation:
             is_explicit=self._is_explicit,
             was_escalated=self._calls.params.look_first,
             rejection=self._rejection,
-            may_land=self._compute_wait(sighting) > 0,
+            may_land=self._compute_wait() > 0,
             is_overdue=self._seconds_to_verify <= 0,
             finding=sighting.finding,
             attributed=sighting.compare_with_result(
@@ -279,23 +313,19 @@ class Compensation:
             return sighting
         return await self._look_up()
 
-    def _compute_wait(self, sighting: Sighting) -> float:
-        kind = get_step_kind(self._tool)
-        # An activity's own before-image also replaces the baseline, but makes no provider drop a copy.
-        is_keyed = sighting.before is None and (kind.lookup is None or kind.lookup.is_keyed)
-        # Before the compensation, the lookup may also lag behind the request that returned.
-        drops_copies = self._stored.undo is not None and is_keyed and kind.is_idempotent(self._tool)
-        wait = _late_requests.compute_undo_wait(self._tool, self._admission, drops_copies=drops_copies)
-        if (
-            self._rejection and self._is_adapted and not self._stored.was_seen
-        ):  # the provider may reject what it does not show yet
+    def _compute_wait(self) -> float:
+        wait = _late_requests.compute_undo_wait(self._tool, self._admission)
+        # The provider may reject the undo of what it does not show yet.
+        if self._rejection and self._is_adapted and not self._stored.was_seen:
             info = activity.info()
             undoing_for = (info.started_time - info.scheduled_time).total_seconds()
             return max(wait, _late_requests.compute_default_wait(self._tool, undoing_for))
         return wait
 
-    def _build_wait(self, sighting: Sighting) -> EffectRemains:
-        seconds = self._compute_wait(sighting) - (time.monotonic() - self._admitted_at)
+    def _build_wait(self, facts: UndoFacts) -> EffectRemains:
+        # Either a request of the step or an earlier call of the compensation may still arrive.
+        waits = [wait for wait in (self._compute_wait(), compute_repeat_wait(facts)) if wait > 0]
+        seconds = min(waits, default=0) - (time.monotonic() - self._admitted_at)
         seconds = max(seconds, TIMINGS.min_verify_poll_seconds)
         message = f"the undo is not confirmed yet, because {_late_requests.describe_wait(seconds)}"
         return EffectRemains(message, timedelta(seconds=seconds))
@@ -304,12 +334,12 @@ class Compensation:
     def _is_verified(self) -> bool:
         """Whether the lookup runs after the compensation. A `Tool` otherwise checks its own work."""
         tool, admission = self._tool, self._admission
-        has_open_request = bool(admission.unproven) or self._stored.copy_deadline is not None
-        may_have_second = has_open_request and tool.repeats is Repeat.LOOKED_UP
+        may_have_second = bool(admission.unproven) and tool.repeats is Repeat.LOOKED_UP
+        may_have_copy = self._stored.copy_deadline is not None
         # With a stated delay, the compensation itself waits for an unanswered request.
         may_land_later = math.isfinite(_late_requests.compute_default_wait(tool, admission.unanswered_for))
         is_declared = self._is_adapted or tool.verify_within is not None
-        return not admission.dirty and (is_declared or may_have_second or may_land_later)
+        return not admission.dirty and (is_declared or may_have_second or may_have_copy or may_land_later)
 
     async def _look_up(self) -> Sighting:
         if self._stored.undo:
@@ -324,16 +354,9 @@ class Compensation:
         looks_first = self._calls.params.look_first or self._tool.authoritative_lookup
         if not (self._is_adapted or (looks_first and self._tool.lookup)):
             return NO_SIGHTING
-        sighting = await self._calls.look_up(
+        return await self._calls.look_up(
             self._receipt.call, share=1 if self._calls.params.look_first else 0.5
         )
-        if self._is_adapted and isinstance(sighting.result, Applied) and not sighting.is_unchanged:
-            self._stored = self._stored.model_copy(update={"was_seen": True})
-        if sighting.error and self._tool.authoritative_lookup and not self._is_explicit:
-            raise RuntimeError(
-                f"the compensation was not called, because {sighting.reason}"
-            ) from sighting.error
-        return sighting
 
     def _identify(self, result: Any) -> str | None:
         return _lookup.identify_effect(self._tool, self._receipt.call.request, result)
@@ -342,14 +365,13 @@ class Compensation:
         earlier, receipt, arguments = self._stored.undo, self._receipt, self._calls.params.arguments
         if earlier and isinstance(sighting.result, Applied):  # the workflow's arguments name the first effect
             receipt, arguments = receipt.model_copy(update={"result": sighting.result.result}), None
+        await self._record_sighting(facts)
         try:
             restoration = await self._calls.compensate(receipt, arguments, self._admission.attempt)
-        except Exception:
-            if (
-                self._stored.was_seen
-            ):  # the failed call may have worked, and then no later attempt can see the effect
-                await self._calls.record_fact("was_seen", value=True)
+        except Exception as error:
+            await self._record_failure(facts, error)
             raise
+        facts = self._collect_facts(sighting)  # only the call shows whether the compensation reads its key
         returned = ReturnedCompensation(
             effects=(*(earlier.effects if earlier else ()), self._identify(receipt.result)),
             restoration=earlier.restoration
@@ -358,11 +380,30 @@ class Compensation:
             value=self._calls.explicit_value,
             was_seen=facts.was_seen or facts.was_recreated,
             was_recreated=facts.was_recreated,
+            may_be_repeated=earlier.may_be_repeated if earlier else is_blind_repeat(facts),
             at=self._calls.now(),
         )
         self._stored = self._stored.model_copy(update={"undo": returned})
         if self._is_verified or facts.may_have_duplicate:  # otherwise the attempt's outcome is recorded next
             await self._calls.record_fact("undo", returned.model_dump(mode="json"))
+
+    async def _record_sighting(self, facts: UndoFacts) -> None:
+        """If the worker dies during a refund, only this record lets the next attempt see that the refund worked."""
+        if not self._is_adapted or self._stored.was_seen or not facts.sees_effect:
+            return
+        if not await self._calls.record_fact("was_seen", value=True):
+            raise TooLate(
+                "the ledger could not record what the lookup found, so the compensation was not called"
+            )
+        self._stored = self._stored.model_copy(update={"was_seen": True})
+
+    async def _record_failure(self, facts: UndoFacts, error: Exception) -> None:
+        if _has_unknown_outcome(self._tool, error):
+            await self._calls.record_fact(
+                "unknown_undo", {"has_read_key": facts.sends_key or self._calls.has_read_key}
+            )
+        elif self._stored.was_seen and facts.is_gone:
+            await self._calls.record_fact("may_be_half_undone", value=True)
 
     async def _grade(self, facts: UndoFacts) -> Restoration:
         """Search the ledger for another saga's equal call only if that would change the grade."""

@@ -190,7 +190,7 @@ def ledger_rejection_error(refused: Refused, step: str) -> ApplicationError:
     if refused.why is Refusal.NOT_FITTING:  # an operator's decision keeps the undo from starting
         state, reason = (
             RecordState.STUCK,
-            refused.hold.text if refused.hold else "left in place by an operator",
+            refused.hold.text if refused.hold else "waived, or waits for an operator's decision",
         )
         message = f"{step} was not undone: it is {reason}"
     return permanent_error(message, state, type=_FAILURE_TYPE_BY_REFUSAL.get(refused.why, "RefusedByLedger"))

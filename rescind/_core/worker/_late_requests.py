@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 
+from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._results import UndoGo
 from rescind._core.worker._attempt import get_activity_state
@@ -21,13 +22,23 @@ def compute_default_wait(tool: AnyTool, unanswered_for: float | None) -> float:
     return tool.provider_delay.total_seconds() - unanswered_for
 
 
-def compute_undo_wait(tool: AnyTool, admission: UndoGo, *, drops_copies: bool) -> float:
+def compute_undo_wait(tool: AnyTool, admission: UndoGo) -> float:
     """Return for how long after an undo attempt's admission "not found" proves nothing.
 
-    `drops_copies` means that the provider ignores a second copy of the request which returned.
+    A stated delay counts even for an idempotent step: an object store accepts a late copy of a PUT after the delete.
     """
-    copy_wait = admission.copy_wait if get_activity_state().can_be_late and not drops_copies else 0
+    copy_wait = admission.copy_wait if get_activity_state().can_be_late else 0
     return max(copy_wait, compute_default_wait(tool, admission.unanswered_for))
+
+
+def get_repeat_delay(tool: AnyTool) -> float:
+    """Return the seconds for which a compensation with an unknown outcome counts as still on its way.
+
+    As for the step's own retries, the default delay applies only if the author stated that a repeat does harm.
+    """
+    kind = get_step_kind(tool)
+    delay = tool.late_for if kind.is_idempotent(tool) or kind.is_idempotence_unknown else tool.provider_delay
+    return delay.total_seconds() if get_activity_state().can_be_late else 0
 
 
 def describe_wait(seconds: float) -> str:

@@ -27,7 +27,7 @@ from rescind._core.adapters._lookup import (
     dump_baseline,
     parse_baseline,
 )
-from rescind._core.adapters._step_kind import get_step_kind
+from rescind._core.adapters._step_kind import get_step_kind, states_sharing
 from rescind._core.contract._models import Absent, Applied, Call, Unknown
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._errors import LedgerUnavailable
@@ -43,6 +43,9 @@ from rescind.evidence import Unproven
 
 DECLARED_ID_PREFIX = "effect:"
 """Marks the fingerprint of an `effect_id`, which the ledger compares whatever the requests were."""
+
+_ROW_PREFIX = "row:"
+"""Marks the fingerprint of a database step, which the ledger matches only with an equal one."""
 
 _AMBIGUITIES = {
     "found": "it already found one before the call",
@@ -362,7 +365,25 @@ def compute_fingerprint(
     if tool.effect_id:
         effect_id = _hash_effect_id(tool, request, result)
         return effect_id and DECLARED_ID_PREFIX + hash_text(json.dumps([scope, tool.name, system, effect_id]))
+    if get_step_kind(tool).is_transactional:
+        return _fingerprint_row(tool, request, result)
     return detect_fingerprint(tool, request, result) if is_keyless else None
+
+
+def _fingerprint_row(tool: AnyTool, request: Any, result: Any) -> str | None:
+    """Fingerprint a database step with `acts_on` whose undo removes a row by the ID that the step returned.
+
+    Its key only guards its marker, so an equal call can get the same row. Anything less certain must not stop the
+    undo: equal debits both return None, and an undo that receives `(id, was_created)` spares a row that it only found.
+    """
+    call = get_step_kind(tool).describe_call(request, result)
+    if not (call and call.derive_undo_arguments and tool.acts_on) or states_sharing(tool):
+        return None
+    value = call.value
+    fields = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
+    detected = detect_shared_effect(call, resource_scope.get())
+    is_row = detected and detected[0] == ID_PREFIX and not any(isinstance(field, bool) for field in fields)
+    return _ROW_PREFIX + hash_text(detected[1]) if detected and is_row else None
 
 
 def detect_fingerprint(tool: AnyTool, request: Any, result: Any) -> str | None:

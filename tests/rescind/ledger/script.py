@@ -91,6 +91,10 @@ MOVE_CLOCK_SQL = """
     update effect
     set facts = facts || jsonb_build_object('copy_deadline', (facts ->> 'copy_deadline')::timestamptz - {0})
     where facts ? 'copy_deadline' and saga {1};
+    update effect
+    set facts = jsonb_set(
+        facts, array['unknown_undo', 'at'], to_jsonb((facts -> 'unknown_undo' ->> 'at')::timestamptz - {0}))
+    where facts ? 'unknown_undo' and saga {1};
     update gate set until = until - {0} where saga {1};
     update journal set at = at - {0} where saga {1};
     update saga set started = started - {0} where id {1};

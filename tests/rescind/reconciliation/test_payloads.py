@@ -1,10 +1,50 @@
-"""A reconciliation of very many steps, and one of a step with a very long name."""
+"""Which steps a reconciliation retries, and its payloads for very many steps or a very long name."""
 
 from pydantic_core import to_json
 
-from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES
+from rescind._core.ledger._operator_calls import UnresolvedReason
+from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES, UNKNOWN_TOOL_UNDO_SPEC
 from rescind._core.protocol._system_workflows import ReconciliationProgress
-from rescind._core.reconciliation._payloads import Action, parse_operator_action
+from rescind._core.reconciliation._payloads import (
+    Action,
+    ReconciliationStatus,
+    UnresolvedStep,
+    parse_operator_action,
+)
+
+
+def list_scheduled(*, is_reopened: bool = False, **status: bool) -> set[str]:
+    undo = UNKNOWN_TOOL_UNDO_SPEC.model_copy(update={"compensate": "refund"})
+    common = {
+        "step": "a#1",
+        "seq": (1,),
+        "tool": "a",
+        "summary": "",
+        "since": 0,
+        "known": "",
+        "reversal": undo,
+    }
+    steps = [
+        UnresolvedStep(
+            **common,
+            state=how if how == "in_doubt" else "stuck",
+            how=how,
+            has_lookup=True,
+            is_reopened=is_reopened,
+        )
+        for how in UnresolvedReason
+    ]
+    listed = ReconciliationStatus(state="unwinding", epoch=0, steps=steps, **status)
+    return {step.how for step in listed.steps if listed.is_scheduled(step)}
+
+
+def test_only_causes_that_can_pass_are_retried_and_never_after_a_reopen() -> None:
+    assert list_scheduled(spares_reopened=True) == {"failed", "in_doubt", "untried"}
+    assert list_scheduled(spares_reopened=True, is_reopened=True) == set()
+
+
+def test_listing_in_a_history_of_0_5_0_still_schedules_a_reopened_step() -> None:
+    assert "reopened" in list_scheduled()
 
 
 def test_thousands_of_closed_steps() -> None:

@@ -34,6 +34,22 @@ async def test_failed_undo_is_retried_after_its_lookup_but_a_conflict_is_not(
     assert (world.log.count("unmake a"), world.log.count("unmake b")) == (1, 5)
 
 
+async def test_reopened_step_waits_while_another_is_retried(desk: ReconciliationDriver, world: World) -> None:
+    """The operator may have undone it by hand, and reopened it only to check."""
+    handle = await desk.leave_unresolved(world, a=[*ALWAYS], b=[*ALWAYS])
+    await desk.send_action(handle, "waive", B, note="they keep it")
+    world.plan["unmake b"] = []
+
+    await desk.send_action(handle, "reopen", B, note="was that the right order?")
+    retries = world.log.count("unmake a")
+    await eventually(lambda: world.log.count("unmake a") >= retries + 3)
+
+    assert "b" in world.things
+    await desk.send_action(handle, "retry", B)
+    assert list(world.things) == ["a"]
+    await desk.send_action(handle, "waive", A, note="they keep it")
+
+
 async def test_reminders_follow_although_one_channel_is_broken(
     desk: ReconciliationDriver, world: World
 ) -> None:

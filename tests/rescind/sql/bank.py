@@ -118,9 +118,22 @@ async def delete_ticket(db: Any, ticket: Debited) -> None:
 
 STEPS = {
     "upsert": undoable_transaction(get_client, ensure_ticket, undo=delete_ticket),
-    "async": undoable_transaction(get_client, debit_async, undo=credit_async),
-    "sync": undoable_transaction(get_client, debit_sync, undo=credit_sync),
+    "async": undoable_transaction(get_client, debit_async, undo=credit_async, detect_conflicts=False),
+    "sync": undoable_transaction(get_client, debit_sync, undo=credit_sync, detect_conflicts=False),
     "setter": undoable_transaction(get_client, set_balance, undo=restore_balance),
+    "named upsert": undoable_transaction(
+        get_client,
+        ensure_ticket,
+        undo=delete_ticket,
+        activity_name="ensure_named",
+        acts_on=("tickets/{cents}",),
+    ),
+    "named debit": undoable_transaction(
+        get_client, debit_async, undo=credit_async, activity_name="debit_named", acts_on=("named/{cents}",)
+    ),
+    "named setter": undoable_transaction(
+        get_client, set_balance, undo=restore_balance, activity_name="set_named", acts_on=("balances",)
+    ),
     "locked": undoable_transaction(
         get_client,
         debit_async,

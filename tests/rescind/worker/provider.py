@@ -31,13 +31,14 @@ from rescind import (
 )
 from rescind._core.adapters._activity_context import AttemptContext, get_current_attempt
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
-from rescind.evidence import Conflict, NothingHappened, Refused
+from rescind.evidence import Conflict, NothingHappened, Refused, Unproven
 
 ERRORS = {
     "lost": lambda: ConnectionResetError("the request or its response was lost"),
     "unretried": lambda: EOFError("listed in the retry policy"),
     "busy": lambda: NothingHappened("try again in two hours", retry_after=7200),
     "refused": lambda: Refused("not allowed"),
+    "unproven": lambda: Unproven("cannot tell"),
     "conflict": lambda: Conflict("changed by another writer"),
     "final": lambda: ApplicationError("failed", type="Final", non_retryable=True),
     "declined": lambda: PermissionError("listed in `rejected`"),
@@ -79,6 +80,9 @@ async def answer(function: str) -> str | None:
         loop.run_in_executor(None, released.result)
         provider.held.put_nowait(None)
         word = "lost"
+    if word.startswith("keyed_"):  # the function sends its idempotency key
+        idempotency_key()
+        word = word.removeprefix("keyed_")
     if word == "remembers":  # the function stores its own before-image
         await remember(Payment())
         word = "p1"

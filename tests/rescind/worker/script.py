@@ -6,7 +6,7 @@
 - `forward`, `settle_step` and `compensate` run one attempt of an activity. Each lists every call that the provider must
   receive, in order and with its answer. Their options are fields of the activity's input.
 - The attempt has `returned`, will be `retried`, has `failed` permanently, or is `held` or `cancelled`. Its result also
-  matches the step's state in the ledger, and the grade or the failure type.
+  matches the step's state in the ledger, and the grade or the failure type. `+twice` matches the note of a repeat.
 - An attempt without `->` may end in any way, unless it ends the script, in which case it must return.
 - The answer `held` stops an attempt until `release` gives the answer. Time passes only in `wait`.
 """
@@ -249,5 +249,9 @@ def _describe_ending(task: asyncio.Task[Any]) -> dict[str, Any]:
         ending = {"why": "failed" if error.non_retryable else "retried", "reason": error.type}
         return dict(error.details[0]) | ending | {"delay": delay, "message": error.message}
     if isinstance(result, Restoration):
-        return dict(result) | {"why": "returned", "reason": result.grade}
+        return dict(result) | {
+            "why": "returned",
+            "reason": result.grade,
+            "twice": "twice" in str(result.detail),
+        }
     return dict(result) | {"why": "returned", "note": result.why, "value": (result.result or {}).get("value")}

@@ -75,9 +75,7 @@ _UNTRUTHFUL = {
     "OtherAccount-by_key+idempotent": _UNKNOWN_EFFECT,
     # The lookup returns partial work as the call's result.
     "SeveralWrites-by_arguments+idempotent": ("always_reset_halfway",),
-    # The compensation is not safe to retry: it refunds again, or deletes what has replaced the effect.
-    "SlowUndo-by_key+idempotent+unkeyed_undo": ("lost_undo_response",),
-    "ReusedIds-by_key+not_idempotent": ("during_undo",),
+    # The compensation is not safe to retry: it deletes what has replaced the effect.
     "SeveralWrites-by_arguments+complete+idempotent+unsure": ("during_undo",),
 }
 """The faults and neighbours with which a declaration breaks the documented contract of a lookup or compensation."""
