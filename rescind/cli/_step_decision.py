@@ -141,14 +141,18 @@ async def _require_decidable_step(
     steps = build_report_from_ledger(view).steps
     names = [report.step for report in steps if report.state.is_unresolved or report.is_disputed]
     problem, advice = f"The saga has no step {step!r}", ""
-    for target, effect in zip(steps, view.effects, strict=True):
-        if target.step != step:
-            continue
-        if step in names or verb in (Action.HOLD, Action.REOPEN):  # the ledger checks these two
+    if target := next((report for report in steps if report.step == step), None):
+        key = f"{strip_namespace(view.id)}/{step}"
+        effect = next(
+            (effect for effect in view.effects if effect.key == key), None
+        )  # an unapproved step has none
+        if effect and (step in names or verb in (Action.HOLD, Action.REOPEN)):  # the ledger checks these two
             return view, target
         detail = f" ({format_step_note(target)})" if format_step_note(target) else ""
         problem = f"{step} needs no decision: it is {format_step_state(target)}{detail}"
-        advice = " If that decision was a mistake, run `reopen` first." if effect.can_reopen else ""
+        advice = (
+            " If that decision was a mistake, run `reopen` first." if effect and effect.can_reopen else ""
+        )
     raise Stopped(
         f"{problem}. Nothing was sent.{advice} Unresolved: {', '.join(names) or 'none'}.", ExitCode.BAD_INPUT
     )

@@ -1,17 +1,18 @@
 """Finds a workflow's sagas in the ledger, and builds a saga's current report from its rows."""
 
-from typing import TypeVar
+from typing import Any, TypeVar, cast
 
 from pydantic import BaseModel, JsonValue, ValidationError
 
 from rescind._core.contract._models import Grade, Restoration
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._client import Ledger
-from rescind._core.ledger._views import EffectView, SagaSummary, SagaView
+from rescind._core.ledger._views import EffectView, SagaSummary, SagaView, UnapprovedStep
 from rescind._core.protocol._formatting import summarize_stored_step
 from rescind._core.protocol._keys import parse_saga_id, split_saga_id
 from rescind._core.protocol._remains import describe_remains
 from rescind._core.protocol._report import (
+    POSSIBLE_DUPLICATE_MESSAGE,
     CompensationStatus,
     Outcome,
     SagaReport,
@@ -24,6 +25,8 @@ from rescind._core.protocol._status import SagaStatus
 ModelT = TypeVar("ModelT", bound=BaseModel)
 
 _MAX_SAGAS_PER_WORKFLOW_ID = 1_000
+
+_ROLLED_BACK_STATES = (SagaState.UNWINDING, SagaState.CLOSED)
 
 
 def strip_namespace(saga: str) -> str:
@@ -53,11 +56,13 @@ def build_report_from_ledger(view: SagaView) -> SagaReport:
     by_step = {step.step: step for step in stored_report.steps} if stored_report else {}
     outcome, key = _get_outcome(view, stored_report), f"{strip_namespace(view.id)}/"
     steps = [_build_step_report(effect, effect.key.removeprefix(key), by_step) for effect in view.effects]
-    if view.state in (SagaState.UNWINDING, SagaState.CLOSED):
+    if view.state in _ROLLED_BACK_STATES:
         for effect, step in zip(view.effects, steps, strict=True):
             is_pending = effect.state in OUTSTANDING_STATES and not effect.state.is_unresolved
             if not (is_pending and outcome is Outcome.RUNNING):  # its undo has not failed
                 step.compensation = _derive_compensation_status(effect)
+    if view.unapproved:
+        steps = _add_unapproved_steps(view, steps, by_step)
     return SagaReport(
         saga=strip_namespace(view.id),
         outcome=outcome,
@@ -67,6 +72,47 @@ def build_report_from_ledger(view: SagaView) -> SagaReport:
         beside=stored_report.beside if stored_report else [],
         status=view.status,
         note=None,
+    )
+
+
+def _add_unapproved_steps(
+    view: SagaView, steps: list[StepReport], reported: dict[str, StepReport]
+) -> list[StepReport]:
+    """Insert the steps that never started for lack of an approval, and say why."""
+    by_key = {effect.key: step for effect, step in zip(view.effects, steps, strict=True)}
+    places: dict[str | None, int] = {key: place for place, key in enumerate(by_key)}
+    for unapproved in view.unapproved:
+        built = _build_unapproved_step(view, unapproved, reported)
+        # A step has an effect row if its own call asked for the approval.
+        by_key.setdefault(unapproved.key, built).error = built.error
+        places.setdefault(unapproved.key, places.get(unapproved.follows, -1))
+    steps = [by_key[key] for key in sorted(by_key, key=places.__getitem__)]
+    # Concurrent steps can reach the ledger in any order, so the workflow's order counts if it is known.
+    order = {name: place for place, name in enumerate(reported)}
+    return (
+        sorted(steps, key=lambda step: order[step.step])
+        if all(step.step in order for step in steps)
+        else steps
+    )
+
+
+def _build_unapproved_step(
+    view: SagaView, unapproved: UnapprovedStep, reported: dict[str, StepReport]
+) -> StepReport:
+    shown, vote = cast("dict[str, Any]", unapproved.shown), unapproved.refused
+    step = reported.get(shown["step"])
+    error = "the approval request has expired" if unapproved.is_expired else "the step was not started"
+    if vote:
+        error = f"rejected by {vote.who}: {vote.note}" if vote.note else f"rejected by {vote.who}"
+    return StepReport(
+        step=shown["step"],
+        tool=shown["tool"],
+        summary=format_tool_name(step.summary)
+        if step
+        else summarize_stored_step(shown["tool"], shown["request"], None),
+        state=RecordState.ABSENT,
+        compensation=CompensationStatus.NOT_NEEDED if view.state in _ROLLED_BACK_STATES else None,
+        error=(step and step.error) or error,
     )
 
 
@@ -104,10 +150,13 @@ def _build_step_report(effect: EffectView, name: str, reported_steps: dict[str, 
         changed=effect.changed,
         recovered_by_lookup=effect.found,
         result=effect.result,
-        error=error,
+        error=None
+        if error == POSSIBLE_DUPLICATE_MESSAGE
+        else error,  # the ledger's own answer is the current one
         remains=describe_remains(effect, error) if may_remain else None,
         hold=effect.hold,
         is_disputed=effect.is_disputed,
+        has_possible_duplicate=effect.has_possible_duplicate,
     )
 
 

@@ -18,7 +18,7 @@ from rescind._core.ledger._locks import LockEntry
 from rescind._core.ledger._operator_calls import OpenSaga, with_plain_digest
 from rescind._core.ledger._pool import ConnectionPool, PooledConnection
 from rescind._core.ledger._recovery import StalledSaga
-from rescind._core.ledger._results import OpenGate, StoredOrigin
+from rescind._core.ledger._results import ApproverVote, EffectAddress, OpenGate, StoredOrigin
 from rescind._core.ledger._shared_roles import describe_shared_roles
 from rescind._core.ledger._values import StoredJson, decrypt_result
 from rescind._core.protocol._formatting import mask_stored_request
@@ -66,12 +66,32 @@ class EffectView:
     hold: Hold | None = None
     is_disputed: bool = False
     can_reopen: bool = False
+    has_possible_duplicate: bool = False
 
     def mask_values(self) -> tuple[JsonValue, JsonValue]:
         """Return the request and the result, masked together because each may quote the other's sensitive values."""
         # After a restore, a step has no version until a worker has recorded which fields of its result are sensitive.
         masked = mask_stored_request([self.request, self.result if self.version else None], self.origin)
         return cast("tuple[JsonValue, JsonValue]", masked)
+
+
+@dataclass(frozen=True, slots=True)
+class UnapprovedStep:
+    """A step whose approval request was rejected, has expired, or was still open when the saga ended.
+
+    Attributes:
+        key: The step's effect key.
+        shown: The step, the workflow, the tool and the masked request, as approvers saw them.
+        refused: The rejection, if any.
+        is_expired: Whether the request ran out of time while its step waited.
+        follows: The key of the last step that began before the request, if any.
+    """
+
+    key: str
+    shown: StoredJson
+    refused: ApproverVote | None
+    is_expired: bool
+    follows: str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +140,7 @@ class SagaView:
     journal: tuple[JournalLine, ...]
     min_version: int | None = None
     status: SagaStatus = SagaStatus.RUNNING
+    unapproved: tuple[UnapprovedStep, ...] = ()
 
     @property
     def task_queues(self) -> list[str]:
@@ -214,6 +235,11 @@ class ViewCalls(LedgerConnection):
     async def open_tools(self, namespace_id: str) -> list[OpenTool]:
         """Return the tool versions that a namespace's unfinished sagas and unresolved effects still need."""
         return await self._call_for_value(list[OpenTool], "open_tools", namespace_id)
+
+
+async def fetch_possible_duplicate(ledger: LedgerConnection, at: EffectAddress) -> bool:
+    """Return whether a step may have taken effect twice. This is no method of `Ledger`, whose methods are public."""
+    return await ledger._call_for_value(bool, "show", at.saga, at.key)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (same package)
 
 
 class BrowseCalls(LedgerConnection):

@@ -73,12 +73,32 @@ $$;
 -- An effect's row, and what operators have decided about it.
 create or replace function describe_effect(e effect) returns jsonb language sql stable as $$
     select journaled_columns(e) || jsonb_build_object('origin', origin_of(e), 'hold', current_hold(e), 'is_disputed', is_disputed(e) is true,
+        'has_possible_duplicate', has_possible_duplicate(e),
         'can_reopen', (e.state = 'resolved' and not is_kept(e)) or (e.state = 'absent' and e.facts ? 'is_declared_absent') is true)
+$$;
+
+-- The first unapproved steps, or all for a null limit. A request has no position, so it names the step that it follows.
+create or replace function describe_unapproved(s saga, row_limit int) returns jsonb language sql stable as $$
+    select coalesce(jsonb_agg(unapproved order by asked), '[]')
+    from (
+        select g.key, g.shown, g.refused, g.asked, g.state = 'expired' or (s.state = 'open' and g.refused is null) as is_expired,
+            (select j.body ->> 'key' from journal as j
+             where j.saga = s.id and j.event = 'begin' and j.at <= g.asked order by j.n desc limit 1) as follows
+        from find_unapproved(s) as g
+        where not exists (select from effect where key = g.key and state <> 'absent')
+        order by g.asked limit row_limit) as unapproved
+$$;
+
+-- What a worker tells its workflow about one step, besides the result.
+create or replace function show(saga_id text, effect_key text) returns jsonb language sql stable as $$
+    select jsonb_build_object('has_possible_duplicate', exists (
+        select from effect as e where e.saga = saga_id and e.key = effect_key and has_possible_duplicate(e)))
 $$;
 
 create or replace function show(saga_id text) returns jsonb language sql stable as $$
     select jsonb_build_object(
-        'saga', (select to_jsonb(s) - 'n' - 'head' || jsonb_build_object('status', saga_status(s))
+        'saga', (select to_jsonb(s) - 'n' - 'head'
+                     || jsonb_build_object('status', saga_status(s), 'unapproved', describe_unapproved(s, null))
                  from saga as s where s.id = saga_id),
         'effects', (select coalesce(jsonb_agg(describe_effect(e) order by e.seq, e.key), '[]') from effect as e where e.saga = saga_id),
         'journal', (select coalesce(jsonb_agg(jsonb_build_object('n', n, 'at', at, 'event', event, 'body', describe_entry(journal))
@@ -144,7 +164,8 @@ returns jsonb language sql stable as $$
                 'key', key, 'seq', seq, 'tool', tool, 'version', version, 'repeat', repeat, 'digest', digest,
                 'request', if_small(request), 'state', e.state, 'fenced', fenced, 'attempt', attempt,
                 'unproven', unproven, 'before', null, 'result', null, 'changed', changed, 'found', e.found,
-                'undo_try', undo_try, 'dirty', dirty, 'restoration', restoration, 'error', error, 'origin', origin_of(e)
+                'undo_try', undo_try, 'dirty', dirty, 'restoration', restoration, 'error', error, 'origin', origin_of(e),
+                'has_possible_duplicate', has_possible_duplicate(e)
             ) order by seq, key)
             from effect as e where e.saga = s.id)
     ) order by s.id desc), '[]'))
@@ -244,6 +265,7 @@ language sql stable as $$
         select jsonb_build_object(
             'view', to_jsonb(s) - 'n' - 'head' || jsonb_build_object(
                 'status', saga_status(s),
+                'unapproved', describe_unapproved(s, row_limit),
                 'effects', (
                     select coalesce(jsonb_agg(describe_effect(e) || '{"before": null}' order by e.seq, e.key), '[]')
                     from effect as e where e.key = any (array(select key from chosen))),

@@ -82,12 +82,11 @@ begin
     return jsonb_build_object('sagas', array(
         select jsonb_build_object(
             'id', s.id, 'state', s.state, 'epoch', s.epoch, 'owner', s.owner, 'started', s.started,
-            'effects', effects, 'standing', standing, 'left_standing', left_standing,
+            'effects', effects + (
+                select count(*) from find_unapproved(s) as g where not exists (select from effect where key = g.key)),
+            'standing', standing, 'left_standing', left_standing,
             'has_unresolved_step', needs_person > 0, 'status', saga_status(s), 'grades', undo_grades(s.id),
-            'has_possible_duplicate', exists (
-                select from effect as e
-                where e.saga = s.id and e.state = 'applied' and cardinality(e.unproven) > e.found::int
-                  and ((e.origin ->> 'may_duplicate')::boolean or e.facts ? 'is_early_retry')),
+            'has_possible_duplicate', exists (select from effect as e where e.saga = s.id and has_possible_duplicate(e)),
             'holders', array(
                 select distinct current_hold(e) ->> 'who' from effect as e
                 where e.saga = s.id and e.facts ? 'hold' and current_hold(e) is not null order by 1),

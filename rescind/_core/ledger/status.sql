@@ -45,6 +45,21 @@ begin
     return 'done';
 end $$;
 
+-- Whether an outstanding step may have taken effect twice. Every view shows this answer, which workers pass to workflows.
+-- For example, a charge times out, and a retry that the provider may not deduplicate charges again. One attempt with an
+-- unknown outcome is accounted for if the result came from the lookup.
+create or replace function has_possible_duplicate(e effect) returns boolean language sql immutable as $$
+    select e.state in ('applied', 'undoing', 'stuck') and cardinality(e.unproven) > e.found::int
+        and ((e.origin ->> 'may_duplicate')::boolean or e.facts ? 'is_early_retry') is true
+$$;
+
+-- The approval requests that will not let their step start. Such a step usually has no effect row.
+create or replace function find_unapproved(s saga) returns setof gate language sql stable as $$
+    select * from gate as g
+    where g.saga = s.id and g.key <> undo_approval_key(s.id) and g.state <> 'used'
+      and (g.state in ('rejected', 'expired') or g.until <= clock_timestamp() or s.state <> 'open')
+$$;
+
 -- The distinct grades of a saga's compensations, which qualify its status.
 create or replace function undo_grades(saga_id text) returns text[] language plpgsql stable as $$
 begin

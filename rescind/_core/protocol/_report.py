@@ -12,7 +12,7 @@ from pydantic_core import to_json
 
 from rescind._core.contract._models import FrozenModel, Grade, Restoration
 from rescind._core.protocol._operator_input import Hold
-from rescind._core.protocol._payloads import UndoOrder, UndoSpec
+from rescind._core.protocol._payloads import StepResult, UndoOrder, UndoSpec
 from rescind._core.protocol._remains import Remains
 from rescind._core.protocol._states import CLEARED_STATES, OUTSTANDING_STATES, RecordState
 from rescind._core.protocol._status import HISTORICAL_NOTE, SagaStatus
@@ -23,6 +23,9 @@ MAX_REPORT_STEPS = 30
 POSSIBLE_DUPLICATE_MESSAGE = (
     "an earlier attempt has an unknown outcome, so the step may have taken effect twice"
 )
+"""Up to 0.5.0, this text was all that a step's result or report stored of a possible duplicate. Do not reword it."""
+
+_STATES_WITH_EFFECT = (RecordState.APPLIED, RecordState.UNDOING, RecordState.STUCK)
 
 _MAX_REPORT_RESULT_BYTES = 300_000
 
@@ -61,6 +64,18 @@ class StepCounts(FrozenModel):
             undone=max(0, self.undone - other.undone),
             residue=max(0, self.residue - other.residue),
         )
+
+
+class AppliedStepResult(StepResult):
+    """A step's result, and the ledger's answer to whether the step may have taken effect twice."""
+
+    has_possible_duplicate: bool = False
+
+
+def read_possible_duplicate(result: StepResult) -> bool:
+    """Return whether a worker of any release has reported a possible duplicate."""
+    is_flagged = isinstance(result, AppliedStepResult) and result.has_possible_duplicate
+    return is_flagged or result.why == POSSIBLE_DUPLICATE_MESSAGE
 
 
 class PendingApproval(BaseModel):
@@ -105,6 +120,7 @@ class Record(BaseModel):
         is_saga: True for a child saga, whose effects belong to its own steps.
         waits: The pending approval request, if any.
         undo_order: The step's dependencies, once a rollback has read them from the ledger.
+        has_possible_duplicate: True if the step may have taken effect twice. It stays set after the undo.
     """
 
     step: str
@@ -127,6 +143,7 @@ class Record(BaseModel):
     is_saga: bool = False
     waits: PendingApproval | None = None
     undo_order: UndoOrder | None = None
+    has_possible_duplicate: bool = False
 
     @property
     def stands(self) -> bool:
@@ -173,12 +190,17 @@ def count_by_status(records: Iterable[Record]) -> StepCounts:
 
 
 def select_report_steps(records: Sequence[Record], limit: int, *, first: Container[str] = ()) -> list[Record]:
-    """Select up to `limit` records in their original order, preferring `first`, then outstanding, then newest."""
+    """Select up to `limit` records in their order, preferring `first`, outstanding, possibly duplicated and newest."""
     if len(records) <= limit:
         return list(records)
     by_priority = sorted(
         range(len(records)),
-        key=lambda n: (records[n].step not in first, has_no_outstanding_effect(records[n]), -n),
+        key=lambda n: (
+            records[n].step not in first,
+            has_no_outstanding_effect(records[n]),
+            not records[n].has_possible_duplicate,
+            -n,
+        ),
     )
     return [records[n] for n in sorted(by_priority[:limit])]
 
@@ -197,7 +219,11 @@ class CompensationStatus(StrEnum):
 
 
 class StepReport(BaseModel):
-    """One step in a saga's report. Only the ledger knows its `hold`, and whether a lookup has disputed its resolve."""
+    """One step in a saga's report. Only the ledger knows its `hold`, and whether a lookup has disputed its resolve.
+
+    `has_possible_duplicate` means that the step is applied, being undone or stuck, and that an earlier attempt may
+    have had an effect of its own.
+    """
 
     step: str
     tool: str
@@ -215,16 +241,21 @@ class StepReport(BaseModel):
     )  # for display; only the ledger has it
     hold: Hold | None = None
     is_disputed: bool = False
+    has_possible_duplicate: bool = False
+
+    @model_validator(mode="after")
+    def _note_possible_duplicate(self) -> Self:
+        """Keep the flag and the error in step, because earlier releases store and read only the error."""
+        is_noted = self.has_possible_duplicate or POSSIBLE_DUPLICATE_MESSAGE in (self.error or "")
+        self.has_possible_duplicate = is_noted and self.state in _STATES_WITH_EFFECT
+        if self.error in (None, POSSIBLE_DUPLICATE_MESSAGE):
+            self.error = POSSIBLE_DUPLICATE_MESSAGE if self.has_possible_duplicate else None
+        return self
 
     @property
     def has_placeholder_summary(self) -> bool:
         """Whether the workflow that reported the step did not know its request."""
         return self.summary.endswith("(from an earlier run or a child saga)")
-
-    @property
-    def has_possible_duplicate(self) -> bool:
-        """Whether the step is applied, and an earlier attempt may have had an effect of its own."""
-        return self.state is RecordState.APPLIED and self.error == POSSIBLE_DUPLICATE_MESSAGE
 
 
 def drop_oversized_results(steps: list[StepReport]) -> list[StepReport]:
@@ -344,6 +375,7 @@ def to_step_report(record: Record, *, unwound: bool) -> StepReport:
         result=record.result,
         error=record.error and record.error[:_MAX_STEP_ERROR_CHARS],
         waits=record.waits,
+        has_possible_duplicate=record.has_possible_duplicate,
     )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from pydantic import JsonValue
@@ -70,8 +70,20 @@ _ENDS = {
 
 _MAX_NAMED_SAGAS = 5
 
-_TimedReport = tuple[int, SagaReport]
-"""A saga's report, after the time of its last event in nanoseconds."""
+
+@dataclass(slots=True)
+class _FoundSaga:
+    """A saga's report, the time of its last event in nanoseconds, and whether a workflow retry committed its key."""
+
+    time: int
+    report: SagaReport
+    was_retried: bool = False
+
+    @property
+    def is_superseded(self) -> bool:
+        """Whether the retry's saga takes the place of this one, which is known to have left nothing."""
+        is_clean = self.report.status is SagaStatus.UNDONE and Grade.RESIDUE not in self.report.grades
+        return self.was_retried and is_clean
 
 
 async def get_saga_report(handle: WorkflowHandle[Any, Any], *, key: str | None = None) -> SagaReport | None:
@@ -91,7 +103,9 @@ async def get_saga_report(handle: WorkflowHandle[Any, Any], *, key: str | None =
 
     Several sagas, including those of earlier runs and of child workflows, are `UNDONE` or `CANCELED` only if all were
     undone, and `COMPLETED` only if all committed. If one is `INCOMPLETE` or `RUNNING`, the report is of that one. If
-    some committed and the others were undone, the outcome is `INCOMPLETE`, and `error` names them.
+    some committed and the others were undone, the outcome is `INCOMPLETE`, and `error` names them. A saga that was
+    undone without residue does not count if a workflow retry has committed the same key under the same workflow ID,
+    but its `grades` and untracked calls stay in the report.
 
     A completed child saga is `RUNNING`, because its root decides; pass the root's handle. A saga is `INCOMPLETE` if its
     workflow was reset and the new run did not end it. The history lacks the report after quick steps, in a child saga
@@ -99,8 +113,8 @@ async def get_saga_report(handle: WorkflowHandle[Any, Any], *, key: str | None =
 
     Args:
         handle: The workflow. This function does not wait for it to close. With encryption, its client needs the keys.
-        key: Report only the workflow's saga with this key. Runs before that saga's are not read, so they may have
-            expired if you get the handle by workflow ID.
+        key: Report only the workflow's saga with this key. Runs before that saga's may have expired if you get the
+            handle by workflow ID. Of them, only the failed attempts that its run retries are read.
 
     Returns:
         The report, or None if the workflow is known to have opened no such saga.
@@ -115,33 +129,34 @@ async def get_refreshed_report(
     handle: WorkflowHandle[Any, Any], refresh: Callable[[SagaReport], Awaitable[SagaReport]]
 ) -> SagaReport | None:
     """Like `get_saga_report`, but first pass each saga's report through `refresh`. Others without steps are ignored."""
-    reports = [await refresh(report) for report in await _read_reports(handle, None)]
-    relevant = [
-        report for report in reports if report.steps or parse_saga_id(report.saga).short_name == handle.id
-    ]
-    return _combine_reports(relevant or reports)
+    sagas = [replace(saga, report=await refresh(saga.report)) for saga in await _read_reports(handle, None)]
+    relevant = [saga for saga in sagas if saga.report.steps or _get_name(saga.report) == handle.id]
+    return _combine_reports(relevant or sagas)
 
 
-async def _read_reports(handle: WorkflowHandle[Any, Any], key: str | None) -> list[SagaReport]:
+async def _read_reports(handle: WorkflowHandle[Any, Any], key: str | None) -> list[_FoundSaga]:
     client = get_handle_client(handle)
     run_id = handle.result_run_id or handle.run_id or (await describe_workflow(client, handle.id)).run_id
     reports = await _list_reports(client, handle.id, run_id, key, is_child=False)
-    return [report for _, report in sorted(reports, key=lambda item: item[0])]
+    return sorted(reports, key=lambda saga: saga.time)
 
 
-def _combine_reports(reports: Sequence[SagaReport]) -> SagaReport | None:
+def _combine_reports(sagas: Sequence[_FoundSaga]) -> SagaReport | None:
     """Reduce sagas, in the order in which they ended, to one report that is clean only if all have the same end."""
+    reports = [saga.report for saga in sagas if not saga.is_superseded]
     for outcome in (Outcome.INCOMPLETE, Outcome.RUNNING, Outcome.LEFT):
         if unfinished := [report for report in reports if report.outcome is outcome]:
             return unfinished[-1]
     committed = [report for report in reports if report.outcome is Outcome.COMPLETED]
     undone = [report for report in reports if report.outcome is not Outcome.COMPLETED]
-    grades = sorted({grade for report in reports for grade in report.grades})
-    if not undone:
-        return committed[-1].model_copy(update={"grades": grades}) if committed else None
-    beside = [call for report in undone for call in report.beside]
-    last = undone[-1].model_copy(update={"beside": beside, "grades": grades})
-    if not committed:
+    grades = sorted({grade for saga in sagas for grade in saga.report.grades})
+    beside = [
+        call for saga in sagas if saga.report.outcome is not Outcome.COMPLETED for call in saga.report.beside
+    ]
+    if not reports:
+        return None
+    last = (undone or committed)[-1].model_copy(update={"beside": beside, "grades": grades})
+    if not (committed and undone):
         return last
     error = f"{_name_sagas(committed)} committed, but {_name_sagas(undone)} rolled back: {last.error}"
     steps = [
@@ -152,31 +167,43 @@ def _combine_reports(reports: Sequence[SagaReport]) -> SagaReport | None:
     return with_outcome(last, Outcome.INCOMPLETE, error=error, steps=steps, counts=None)
 
 
+def _get_name(report: SagaReport) -> str:
+    return parse_saga_id(report.saga).short_name
+
+
 def _name_sagas(reports: Sequence[SagaReport]) -> str:
-    names = ", ".join(parse_saga_id(report.saga).short_name for report in reports[-_MAX_NAMED_SAGAS:])
+    names = ", ".join(map(_get_name, reports[-_MAX_NAMED_SAGAS:]))
     return f"{names} and {len(reports) - _MAX_NAMED_SAGAS} more" if len(reports) > _MAX_NAMED_SAGAS else names
 
 
 async def _list_reports(
     client: Client, workflow_id: str, run_id: str, key: str | None, *, is_child: bool
-) -> list[_TimedReport]:
+) -> list[_FoundSaga]:
     """Return the sagas of a workflow and its descendants, or only the workflow's sagas with the escaped `key`."""
     # A missing workflow is the caller's mistake, unlike a missing earlier run or child.
     previous = "" if is_child else await _fetch_previous_run(client, workflow_id, run_id)
-    reports: list[_TimedReport] = []
+    reports: list[_FoundSaga] = []
+    attempts: list[_FoundSaga] = []  # the sagas of the executions that the current one retries
     try:
         while previous and not (key and await _has_saga(client, workflow_id, run_id, key)):
             run_id, previous = previous, await _fetch_previous_run(client, workflow_id, previous)
+        run_id = await _find_first_attempt(client, workflow_id, run_id) if previous else run_id
         async for execution in _read_executions(client, workflow_id, run_id):
-            reports += await execution.build_reports(key, is_child=is_child)
+            found = await execution.build_reports(key, is_child=is_child)
             for child_run_id, child_id in () if key else execution.children.items():
-                reports += await _list_reports(client, child_id, child_run_id, None, is_child=True)
+                found += await _list_reports(client, child_id, child_run_id, None, is_child=True)
+            # Tonight's cron run uses the keys of last night's, but does other work.
+            attempts = attempts if execution.is_retry else []
+            committed = {_get_name(saga.report) for saga in found if saga.report.outcome is Outcome.COMPLETED}
+            for saga in attempts:
+                saga.was_retried |= _get_name(saga.report) in committed
+            attempts, reports = attempts + found, reports + found
     except (RPCError, EncryptionError) as error:
         if isinstance(error, RPCError) and error.status is not RPCStatusCode.NOT_FOUND:
             raise
         reason = f"the outcome is unknown, because the history is unreadable: {error}; `rescind show` has it"
-        saga = str(SagaId(workflow_id, run_id, key=key or ""))
-        reports.append((0, SagaReport(saga=saga, outcome=Outcome.INCOMPLETE, error=reason)))
+        saga_id = str(SagaId(workflow_id, run_id, key=key or ""))
+        reports.append(_FoundSaga(0, SagaReport(saga=saga_id, outcome=Outcome.INCOMPLETE, error=reason)))
     return reports
 
 
@@ -184,9 +211,32 @@ async def _has_saga(client: Client, workflow_id: str, run_id: str, key: str) -> 
     return key in _Execution(client, [await read_run(client, workflow_id, run_id)]).traces
 
 
+async def _find_first_attempt(client: Client, workflow_id: str, run_id: str) -> str:
+    """Go back over workflow retries while their runs exist, because a failed attempt may have left effects."""
+    first = await _fetch_first_event(client, workflow_id, run_id)
+    try:
+        while _is_retry(first):
+            previous = _get_previous_run(first)
+            first, run_id = await _fetch_first_event(client, workflow_id, previous), previous
+    except RPCError as error:
+        if error.status is not RPCStatusCode.NOT_FOUND:
+            raise
+    return run_id
+
+
 async def _fetch_previous_run(client: Client, workflow_id: str, run_id: str) -> str:
-    handle = client.get_workflow_handle(workflow_id, run_id=run_id)
-    return _get_previous_run(await anext(handle.fetch_history_events(page_size=1)))
+    return _get_previous_run(await _fetch_first_event(client, workflow_id, run_id))
+
+
+async def _fetch_first_event(client: Client, workflow_id: str, run_id: str) -> HistoryEvent:
+    return await anext(
+        client.get_workflow_handle(workflow_id, run_id=run_id).fetch_history_events(page_size=1)
+    )
+
+
+def _is_retry(first: HistoryEvent) -> bool:
+    initiator = first.workflow_execution_started_event_attributes.initiator
+    return initiator == ContinueAsNewInitiator.CONTINUE_AS_NEW_INITIATOR_RETRY
 
 
 def _get_previous_run(first: HistoryEvent) -> str:
@@ -242,6 +292,7 @@ class _Execution:
         first = runs[0].first_event
         has_saga_header = SAGA_HEADER in first.workflow_execution_started_event_attributes.header.fields
         self._is_child_saga = has_saga_header and not _get_previous_run(first)
+        self.is_retry = _is_retry(first)
         self._activities = [activity for run in runs for activity in run.activities]
         self._steps: list[HistoryStep] = []
         self.traces: dict[str, _SagaTrace] = {}
@@ -300,19 +351,19 @@ class _Execution:
         for earlier_run_id in discarded._last_run.reset_run_ids:
             await self._add_discarded_run(earlier_run_id)
 
-    async def build_reports(self, key: str | None, *, is_child: bool) -> list[_TimedReport]:
+    async def build_reports(self, key: str | None, *, is_child: bool) -> list[_FoundSaga]:
         self._steps = await list_steps(self._activities)
         reset_run_ids = [run_id for run in self._runs for run_id in run.reset_run_ids]
         for run_id in reset_run_ids:
             await self._add_discarded_run(run_id)
         traces = [trace for name, trace in self.traces.items() if not key or name == key]
-        reports = [(trace.time, await self._build_report(trace)) for trace in traces]
+        reports = [_FoundSaga(trace.time, await self._build_report(trace)) for trace in traces]
         # An interrupted workflow task may have run quick steps.
         is_interrupted = self._last_run.has_open_task and self._end in _FORCED_ENDS
         if reports and (key or not is_interrupted):
             return reports
         if is_interrupted or reset_run_ids or (not is_child and await self._may_have_untraced_saga()):
-            reports.append((0, await self._build_unfinished_report(self._make_trace(key or ""))))
+            reports.append(_FoundSaga(0, await self._build_unfinished_report(self._make_trace(key or ""))))
         return reports
 
     async def _build_report(self, trace: _SagaTrace) -> SagaReport:

@@ -35,7 +35,12 @@ from rescind._core.protocol._payloads import (
     UndoSpec,
 )
 from rescind._core.protocol._remote_calls import FENCE_STEP_ACTIVITY, UNREGISTERED_FAILURE_TYPES
-from rescind._core.protocol._report import Record, has_no_outstanding_effect
+from rescind._core.protocol._report import (
+    AppliedStepResult,
+    Record,
+    has_no_outstanding_effect,
+    read_possible_duplicate,
+)
 from rescind._core.protocol._saga_activities import MARK_STUCK_ACTIVITY
 from rescind._core.protocol._states import CLEARED_STATES, RecordState
 from rescind._core.saga import _scheduling
@@ -192,7 +197,13 @@ async def settle_step(context: SagaContext, record: Record, *, failed: bool = Fa
     ref = SettleInput(**ref.model_dump(), failed=True) if failed else ref
     activity_id, summary = f"{record.step}/settle-{record.settlings}", f"determine outcome: {record.summary}"
     handle = _scheduling.start_activity_with_undo_options(
-        reversal.settle, ref, StepResult, activity_id, summary, reversal=reversal, queue=context.task_queue
+        reversal.settle,
+        ref,
+        AppliedStepResult,
+        activity_id,
+        summary,
+        reversal=reversal,
+        queue=context.task_queue,
     )
     result = await context.in_flight.wait_for_step(f"{record.step}/settle", handle)
     context.local_activities.reset_task_counters()
@@ -280,6 +291,7 @@ def _raise_step_failure(record: Record, error: ActivityError, *, unusable: bool 
 
 def _mark_applied(context: SagaContext, record: Record, result: StepResult) -> None:
     record.result, record.changed, record.recovered = result.result, result.changed, result.recovered
+    record.has_possible_duplicate = read_possible_duplicate(result)
     context.set_state(record, RecordState.APPLIED)
 
 

@@ -18,6 +18,7 @@ from rescind._core.contract._sensitive import find_sensitive_names
 from rescind._core.contract._tool import AnyTool, get_activity_names
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._results import Fenced, Wait
+from rescind._core.ledger._views import fetch_possible_duplicate
 from rescind._core.protocol._evidence import Action, Facts, Finding, Stage, decide
 from rescind._core.protocol._keys import provider_key
 from rescind._core.protocol._payloads import (
@@ -28,6 +29,7 @@ from rescind._core.protocol._payloads import (
     StepResult,
     get_changed_flag,
 )
+from rescind._core.protocol._report import AppliedStepResult
 from rescind._core.protocol._states import RecordState
 from rescind._core.worker._attempt import AttemptContext, forbid_before_image, get_activity_state
 from rescind._core.worker._failures import attempt_in_flight_error, lookup_failed_error
@@ -85,9 +87,8 @@ def create_settle_activity(tool: AnyTool, runtime: WorkerRuntime, name: str | No
 
     @activity.defn(name=name or get_activity_names(tool)["lookup"])
     async def settle(params: SettleInput) -> StepResult:
-        return _keep_failure(
-            params, await shield_attempt(_settle_with_reserved_thread(tool, runtime, params))
-        )
+        settled = await shield_attempt(_settle_with_reserved_thread(tool, runtime, params))
+        return await _complete_result(runtime, params, settled)
 
     return settle
 
@@ -105,13 +106,18 @@ def create_generic_settle_activity(runtime: WorkerRuntime) -> Any:
         if params.tool not in runtime.catalogue:
             return await shield_attempt(_settle_unregistered_tool(runtime, params))
         tool = runtime.catalogue[params.tool]
-        return _keep_failure(params, await shield_attempt(_fence_and_settle(tool, runtime, params)))
+        return await _complete_result(
+            runtime, params, await shield_attempt(_fence_and_settle(tool, runtime, params))
+        )
 
     return settle
 
 
-def _keep_failure(params: StepRef, settled: StepResult) -> StepResult:
-    """Withhold the result of a step that failed definitely, so that the workflow fails the step and undoes it."""
+async def _complete_result(runtime: WorkerRuntime, params: StepRef, settled: StepResult) -> StepResult:
+    """Note a possible duplicate. Withhold the result of a step that failed definitely, so that the step is undone."""
+    address = runtime.effect_address(params)
+    if settled.state is RecordState.APPLIED and await fetch_possible_duplicate(runtime.ledger, address):
+        settled = AppliedStepResult(**dict(settled), has_possible_duplicate=True)
     has_failed = isinstance(params, SettleInput) and params.failed
     return settled.model_copy(update={"result": None}) if has_failed else settled
 

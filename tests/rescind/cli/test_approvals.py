@@ -38,6 +38,13 @@ def test_reject_fails_saga_with_approver_and_note_and_exit_1(program: Program, w
         assert rejected.code == 0, rejected
         assert "tell_world#1 failed: rejected by ben: too early" in making.stdout.read()
         assert making.wait() == 1
+    steps = json.loads(program.run("show", workflow_id, "--json").out)["steps"]
+    assert [(step["state"], step["error"]) for step in steps] == [("absent", "rejected by ben: too early")]
+    assert "· tell_world#1" in " ".join(program.run("show", workflow_id).out.split())
+    assert (
+        "needs no decision"
+        in program.run("hold", workflow_id, "tell_world#1", "--for", "30m", "--note", "why").err
+    )
 
 
 def test_critical_undo_waits_for_second_operator_approval(program: Program, workflow_id: str) -> None:

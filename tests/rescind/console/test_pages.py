@@ -74,6 +74,16 @@ async def test_decision_is_not_confirmed(site: Site, world: World, web: httpx.As
     assert await case.list_decisions() == []
 
 
+async def test_rejected_step_is_among_the_steps(site: Site, world: World, web: httpx.AsyncClient) -> None:
+    case = await site.start(world, "tell_world hello")
+    await case.wait_for_approval()
+    await log_in(web, await submit(web, await web.get(case.url), action="reject", note="too early"), ANNA)
+    await site.sagas.failure(case.handle)
+    steps = (await web.get(case.url)).text.partition('aria-label="Steps"')[2].partition("</ol>")[0]
+    assert "tell_world#1" in steps
+    assert f"rejected by {ANNA}: too early" in steps
+
+
 async def test_decision_completed_on_another_replica_is_applied_once(
     site: Site, world: World, web: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
