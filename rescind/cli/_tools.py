@@ -1,7 +1,7 @@
 """The `tools` command, which lists the catalogue or exports it as LLM tool definitions."""
 
 import json
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from enum import StrEnum
 from typing import Annotated, Any
@@ -10,6 +10,7 @@ import typer
 from rich.console import Console, Group, RenderableType
 from rich.padding import Padding
 
+from rescind._core.adapters._step_kind import UndoBinding, get_step_kind
 from rescind._core.contract._tool import AnyTool, Risk
 from rescind._operator._tool_names import resolve_tool_name
 from rescind.cli._options import HelpPanel
@@ -20,6 +21,10 @@ from rescind.tools._packages import EXTRAS, load_packaged_tools
 
 ToolLoader = Callable[[], Iterable[AnyTool]]
 """Returns the application's tools. Called lazily because provider clients are slow to import."""
+
+_Bindings = Mapping[str, Sequence[UndoBinding]]
+
+_SOURCE_LABELS = {"receipt": "request, result and before-image"}
 
 _RISK_STYLES = {Risk.LOW: "green", Risk.MEDIUM: "yellow", Risk.HIGH: "red", Risk.CRITICAL: "bold red"}
 
@@ -54,11 +59,12 @@ def tools_command(app: typer.Typer, tools: ToolLoader, *, grade_of: GradeOf = un
         names: _NamesArgument = None, *, as_json: _JsonOption = False, form: _FormatOption = None
     ) -> None:
         """List the available tools, their undo and required approvals."""
-        selected = select_tools(entries(tools(), grade_of), names or ())
+        loaded = list(tools())
+        selected, bindings = select_tools(entries(loaded, grade_of), names or ()), _list_bindings(loaded)
         if form or as_json:
-            _print_definitions(selected, form)
+            _print_definitions(selected, bindings, form)
         else:
-            Console().print(_render_catalogue(selected))
+            Console().print(_render_catalogue(selected, bindings))
 
 
 def list_packaged_tools(
@@ -68,23 +74,42 @@ def list_packaged_tools(
     tools, missing = load_packaged_tools()
     for package in missing:
         typer.echo(f"Not installed: {package} needs the extra `{EXTRAS[package]}`.", err=True)
-    selected = select_tools(entries(tools.values()), names or ())
+    selected, bindings = select_tools(entries(tools.values()), names or ()), _list_bindings(tools.values())
     if form or as_json:
-        _print_definitions(selected, form)
+        _print_definitions(selected, bindings, form)
         return
     imports = {tool.name: statement for statement, tool in tools.items()}
     console = Console()
     for entry in selected:
         console.print(Text(f"{entry.name}  ({entry.tool_class.value}, {entry.risk.value} risk)", "bold"))
-        console.print(Padding(Text(entry.description, "dim"), (0, 0, 0, 4)))
+        for text in (Text(entry.description, "dim"), *_render_bindings(bindings[entry.name])):
+            console.print(Padding(text, (0, 0, 0, 4)))
         console.print(Text(f"    {imports[entry.name]}"), soft_wrap=True)
 
 
-def _print_definitions(catalogue: Sequence[CatalogueEntry], form: ExportFormat | None) -> None:
+def _list_bindings(tools: Iterable[AnyTool]) -> _Bindings:
+    return {tool.name: get_step_kind(tool).list_undo_bindings(tool) for tool in tools}
+
+
+def _render_bindings(bindings: Sequence[UndoBinding]) -> list[Text]:
+    text = ", ".join(
+        f"{parameter} <- {_SOURCE_LABELS.get(source, source)} {argument or ''}".rstrip()
+        for parameter, source, argument in bindings
+    )
+    return [Text(f"Its undo receives: {text}", "dim")] if bindings else []
+
+
+def _print_definitions(
+    catalogue: Sequence[CatalogueEntry], bindings: _Bindings, form: ExportFormat | None
+) -> None:
     definitions = (
         _EXPORTERS[form](catalogue)
         if form
-        else [entry.model_dump(mode="json", by_alias=True) for entry in catalogue]
+        else [
+            entry.model_dump(mode="json", by_alias=True)
+            | {"undo_bindings": [each._asdict() for each in bindings[entry.name]]}
+            for entry in catalogue
+        ]
     )
     typer.echo(json.dumps(definitions, indent=2))
 
@@ -101,7 +126,7 @@ def resolve_tool_names(tools: Iterable[AnyTool], names: Iterable[str]) -> list[s
     return [resolve_tool_name(name, known) for name in names]
 
 
-def _render_catalogue(catalogue: Sequence[CatalogueEntry]) -> RenderableType:
+def _render_catalogue(catalogue: Sequence[CatalogueEntry], bindings: _Bindings) -> RenderableType:
     """Render one row per tool, with its description and warnings underneath to suit narrow terminals."""
     width = max((len(entry.name) for entry in catalogue), default=0)
     parts: list[RenderableType] = [Text(f"{'tool':<{width}}  class          risk      undo", "bold")]
@@ -112,7 +137,10 @@ def _render_catalogue(catalogue: Sequence[CatalogueEntry]) -> RenderableType:
         description = Text(f"{entry.description}{check}", "dim")
         warnings = [Text(f"It has {text}.", "yellow") for text in entry.lacks]
         parts.append(line.append(f"  {_format_undo_support(entry)}"))
-        parts.extend(Padding(text, (0, 0, 0, 4)) for text in (description, *warnings))
+        parts.extend(
+            Padding(text, (0, 0, 0, 4))
+            for text in (description, *warnings, *_render_bindings(bindings[entry.name]))
+        )
     return Group(*parts)
 
 

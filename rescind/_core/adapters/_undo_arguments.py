@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import inspect
+import logging
+import re
 import typing
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from difflib import SequenceMatcher
 from enum import Enum
 from types import NoneType, UnionType
 from typing import Any, Self, cast
@@ -21,14 +24,25 @@ from rescind._core.adapters._signature import (
     can_take_arguments,
     get_function_name,
 )
+from rescind._core.adapters._step_kind import UndoBinding
 from rescind._core.contract._errors import ToolRefused
 
 UndoArgs = Callable[[Any, Any], object]
+
+_LOG = logging.getLogger(__name__)
 
 _USAGE = "pass undo_args=lambda args, result: [...]"
 
 _SINGLE_VALUES = (str, bytes, bytearray, memoryview, Mapping, BaseModel, Enum)
 """Types that can be iterated, but are one argument."""
+
+_NAME_QUALIFIERS = frozenset(
+    {"id", "ids", "uuid", "pk", "key", "ref", "number", "num", "no", "code", "cents"}
+)
+"""Words that often tell two names of one value apart, as in `account` and `account_id`."""
+
+_MIN_NAME_SIMILARITY = 0.85
+"""This admits a misspelling such as `acount` for `account`, but neither `amount` nor `change` for `charge`."""
 
 
 def call_undo_args(undo_args: UndoArgs, args: CallArguments, result: object, undo: object) -> list[Any]:
@@ -80,6 +94,75 @@ class MatchedArguments:
         given: dict[str, Any] = vars(args) | ({self.result_name: result} if self.result_name else {})
         values = ((item, given.get(item.name, item.default)) for item in self.parameters)
         return [arg for item, value in values for arg in (value if item.is_variadic else [value])]
+
+    def list_bindings(self) -> list[UndoBinding]:
+        """Return the source of each parameter that is passed."""
+        return [
+            UndoBinding(item.name, "result" if item.name == self.result_name else "default")
+            if item.name == self.result_name or position in self.defaulted
+            else UndoBinding(item.name, "argument", item.name)
+            for position, item in enumerate(self.parameters)
+        ]
+
+    def warn_if_misnamed(self, activity_name: str, forward: AdaptedSignature, undo: AnyFunction) -> None:
+        """Log a warning if the parameter that receives the result looks like an argument that the undo does not take.
+
+        If `debit(account, cents)` returns the new balance, `credit(account_id, cents)` credits another account. The
+        same signatures can be correct, so this is neither an error nor a Python warning, which `-W error` makes one.
+        """
+        taken = {item.name: item for item in self.parameters}
+        receiver = taken.get(self.result_name or "")
+        for unused in (item for item in forward.parameters.values() if item.name not in taken):
+            if (
+                receiver
+                and _are_similar(receiver.name, unused.name)
+                and _can_mean(receiver.kind, unused.kind, forward.returns)
+            ):
+                sources = (
+                    f"args.{name}" if name in forward.parameters else "result" if item is receiver else "..."
+                    for name, item in taken.items()
+                )
+                _LOG.warning(
+                    "The undo %(undo)s receives the result of %(do)s as %(name)r, although that name resembles the "
+                    "argument %(unused)r, which it does not receive. If it needs that argument, rename the parameter "
+                    "to %(unused)r. If it needs the result, pass undo_args=lambda args, result: [%(sources)s] to "
+                    "silence this warning.",
+                    {
+                        "undo": get_function_name(undo),
+                        "do": activity_name,
+                        "name": receiver.name,
+                        "unused": unused.name,
+                        "sources": ", ".join(sources),
+                    },
+                )
+                return
+
+
+def _are_similar(first: str, second: str) -> bool:
+    """Compare names without their case and qualifiers. `bucket_name` is like `bucket`, but unlike `bucket_id`."""
+    words = [
+        [word.lower() for word in re.findall(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+|\d+", name)]
+        for name in (first, second)
+    ]
+    stems = ["".join(word for word in each if word not in _NAME_QUALIFIERS) for each in words]
+    shorter, longer = sorted(map("".join, words), key=len)
+    is_close = all(stems) and SequenceMatcher(None, stems[0], stems[1]).ratio() >= _MIN_NAME_SIMILARITY
+    return is_close or longer in (shorter, f"{shorter}name")
+
+
+def _can_mean(parameter: Any, argument: Any, result: Any) -> bool:
+    """Return False if the types rule out the argument, as with an `Order`, or a `NewType` that only the result has."""
+    is_only_for_result = (
+        isinstance(parameter, typing.NewType) and parameter == result and argument not in (result, Any)
+    )
+    return not is_only_for_result and any(can_hold(parameter, member) for member in _list_members(argument))
+
+
+def list_parameter_names(undo: object) -> list[str]:
+    """Return the names of a compensation's parameters, or none if it is known only by its name."""
+    with suppress(Exception):  # it is no function, or its annotations cannot be resolved
+        return list(AdaptedSignature(cast("AnyFunction", undo), "").parameters)
+    return []
 
 
 def match_arguments(
