@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 
 from rescind._core.contract._models import Grade
 from rescind._core.ledger._locks import LockEntry
-from rescind._core.protocol._report import POSSIBLE_DUPLICATE_MESSAGE, Outcome, SagaReport, StepReport
+from rescind._core.protocol._report import Outcome, SagaReport, StepReport
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.recovery._claim_activity import format_duration
 from rescind._core.recovery._preview_workflow import SagaUndoPreview, StepUndoPreview
@@ -44,11 +44,8 @@ def format_step_note(step: StepReport) -> str:
         and step.restoration.detail
     ):
         return step.restoration.detail
-    if step.hold or step.has_possible_duplicate or (step.error and step.state is not RecordState.APPLIED):
-        # A stuck step's error may concern only its compensation.
-        is_unsaid = step.has_possible_duplicate and POSSIBLE_DUPLICATE_MESSAGE not in (step.error or "")
-        notes = (step.hold and step.hold.text, step.error, POSSIBLE_DUPLICATE_MESSAGE if is_unsaid else None)
-        return "; ".join(filter(None, notes))
+    if step.hold or (step.error and (step.state is not RecordState.APPLIED or step.has_possible_duplicate)):
+        return "; ".join(filter(None, (step.hold.text if step.hold else None, step.error)))
     if step.restoration and step.restoration.detail:
         return step.restoration.detail
     if not step.changed:

@@ -17,7 +17,6 @@ from temporalio.exceptions import ApplicationError, CancelledError, FailureError
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core.contract._errors import get_cause_message
-from rescind._core.encryption._config import get_workflow_converter
 from rescind._core.ledger._report import build_report_from_ledger, list_workflow_sagas, strip_namespace
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import Outcome, SagaReport, with_outcome, with_undo_status
@@ -73,7 +72,7 @@ async def wait_for_saga_result(server: Server, handle: WorkflowHandle[Any, Any])
     except WorkflowFailureError as error:
         return await _build_failure_result(server, handle, error.cause)
     report = await build_report_from_history(
-        server, handle, await describe_workflow(server.client, handle.id, handle.run_id)
+        handle, await describe_workflow(server.client, handle.id, handle.run_id)
     )
     if current := await _load_current_report(server, report, await _find_last_execution(server, report.saga)):
         return FinishedSaga.from_report(current)
@@ -187,12 +186,12 @@ async def query_report(handle: WorkflowHandle[Any, Any]) -> tuple[SagaReport | N
 
 
 async def build_report_from_history(
-    server: Server, handle: WorkflowHandle[Any, Any], description: WorkflowExecutionDescription
+    handle: WorkflowHandle[Any, Any], description: WorkflowExecutionDescription
 ) -> SagaReport:
     """Build a saga report from the workflow history."""
     first_run = description.raw_description.workflow_execution_info.first_run_id
     saga = f"{description.id}/{first_run or description.run_id}"
-    steps = await read_steps_from_history(handle, get_workflow_converter(server.client, handle.id))
+    steps = await read_steps_from_history(handle)
     return SagaReport(saga=saga, outcome=Outcome.RUNNING, steps=[step.report for step in steps])
 
 

@@ -10,7 +10,7 @@ import typer
 from rich.console import Console, Group, RenderableType
 from rich.padding import Padding
 
-from rescind._core.adapters._step_kind import UndoBinding, get_step_kind
+from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._tool import AnyTool, Risk
 from rescind._operator._tool_names import resolve_tool_name
 from rescind.cli._options import HelpPanel
@@ -22,7 +22,12 @@ from rescind.tools._packages import EXTRAS, load_packaged_tools
 ToolLoader = Callable[[], Iterable[AnyTool]]
 """Returns the application's tools. Called lazily because provider clients are slow to import."""
 
-_Bindings = Mapping[str, Sequence[UndoBinding]]
+_Binding = tuple[str, str, str | None]
+"""A compensation's parameter, the kind of its source, and the step's argument if that is the source."""
+
+_BINDING_FIELDS = ("parameter", "source", "argument")
+
+_Bindings = Mapping[str, Sequence[_Binding]]
 
 _SOURCE_LABELS = {"receipt": "request, result and before-image"}
 
@@ -91,7 +96,7 @@ def _list_bindings(tools: Iterable[AnyTool]) -> _Bindings:
     return {tool.name: get_step_kind(tool).list_undo_bindings(tool) for tool in tools}
 
 
-def _render_bindings(bindings: Sequence[UndoBinding]) -> list[Text]:
+def _render_bindings(bindings: Sequence[_Binding]) -> list[Text]:
     text = ", ".join(
         f"{parameter} <- {_SOURCE_LABELS.get(source, source)} {argument or ''}".rstrip()
         for parameter, source, argument in bindings
@@ -107,7 +112,11 @@ def _print_definitions(
         if form
         else [
             entry.model_dump(mode="json", by_alias=True)
-            | {"undo_bindings": [each._asdict() for each in bindings[entry.name]]}
+            | {
+                "undo_bindings": [
+                    dict(zip(_BINDING_FIELDS, each, strict=True)) for each in bindings[entry.name]
+                ]
+            }
             for entry in catalogue
         ]
     )

@@ -248,8 +248,12 @@ class StepReport(BaseModel):
         """Keep the flag and the error in step, because earlier releases store and read only the error."""
         is_noted = self.has_possible_duplicate or POSSIBLE_DUPLICATE_MESSAGE in (self.error or "")
         self.has_possible_duplicate = is_noted and self.state in _STATES_WITH_EFFECT
-        if self.error in (None, POSSIBLE_DUPLICATE_MESSAGE):
+        if self.error is None or self.error == POSSIBLE_DUPLICATE_MESSAGE:
             self.error = POSSIBLE_DUPLICATE_MESSAGE if self.has_possible_duplicate else None
+        elif self.has_possible_duplicate and POSSIBLE_DUPLICATE_MESSAGE not in self.error:
+            self.error = (
+                f"{self.error}; {POSSIBLE_DUPLICATE_MESSAGE}"  # the error may concern only the compensation
+            )
         return self
 
     @property

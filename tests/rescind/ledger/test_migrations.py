@@ -43,8 +43,8 @@ DAMAGE = {
         "function lost_before_image()"
     ),
     "create function missing() returns int language sql as 'select 1'": "function missing()",
-    "alter function show reset search_path": "function show(text)",
-    "revoke execute on function show from rescind_worker": "function show(text)",
+    "alter function show(text) reset search_path": "function show(text)",
+    "revoke execute on function show(text) from rescind_worker": "function show(text)",
     "grant select on saga to rescind_reader": "relation saga",
     "revoke usage on schema rescind from rescind_reader": "schema rescind",
 }

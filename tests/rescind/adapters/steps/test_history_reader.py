@@ -67,7 +67,7 @@ async def test_history_has_the_workflows_steps(
     ):
         await get_outcome(handle := await app.start(body))
         report = await handle.query("rescind_report", result_type=SagaReport)
-    steps = [step.report for step in await read_steps_from_history(handle, app.client.data_converter)]
+    steps = [step.report for step in await read_steps_from_history(handle)]
     assert [step.state for step in steps] == [state, state, state, "absent", state, state, "absent"]
     fields = {"step", "tool", "state", "restoration"}
     assert [step.model_dump(include=fields) for step in steps] == [
