@@ -394,9 +394,10 @@ def is_other_task_cancelled() -> bool:
     return any(task is not asyncio.current_task() for task in filter(asyncio.Task[Any].cancelling, tasks))
 
 
-def has_runnable_tasks() -> bool:
+def has_runnable_tasks(ignored: asyncio.Handle | None = None) -> bool:
     """Return whether another task of the current workflow can run now. Yielding to find out would reorder commands."""
-    return bool(pkgutil.resolve_name(_CURRENT_RUNTIME)()._ready)  # noqa: SLF001  (see the docstring)
+    ready = pkgutil.resolve_name(_CURRENT_RUNTIME)()._ready  # noqa: SLF001  (see the docstring)
+    return any(handle is not ignored for handle in ready)
 
 
 def evict_runs_advanced_by_queries(worker: Any) -> None:

@@ -93,6 +93,8 @@ class Timings:
     """How long a recovery waits for a worker on another task queue. Long enough for a restart."""
     deploy_retry_interval: timedelta = timedelta(seconds=15)
     """A worker that has the plugin but lacks the declaration gets ten minutes to be replaced."""
+    late_call_wait: timedelta = timedelta(seconds=10)
+    """How long an alert about calls without an undo waits for further ones, if their block is still running."""
     undo_restart_delay: timedelta = timedelta(seconds=10)
 
     # Recovery
@@ -103,6 +105,8 @@ class Timings:
     sweep_delete_timeout: timedelta = timedelta(seconds=5)
     claim_query_timeout: timedelta = timedelta(seconds=15)
     """Long enough for a busy worker to respond."""
+    history_read_seconds: float = 25
+    """How long an undo reads a saga's histories, including that query. It must fit into the claim's 30 seconds."""
     caller_query_timeout: timedelta = timedelta(seconds=3)
     preview_lookup_timeout: timedelta = timedelta(seconds=10)
     preview_worker_wait: timedelta = timedelta(seconds=15)

@@ -39,6 +39,12 @@ def render_undo_preview(preview: SagaUndoPreview, *, is_partial: bool) -> Render
     parts: list[RenderableType] = [Text(format_undo_heading(preview), "bold"), table]
     if is_partial and preview.untouched:
         parts.append(Text(f"Not affected: {', '.join(preview.untouched)}.", "dim"))
+    if preview.untracked_calls:
+        parts.append(
+            Text(
+                f"Untracked calls, which would not be undone: {', '.join(preview.untracked_calls)}.", "yellow"
+            )
+        )
     if preview.needs_approval:
         parts.append(Text("Undoing a critical step requires approval from a second operator.", "bold"))
     left = [step for step in preview.steps if step.left]
@@ -156,7 +162,7 @@ def render_report(
         cause = format_unresolved_cause(effect.how) if effect else format_step_state(step)
         parts += [Text(f"- {step.step}: {cause}", "bold"), Facts(_list_remains(step, effect))]
     if report.beside and report.outcome in _ROLLBACK_OUTCOMES:
-        untracked_heading = Text("Untracked calls in the saga block (not undone):", "yellow")
+        untracked_heading = Text("Untracked calls (not undone):", "yellow")
         parts += [Text(""), untracked_heading, Text(f"  {', '.join(report.beside)}")]
     return Group(*parts)
 

@@ -56,6 +56,7 @@ class Unfinished:
         is_stalled: Whether the sweeper has recorded a stall.
         has_cleared_conflict: Whether a step is stuck on a conflict with sagas that have been undone since.
         contended_lock_age: Seconds for which the saga has held a lock that another saga waits for.
+        keeps_locks: Whether the saga has committed, and holds its locks until its workflow leaves the block.
     """
 
     saga: str
@@ -75,6 +76,7 @@ class Unfinished:
     is_stalled: bool = False
     has_cleared_conflict: bool = False
     contended_lock_age: float = field(default=0, compare=False)
+    keeps_locks: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,6 +127,8 @@ class SagaOutline:
         effects: The effects in saga order.
         min_version: The lowest ledger version of a worker that may process the saga, or 0.
         untracked_calls: The calls without an undo that the stored report names.
+        reported_outcome: The outcome in that report, if there is one.
+        undo_kind: The `UndoReason.kind` of the saga's undo, if one has begun.
     """
 
     state: SagaState
@@ -135,6 +139,8 @@ class SagaOutline:
     effects: tuple[EffectOutline, ...]
     min_version: int = 0
     untracked_calls: tuple[str, ...] = ()
+    reported_outcome: str | None = None
+    undo_kind: str | None = None
 
 
 class EffectFilter(TypedDict, total=False):
@@ -180,9 +186,12 @@ _DECODE_CLAIM: ResultDecoder[Claimed | LedgerRefusal | Blocked] = tagged_union_d
 class RecoveryCalls(LedgerConnection):
     """Finds, promotes and claims sagas whose workflow has ended."""
 
-    async def promote(self, saga: str) -> SagaState | None:
-        """Commit a sealed saga whose workflow has completed. Return its state, or None if it does not exist."""
-        return await self._call_for_value(SagaState | None, "promote", saga)
+    async def promote(self, saga: str, *, keeps_locks: bool = False) -> SagaState | None:
+        """Commit a sealed saga, and return its state, or None if it does not exist.
+
+        With `keeps_locks`, the saga holds its locks until this is called again without it.
+        """
+        return await self._call_for_value(SagaState | None, "promote", saga, keeps_locks)
 
     async def claim(
         self,

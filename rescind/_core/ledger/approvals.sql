@@ -51,16 +51,21 @@ declare
     this saga := entered;
     was gate;
     become gate;
+    is_applied boolean := (find_effect(saga_id, effect_key)).state = 'applied';
+    is_sealed boolean := this.state in ('sealed', 'committed');
 begin
-    if not can_request_approval(this, effect_key) then
-        return rejection('saga_not_open', 'saga', this.state);
+    select * into was from gate where key = effect_key;
+    if not (can_request_approval(this, effect_key) or (is_sealed and is_applied is true)) then
+        -- A run that was reset to before the commit gets the same rejection, as it gets the same results.
+        return case when is_sealed and was.digest = asked_digest and was.state in ('rejected', 'expired')
+            and effect_key <> undo_approval_key(saga_id)
+            then approval_status(was) else rejection('saga_not_open', 'saga', this.state) end;
     elsif this.owner is null and has_predecessor_in_doubt(saga_id) then
         return rejection('sibling_in_doubt', 'saga', this.state);
-    elsif (find_effect(saga_id, effect_key)).state = 'applied' then
+    elsif is_applied then
         return jsonb_build_object('answer', 'gate', 'state', 'granted', 'given', '[]'::jsonb, 'refused', null,
             'people', needed, 'left', 0);
     end if;
-    select * into was from gate where key = effect_key;
     if was.digest = asked_digest and not is_overdue(was)
         and (was.state in ('waiting', 'granted') or was.run = asking_run) then
         return approval_status(was);

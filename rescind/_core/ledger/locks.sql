@@ -305,6 +305,12 @@ create or replace function is_kept(e effect) returns boolean language sql immuta
     select coalesce(e.facts ? 'is_kept', false)
 $$;
 
+-- Whether a committed saga still holds its locks, because its workflow has not left the block.
+create or replace function keeps_locks(this saga) returns boolean language plpgsql stable as $$
+begin
+    return this.state = 'committed' and exists (select from resource_lock where saga = this.id and until = 'infinity');
+end $$;
+
 -- Called by `store`: drop the requests that have ended, and release or quarantine the locks of a saga that has nothing
 -- left to do. Return the changes for the journal.
 create or replace function update_locks(this saga, become effect) returns jsonb language plpgsql as $$
@@ -318,7 +324,7 @@ begin
     end if;
     if this.state in ('open', 'sealed') then
         return '{}';
-    elsif not exists (select from resource_lock where saga = this.id) or has_active_effects(this) then
+    elsif not exists (select from resource_lock where saga = this.id) or has_active_effects(this) or keeps_locks(this) then
         return '{}';
     end if;
     with kept as (

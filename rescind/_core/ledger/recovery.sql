@@ -1,6 +1,7 @@
 -- Functions for the sweeper and for undo after completion.
 
-create or replace function promote(saga_id text) returns jsonb language plpgsql as $$
+-- Commit a sealed saga. With `is_in_block` it keeps its locks, until another call without it.
+create or replace function promote(saga_id text, is_in_block boolean) returns jsonb language plpgsql as $$
 declare
     entered saga;
     this saga;
@@ -8,11 +9,21 @@ begin
     select * into entered from saga where id = saga_id for no key update;
     this := entered;
     if this.state = 'sealed' then
+        if is_in_block then
+            update resource_lock set until = 'infinity' where saga = saga_id and state is not distinct from 'held';
+        end if;
         this.state := 'committed';
         perform store('promote', entered, this, null, null);
+    elsif not is_in_block and keeps_locks(this) then
+        update resource_lock set until = null where saga = saga_id and until = 'infinity';
+        perform store('unlock', entered, this, null, null);
     end if;
     return jsonb_build_object('state', this.state);
 end $$;
+
+create or replace function promote(saga_id text) returns jsonb language sql as $$
+    select promote(saga_id, false)
+$$;
 
 create or replace function known_saga(saga_id text) returns saga language plpgsql as $$
 begin
@@ -116,6 +127,7 @@ create or replace function outline(saga_id text, options jsonb) returns jsonb la
         'state', s.state, 'epoch', s.epoch, 'owner', s.owner, 'part', s.part,
         'since_seal', case when s.state <> 'open' and not options ? 'limit' then since_seal(s.id) end,
         'min_version', coalesce(s.min_version, 0), 'untracked_calls', coalesce(s.report -> 'beside', '[]'),
+        'reported_outcome', s.report -> 'outcome', 'undo_kind', s.undo_reason -> 'kind',
         'effects', (
             select coalesce(jsonb_agg(jsonb_build_object(
                 'key', key, 'seq', seq, 'tool', tool, 'version', version, 'state', state, 'changed', changed,
@@ -146,6 +158,11 @@ returns setof text language sql stable as $$
        and e.stage = 'unresolved'
        and (select coalesce(s.min_version, 0) from saga as s where s.id = e.saga) <= worker_version
      order by e.saga limit row_limit)
+    union
+    (select distinct l.saga from resource_lock as l
+     where l.saga > greatest(after, namespace_id || '/') collate "C" and l.saga < (namespace_id || '0') collate "C"
+       and l.until = 'infinity' and (select s.min_version from saga as s where s.id = l.saga) <= worker_version
+     order by l.saga limit row_limit)
     order by 1 limit row_limit
 $$;
 
@@ -189,7 +206,7 @@ create or replace function looked_at(ids text[], options jsonb) returns jsonb la
             coalesce(bool_or(e.origin #> '{undo,quick}' = 'true'), false) as has_quick_step,
             array_remove(array_agg(distinct e.origin ->> 'task_queue'), null) as task_queues,
             coalesce(bool_or(is_conflict_cleared(e)), false) as has_cleared_conflict,
-            contended_lock_age(s.id) as contended_lock_age,
+            contended_lock_age(s.id) as contended_lock_age, keeps_locks(s) as keeps_locks,
             exists (select from stall where stall.saga = s.id) as is_stalled
         from saga as s left join effect as e on e.saga = s.id
         where s.id = any (ids)

@@ -157,11 +157,14 @@ create table if not exists resource_lock (
     name  text        not null,
     state text        not null check (state in ('held', 'quarantined', 'draining', 'released')),
     since timestamptz not null default clock_timestamp(),
-    until timestamptz,  -- while draining: the in-flight deadline of an attempt that the committed saga left behind
+    -- While draining, the in-flight deadline of an attempt that the committed saga left behind. While held, 'infinity'
+    -- if the saga has committed and its workflow is still in the block.
+    until timestamptz,
     primary key (saga, path)
 );
 create index if not exists resource_lock_taken on resource_lock (path) where state <> 'released';
 create index if not exists resource_lock_past on resource_lock (path, since) where state <> 'held';
+create index if not exists resource_lock_after_commit on resource_lock (saga) where until = 'infinity';
 -- These two are hashed, so that the planner cannot prefer the primary key and read all locks of the saga.
 create index if not exists resource_lock_name on resource_lock (hashtextextended(saga || name, 0));
 create index if not exists resource_lock_to_retake on resource_lock (hashtextextended(saga, 0))

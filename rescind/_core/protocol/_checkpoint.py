@@ -6,6 +6,7 @@ suffice to generate keys, check the seal and notice lost rows.
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 
 from pydantic import Field
@@ -59,7 +60,7 @@ class SagaCheckpoint(FrozenModel):
         gone: The numbers of steps that are not applied: absent, undone or read-only.
         idle: The numbers of applied no-op steps.
         parts: The checkpoint of each completed child saga, by step.
-        beside: Untracked calls: activity and workflow types that ran in the saga block without an undo.
+        beside: Untracked calls: activity and workflow types that ran without an undo.
         grades: The distinct grades of the compensations so far, including those of child sagas.
         under: The position in the root saga, if this is a child saga.
     """
@@ -182,10 +183,11 @@ def _extend_ranges(ranges_by_name: dict[str, NumberRanges], name: str, numbers: 
 
 
 class InterruptedSaga(FrozenModel):
-    """A saga that the next run must undo. `on_failure` holds the names of its notifier activities."""
+    """A saga that the next run must undo, or seal if it `is_committed`. `on_failure` names its notifier activities."""
 
     checkpoint: SagaCheckpoint
     on_failure: tuple[str, ...] = ()
+    is_committed: bool = False
 
 
 class KeyedSagasHeader(FrozenModel):
@@ -197,6 +199,8 @@ class KeyedSagasHeader(FrozenModel):
         resumable: The sagas whose blocks continued as new, by escaped key.
         interrupted: The other sagas that had not ended, by escaped key.
         has_sealed_saga: Whether an earlier run has sealed the saga without a key, whose commit is not final yet.
+        untracked_calls: That saga's calls without an undo, including those after its block.
+        read_only_calls: The calls that it exempts.
     """
 
     run_id: str = ""
@@ -204,3 +208,13 @@ class KeyedSagasHeader(FrozenModel):
     resumable: dict[str, SagaCheckpoint] = Field(default={})
     interrupted: dict[str, InterruptedSaga] = Field(default={})
     has_sealed_saga: bool = False
+    untracked_calls: tuple[str, ...] = ()
+    read_only_calls: tuple[str, ...] = ()
+
+
+def make_untracked_header(saga: str, call: str) -> str:
+    """Return the name of the header that records in the history that a saga has made a call without an undo.
+
+    The name holds the information, because a codec may cover the value. Replay does not compare headers.
+    """
+    return f"rescind-untracked/{hashlib.sha256(saga.encode()).hexdigest()[:16]}/{call}"

@@ -3,7 +3,7 @@
 import math
 import re
 import unicodedata
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from itertools import islice
 from typing import NamedTuple, TypeGuard, cast
 
@@ -24,6 +24,8 @@ _BLOCK_MARKUP_PATTERN = re.compile(r"^(?=[#+=>-])|^(\d+)(?=[.)])")
 """The start of a heading, list or block quote."""
 
 _MAX_CELL_CHARS = 200
+
+_MAX_LISTED_CALLS = 10
 
 _MAX_SUMMARY_FIELD_CHARS = 40
 
@@ -268,3 +270,9 @@ def escape_control_characters(text: str) -> str:
         else char
         for char in text
     )
+
+
+def format_untracked_calls(calls: Sequence[str]) -> str:
+    """Name the calls that had no undo, so that "undone" does not overstate the result."""
+    more = len(calls) - _MAX_LISTED_CALLS
+    return f"Ran without an undo: {', '.join(calls[:_MAX_LISTED_CALLS])}{f' and {more} more' if more > 0 else ''}"

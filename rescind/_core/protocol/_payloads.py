@@ -310,14 +310,36 @@ class ExplicitUndoResult(Restoration):
     value: JsonValue = None
 
 
+class Notice(FrozenModel):
+    """Something that operators are told once, and need not resolve.
+
+    Attributes:
+        saga: The saga's ID.
+        task_queue: The task queue whose workers have the application's alert channels, or None if unknown.
+        reference: The saga's business reference, if it is known.
+        untracked_calls: The calls without an undo that a rollback has passed.
+        cause: What caused that rollback, in Rescind's own words.
+        can_grow: Whether the block is still running, and may add to those calls.
+    """
+
+    saga: str
+    task_queue: str | None = None
+    reference: str | None = None
+    untracked_calls: tuple[str, ...] = ()
+    cause: str = ""
+    can_grow: bool = False
+
+
 class BeginChildUnwindInput(SagaRef):
     """Requests the outstanding effects of the child saga whose `seq` is `place`.
 
     `below` is the position before which the page begins, and empty for the first page. None requests all effects.
+    A child saga stores no report, so it repeats this call to send a `notice`.
     """
 
     place: tuple[int, ...]
     below: tuple[int, ...] | None = None
+    notice: Notice | None = None
 
 
 class ReadUndoOrderInput(SagaRef):
@@ -423,21 +445,24 @@ class SealInput(SagaRef):
     """The input of the seal activity. `digest` covers the keys of the applied effects.
 
     `table` is echoed as the result, so that the history shows the steps without a running worker. `final` commits the
-    saga immediately instead of when the workflow completes. `untracked_calls` are stored for a later undo of a keyed
-    saga, which its workflow soon forgets.
+    saga immediately instead of when the workflow completes. `untracked_calls` are stored for a later undo, by which
+    time the history may have expired. With `keeps_locks`, the block is still running, and its exit releases the locks
+    by another seal without a digest.
     """
 
     digest: str
     table: list[str]
     final: bool = False
     untracked_calls: tuple[str, ...] = ()
+    keeps_locks: bool = False
 
 
 class StoreReportInput(SagaRef):
-    """Stores the saga's report in the ledger. `table` is echoed as the result, as for the seal."""
+    """Stores the saga's report in the ledger, and sends any `notice`. As for the seal, the result is `table`."""
 
     report: JsonValue
     table: list[str]
+    notice: Notice | None = None
 
 
 class ChildWorkflowRef(FrozenModel):

@@ -121,6 +121,7 @@ class Record(BaseModel):
         waits: The pending approval request, if any.
         undo_order: The step's dependencies, once a rollback has read them from the ledger.
         has_possible_duplicate: True if the step may have taken effect twice. It stays set after the undo.
+        undone_by: The saga that had undone an effect with the ID that this step returned, if no lookup could check it.
     """
 
     step: str
@@ -143,6 +144,7 @@ class Record(BaseModel):
     is_saga: bool = False
     waits: PendingApproval | None = None
     undo_order: UndoOrder | None = None
+    undone_by: str | None = None
     has_possible_duplicate: bool = False
 
     @property
@@ -190,7 +192,7 @@ def count_by_status(records: Iterable[Record]) -> StepCounts:
 
 
 def select_report_steps(records: Sequence[Record], limit: int, *, first: Container[str] = ()) -> list[Record]:
-    """Select up to `limit` records in their order, preferring `first`, outstanding, possibly duplicated and newest."""
+    """Select up to `limit` records in their order, preferring `first`, outstanding, doubtful and newest."""
     if len(records) <= limit:
         return list(records)
     by_priority = sorted(
@@ -198,7 +200,7 @@ def select_report_steps(records: Sequence[Record], limit: int, *, first: Contain
         key=lambda n: (
             records[n].step not in first,
             has_no_outstanding_effect(records[n]),
-            not records[n].has_possible_duplicate,
+            not (records[n].has_possible_duplicate or records[n].undone_by),
             -n,
         ),
     )
@@ -222,7 +224,8 @@ class StepReport(BaseModel):
     """One step in a saga's report. Only the ledger knows its `hold`, and whether a lookup has disputed its resolve.
 
     `has_possible_duplicate` means that the step is applied, being undone or stuck, and that an earlier attempt may
-    have had an effect of its own.
+    have had an effect of its own. `undone_by` names a saga that had undone an effect with the ID that the step
+    returned. The step has no lookup to tell whether that effect exists again.
     """
 
     step: str
@@ -241,6 +244,7 @@ class StepReport(BaseModel):
     )  # for display; only the ledger has it
     hold: Hold | None = None
     is_disputed: bool = False
+    undone_by: str | None = None
     has_possible_duplicate: bool = False
 
     @model_validator(mode="after")
@@ -260,6 +264,15 @@ class StepReport(BaseModel):
     def has_placeholder_summary(self) -> bool:
         """Whether the workflow that reported the step did not know its request."""
         return self.summary.endswith("(from an earlier run or a child saga)")
+
+
+def format_undone_result(saga: str | None) -> str:
+    """Describe a step's `undone_by`, if it is set."""
+    return (
+        f"it returned the ID of an effect that saga {saga} had undone, so its effect may not exist"
+        if saga
+        else ""
+    )
 
 
 def drop_oversized_results(steps: list[StepReport]) -> list[StepReport]:
@@ -306,7 +319,7 @@ class SagaReport(BaseModel):
         error: The original error message, or None.
         steps: Up to 30 steps in start order, preferring outstanding steps, then the newest. The ledger has them all.
         counts: Totals that include unlisted steps, or None if all steps are listed.
-        beside: Untracked calls: activities and child workflows that ran in the saga block without an undo.
+        beside: Untracked calls: those that ran without an undo, in the block or after a commit that was not final.
         status: What the saga is doing or how it ended, in the words of every view. It is finer than the outcome.
         grades: The distinct grades of the compensations, including those of unlisted steps.
         note: A reminder that a workflow made the report, which may be out of date. None if it is from the ledger.
@@ -379,6 +392,7 @@ def to_step_report(record: Record, *, unwound: bool) -> StepReport:
         result=record.result,
         error=record.error and record.error[:_MAX_STEP_ERROR_CHARS],
         waits=record.waits,
+        undone_by=record.undone_by,
         has_possible_duplicate=record.has_possible_duplicate,
     )
 

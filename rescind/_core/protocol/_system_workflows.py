@@ -37,6 +37,9 @@ RETRY_NOW_SIGNAL = "rescind_retry_now"
 
 UNDO_SAGA_WORKFLOW = "rescind.UndoSaga"
 
+NOTIFY_WORKFLOW = "rescind.Notify"
+NOTICE_SIGNAL = "notice"
+
 KEEP_TERMINATION_REASON = "an operator stopped the saga and kept its effects; see `rescind show`"
 """Temporal does not encrypt this, so it omits the note. Read back from histories: do not change it."""
 

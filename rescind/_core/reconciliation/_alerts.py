@@ -27,8 +27,15 @@ _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
 
 
 class Severity(StrEnum):
-    """Alert severity: CRITICAL if an irreversible step is still applied, otherwise HIGH."""
+    """Alert severity.
 
+    Attributes:
+        LOW: A rollback has passed calls without an undo. Nothing needs resolving, and no all-clear follows.
+        HIGH: An operator has to act.
+        CRITICAL: An operator has to act, and an irreversible step is still applied.
+    """
+
+    LOW = "low"
     HIGH = "high"
     CRITICAL = "critical"
 
@@ -100,7 +107,7 @@ class Alert(FrozenModel):
         failed_at: The step that failed.
         total: The number of unresolved steps or open findings.
         effects: The newest unresolved steps.
-        questions: The sweep findings, oldest first.
+        questions: The sweep findings, oldest first. With a `saga`, a finding that is sent once and has no all-clear.
         closed: One line for each step that has been resolved.
         url: The saga's page in the console, or its start page for sweep findings. None without a console URL.
         status: The saga's status at the delivery. None for sweep findings, or if the ledger did not respond.
@@ -131,6 +138,8 @@ class Alert(FrozenModel):
             return f"{self.reference}: marked as resolved, but the lookup still finds an effect"
         if not self.number:
             return f"{self.reference}: all resolved"
+        if self.saga and self.questions:
+            return f"{self.severity.value.upper()}: {self.reference}: {self.questions[0].what}"
         noun = "finding" if self.questions else "step"
         count = f"1 {noun}" if self.total == 1 else f"{self.total} {noun}s"
         return f"{self.severity.value.upper()}: {self.reference} needs an operator: {count} unresolved"

@@ -38,7 +38,8 @@ class ClaimSagaResult(FrozenModel):
         more: Whether steps remain for the next run.
         critical: Summaries of the steps that need a second approver. If there are any, nothing was claimed.
         seen: The saga's epoch before the claim.
-        beside: Untracked calls in the saga's block, if its workflow can still be queried.
+        beside: The saga's calls without an undo, as far as the ledger or the history has them.
+        interruption: Why the saga is undone, if operators have yet to be told of those calls.
         shown: Whether the `RescindState` search attribute is available.
         min_version: The saga's minimum ledger version.
         requester: Who requested the undo, or None if the undo is automatic.
@@ -53,6 +54,7 @@ class ClaimSagaResult(FrozenModel):
     critical: list[str] = Field(default=[])
     seen: int = 0
     beside: list[str] = Field(default=[])
+    interruption: str | None = None
     shown: bool = False
     min_version: int = 0
     requester: Identity | None = None

@@ -103,6 +103,7 @@ class SagaUndoPreview(FrozenModel):
         untouched: Outstanding steps that a partial undo would keep.
         already: The saga's report, if none of the requested steps is outstanding.
         checks: The checks that the workflow has yet to run.
+        untracked_calls: The saga's calls without an undo, whose effects would remain.
     """
 
     state: SagaState
@@ -111,6 +112,7 @@ class SagaUndoPreview(FrozenModel):
     untouched: list[str] = Field(default=[])
     already: SagaReport | None = None
     checks: list[StepCheck] = Field(default=[])
+    untracked_calls: list[str] = Field(default=[])
 
     @property
     def needs_approval(self) -> bool:

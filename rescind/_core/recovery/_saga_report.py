@@ -42,6 +42,7 @@ from rescind._core.recovery._history import (
 )
 from rescind._core.saga._registry import QUERY
 from rescind._core.saga._ui_details import read_grades
+from rescind._core.worker._saga_history import SagaHistory
 from rescind._core.worker._workflow_status import describe_workflow
 from rescind._temporal_compat import get_handle_client
 
@@ -109,7 +110,7 @@ async def get_saga_report(handle: WorkflowHandle[Any, Any], *, key: str | None =
 
     A completed child saga is `RUNNING`, because its root decides; pass the root's handle. A saga is `INCOMPLETE` if its
     workflow was reset and the new run did not end it. The history lacks the report after quick steps, in a child saga
-    and for a saga without steps. In those cases the function asks a worker, for up to three seconds.
+    and for a saga without steps, and it may lack calls without an undo. In those cases the function asks a worker, for up to three seconds.
 
     Args:
         handle: The workflow. This function does not wait for it to close. With encryption, its client needs the keys.
@@ -399,6 +400,9 @@ class _Execution:
         if end is None or (self._is_child_saga and self._has_completed):
             return self._build_step_list(trace, Outcome.RUNNING).model_copy(update={"status": trace.status})
         report = self._build_step_list(trace, Outcome.INCOMPLETE)
+        history = SagaHistory(self._client, trace.saga, TIMINGS.caller_query_timeout)
+        await history.read(() if self._is_child_saga else [self._last_run.run_id])
+        report.beside = history.untracked_calls
         # The sweeper continues any other saga from here, so no operator is needed yet.
         report.status = SagaStatus.NOT_CLEAN if is_kept else trace.status
         await decode_failure_messages(self._failure, get_workflow_converter(self._client, self._handle.id))

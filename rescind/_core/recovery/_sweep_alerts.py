@@ -66,8 +66,13 @@ class SendSweepAlert:
     @workflow.run
     async def run(self, params: SweepAlertInput) -> list[str]:
         """Return the names of the channels that failed."""
-        failed = await asyncio.gather(*(_send_to_channel(params, channel) for channel in params.channels))
-        return [channel for channel in failed if channel is not None]
+        return await send_to_channels(params)
+
+
+async def send_to_channels(params: SweepAlertInput, queue: str | None = None) -> list[str]:
+    """Send an alert from a workflow, and return the names of the channels that failed."""
+    failed = await asyncio.gather(*(_send_to_channel(params, channel, queue) for channel in params.channels))
+    return [channel for channel in failed if channel is not None]
 
 
 async def start_sweep_alert(params: SweepAlertInput) -> bool:
@@ -89,12 +94,17 @@ async def start_sweep_alert(params: SweepAlertInput) -> bool:
     return True
 
 
-async def _send_to_channel(params: SweepAlertInput, channel: str) -> str | None:
+async def _send_to_channel(params: SweepAlertInput, channel: str, queue: str | None) -> str | None:
     try:
         alert = SendAlertInput(channel=channel, alert=params.alert)
         summary = f"alert {channel}: {params.alert.headline}"
         await start_internal_activity(
-            SEND_ALERT_ACTIVITY, alert, f"alert/{channel}", summary, schedule_to_close_timeout=params.limit
+            SEND_ALERT_ACTIVITY,
+            alert,
+            f"alert/{channel}",
+            summary,
+            queue=queue,
+            schedule_to_close_timeout=params.limit,
         )
     except ActivityError as error:
         reason = get_cause_message(error)

@@ -194,7 +194,7 @@ class UndoSagaWorkflow:
                 record.reversal = record.reversal.model_copy(update={"queue": params.task_queue})
         context.step_queues, context.min_version = self._queues, claim.min_version
         context.unlisted_counts, context.unlisted_grades = claim.beyond, set(claim.grades)
-        context.untracked_calls = claim.beside
+        context.untracked_calls, context.interruption = claim.beside, claim.interruption
         context.has_state_attribute = claim.shown
         self._context = context
         context.show_unwinding()

@@ -48,19 +48,26 @@ def is_agent_stop_error(error: BaseException) -> bool:
 
 def track_activity_call(context: SagaContext, call: StartActivityInput | StartLocalActivityInput) -> None:
     """Note an activity that is not a step, unless it only reads. Mark a model request for the worker."""
-    kind = activity_classifier.get()(call.activity)
-    if kind == "model request" or _MODEL_REQUEST_PATTERN.fullmatch(call.activity):
+    if name := get_untracked_name(call):
+        context.track_call(name)
+        return
+    if activity_classifier.get()(call.activity) == "model request" or _MODEL_REQUEST_PATTERN.fullmatch(
+        call.activity
+    ):
         call.headers = {**call.headers, MODEL_REQUEST_HEADER: Payload(metadata={"encoding": b"binary/null"})}
         model_request_counts[context] = model_request_counts.get(context, 0) + 1
-    elif not (kind or _DISCOVERY_PATTERN.fullmatch(call.activity)):
-        context.track_call(_get_call_name(call))
-        return
     if context.undoable_only and not Patch.AGENT_STATE.is_active():
         context.track_call(call.activity)
 
 
-def _get_call_name(call: StartActivityInput | StartLocalActivityInput) -> str:
-    """Return the activity type, or the tool's name for pydantic-ai, whose toolsets share one activity."""
+def get_untracked_name(call: StartActivityInput | StartLocalActivityInput) -> str | None:
+    """Return a call's name for the report, or None for a framework's own activity that is not listed.
+
+    The toolsets of pydantic-ai share one activity, so their calls are listed by the tool's name.
+    """
+    is_read = _MODEL_REQUEST_PATTERN.fullmatch(call.activity) or _DISCOVERY_PATTERN.fullmatch(call.activity)
+    if is_read or activity_classifier.get()(call.activity):
+        return None
     if _TOOL_CALL_PATTERN.fullmatch(call.activity) and call.args:
         return str(getattr(call.args[0], "name", call.activity))
     return call.activity

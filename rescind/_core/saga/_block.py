@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from typing import NoReturn
+from typing import Any, NoReturn
 from weakref import WeakSet
 
 from temporalio import workflow
@@ -25,6 +25,7 @@ from rescind._core.contract._errors import (
 )
 from rescind._core.contract._models import Grade
 from rescind._core.protocol._checkpoint import SagaCheckpoint
+from rescind._core.protocol._formatting import format_untracked_calls
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import Outcome, SagaReport
 from rescind._core.saga import _exit, _preconditions
@@ -41,7 +42,7 @@ from rescind._core.saga._locks import acquire_declared_locks
 from rescind._core.saga._patches import Marker, Patch
 from rescind._core.saga._state import SagaContext
 from rescind._core.saga._step import raise_if_cancelled
-from rescind._core.saga._unwind import unwind_child_saga, unwind_saga
+from rescind._core.saga._unwind import store_report_again, unwind_child_saga, unwind_saga
 
 _MAX_LISTED_STEPS = 10
 
@@ -107,12 +108,7 @@ def _format_unresolved_steps(report: SagaReport) -> str:
 
 
 def _format_untracked_calls(report: SagaReport) -> str:
-    """List the calls that had no undo, so that "undone" does not overstate the result."""
-    listed = report.beside[:_MAX_LISTED_STEPS]
-    more = len(report.beside) - len(listed)
-    return (
-        f". Ran without an undo: {', '.join(listed)}{f' and {more} more' if more else ''}" if listed else ""
-    )
+    return f". {format_untracked_calls(report.beside)}" if report.beside else ""
 
 
 def _format_undone_count(steps: int) -> str:
@@ -145,6 +141,7 @@ class SagaBlock:
         is_ending: Whether a seal or unwind has begun.
         has_ended: Whether it has finished, or the saga was taken over.
         is_sealed: Whether the saga ended successfully.
+        is_commit_held: Whether code has run after a final commit, so that the seal began without waiting for the exit.
         is_outcome_unreported: Whether the block exited before its unwind, and so could not raise the outcome.
     """
 
@@ -160,11 +157,13 @@ class SagaBlock:
         self.handler: object = None
         self.on_ended: list[Callable[[], None]] = []
         self.has_exited = self.is_ending = self.has_ended = self.is_sealed = False
-        self.is_outcome_unreported = False
+        self.is_outcome_unreported = self.is_commit_held = False
         self._handover_reason: str | None = None
         self._unwound: tuple[SagaReport, BaseException] | None = None
-        self._background_undo: asyncio.Task[None] | None = None
-        self._has_own_rollback = False
+        self._background_task: asyncio.Task[None] | None = None
+        self._has_own_rollback = self._was_cancelled_on_entry = False
+        self._rollback_tasks: list[asyncio.Task[Any] | None] = []
+        self._reported_calls = 0
 
     def report(self) -> SagaReport:
         """Return the saga's current report."""
@@ -186,6 +185,7 @@ class SagaBlock:
             enclosing_blocks.get(),
             is_cancellation_handled.get(),
         )
+        self._was_cancelled_on_entry = workflow.cancellation_reason() is not None
         if self.context.key and (caught := sys.exception()) is not None and is_cancelled_exception(caught):
             mark_cancellation_handled()  # this saga cleans up after the cancellation
         enclosing_blocks.set((*(block for block in self._outer_blocks if not block.has_exited), self))
@@ -207,12 +207,16 @@ class SagaBlock:
             # Earlier releases mistook an exception being handled around the block for its own.
             error = sys.exception()
         action = _exit.classify_exit(error, committed=context.committed)
+        if error is not None:
+            self.hold_commit()
         try:
             with redeliver_cancellation(
                 when=lambda: bool(context.key) or (context.has_recorded_seal and self.is_sealed)
             ):
                 if action is _exit.ExitAction.LEAVE:
                     self._leave(error)
+                elif self.is_commit_held:
+                    await self._exit_after_commit(action, error)
                 elif self.is_ending:
                     await self._exit_after_undo(error)
                 else:
@@ -221,7 +225,9 @@ class SagaBlock:
             self.has_exited = True
 
     def _leave(self, error: BaseException | None) -> None:
-        if error is not None and not self.is_ending:
+        if self.is_commit_held:  # if nothing catches the error, Temporal discards this task's commands
+            asyncio.ensure_future(self._release_locks())  # noqa: RUF006  (the SDK keeps a workflow's tasks)
+        elif error is not None and not self.is_ending:
             if _exit.is_takeover(error):
                 with self._ending():
                     self.hand_over(_TAKEN_OVER)
@@ -247,6 +253,78 @@ class SagaBlock:
             await self._send_notices()
         self.raise_outcome(error)
 
+    def hold_commit(self) -> bool:
+        """Begin to record a final commit, because more code follows it. Return whether the saga has such a commit.
+
+        `commit` itself schedules nothing, so that a block which ends there needs one activity to commit and to
+        release its locks. Anything else that can happen next calls this first: a wait, a call, an error or an undo.
+        """
+        context = self.context
+        if (
+            context.committed
+            and context.final
+            and not (context.parent or self.is_ending)
+            and _is_held(context)
+        ):
+            self.is_commit_held = self.is_ending = context.closed = True
+            self._background_task = asyncio.ensure_future(self._seal_in_background())
+        return self.is_commit_held
+
+    async def _seal_in_background(self) -> None:
+        with self._ending():
+            cause = await _exit.seal_saga(self.context, has_continued=True)
+            self.is_sealed = cause is None
+            if cause is not None:  # the ledger has rejected the commit, and no call has followed it
+                await self._unwind(cause)
+                await self._send_notices()
+
+    async def _release_locks(self) -> None:
+        await self.wait_until_ended()
+        if self.is_sealed and self.context.keeps_locks:
+            await _exit.release_locks(self.context)
+
+    async def _exit_after_commit(
+        self, action: _exit.ExitAction | BaseException, error: BaseException | None
+    ) -> None:
+        """Leave the block after a final commit. An error propagates as it would without a saga."""
+        await run_shielded(self._release_locks())
+        self.raise_outcome(error)
+        if isinstance(action, BaseException) and action is not error:
+            raise action  # out of an exception group, which would fail the workflow task indefinitely
+
+    @property
+    def must_delay_calls(self) -> bool:
+        """Whether a call that the block makes now has to wait for `admit_call`."""
+        if self.hold_commit():
+            return not (self.has_exited or self.is_sealed)
+        return (
+            self.has_ended and asyncio.current_task() not in self._rollback_tasks and self._has_late_calls()
+        )
+
+    async def admit_call(self, name: str) -> None:
+        """Wait until a parcel can ship: its order can no longer be refunded, or the refund's report names the call."""
+        await workflow.wait_condition(lambda: self.has_ended)
+        if not self.is_commit_held:
+            await run_shielded(self._report_late_calls())
+        elif not self.is_sealed:
+            reason = self.report().error
+            raise SagaRefused(f"{name} was not started, because the commit before it has failed: {reason}")
+
+    def _has_late_calls(self) -> bool:
+        """Return whether the block, unaware that another task has rolled it back, has calls that are not reported."""
+        is_unaware = bool(self._unwound and self._rollback_tasks) and not self._has_own_rollback
+        has_more = len(self.context.untracked_calls) > self._reported_calls
+        return is_unaware and has_more and Patch.REPORT_LATE_CALLS.is_active()
+
+    async def _report_late_calls(self) -> None:
+        while self._has_late_calls():
+            report = self.report()
+            report.beside, self._reported_calls = (
+                [*self.context.untracked_calls],
+                len(self.context.untracked_calls),
+            )
+            await store_report_again(report, self.context)
+
     async def _exit_after_undo(self, error: BaseException | None) -> None:
         """Leave the block of a saga that was rolled back or aborted. Raise the outcome unless it is expected."""
         await self.wait_until_ended()
@@ -268,9 +346,15 @@ class SagaBlock:
                 self.on_ended.pop()()
 
     async def _unwind(self, cause: BaseException) -> None:
-        self.context.closed = True
-        unwind = unwind_saga if self.context.parent is None else unwind_child_saga
-        self._unwound = await run_shielded(unwind(self.context, cause)), cause
+        context = self.context
+        context.closed = True
+        if workflow.cancellation_reason() is not None and not self._was_cancelled_on_entry:
+            context.interruption = context.interruption or "its workflow was cancelled"
+        elif isinstance(cause, asyncio.CancelledError):
+            context.interruption = context.interruption or "its block was cancelled"
+        unwind = unwind_saga if context.parent is None else unwind_child_saga
+        self._unwound = await run_shielded(unwind(context, cause)), cause
+        self._reported_calls = 0 if context.parent else len(self._unwound[0].beside)
 
     async def _send_notices(self) -> None:
         await run_shielded(_exit.send_failure_notices(self.on_failure, self.context.reference, self.report()))
@@ -283,15 +367,20 @@ class SagaBlock:
                 await self._unwind(cause)
                 if is_failure or self.is_incomplete:
                     await self._send_notices()
+                await self._report_late_calls()
 
+        if asyncio.current_task() is not self.context.task:
+            self.context.interruption = (
+                "its workflow ended first" if is_failure else "another task called rollback()"
+            )
         self.is_ending = self.context.closed = True
         self.has_ended = self.is_sealed = False
-        self._background_undo = asyncio.ensure_future(undo())
+        self._background_task = asyncio.ensure_future(undo())
 
     @property
     def is_undoing_in_background(self) -> bool:
-        """Whether an unwind is running for which the block did not wait."""
-        return self._background_undo is not None and self.has_exited and not self.has_ended
+        """Whether an unwind, or the seal of a final commit, is running for which the block did not wait."""
+        return self._background_task is not None and self.has_exited and not self.has_ended
 
     @property
     def is_incomplete(self) -> bool:
@@ -301,12 +390,20 @@ class SagaBlock:
     async def wait_until_ended(self) -> None:
         """Wait for the seal or unwind, ignoring cancellation. Raise the error of an unwind in the background."""
         await wait_shielded(lambda: self.has_ended)
-        if self._background_undo:
-            self._background_undo.result()
+        if self._background_task:
+            self._background_task.result()
 
     async def roll_back(self, reason: str) -> SagaReport:
         """Implement `Saga.rollback`."""
-        if self._background_undo is None:
+        if self.hold_commit():
+            with redeliver_cancellation():
+                await self.wait_until_ended()
+            if self.is_sealed:
+                raise SagaRefused(
+                    "the saga can't be rolled back after its final commit; nothing was changed. Use `saga.undo` for "
+                    "single steps, or `rescind undo` for the whole saga"
+                )
+        if self._background_task is None:
             if self.context.task is None or self.has_exited or self.is_ending:
                 raise SagaRefused(
                     "the saga can't be rolled back outside its block; nothing was changed. Use `rescind undo` for a "
@@ -317,6 +414,8 @@ class SagaBlock:
             )
         if asyncio.current_task() is self.context.task:
             self._has_own_rollback, self.context.committed = True, False
+        else:
+            self._rollback_tasks.append(asyncio.current_task())
         with redeliver_cancellation():
             await self.wait_until_ended()
             if self.is_incomplete:
@@ -326,6 +425,7 @@ class SagaBlock:
     def abort(self, cause: BaseException) -> None:
         """Cancel the code in the block and start the unwind, unless the saga is already ending."""
         self.context.abort_cause = cause
+        self.hold_commit()
         if not self.is_ending:
             workflow.logger.warning(f"undoing the saga {self.context.saga}, because its workflow is closing")
             self.undo_in_background(cause)
@@ -340,13 +440,14 @@ class SagaBlock:
         if not self.context.closed:
             await self._unwind(cause)
             self.raise_outcome(error)
-        elif self._background_undo and self._unwound:  # the parent must learn that the steps are undone
+        elif self._background_task and self._unwound:  # the parent must learn that the steps are undone
             raise_unwind_outcome(self.report(), cause, error)
 
     @property
     def can_continue(self) -> bool:
         """Whether a continue-as-new concerns this saga. A child saga always does, because its root is still open."""
-        return self.context.parent is not None or not (self.has_exited or self.has_ended)
+        has_ended = self.has_ended and not self.is_commit_held
+        return self.context.parent is not None or not (self.has_exited or has_ended)
 
     def make_next_checkpoint(self) -> SagaCheckpoint:
         """Return the checkpoint for the next run. See `Saga.hand_on` for the errors."""
@@ -391,6 +492,11 @@ class SagaBlock:
         return are_all_undoable_activities(tools) or (
             made_no_step and is_call_error and _had_undoable_activities()
         )
+
+
+def _is_held(context: SagaContext) -> bool:
+    """Return whether the saga's final commit holds. A run that began before 0.6.0 gets that for its later sagas."""
+    return Patch.HOLD_FINAL_COMMIT.is_active() or Patch.HOLD_FINAL_COMMIT.is_active(f"-{context.key}")
 
 
 def _had_undoable_activities() -> bool:

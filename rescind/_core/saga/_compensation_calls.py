@@ -30,12 +30,12 @@ from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._models import Restoration
 from rescind._core.protocol import _saga_activities as activities
 from rescind._core.protocol._keys import shorten_id
-from rescind._core.protocol._payloads import StepRef, StoreReportInput
-from rescind._core.protocol._report import Outcome, Record, SagaReport, sort_newest_first
+from rescind._core.protocol._payloads import StepRef
+from rescind._core.protocol._report import Outcome, Record, sort_newest_first
 from rescind._core.protocol._saga_activities import COMPENSATED_STATES, MatchedStep
 from rescind._core.protocol._states import CLEARED_STATES, RecordState
 from rescind._core.saga import _call_scope
-from rescind._core.saga._block import SagaBlock
+from rescind._core.saga._block import SagaBlock, enclosing_blocks
 from rescind._core.saga._call_as_undo import compensate_if_open
 from rescind._core.saga._concurrency import (
     await_shielded,
@@ -63,7 +63,7 @@ from rescind._core.saga._scheduling import (
     start_internal_activity,
 )
 from rescind._core.saga._state import SagaContext, get_savepoint_scope
-from rescind._core.saga._unwind import make_record_from_effect
+from rescind._core.saga._unwind import make_record_from_effect, store_report_again
 
 HandleT = TypeVar("HandleT")
 
@@ -341,7 +341,9 @@ class CompensationCalls:
         if saga := get_current_saga():
             if call.find_declaration():
                 return  # as a step, it is rejected by the saga, which is ending
-            call.is_partial_undo = bool(match and match.has_further_arguments and call.activity)
+            # After a final commit, a compensation runs as written. That is no reason for `undoable_only` to reject it.
+            is_held = any(block.is_commit_held for block in enclosing_blocks.get()[-1:])
+            call.is_partial_undo = bool(match and (match.has_further_arguments or is_held) and call.activity)
             if call.is_partial_undo:
                 get_saga_context(saga).add_untracked_calls([call.listed_name])
             else:
@@ -415,16 +417,9 @@ async def _record_overlap(params: activities.RecordOverlappingCallInput, match: 
         for step in steps:
             step.restoration = recorded.restoration
             add_reported_grades(saga, [recorded.restoration.grade])
-        if steps and not _call_scope.get_child_key_prefix():
-            await _store_report_again(registry.find_report(saga))
-
-
-async def _store_report_again(report: SagaReport | None) -> None:
-    """Put a rollback's changed report in the history, where `get_saga_report` reads it."""
-    if report and report.outcome not in (Outcome.RUNNING, Outcome.COMPLETED):
-        params = StoreReportInput(saga=report.saga, epoch=0, report=report.model_dump(mode="json"), table=[])
-        with suppress(ActivityError):  # another workflow has taken the saga over, and reports from the ledger
-            await start_internal_activity(activities.STORE_REPORT_ACTIVITY, params, None, "update the report")
+        report = registry.find_report(saga) if steps and not _call_scope.get_child_key_prefix() else None
+        if report and report.outcome not in (Outcome.RUNNING, Outcome.COMPLETED):
+            await store_report_again(report)
 
 
 async def _cancel_out(

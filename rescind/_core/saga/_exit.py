@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from datetime import timedelta
 from enum import Enum
 from typing import Any, TypeAlias, cast
@@ -143,11 +144,13 @@ def _is_failure_or_cancellation(error: BaseException) -> bool:
     )
 
 
-async def seal_saga(context: SagaContext) -> BaseException | None:
+async def seal_saga(context: SagaContext, *, has_continued: bool = False) -> BaseException | None:
     """Seal the saga: the ledger verifies its applied steps and accepts no more. If that fails, return the error.
 
-    A child saga is sealed with its root.
+    `has_continued` means that code has run after a final commit. A child saga is sealed with its root.
     """
+    if has_continued:  # a step that follows the commit is about to be rejected, and must not prevent the seal
+        await workflow.wait_condition(lambda: not context.starting_steps.has_any)
     if dropped := await find_dropped_steps(context):
         return SagaRefused(
             f"the saga can't be committed: {', '.join(dropped)} was started but not awaited, and has not run. Await "
@@ -157,7 +160,7 @@ async def seal_saga(context: SagaContext) -> BaseException | None:
     if context.parent is not None:
         context.set_headline(f"{SagaStatus.DONE.describe(context.list_grades())}, as a child saga")
         return None
-    mode = _choose_seal_mode(context)
+    mode = _SealMode.FINAL if has_continued else _choose_seal_mode(context)
     context.has_recorded_seal = mode is not _SealMode.LOCAL
     if mode is _SealMode.LOCAL:
         await context.local_activities.end_task_if_required()
@@ -202,14 +205,21 @@ async def _wait_for_own_undos(context: SagaContext) -> None:
 
 
 async def commit_earlier_saga() -> None:
-    """Make the commit of the saga without a key final, which an earlier run has sealed."""
+    """Make the commit of the saga without a key final, which an earlier block or run has sealed."""
     info = workflow.info()
     saga = str(SagaId(info.workflow_id, info.first_execution_run_id))
     params = SealInput(saga=saga, epoch=0, digest="", table=[], final=True)
     try:
-        await start_internal_activity(SEAL_ACTIVITY, params, "commit", "commit the saga of an earlier run")
+        await start_internal_activity(SEAL_ACTIVITY, params, "commit", "make the commit final")
     except ActivityError as error:
         workflow.logger.error(f"the commit of {saga} could not be made final: {get_cause_message(error)}")
+
+
+async def release_locks(context: SagaContext) -> None:
+    """Release any locks of a saga whose final commit was recorded inside its block."""
+    params = SealInput(saga=context.saga, epoch=context.epoch, digest="", table=[], final=True)
+    with suppress(ActivityError):  # an operator is undoing the saga, which releases them
+        await start_internal_activity(SEAL_ACTIVITY, params, "release", "release the saga's locks")
 
 
 def must_record_before_seal(context: SagaContext) -> bool:
@@ -230,13 +240,15 @@ async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> E
     await _wait_for_own_undos(context)
     keys = context.get_applied_keys()
     context.set_headline("done")
+    context.keeps_locks = not context.starting_steps.has_block_exited
     params = SealInput(
         saga=context.saga,
         epoch=context.epoch,
         digest=seal_digest(keys),
         table=append_grades(context.render_table("done"), context.list_grades()),
         final=final,
-        untracked_calls=tuple(context.untracked_calls) if context.key and final else (),
+        untracked_calls=tuple(context.untracked_calls),
+        keeps_locks=context.keeps_locks,
     )
     context.closed = True
     summary = f"done: {len(keys)} steps applied"
@@ -279,7 +291,9 @@ async def find_dropped_steps(context: SagaContext) -> list[str]:
     Call it once per saga and run. The SDK's state decides only whether the marker is written, and replay follows that.
     """
     is_possible = (
-        workflow.unsafe.is_replaying() or has_runnable_tasks() or context.starting_steps.get_dropped()
+        workflow.unsafe.is_replaying()
+        or has_runnable_tasks(context.commit_callback)
+        or context.starting_steps.get_dropped()
     )
     if not context.key and not (is_possible and Marker.REJECT_UNAWAITED_STEPS.is_active()):
         return []

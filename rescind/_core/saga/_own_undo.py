@@ -65,6 +65,7 @@ def _is_task(value: object) -> bool:
 
 async def _undo(block: SagaBlock, step: str, lock: asyncio.Lock) -> None:
     context = block.context
+    block.hold_commit()
     is_open = context.task is not None and not context.closed
     if is_open and await run_before_commit(context, _undo_in_open_saga(context, step)):
         return

@@ -17,6 +17,7 @@ from rescind._core.protocol._formatting import (
     fits_in_table_cell,
     format_approver_count,
     format_code_block,
+    format_untracked_calls,
     table_row,
 )
 from rescind._core.protocol._keys import parse_saga_id
@@ -84,6 +85,11 @@ def render_step_table(
     return lines
 
 
+def append_untracked_calls(table: list[str], calls: Sequence[str]) -> list[str]:
+    """Add a line for the calls that have no undo, which the table of steps does not show."""
+    return [*table, "", escape_markdown(format_untracked_calls(calls))] if calls else table
+
+
 def append_grades(table: list[str], grades: Collection[Grade]) -> list[str]:
     """Add a last line to a seal's table, which is all that the history keeps of a local seal."""
     return [*table, "", _GRADES_PREFIX + ", ".join(grades)] if grades else table
@@ -106,6 +112,7 @@ def render_ended_sagas(reports: Sequence[SagaReport], total: int) -> str:
     ]
     for report in reversed(reports):
         details = report.error or f"{report.tally.steps} steps"
+        details += f". {format_untracked_calls(report.beside)}" if report.beside else ""
         status = report.status.describe(report.grades)
         lines.append(table_row((parse_saga_id(report.saga).key, status, details)))
     return "\n".join(lines)

@@ -50,7 +50,7 @@ from rescind._temporal_compat import get_activity_name
 
 
 def _undo_interrupted_sagas() -> None:
-    """Start undoing the keyed sagas that the previous run left when it continued as new."""
+    """Start undoing the keyed sagas that the previous run left when it continued as new, or sealing committed ones."""
     if KEYED_SAGAS_HEADER not in workflow.info().headers:
         return
     registry = ensure_registry()
@@ -58,8 +58,10 @@ def _undo_interrupted_sagas() -> None:
     for key, saga in inherited.interrupted.items():
         context = SagaContext(earlier=saga.checkpoint, key=key, execution=inherited.execution)
         registry.add(block := SagaBlock(context, saga.on_failure))
-        block.has_exited = True
-        block.undo_in_background(_make_unfinished_error("continued as new"))
+        block.has_exited = context.starting_steps.has_block_exited = True
+        context.committed = context.final = saga.is_committed
+        if not block.hold_commit():
+            block.undo_in_background(_make_unfinished_error("continued as new"))
     inherited.interrupted.clear()
 
 
@@ -166,6 +168,7 @@ async def _wait_for_background_undos() -> list[SagaBlock]:
 
 
 async def _close_workflow(registry: SagaRegistry, cause: BaseException) -> None:
+    registry.has_run_ended = True
     blocks = await _abort_sagas(registry, cause)
     await _yield_to_failed_handler(registry)
     raise_if_incomplete([*registry.unreported_undos.pop(None, ()), *blocks])
@@ -212,6 +215,7 @@ async def _prepare_continue_as_new() -> None:
     registry = find_registry()
     if registry is None:
         return
+    registry.has_run_ended = True
     if registry.unkeyed and registry.unkeyed.is_undoing_in_background:
         await wait_for_blocks([registry.unkeyed])
     if (ended := registry.unkeyed) and ended.is_ending:  # the sweeper cannot undo a part of a sealed saga
@@ -280,12 +284,15 @@ def _add_saga_headers(command: ContinueAsNewInput, registry: SagaRegistry, block
         interrupted = {
             key: _describe_interrupted(block) for key, block in registry.keyed.items() if block not in blocks
         }
+        committed = registry.find_revocable_commit()
         header = KeyedSagasHeader(
             run_id=workflow.info().run_id,
             execution=registry.inherited.execution,
             resumable=registry.inherited.resumable | checkpoints,
             interrupted=interrupted,
             has_sealed_saga=registry.has_sealed_saga,
+            untracked_calls=tuple(committed.untracked_calls) if committed else (),
+            read_only_calls=tuple(sorted(committed.read_only_calls)) if committed else (),
         )
         headers[KEYED_SAGAS_HEADER] = encode_header(header)
     command.headers = headers
@@ -295,7 +302,9 @@ def _add_saga_headers(command: ContinueAsNewInput, registry: SagaRegistry, block
 
 def _describe_interrupted(block: SagaBlock) -> InterruptedSaga:
     names = tuple(get_activity_name(notifier) or str(notifier) for notifier in block.on_failure)
-    return InterruptedSaga(checkpoint=block.context.make_checkpoint(), on_failure=names)
+    context = block.context
+    is_committed = context.committed and not context.is_unwinding
+    return InterruptedSaga(checkpoint=context.make_checkpoint(), on_failure=names, is_committed=is_committed)
 
 
 async def run_with_inherited_saga(run: Callable[[], Awaitable[Any]]) -> Any:

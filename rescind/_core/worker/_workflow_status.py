@@ -253,11 +253,11 @@ async def describe_saga_owner(
     can_be_forgotten = (
         is_keyed
         or (row.state is SagaState.OPEN and row.has_quick_step)
-        or (row.state is SagaState.COMMITTED and is_undoing_steps)
+        or (row.state is SagaState.COMMITTED and (is_undoing_steps or row.keeps_locks))
     )
     if owner.run is None or owner.state is not SagaWorkflowState.RUNNING or not can_be_forgotten:
         return owner
-    if is_undoing_steps or row.state not in (SagaState.COMMITTED, SagaState.CLOSED):
+    if is_undoing_steps or row.keeps_locks or row.state not in (SagaState.COMMITTED, SagaState.CLOSED):
         if not await is_saga_forgotten(client, saga):
             return owner
         can_resume = row.state is not SagaState.UNWINDING and row.quiet < grace.total_seconds()

@@ -136,6 +136,17 @@ class Interpreter:
         """Call an activity that has no undo."""
         await self._start(log_scripted_line, line)
 
+    async def log_locally(self, line: str) -> None:
+        await workflow.execute_local_activity(
+            log_scripted_line, args=[self.world, line], start_to_close_timeout=timedelta(seconds=60)
+        )
+
+    async def plain_child(self) -> None:
+        """Run a child workflow that is not a saga."""
+        await workflow.execute_child_workflow(
+            ScriptedWithoutHandlers.run, Script(world=self.world, instructions=[])
+        )
+
     def _start(self, function: Any, *args: Any) -> Any:
         timeout = timedelta(seconds=60)
         return workflow.start_activity(function, args=[self.world, *args], start_to_close_timeout=timeout)
@@ -151,11 +162,18 @@ class Interpreter:
     async def part(self, *script: Any) -> None:
         await workflow.execute_child_workflow(ScriptedPart.run, Script(world=self.world, instructions=script))
 
-    async def commit(self, final: bool = False) -> None:
+    async def commit(self, final: bool | None = False) -> None:
         await saga_of_this_workflow().commit(final=final)
 
     async def rollback(self) -> None:
         await saga_of_this_workflow().rollback()
+
+    async def share(self) -> None:
+        """Let a handler reach this saga with `rollback_shared`."""
+        self.shared = saga_of_this_workflow()
+
+    async def rollback_shared(self) -> None:
+        await self.shared.rollback()
 
     async def undo(self, step: str, key: str | None = None) -> None:
         await (Saga(key=key) if key else saga_of_this_workflow()).undo(step)
@@ -234,6 +252,11 @@ class Interpreter:
         await workflow.execute_activity(
             "none", task_queue="none", start_to_close_timeout=timedelta(seconds=60)
         )
+
+    async def after_reset(self, *script: Any) -> None:
+        """Run the script only in a run that a reset has started."""
+        if workflow.info().run_id != workflow.info().first_execution_run_id:
+            await self.run(*script)
 
     async def timeout(self, *script: Any) -> None:
         """Run the script under an `asyncio.timeout` that expires when `WAIT` is released."""

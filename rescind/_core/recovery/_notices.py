@@ -1,0 +1,85 @@
+"""Alerts about one saga that are sent once, because there is no step for an operator to resolve."""
+
+from __future__ import annotations
+
+import logging
+
+from temporalio import activity, workflow
+
+from rescind._core._timings import TIMINGS
+from rescind._core.protocol._formatting import format_untracked_calls
+from rescind._core.protocol._keys import parse_saga_id, provider_key
+from rescind._core.protocol._payloads import ActivitySpec, Notice
+from rescind._core.protocol._system_workflows import NOTICE_SIGNAL, NOTIFY_WORKFLOW
+from rescind._core.reconciliation._alerts import Alert, AlertConfig, Severity, SweepFinding
+from rescind._core.recovery._sweep_alerts import SweepAlertInput, send_to_channels
+from rescind._core.saga._scheduling import StepQueues, start_internal_activity
+
+BUILD_ALERT_ACTIVITY = ActivitySpec("rescind.build_alert", Notice, SweepAlertInput)
+
+
+@workflow.defn(name=NOTIFY_WORKFLOW)
+class NotifyWorkflow:
+    """Sends a saga's notices to the alert channels of its application, and ends when none is left."""
+
+    def __init__(self) -> None:
+        self._pending: dict[bool, Notice] = {}
+
+    @workflow.signal(name=NOTICE_SIGNAL)
+    def add(self, notice: Notice) -> None:
+        """Add a notice. A longer list of calls replaces one that has not been sent."""
+        self._pending[bool(notice.untracked_calls)] = notice
+
+    @workflow.run
+    async def run(self) -> None:
+        """Send each notice once."""
+        queues, sent = StepQueues(), set[str]()
+        while self._pending:
+            if any(notice.can_grow for notice in self._pending.values()):
+                await workflow.sleep(TIMINGS.late_call_wait, summary="wait for further calls of the block")
+            notice = self._pending.pop(next(iter(self._pending)))
+            params = await _build_alert(notice, queues)
+            if params.alert.key not in sent:
+                sent.add(params.alert.key)
+                await send_to_channels(
+                    params, None if queues.is_unserved(notice.task_queue) else notice.task_queue
+                )
+
+
+async def _build_alert(notice: Notice, queues: StepQueues) -> SweepAlertInput:
+    return await queues.run_with_fallback(
+        notice.task_queue,
+        lambda queue, wait: start_internal_activity(
+            BUILD_ALERT_ACTIVITY, notice, None, "build the alert", queue=queue, schedule_to_start_timeout=wait
+        ),
+    )
+
+
+def build_notice_alert(notice: Notice, alerting: AlertConfig) -> SweepAlertInput:
+    """Build and log a notice's alert. It contains only names, so encryption requires no redaction."""
+    severity, finding = Severity.LOW, _describe_untracked_calls(notice)
+    alert = Alert(
+        key=provider_key(f"{notice.saga}/notice/{finding.key}"),
+        number=1,
+        severity=severity,
+        reference=notice.reference or parse_saga_id(notice.saga).short_name,
+        saga=notice.saga,
+        total=1,
+        questions=[finding],
+    )
+    activity.logger.log(logging.WARNING if severity is Severity.LOW else logging.ERROR, alert.text)
+    channels = [channel.name for channel in alerting.channels]
+    return SweepAlertInput(alert=alert, channels=channels, limit=alerting.pace.alert_for)
+
+
+def _describe_untracked_calls(notice: Notice) -> SweepFinding:
+    return SweepFinding(
+        key=f"untracked-calls/{len(notice.untracked_calls)}",
+        what=f"the saga was rolled back because {notice.cause}. {format_untracked_calls(notice.untracked_calls)}",
+        world="any effects of these calls remain, although the steps around them are undone",
+        to_do=(
+            "check whether these effects may stay; nothing has to be resolved. To prevent this alert, give a call an "
+            "undo with `undoable`, list it in `Saga(read_only_calls=[...])` if it has no effect that matters, or make "
+            "it after `commit(final=True)` if the steps must then be kept"
+        ),
+    )

@@ -1,0 +1,46 @@
+"""Notices that a workflow continues after its commit, to record a final commit or to warn about a plain one.
+
+No interceptor sees a timer or a condition. A callback therefore runs when the committing task next yields, and a task
+then waits until nothing else can run. If the block or the workflow has not ended by then, it is waiting for something.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from temporalio import workflow
+
+from rescind._core.saga._block import SagaBlock
+from rescind._core.saga._registry import ensure_registry
+
+_warned_workflow_types: set[str] = set()
+
+
+def watch_what_follows(block: SagaBlock, *, should_warn: bool) -> None:
+    """Call this at a commit. For the warning, call it again at the block's exit, to watch the rest of the workflow."""
+    registry, was_in_block = ensure_registry(), not block.has_exited
+
+    def is_continuing() -> bool:
+        return not (block.is_ending if was_in_block else registry.has_run_ended)
+
+    async def act_when_idle() -> None:
+        await workflow.wait_condition(lambda: True)  # conditions are checked once no task can run
+        if is_continuing() and not block.hold_commit() and should_warn:
+            _warn_about_plain_commit()
+
+    def start() -> None:
+        if is_continuing():
+            asyncio.ensure_future(act_when_idle())  # noqa: RUF006  (the SDK keeps a workflow's tasks)
+
+    block.context.commit_callback = asyncio.get_running_loop().call_soon(start)
+
+
+def _warn_about_plain_commit() -> None:
+    workflow_type = workflow.info().workflow_type
+    if not workflow.unsafe.is_replaying() and workflow_type not in _warned_workflow_types:
+        _warned_workflow_types.add(workflow_type)
+        workflow.logger.warning(
+            f"{workflow_type} continues after `saga.commit()`, so the saga is still undone if the workflow fails, is "
+            "cancelled, is terminated or times out. Write `commit(final=True)` to keep the steps whatever follows, or "
+            "`commit(final=False)` to confirm that they should be undone then"
+        )
