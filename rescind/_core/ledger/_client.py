@@ -145,6 +145,7 @@ class FinishOptions(TypedDict, total=False):
     error: str | None
     fingerprint: str | None
     facts: dict[str, JsonValue] | None
+    is_unchecked: bool
 
 
 class SettleOptions(TypedDict, total=False):
@@ -370,6 +371,7 @@ class Ledger(
         error: str | None = None,
         fingerprint: str | None = None,
         facts: dict[str, JsonValue] | None = None,
+        is_unchecked: bool = False,
     ) -> Finished:
         """Record an attempt's outcome. The call is idempotent and is accepted at any time, from any caller.
 
@@ -385,6 +387,7 @@ class Ledger(
             error: A human-readable error message.
             fingerprint: A hash of the result, if an equal call with an equal result is the same external effect.
             facts: Evidence to keep for the undo. It is not encrypted.
+            is_unchecked: The fingerprint is of an ID that no lookup can check, so record if a saga has undone it.
         """
         args = (outcome.value, encode_optional_jsonb(result), changed, found, late, truncate_message(error))
         return await self._call_function(
@@ -395,7 +398,12 @@ class Ledger(
             list(at.seq),
             attempt,
             *args,
-            _encode_options(fingerprint=fingerprint, facts=facts, is_answered=is_answered or None),
+            _encode_options(
+                fingerprint=fingerprint,
+                facts=facts,
+                is_answered=is_answered or None,
+                is_unchecked=is_unchecked or None,
+            ),
         )
 
     async def fetch_step(self, at: EffectAddress) -> RecordedStep | None:

@@ -109,6 +109,7 @@ class Replay:
     """The effect is already applied with this result. Do not send the call."""
 
     result: StoredJson
+    undone_by: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,10 +201,14 @@ class LedgerRefusal:
 
 @dataclass(frozen=True, slots=True)
 class Finished:
-    """The outcome is recorded. `unproven` lists the attempts whose outcome is still unknown."""
+    """The outcome is recorded. `unproven` lists the attempts whose outcome is still unknown.
+
+    `undone_by` is the saga that had undone an effect with the same ID, if the result `is_unchecked`.
+    """
 
     state: RecordState
     unproven: tuple[int, ...]
+    undone_by: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -284,7 +289,12 @@ class UndoDone:
 
 @dataclass(frozen=True, slots=True)
 class Sealed:
-    """The saga is sealed: the applied effects are exactly those of this run."""
+    """The saga is sealed: the applied effects are exactly those of this run.
+
+    `undone_results` has the key and the `undone_by` of each applied effect that has one.
+    """
+
+    undone_results: tuple[tuple[str, str], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

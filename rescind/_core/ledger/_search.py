@@ -44,20 +44,24 @@ class LabeledSaga(SagaSummary):
     """A saga's summary with its labels, as far as they were recorded.
 
     `has_possible_duplicate` means that an applied step, which is not known to be idempotent, was retried after an
-    attempt with an unknown outcome. `holders` are the operators who hold any of its steps.
+    attempt with an unknown outcome. `has_undone_result` means that an applied step returned the ID of an effect that
+    a saga had undone. `holders` are the operators who hold any of its steps.
     """
 
     workflow_type: str | None = None
     reference: str | None = None
     has_possible_duplicate: bool = False
     holders: tuple[str, ...] = ()
+    has_undone_result: bool = False
 
     @property
     def status_text(self) -> str:
         """The status as lists print it."""
-        return self.status.describe(self.grades) + (
-            ", possible duplicate" if self.has_possible_duplicate else ""
-        )
+        doubts = {
+            "possible duplicate": self.has_possible_duplicate,
+            "an effect may be missing": self.has_undone_result,
+        }
+        return ", ".join([self.status.describe(self.grades), *filter(doubts.get, doubts)])
 
 
 @dataclass(frozen=True, slots=True)

@@ -67,6 +67,7 @@ class EffectView:
     is_disputed: bool = False
     can_reopen: bool = False
     has_possible_duplicate: bool = False
+    undone_by: str | None = None
 
     def mask_values(self) -> tuple[JsonValue, JsonValue]:
         """Return the request and the result, masked together because each may quote the other's sensitive values."""

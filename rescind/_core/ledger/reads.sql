@@ -73,7 +73,7 @@ $$;
 -- An effect's row, and what operators have decided about it.
 create or replace function describe_effect(e effect) returns jsonb language sql stable as $$
     select journaled_columns(e) || jsonb_build_object('origin', origin_of(e), 'hold', current_hold(e), 'is_disputed', is_disputed(e) is true,
-        'has_possible_duplicate', has_possible_duplicate(e),
+        'has_possible_duplicate', has_possible_duplicate(e), 'undone_by', undone_by(e),
         'can_reopen', (e.state = 'resolved' and not is_kept(e)) or (e.state = 'absent' and e.facts ? 'is_declared_absent') is true)
 $$;
 
@@ -165,7 +165,7 @@ returns jsonb language sql stable as $$
                 'request', if_small(request), 'state', e.state, 'fenced', fenced, 'attempt', attempt,
                 'unproven', unproven, 'before', null, 'result', null, 'changed', changed, 'found', e.found,
                 'undo_try', undo_try, 'dirty', dirty, 'restoration', restoration, 'error', error, 'origin', origin_of(e),
-                'has_possible_duplicate', has_possible_duplicate(e)
+                'has_possible_duplicate', has_possible_duplicate(e), 'undone_by', undone_by(e)
             ) order by seq, key)
             from effect as e where e.saga = s.id)
     ) order by s.id desc), '[]'))

@@ -32,7 +32,9 @@ begin
         this.state := 'sealed';
         perform store('seal', entered, this, null, null);
     end if;
-    return jsonb_build_object('answer', 'sealed');
+    return jsonb_build_object('answer', 'sealed', 'undone_results', (
+        select coalesce(jsonb_agg(array[key, undone_by(e)] order by seq), '[]')
+        from effect as e where saga = saga_id and state = 'applied' and undone_by(e) is not null));
 end $$;
 
 -- The columns of an effect that an unwind needs, without the request and result.

@@ -87,6 +87,8 @@ begin
             'standing', standing, 'left_standing', left_standing,
             'has_unresolved_step', needs_person > 0, 'status', saga_status(s), 'grades', undo_grades(s.id),
             'has_possible_duplicate', exists (select from effect as e where e.saga = s.id and has_possible_duplicate(e)),
+            'has_undone_result', exists (
+                select from effect as e where e.saga = s.id and e.state = 'applied' and undone_by(e) is not null),
             'holders', array(
                 select distinct current_hold(e) ->> 'who' from effect as e
                 where e.saga = s.id and e.facts ? 'hold' and current_hold(e) is not null order by 1),

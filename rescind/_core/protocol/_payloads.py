@@ -320,6 +320,7 @@ class Notice(FrozenModel):
         untracked_calls: The calls without an undo that a rollback has passed.
         cause: What caused that rollback, in Rescind's own words.
         can_grow: Whether the block is still running, and may add to those calls.
+        undone_results: For a commit, each step that has an `undone_by`, with that saga.
     """
 
     saga: str
@@ -328,6 +329,7 @@ class Notice(FrozenModel):
     untracked_calls: tuple[str, ...] = ()
     cause: str = ""
     can_grow: bool = False
+    undone_results: tuple[tuple[str, str], ...] = ()
 
 
 class BeginChildUnwindInput(SagaRef):
@@ -374,6 +376,7 @@ class StepResult(FrozenModel):
         seconds: The duration, for a local activity.
         order: The step's identity, for a local activity, whose input is not in the history.
         used: The step's declared resources, so that a failover repair can restore them without the tool.
+        undone_by: The saga that had undone an effect with the same ID, if no lookup could check the result.
     """
 
     state: RecordState
@@ -384,6 +387,7 @@ class StepResult(FrozenModel):
     seconds: float = 0
     order: StepRef | None = None
     used: UsedResources | None = None
+    undone_by: str | None = None
 
 
 class FailedAttempt(FrozenModel):
@@ -455,6 +459,7 @@ class SealInput(SagaRef):
     final: bool = False
     untracked_calls: tuple[str, ...] = ()
     keeps_locks: bool = False
+    reference: str | None = None
 
 
 class StoreReportInput(SagaRef):

@@ -10,6 +10,7 @@ from rescind._core._timings import TIMINGS
 from rescind._core.protocol._formatting import format_untracked_calls
 from rescind._core.protocol._keys import parse_saga_id, provider_key
 from rescind._core.protocol._payloads import ActivitySpec, Notice
+from rescind._core.protocol._report import format_undone_result
 from rescind._core.protocol._system_workflows import NOTICE_SIGNAL, NOTIFY_WORKFLOW
 from rescind._core.reconciliation._alerts import Alert, AlertConfig, Severity, SweepFinding
 from rescind._core.recovery._sweep_alerts import SweepAlertInput, send_to_channels
@@ -57,7 +58,10 @@ async def _build_alert(notice: Notice, queues: StepQueues) -> SweepAlertInput:
 
 def build_notice_alert(notice: Notice, alerting: AlertConfig) -> SweepAlertInput:
     """Build and log a notice's alert. It contains only names, so encryption requires no redaction."""
-    severity, finding = Severity.LOW, _describe_untracked_calls(notice)
+    severity = Severity.LOW if notice.untracked_calls else Severity.HIGH
+    finding = (
+        _describe_untracked_calls(notice) if notice.untracked_calls else _describe_undone_results(notice)
+    )
     alert = Alert(
         key=provider_key(f"{notice.saga}/notice/{finding.key}"),
         number=1,
@@ -81,5 +85,18 @@ def _describe_untracked_calls(notice: Notice) -> SweepFinding:
             "check whether these effects may stay; nothing has to be resolved. To prevent this alert, give a call an "
             "undo with `undoable`, list it in `Saga(read_only_calls=[...])` if it has no effect that matters, or make "
             "it after `commit(final=True)` if the steps must then be kept"
+        ),
+    )
+
+
+def _describe_undone_results(notice: Notice) -> SweepFinding:
+    steps = "; ".join(f"{step}: {format_undone_result(saga)}" for step, saga in notice.undone_results)
+    return SweepFinding(
+        key="undone-results",
+        what=f"the saga has committed, but an effect may be missing. {steps}",
+        world="nothing is undone. The provider has either repeated an old response, or created the effect again",
+        to_do=(
+            "check with the provider. If the effect is missing, make it by hand or run `rescind undo`; nothing has to "
+            "be resolved. To prevent this alert, send idempotency_key() with the call, or declare a lookup"
         ),
     )

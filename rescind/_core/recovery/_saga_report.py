@@ -110,7 +110,8 @@ async def get_saga_report(handle: WorkflowHandle[Any, Any], *, key: str | None =
 
     A completed child saga is `RUNNING`, because its root decides; pass the root's handle. A saga is `INCOMPLETE` if its
     workflow was reset and the new run did not end it. The history lacks the report after quick steps, in a child saga
-    and for a saga without steps, and it may lack calls without an undo. In those cases the function asks a worker, for up to three seconds.
+    and for a saga without steps, and it may lack calls without an undo. In those cases the function asks a
+    worker, for up to three seconds.
 
     Args:
         handle: The workflow. This function does not wait for it to close. With encryption, its client needs the keys.

@@ -291,7 +291,7 @@ def _raise_step_failure(record: Record, error: ActivityError, *, unusable: bool 
 
 def _mark_applied(context: SagaContext, record: Record, result: StepResult) -> None:
     record.result, record.changed, record.recovered = result.result, result.changed, result.recovered
-    record.has_possible_duplicate = read_possible_duplicate(result)
+    record.has_possible_duplicate, record.undone_by = read_possible_duplicate(result), result.undone_by
     context.set_state(record, RecordState.APPLIED)
 
 

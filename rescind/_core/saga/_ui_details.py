@@ -26,6 +26,7 @@ from rescind._core.protocol._report import (
     Record,
     SagaReport,
     StepCounts,
+    format_undone_result,
     has_no_outstanding_effect,
 )
 from rescind._core.protocol._states import RecordState
@@ -112,6 +113,11 @@ def render_ended_sagas(reports: Sequence[SagaReport], total: int) -> str:
     ]
     for report in reversed(reports):
         details = report.error or f"{report.tally.steps} steps"
+        details += "".join(
+            f". {step.step}: {format_undone_result(step.undone_by)}"
+            for step in report.steps
+            if step.undone_by
+        )
         details += f". {format_untracked_calls(report.beside)}" if report.beside else ""
         status = report.status.describe(report.grades)
         lines.append(table_row((parse_saga_id(report.saga).key, status, details)))
@@ -164,7 +170,7 @@ def _format_step_note(record: Record) -> str:
         return detail
     if not record.changed and not record.is_saga:
         return "changed nothing"
-    return "recovered by lookup" if record.recovered else ""
+    return "recovered by lookup" if record.recovered else format_undone_result(record.undone_by)
 
 
 class LazyStepTable:

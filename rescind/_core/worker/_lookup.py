@@ -395,6 +395,11 @@ def detect_fingerprint(tool: AnyTool, request: Any, result: Any) -> str | None:
     return detected[0] + hash_text(detected[1]) if detected else None
 
 
+def is_unchecked_id(tool: AnyTool, fingerprint: str | None) -> bool:
+    """Return whether a result looks like an ID, but no lookup or declaration could tell if its effect was undone."""
+    return bool(fingerprint and fingerprint.startswith(ID_PREFIX)) and not (tool.effect_id or tool.lookup)
+
+
 async def reject_undone_effect(
     tool: AnyTool,
     runtime: WorkerRuntime,

@@ -33,6 +33,8 @@ ALERTS: list[Alert] = []
 
 
 class Channel:
+    """Keeps the alerts of all tests."""
+
     name = "recorded"
 
     async def send(self, alert: Alert) -> None:

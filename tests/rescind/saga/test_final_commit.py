@@ -1,4 +1,4 @@
-"""Nothing that follows a final or keyed commit undoes it, a reset keeps a commit, and a plain commit is warned about."""
+"""Nothing that follows a final commit undoes it, a reset keeps a commit, and a plain commit can cause a warning."""
 
 import logging
 
