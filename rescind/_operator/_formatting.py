@@ -48,9 +48,10 @@ def format_step_note(step: StepReport) -> str:
         return "; ".join(filter(None, (step.hold.text if step.hold else None, step.error)))
     if step.restoration and step.restoration.detail:
         return step.restoration.detail
-    if not step.changed:
-        return "changed nothing"
-    return "recovered by lookup" if step.recovered_by_lookup else ""
+    if step.undone_by:
+        return f"its effect may be missing: saga {step.undone_by} had undone one with the same ID"
+    recovered = "recovered by lookup" if step.recovered_by_lookup else ""
+    return recovered if step.changed else "changed nothing"
 
 
 def format_headline(report: SagaReport) -> str:

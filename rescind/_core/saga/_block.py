@@ -82,13 +82,13 @@ def _raise_saga_failure(report: SagaReport, error: BaseException) -> NoReturn:
         )
         raise UndoIncomplete(message, report) from error_if_serializable(error)
     # A retry of the workflow gets new sagas only if they have keys.
-    can_retry = bool(parse_saga_id(report.saga).key) and _is_retryable(error)
+    can_retry = bool(parse_saga_id(report.saga).key) and is_retryable(error)
     raise SagaUndone(f"{message}. {undone}", report, non_retryable=not can_retry) from error_if_serializable(
         error
     )
 
 
-def _is_retryable(error: BaseException) -> bool:
+def is_retryable(error: BaseException) -> bool:
     """Return whether the workflow's retry policy would retry this error. A failed step counts as a failed activity."""
     policy = workflow.info().retry_policy
     if policy is None or is_cancelled_exception(error):

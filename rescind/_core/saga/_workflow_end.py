@@ -14,7 +14,13 @@ from temporalio.worker import ContinueAsNewInput
 
 from rescind._core.adapters._signature import encode_value
 from rescind._core.adapters._undoable import CHILD_SAGA_WORKFLOWS
-from rescind._core.contract._errors import SagaRefused, SagaUndone, UndoIncomplete
+from rescind._core.contract._errors import (
+    SagaRefused,
+    SagaUndone,
+    UndoIncomplete,
+    get_cause_message,
+    get_failure_type,
+)
 from rescind._core.protocol._checkpoint import (
     KEYED_SAGAS_HEADER,
     SAGA_HEADER,
@@ -24,7 +30,13 @@ from rescind._core.protocol._checkpoint import (
     encode_header,
 )
 from rescind._core.protocol._saga_activities import CHILD_SAGA_MARKER
-from rescind._core.saga._block import SagaBlock, enclosing_blocks, raise_if_incomplete, wait_for_blocks
+from rescind._core.saga._block import (
+    SagaBlock,
+    enclosing_blocks,
+    is_retryable,
+    raise_if_incomplete,
+    wait_for_blocks,
+)
 from rescind._core.saga._child import ChildSagaResult
 from rescind._core.saga._concurrency import is_cancellation_handled, raise_if_evicted, wait_shielded
 from rescind._core.saga._exit import find_dropped_steps
@@ -85,6 +97,7 @@ async def _run_and_close(run: Callable[[], Awaitable[Any]]) -> Any:
     except (Exception, asyncio.CancelledError) as error:
         if (registry := find_registry()) and _is_failure(error):
             await _close_workflow(registry, error)
+            _prevent_repeated_commit(registry, error)
         else:
             _explain_pause(error)
         raise
@@ -97,6 +110,19 @@ async def _run_and_close(run: Callable[[], Awaitable[Any]]) -> Any:
                 "with Saga(key=...)` with the same key in the next run"
             )
     return result
+
+
+def _prevent_repeated_commit(registry: SagaRegistry, error: BaseException) -> None:
+    """Fail without a retry if, for example, a mail has failed after a payment's commit. A retry would charge again."""
+    kept = [block.context.key for block in registry.failed_commits if block.is_sealed]
+    if kept and is_retryable(error):
+        raise ApplicationError(
+            f"{get_cause_message(error)}. The saga {kept[-1]} stays committed, and the workflow is not retried, "
+            "because that would repeat its steps. Finish the remaining work, or use `Saga(key=..., once=True)` to "
+            "allow a retry",
+            type=get_failure_type(error),
+            non_retryable=True,
+        ) from error
 
 
 async def run_update_handler(run: Callable[[], Awaitable[Any]]) -> Any:

@@ -251,7 +251,7 @@ async def read_saga_history(
     last_run = (await describe_owner_workflow(client, saga)).run
     try:
         async with asyncio.timeout(TIMINGS.history_read_seconds):
-            await history.read(filter(None, (step_run, last_run and last_run.run_id)))
+            await history.read(filter(None, (step_run, last_run.run_id if last_run else None)))
     except TimeoutError:
         if not activity.in_activity() or activity.info().attempt < _MAX_READ_ATTEMPTS:
             raise

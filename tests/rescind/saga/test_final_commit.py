@@ -1,8 +1,10 @@
 """Nothing that follows a final commit undoes it, a reset keeps a commit, and a plain commit can cause a warning."""
 
 import logging
+from datetime import timedelta
 
 import pytest
+from temporalio.common import RetryPolicy
 from temporalio.worker import Replayer
 
 from rescind import RescindPlugin, SagaState, get_saga_report
@@ -146,6 +148,16 @@ async def test_block_can_still_undo_one_step_after_its_final_commit(
     handle = await start(sagas, world, saga(PAY, ["call", "b"], FINAL_COMMIT, undo, FAIL, undoable_only=True))
     assert (await get_outcome(handle), world.log) == ("Scripted", ["make a", "make b", "unmake b"])
     assert await sagas.states(handle) == ["applied", "undone"]
+
+
+@ci
+@pytest.mark.parametrize(("once", "outcome"), [(False, "Scripted"), (True, "SagaRefused")])
+async def test_workflow_retry_does_not_repeat_a_saga_whose_block_failed_after_its_commit(
+    sagas: Sagas, world: World, once: bool, outcome: str
+) -> None:
+    policy = RetryPolicy(maximum_attempts=2, initial_interval=timedelta(milliseconds=1))
+    script = saga(PAY, COMMIT, FAIL, key="k", once=once)
+    assert (await run(sagas, world, script, retry_policy=policy), world.log) == (outcome, ["make a"])
 
 
 @ci

@@ -14,7 +14,7 @@ from rescind._core.approvals._decisions import NOT_APPROVED
 from rescind._core.protocol._checkpoint import ChildSagaPosition, SagaCheckpoint
 from rescind._core.protocol._payloads import OutstandingEffect, UndoOrder, build_undo_spec
 from rescind._core.saga import _exit, _preconditions, _unwind
-from rescind._core.saga._block import SagaBlock, _is_retryable
+from rescind._core.saga._block import SagaBlock, is_retryable
 from rescind._core.saga._concurrency import limit_concurrent_steps
 from rescind._core.saga._registry import ensure_registry, owns_saga
 from rescind._core.saga._scheduling import make_activity_error
@@ -323,7 +323,7 @@ async def test_workflow_is_retried_unless_the_error_is_final_or_an_approval_was_
     ]
     policy = RetryPolicy(maximum_attempts=2, non_retryable_error_types=["Listed"])
     retried = await in_workflow(
-        lambda: list(filter(_is_retryable, [FAILURE, failed, *final])), retry_policy=policy
+        lambda: list(filter(is_retryable, [FAILURE, failed, *final])), retry_policy=policy
     )
     assert retried == [FAILURE, failed]
 
