@@ -39,6 +39,7 @@ class UndoFacts:
 
     Attributes:
         declared: The statements on which `decide` depends.
+        has_lookup: The step has a lookup.
         is_adapted: The lookup is the application's own function. Unlike that of a `Tool`, which is consistent by
             contract, it must first show that it can see the effect.
         is_authoritative: The lookup is declared authoritative.
@@ -76,6 +77,7 @@ class UndoFacts:
     """
 
     declared: Declared
+    has_lookup: bool = False
     is_adapted: bool = False
     is_authoritative: bool = False
     is_transactional: bool = False
@@ -150,7 +152,12 @@ def decide_undo(facts: UndoFacts) -> Action:
     if needs_lookup and facts.finding is Finding.FAILED and not facts.stored.undo:
         return Action.RETRY
     action = decide(facts.declared, interpret_undo(facts))
-    return Action.WAIT if action is Action.COMPENSATE and compute_repeat_wait(facts) > 0 else action
+    # No lookup would notice the late copy of a PUT, but a delete that comes after it removes it too.
+    awaits_copy = facts.may_land and facts.states_delay and facts.declared.is_idempotent
+    must_wait = compute_repeat_wait(facts) > 0 or (
+        awaits_copy and not (facts.has_lookup or facts.is_explicit)
+    )
+    return Action.WAIT if action is Action.COMPENSATE and must_wait else action
 
 
 def _get_unsafe_call(facts: UndoFacts) -> UnknownCompensation | None:

@@ -258,6 +258,7 @@ class Compensation:
         kind, unknown = get_step_kind(tool), self._stored.unknown_undo
         return UndoFacts(
             declared=_lookup.read_declaration(tool),
+            has_lookup=tool.lookup is not None,
             is_adapted=self._is_adapted,
             is_authoritative=tool.authoritative_lookup,
             is_transactional=kind.is_transactional,
