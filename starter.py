@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 
 from temporalio.client import Client, WorkflowHandle
 
-from command_line._old_names import get_old_name
 from command_line.starter_app import create_app, workflow_command
 from command_line.workflow_options import (
     WorkflowOptions,
@@ -83,9 +82,6 @@ async def book_trip(client: Client, trip: Trip, options: WorkflowOptions) -> Wor
         rpc_timeout=options.rpc_timeout,
     )
 
-
-# Names of earlier releases.
-__getattr__ = get_old_name
 
 if __name__ == "__main__":
     # Unlike app(), run() avoids a rare Temporal SDK crash at interpreter exit.

@@ -30,15 +30,17 @@ whether a call took effect when its response was lost. A step in lower case is a
 A row without a number is a variant of the step above it. `NOTIFY` cannot be undone, so it needs approval. The steps
 without a lookup are never repeated after an unknown outcome.
 
-To write a step, copy `airline_seats.py` and add its activity and compensation to `ACTIVITIES` in `catalogue.py`. To use
-one from `rescind.tools`, add it to `TOOLS` there. `flights.py`, `hotels.py`, `payments.py` and `sms.py` have tools for
-plans and agents, `operations.py` notifies operators, and `settings.py` reads the providers' addresses.
+To write a step, copy `airline_seats.py`, and give its functions and its `name=` new names. Add its activity and
+compensation to `ACTIVITIES` in `catalogue.py`, call the activity in a workflow's `Saga` block, and restart the worker.
+To use a step from `rescind.tools`, add it to `TOOLS` instead.
+
+`flights.py`, `hotels.py`, `payments.py` and `sms.py` have tools for plans and agents, `operations.py` notifies
+operators, and `settings.py` reads the providers' addresses.
 """
 
 from temporalio import workflow
 
 with workflow.unsafe.imports_passed_through():  # importable in the sandbox of a worker without the plugin
-    from rescind._old_import_paths import install_aliases
-    from rescind.tools._old_import_paths import ALIASES
+    from activities._compat import keep_compatible
 
-install_aliases({**ALIASES, "activities.crm_find": "activities.crm.find"})
+keep_compatible(__name__)

@@ -2,21 +2,14 @@
 
 from collections.abc import Callable
 
-from activities.airline_seats import BOOK_SEATS, book_seats, cancel_seats
+from activities.airline_seats import book_seats, cancel_seats
 from activities.chat import NOTIFY
 from activities.crm import FIND_ORDER, SET_STATUS
 from activities.docker_containers import DEPLOY_CONTAINER
 from activities.ecs_services import DEPLOY_SERVICE
 from activities.flights import BOOK_FLIGHT
 from activities.git_branches import CREATE_BRANCH
-from activities.hotel_stays import (
-    BOOK_BLIND_STAY,
-    BOOK_STAY,
-    book_blind_stay,
-    book_stay,
-    cancel_blind_stay,
-    cancel_stay,
-)
+from activities.hotel_stays import book_blind_stay, book_stay, cancel_blind_stay, cancel_stay
 from activities.hotels import BOOK_ROOM, BOOK_ROOM_BLIND
 from activities.operations import NOTICES
 from activities.payments import TRANSFER_MONEY
@@ -71,6 +64,3 @@ TOOLS = Catalogue(
     ]
 )
 """The steps declared with `Tool`. The starter offers them to plans, agents and MCP clients."""
-
-CATALOGUE = Catalogue([*TOOLS, BOOK_SEATS, BOOK_STAY, BOOK_BLIND_STAY])
-"""Lets a worker that was written for 0.4.0 or earlier, and so does not register `ACTIVITIES`, run every workflow."""

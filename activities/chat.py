@@ -76,7 +76,3 @@ NOTIFY: Tool[Notify, Notification] = Tool(
     timeout=timedelta(seconds=8),
     classify_error=proves,
 )
-
-
-# Names of earlier releases.
-post_as_it_is = post_plain_text

@@ -1,4 +1,4 @@
-"""The flight booking as a `Tool`, for plans, agents and the trips that 0.4.0 or earlier started.
+"""The flight booking as a `Tool`, for plans and agents.
 
 `airline_seats.py` has the same step as a plain activity.
 """

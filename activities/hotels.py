@@ -1,4 +1,4 @@
-"""The hotel bookings as `Tool`s, for plans, agents and the trips that 0.4.0 or earlier started.
+"""The hotel bookings as `Tool`s, for plans and agents.
 
 `hotel_stays.py` has the same steps as plain activities.
 """

@@ -140,7 +140,3 @@ def _build_operations_email(key: str, address: str, headline: str, text: str) ->
 
 def _build_non_retryable_error(message: str) -> ApplicationError:
     return ApplicationError(message, type="NotTold", non_retryable=True)
-
-
-# Names of earlier releases.
-notice_in_words = format_notice

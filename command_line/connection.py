@@ -40,9 +40,8 @@ async def connect_to_server() -> Server:
         raise stopped if profile().address else _build_no_servers_error() from None
     address = format_address(services)
     typer.echo(f"Temporal: {address}", err=True)
-    return Server(
-        client, address, services.web_ui if services else None, os.environ.get("RESCIND_LEDGER_DSN")
-    )
+    web_ui = services.web_ui if services else os.environ.get("RESCIND_WEB_UI_URL", "").rstrip("/")
+    return Server(client, address, web_ui or None, os.environ.get("RESCIND_LEDGER_DSN"))
 
 
 def get_ledger_dsn() -> str | None:

@@ -11,6 +11,7 @@ from pydantic import BaseModel
 from rich.console import Console
 from temporalio.client import Client, WorkflowHandle
 
+from command_line._old_names import add_starter_names
 from command_line.connection import COMMAND, connect_to_server, find_local_services, get_ledger_dsn
 from command_line.workflow_options import WorkflowOptions
 from rescind import Tool
@@ -62,6 +63,7 @@ def workflow_command(
         def command(*args: Flags.args, **kwargs: Flags.kwargs) -> NoReturn:
             raise typer.Exit(asyncio.run(_run_saga(start, *parse(*args, **kwargs))))
 
+        add_starter_names(start)
         command.__name__, command.__doc__ = start.__name__, start.__doc__
         return app.command(name, rich_help_panel=_EXAMPLES_PANEL, epilog=_EXIT_CODES_HELP)(command)
 

@@ -21,6 +21,7 @@ from activities.settings import (
     SWEEP_EVERY_VARIABLE,
     ignore_personal_accounts,
 )
+from command_line._old_names import add_worker_names
 from command_line.connection import DEFAULT_DIRECTORY, format_address
 from embedded import AlreadyRunningError, Description, Stack, StandInError, running
 from embedded.found import use, use_running
@@ -104,6 +105,7 @@ def add_worker_command(app: typer.Typer, main: WorkerMain) -> Callable[..., None
             code = asyncio.run(_check_server_and_run(main, options))
         raise typer.Exit(code)
 
+    add_worker_names(main, run_worker)
     return run_worker
 
 

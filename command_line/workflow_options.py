@@ -176,6 +176,7 @@ def parse_trip_flags(
     again: Again = False,
 ) -> tuple[TripInput, WorkflowOptions]:
     """Return the input and options of `BookTrip`."""
+    from workflows._compat import NEW_TRIP_FIELDS  # noqa: PLC0415  (slow import)
     from workflows.book_trip import Trip  # noqa: PLC0415  (slow import)
 
     if file:
@@ -186,7 +187,7 @@ def parse_trip_flags(
         "flight": _drop_unset({"flight": flight, "day": day, "passenger": traveller}),
         "hotels": [stay | {"hotel": name} for name in hotel or ()],
         "blind_hotels": [stay | {"hotel": name} for name in blind_hotel or ()],
-        "version": 2,
+        **NEW_TRIP_FIELDS,
     }
     params = (
         read_input(file, Trip) if file else validate_workflow_input(data, Trip, source="The command line")
@@ -232,7 +233,7 @@ def _add_options(
 
 def _format_input_markdown(params: BaseModel) -> str:
     """Format the workflow input as a Markdown table for the Web UI."""
-    steps = params.model_dump(mode="json", exclude_none=True, exclude={"pre_approved"})
+    steps = params.model_dump(mode="json", exclude_none=True, exclude={"pre_approved", "version"})
     rows = [
         table_row((str(number), name, _format_input_value(step)))
         for number, (name, step) in enumerate(steps.items(), 1)

@@ -11,9 +11,9 @@ from pydantic import (
     ValidationInfo,
     model_validator,
 )
-from temporalio import workflow
 
 from rescind.parsing import validate_new_input
+from workflows._compat import should_reject_invalid_input
 
 
 class ValidatedInput(BaseModel):
@@ -45,5 +45,5 @@ class ValidatedInput(BaseModel):
         Raises:
             pydantic.ValidationError: The input is invalid, for example an ambiguous amount.
         """
-        if self._validation_error and workflow.patched("input-as-on-the-command-line"):  # stored patch ID
+        if self._validation_error and should_reject_invalid_input():
             raise self._validation_error

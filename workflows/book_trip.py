@@ -2,28 +2,21 @@
 
 import asyncio
 from datetime import timedelta
-from typing import Annotated, Any, Literal, Self
+from typing import Annotated, Self
 
-from pydantic import (
-    BaseModel,
-    Field,
-    SerializerFunctionWrapHandler,
-    ValidationError,
-    model_serializer,
-    model_validator,
-)
+from pydantic import BaseModel, Field, ValidationError, model_validator
 from temporalio import workflow
 from temporalio.common import RetryPolicy
 
 from rescind import Saga
 
 with workflow.unsafe.imports_passed_through():
-    from activities.airline_seats import BookFlight, book_seats
+    from activities.airline_seats import BookFlight, FlightBooking, book_seats
     from activities.hotel_stays import BookRoom, RoomBooking, book_blind_stay, book_stay
     from activities.operations import NOTICES
     from activities.smtp_emails import SEND_EMAIL, Address, SendEmail
+    from workflows._compat import TripBase, keep_compatible
     from workflows._input import ValidatedInput
-    from workflows._old_trips import book_with_tools
 
 OPTIONS = workflow.ActivityConfig(
     start_to_close_timeout=timedelta(seconds=10),
@@ -31,7 +24,7 @@ OPTIONS = workflow.ActivityConfig(
 )
 
 
-class Trip(ValidatedInput):
+class Trip(ValidatedInput, TripBase):
     """The input of `BookTrip`.
 
     Attributes:
@@ -40,8 +33,6 @@ class Trip(ValidatedInput):
         flight: The flight to book.
         hotels: Rooms to book at the supplier that has a lookup API.
         blind_hotels: Rooms to book at the supplier that has none.
-        version: 2 books with plain activities, and is what the flags of `starter.py trip` pass. 1 books with the
-            tools of 0.4.0. Unlike a patch, the input keeps a run on the same steps when it is reset.
     """
 
     trip: Annotated[str, Field(pattern=r"^[\w.-]{1,64}$", examples=["trip-17"])]
@@ -49,18 +40,12 @@ class Trip(ValidatedInput):
     flight: BookFlight
     hotels: list[BookRoom] = Field(default_factory=list[BookRoom])
     blind_hotels: list[BookRoom] = Field(default_factory=list[BookRoom])
-    version: Literal[1, 2] = 1
 
     @model_validator(mode="after")
     def _require_room(self) -> Self:
         if not (self.hotels or self.blind_hotels):
             raise ValueError("at least one room is required in hotels or blind_hotels")
         return self
-
-    @model_serializer(mode="wrap")
-    def _omit_version_1(self, serialize: SerializerFunctionWrapHandler) -> dict[str, Any]:
-        """Keep the input readable for workers of 0.4.0, which reject unknown fields."""
-        return {name: value for name, value in serialize(self).items() if (name, value) != ("version", 1)}
 
 
 class Booked(BaseModel):
@@ -74,6 +59,7 @@ class Booked(BaseModel):
 
 # Fail the workflow on invalid input instead of retrying the workflow task.
 @workflow.defn(failure_exception_types=[ValidationError])
+@keep_compatible
 class BookTrip:
     """Books a flight, books rooms concurrently and emails a confirmation. Any failure rolls back all steps."""
 
@@ -89,15 +75,10 @@ class BookTrip:
             UndoIncomplete: A step failed and some effects may remain. The report lists them.
         """
         trip.require()
-        # The Saga block keeps a stack of its steps. Unless it is committed, its `finally` unwinds the stack in reverse
-        # order and retries each compensation: see rescind/_core/saga/_stack.py.
         locks = [("trips", trip.trip)]
         async with Saga(locks=locks, reference=f"Trip {trip.trip}", on_failure=NOTICES) as saga:
-            if trip.version == 1:
-                flight, rooms = await book_with_tools(saga, trip.flight, trip.hotels, trip.blind_hotels)
-            else:
-                flight = await workflow.execute_activity(book_seats, trip.flight, **OPTIONS)
-                rooms = await _book_rooms(trip)
+            flight = await self._book_flight(trip)
+            rooms = await self._book_rooms(trip)
             mail = await saga.step(
                 SEND_EMAIL, _build_confirmation_email(trip, flight.booking, rooms), name="send_email"
             )
@@ -109,14 +90,16 @@ class BookTrip:
             message_id=mail.message_id,
         )
 
+    async def _book_flight(self, trip: Trip) -> FlightBooking:
+        return await workflow.execute_activity(book_seats, trip.flight, **OPTIONS)
 
-async def _book_rooms(trip: Trip) -> list[RoomBooking]:
-    """Book all rooms concurrently. If one fails, the saga waits for the others before undoing them."""
-    with_lookup = [workflow.execute_activity(book_stay, room, **OPTIONS) for room in trip.hotels]
-    without_lookup = [
-        workflow.execute_activity(book_blind_stay, room, **OPTIONS) for room in trip.blind_hotels
-    ]
-    return await asyncio.gather(*with_lookup, *without_lookup)
+    async def _book_rooms(self, trip: Trip) -> list[RoomBooking]:
+        """Book all rooms concurrently. If one fails, the saga waits for the others before undoing them."""
+        with_lookup = [workflow.execute_activity(book_stay, room, **OPTIONS) for room in trip.hotels]
+        without_lookup = [
+            workflow.execute_activity(book_blind_stay, room, **OPTIONS) for room in trip.blind_hotels
+        ]
+        return await asyncio.gather(*with_lookup, *without_lookup)
 
 
 def _build_confirmation_email(trip: Trip, flight: str, rooms: list[RoomBooking]) -> SendEmail:

@@ -62,8 +62,6 @@ class FulfilOrder:
             UndoIncomplete: A step failed and some effects may remain. The report lists them.
         """
         order.require()
-        # The Saga block keeps a stack of its steps. Unless it is committed, its `finally` unwinds the stack in reverse
-        # order and retries each compensation: see rescind/_core/saga/_stack.py.
         locks = [f"crm/{order.order}"]
         async with Saga(locks=locks, reference=f"Order {order.order}", on_failure=NOTICES) as saga:
             await saga.step(SET_STATUS, SetStatus(order=order.order, status=order.status))

@@ -88,8 +88,6 @@ class ProvisionEnvironment:
             UndoIncomplete: A step failed and some effects may remain. The report lists them.
         """
         environment.require()
-        # The Saga block keeps a stack of its steps. Unless it is committed, its `finally` unwinds the stack in reverse
-        # order and retries each compensation: see rescind/_core/saga/_stack.py.
         async with Saga(locks=_list_resources(environment), approved=environment.pre_approved) as saga:
             branch = await saga.step(CREATE_BRANCH, environment.branch)
             bucket = await saga.step(CREATE_BUCKET, environment.bucket)

@@ -7,8 +7,7 @@ import pytest
 from temporalio.client import Client
 from temporalio.worker import Worker
 
-from activities.catalogue import CATALOGUE
-from activities.operations import NOTICES
+from activities.catalogue import ACTIVITIES, TOOLS
 from embedded.environment import only
 from tests.rescind.tools.fake_providers import FakeProviders, connect_fake_providers, new_address
 from tests.support.app import define_client
@@ -18,7 +17,7 @@ from worker import WORKFLOWS
 
 __all__ = ["long_deadlines"]
 
-client = define_client(CATALOGUE, strict_sandbox=True)
+client = define_client(TOOLS, strict_sandbox=True)
 
 
 @pytest.fixture
@@ -40,5 +39,5 @@ async def business(sandbox: FakeProviders, client: Client) -> AsyncIterator[Busi
     made = Business(
         client, sandbox, f"business-{uuid.uuid4()}", sandbox.environment["RESCIND_OPERATIONS_ADDRESS"]
     )
-    async with Worker(client, task_queue=made.task_queue, workflows=WORKFLOWS, activities=NOTICES):
+    async with Worker(client, task_queue=made.task_queue, workflows=WORKFLOWS, activities=ACTIVITIES):
         yield made

@@ -1,4 +1,4 @@
-"""The current example continues the trips that a released one started, although it now books with plain activities."""
+"""The current example continues the trips that a released one started, whichever steps their input selects."""
 
 import uuid
 from pathlib import Path
@@ -22,9 +22,17 @@ __all__ = ["sandbox", "server"]
 pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
 
 
-@pytest.mark.parametrize("release", list_releases("application.zip"))
+STEPS = {1: ["book_flight#1", "book_room#1"], 2: ["book_seats#1", "book_stay#1"]}
+CASES = [
+    (release, version)
+    for release in list_releases("application.zip")
+    for version in ((1,) if release < "0.5" else (1, 2))
+]
+
+
+@pytest.mark.parametrize(("release", "version"), CASES)
 async def test_trips_of_a_killed_released_worker_are_finished_rolled_back_or_reset(
-    release: str, sandbox: FakeProviders, server: Server, tmp_path: Path
+    release: str, version: int, sandbox: FakeProviders, server: Server, tmp_path: Path
 ) -> None:
     """The released worker dies during the hotel's call, after it has booked the flight.
 
@@ -34,7 +42,8 @@ async def test_trips_of_a_killed_released_worker_are_finished_rolled_back_or_res
     client = await Client.connect(address, namespace=await new_namespace(address, "trips"))
     environment = create_environment(server, uuid.uuid4().hex, address, client.namespace)
     business = Business(client, sandbox, "trips", "")
-    kept, undone, reset = old = [new_trip("Grand").model_copy(update={"version": 1}) for _ in range(3)]
+    kept, undone, reset = old = [new_trip("Grand").model_copy(update={"version": version}) for _ in range(3)]
+    assert ("version" in kept.model_dump()) is (version == 2)
     new = new_trip("Grand", blind=("Plaza",))
     earlier_calls = len(await sandbox.calls("hotels.book"))
 
@@ -55,7 +64,7 @@ async def test_trips_of_a_killed_released_worker_are_finished_rolled_back_or_res
         await finishing.result()
         await resetting.result()
         report = report_of(await business.failed(failing))
-    assert states(report) == {"book_flight#1": "undone", "book_room#1": "undone", "send_email#1": "absent"}
+    assert states(report) == dict.fromkeys(STEPS[version], "undone") | {"send_email#1": "absent"}
     for trip in (kept, reset):
         assert await business.count_bookings(trip) == {"flights": 1, "hotels": 1, "blind": 0}
     assert await business.count_bookings(undone) == {"flights": 0, "hotels": 0, "blind": 0}
