@@ -6,9 +6,9 @@ WORKDIR /src
 COPY pyproject.toml constraints.txt README.md LICENSE ./
 COPY rescind rescind
 COPY rescind_dev rescind_dev
-# The packages after the `app` group are for the fake providers: the sandbox, mail and stripe services.
+# The packages after the `app` group are for the fake providers: the sandbox, mail, stripe and ecs services.
 RUN python -m venv --without-pip /opt/rescind \
-    && python -m pip --python /opt/rescind/bin/python install --group app aiosmtpd fastapi localstripe psutil psycopg-pool .
+    && python -m pip --python /opt/rescind/bin/python install --group app aiosmtpd fastapi flask flask-cors localstripe "moto[s3]" psutil .
 
 FROM python:3.13.14-slim-trixie
 # Workers verify the SSH signatures of operators with ssh-keygen.
@@ -23,11 +23,13 @@ RUN apt-get update \
 COPY --from=build /opt/rescind /opt/rescind
 ENV PATH=/opt/rescind/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
 WORKDIR /app
-COPY worker.py starter.py ./
+COPY worker.py starter.py README.md ./
 COPY command_line command_line
 COPY workflows workflows
 COPY activities activities
+COPY plans plans
 COPY embedded embedded
+COPY demo demo
 COPY docs/reports/conformance docs/reports/conformance
 COPY deploy/worker_health.py deploy/worker_health.py
 USER 10001:10001

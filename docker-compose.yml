@@ -6,16 +6,18 @@
 # the console, git and the fake providers have no authentication or TLS. Before you expose one, put an authenticating
 # TLS proxy in front of it, and give the console a login.
 #
-# The files in deploy/ must be world-readable. If a setup job fails, the workers do not start: read
+# The files in deploy/ and plans/ must be world-readable. If a setup job fails, the workers do not start: read
 # `docker compose logs JOB`, then run `up` again. `docker compose down` keeps the data unless you add `--volumes`.
 # Upgrade Temporal one minor version at a time, with the same tag for the images `server` and `admin-tools`. A major
 # PostgreSQL upgrade needs `pg_upgrade` or a dump.
 #
-# To connect your own systems, put the workers' settings in docker-compose.override.yml.
+# By default every step reaches only the services in this file. To connect your own systems, put the workers' settings
+# in docker-compose.override.yml.
 # - Containers: do not mount the Docker socket, which would give saga input root access to the host. Deploy to ECS, or
 #   give one worker a rootless engine on a disposable machine.
-# - AWS: set the S3, ECS and EC2 endpoints to empty values, and set S3_REGION. Prefer a task role. The bundled `s3`
-#   service shares the workers' key, so remove it and its `depends_on` entry before you put a real key in .env.
+# - AWS: an empty RESCIND_S3_ENDPOINT, RESCIND_ECS_ENDPOINT or RESCIND_EC2_ENDPOINT means the real service. Set
+#   S3_REGION, and prefer a task role. The bundled `s3` service shares the workers' key, so remove it and its
+#   `depends_on` entry before you put a real key in .env.
 # - Git over SSH: mount a key and a known_hosts file.
 # - Files: mount a folder and list it in RESCIND_FILE_ROOTS.
 x-database: &database
@@ -303,19 +305,18 @@ services:
       <<: *application-health
       test: ["CMD", "python", "-c", "import urllib.request as u; u.urlopen('http://127.0.0.1:8420/health', timeout=5)"]
 
-  # In-memory ECS, to run the container step without an AWS account. Enable it with `--profile stand-ins`.
+  # Fake ECS and EC2, with the cluster `default`. It keeps track of services and machines, but runs none.
   ecs:
-    image: motoserver/moto:5.2.3
-    profiles: ["stand-ins"]
+    <<: *application
     restart: unless-stopped
     ports:
       - "127.0.0.1:${ECS_PORT:-5000}:5000"
+    volumes:
+      - ecs:/var/tmp
+    command: ["python", "-m", "embedded", "aws", "--host", "0.0.0.0", "--port", "5000", "--data", "/var/tmp/aws.jsonl"]
     healthcheck:
-      test: ["CMD", "python", "-c", "import urllib.request as u; u.urlopen('http://127.0.0.1:5000/moto-api/', timeout=5)"]
-      interval: 10s
-      timeout: 10s
-      retries: 6
-      start_period: 30s
+      <<: *application-health
+      test: ["CMD", "python", "-c", "import urllib.request as u; u.urlopen('http://127.0.0.1:5000/moto-api/config', timeout=5)"]
 
   worker:
     <<: *application
@@ -339,14 +340,19 @@ services:
         condition: service_healthy
       stripe:
         condition: service_healthy
+      ecs:
+        condition: service_healthy
     environment:
       TEMPORAL_ADDRESS: temporal:7233
       TEMPORAL_NAMESPACE: ${TEMPORAL_NAMESPACE:-default}
       RESCIND_LEDGER_DSN: "postgresql://rescind_ledger_worker:${LEDGER_WORKER_PASSWORD:-local-only}@ledger-db:5432/ledger"
       RESCIND_CONSOLE_URL: "http://127.0.0.1:${CONSOLE_PORT:-8234}"
+      RESCIND_WEB_UI_URL: "http://127.0.0.1:${UI_PORT:-8233}"
       RESCIND_SWEEP_EVERY: ${RESCIND_SWEEP_EVERY:-60}
       RESCIND_DATABASES: '{"app": "postgresql://app:${APP_DB_PASSWORD:-local-only}@app-db:5432/app"}'
       RESCIND_GIT_REMOTES: '{"app": "git://git/app.git"}'
+      RESCIND_FILE_ROOTS: '{"app": "/data"}'
+      RESCIND_SANDBOX_ADMIN_URL: http://sandbox:8080/admin  # for `python -m demo order` and `fault`
       RESCIND_CHAT_WEBHOOKS: '{"ops": "http://sandbox:8080/hook/ops"}'
       RESCIND_CRM_URL: http://sandbox:8080/crm
       RESCIND_FLIGHTS_URL: http://sandbox:8080/flights
@@ -360,11 +366,14 @@ services:
       RESCIND_STRIPE_API_BASE: http://stripe:8420
       RESCIND_STRIPE_API_KEY: sk_test_stand_in
       RESCIND_S3_ENDPOINT: ${RESCIND_S3_ENDPOINT-http://s3:7070}
-      RESCIND_ECS_ENDPOINT: ${RESCIND_ECS_ENDPOINT-}
-      RESCIND_EC2_ENDPOINT: ${RESCIND_EC2_ENDPOINT-}
+      RESCIND_ECS_ENDPOINT: ${RESCIND_ECS_ENDPOINT-http://ecs:5000}
+      RESCIND_EC2_ENDPOINT: ${RESCIND_EC2_ENDPOINT-http://ecs:5000}
       AWS_ACCESS_KEY_ID: ${S3_ACCESS_KEY_ID:-local-only}
       AWS_SECRET_ACCESS_KEY: ${S3_SECRET_ACCESS_KEY:-local-only-secret}
       AWS_DEFAULT_REGION: ${S3_REGION:-us-east-1}
+    volumes:
+      - files:/data
+      - ./plans:/app/plans:ro  # a plan that you edit or add needs no new image
     command: ["python", "worker.py"]
     healthcheck:
       test: ["CMD", "python", "deploy/worker_health.py"]
@@ -403,3 +412,5 @@ volumes:
   s3-versions:
   git:
   sandbox-db:
+  ecs:
+  files:

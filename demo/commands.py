@@ -16,6 +16,7 @@ from rich.table import Table
 from rich.text import Text
 
 from embedded import AlreadyRunningError, Description, Stack, StandInError, environment, running
+from embedded._fakes import find_fakes
 from rescind.cli import ExitCode, Stopped
 from rescind.cli._console import DEFAULT_PORT as CONSOLE_PORT
 from rescind.ledger import install
@@ -70,11 +71,12 @@ def up(
 
 @app.command()
 def order(name: str, *, directory: DirectoryOption = DEFAULT_DIRECTORY) -> None:
-    """Create an order in the running local services and print the command that fulfils it."""
+    """Create an order in the fake services and print the command that fulfils it."""
     from demo.business_scenarios import create_order  # noqa: PLC0415  (slow import)
 
     with _exit_on_service_error():
-        options = create_order(_find_environment(directory), name)
+        needed = ("RESCIND_CRM_URL", "RESCIND_STRIPE_API_BASE", "RESCIND_STRIPE_API_KEY")
+        options = create_order(find_fakes(directory, *needed), name)
     typer.echo(f"The order {name} is on hold. To fulfil it:\n\npython starter.py order {shlex.join(options)}")
 
 
@@ -84,14 +86,9 @@ def schedule_fault(operation: str, fault: str, *, directory: DirectoryOption = D
     from demo.business_scenarios import inject_fault  # noqa: PLC0415  (slow import)
 
     with _exit_on_service_error():
-        inject_fault(_find_environment(directory), {"operation": operation, "fault": fault})
-
-
-def _find_environment(directory: Path) -> dict[str, str]:
-    services = running(directory)
-    if services is None:
-        raise StandInError("No local services are running. Start them with `make up`.")
-    return environment(services)
+        inject_fault(
+            find_fakes(directory, "RESCIND_SANDBOX_ADMIN_URL"), {"operation": operation, "fault": fault}
+        )
 
 
 def _raise_keyboard_interrupt(_number: int, _frame: FrameType | None) -> None:

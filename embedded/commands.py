@@ -12,6 +12,7 @@ import typer
 from rich.console import Console
 from rich.table import Table
 
+from embedded._fakes import find_fakes
 from embedded.environment import addresses, environment
 from embedded.stack import Stack
 from embedded.state import Description, recorded, running
@@ -121,15 +122,18 @@ def _open_external_s3_client(directory: Path) -> Generator["S3Client"]:
     import boto3  # noqa: PLC0415 - no other command needs it
     from botocore.exceptions import ClientError  # noqa: PLC0415
 
-    settings = environment(_require_running_stack(directory))
     try:
+        settings = find_fakes(directory, "RESCIND_S3_ENDPOINT")
         yield boto3.client(
             "s3",
             endpoint_url=settings["RESCIND_S3_ENDPOINT"],
-            region_name=settings["AWS_REGION"],
-            aws_access_key_id="somebody",
-            aws_secret_access_key="else",  # noqa: S106 - moto accepts any key
+            region_name=settings["AWS_DEFAULT_REGION"],
+            aws_access_key_id=settings["AWS_ACCESS_KEY_ID"],
+            aws_secret_access_key=settings["AWS_SECRET_ACCESS_KEY"],
         )
+    except StandInError as error:
+        typer.echo(error, err=True)
+        raise typer.Exit(1) from None
     except (ClientError, OSError) as error:
         typer.echo(f"Nothing was changed: {error}", err=True)
         raise typer.Exit(1) from None

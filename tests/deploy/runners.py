@@ -12,20 +12,28 @@ from pathlib import Path
 from typing import Any
 
 from tests.install.environments import CLEAN_ENVIRONMENT, ROOT, VirtualEnv, run_command
+from tests.support.compose_file import compose
 from tests.support.private_docker import own_engine
 
 Services = dict[str, dict[str, Any]]
 _, BUILD_STAGE, FINAL_STAGE = re.split(r"(?m)^FROM ", (ROOT / "Dockerfile").read_text())
+_PIPED = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+
+
+def resolve_mounts(text: str, service: dict[str, Any], volumes: Path) -> str:
+    """Replace the service's mount points in an argument or a variable with local paths."""
+    for mount in service.get("volumes", []):
+        source, target = mount.split(":")[:2]
+        local = (ROOT if source.startswith(".") else volumes) / source
+        local.mkdir(exist_ok=True)
+        text = re.sub(rf'(?<![^"]){target}\b', str(local), text)
+    return text
 
 
 def resolve_command(service: dict[str, Any], volumes: Path) -> list[str]:
     """Return a service's command with its mount points replaced by local paths."""
     command = [*service.get("entrypoint", []), *service["command"]]
-    for mount in service.get("volumes", []):
-        source, target = mount.split(":")[:2]
-        local = (ROOT if source.startswith(".") else volumes) / source
-        command = [argument.replace(target, str(local)) for argument in command]
-    return command
+    return [resolve_mounts(argument, service, volumes) for argument in command]
 
 
 def copy_stage_files(stage: str, workdir: Path) -> None:
@@ -52,6 +60,15 @@ class ProcessRunner:
         (packages,) = re.findall(r"pip --python \S+ install (.*)", BUILD_STAGE)
         self.venv = VirtualEnv(directory / "src")
         self.venv.install(*shlex.split(packages))
+        self.outside_hosts = directory / "outside-hosts"
+        self.outside_hosts.touch()
+        (site_packages,) = self.venv.bin.parent.glob("lib/*/site-packages")
+        shutil.copy(Path(__file__).with_name("network.py"), site_packages / "compose_network.py")
+        arguments = f"{list(services)!r}, {str(self.outside_hosts)!r}"
+        (site_packages / "network.pth").write_text(
+            f"import compose_network; compose_network.install({arguments})"
+        )
+        self.image_files = set(self.workdir.rglob("*"))
 
     def run_job(self, name: str) -> None:
         self.execute(name, *resolve_command(self.services[name], self.directory))
@@ -59,7 +76,10 @@ class ProcessRunner:
     def start(self, name: str) -> None:
         command = resolve_command(self.services[name], self.directory)
         for _ in range(self.services[name].get("scale", 1)):
-            process = subprocess.Popen(command, cwd=self.workdir, env=self._build_environment(name))
+            with (self.directory / f"{name}.out").open("a") as out:
+                process = subprocess.Popen(
+                    command, cwd=self.workdir, env=self._build_environment(name), stdout=out
+                )
             self.cleanup.enter_context(process)
             self.cleanup.callback(process.terminate)
             self.processes.setdefault(name, []).append(process)
@@ -67,15 +87,37 @@ class ProcessRunner:
     def execute(self, name: str, *command: str, exit_code: int = 0) -> str:
         return run_command(*command, cwd=self.workdir, env=self._build_environment(name), exit_code=exit_code)
 
+    def launch(self, name: str, *command: str) -> subprocess.Popen[str]:
+        """Like `execute`, but return the running command, with its output in one pipe."""
+        return subprocess.Popen(command, cwd=self.workdir, env=self._build_environment(name), **_PIPED)
+
+    def read_output(self, name: str) -> str:
+        return (self.directory / f"{name}.out").read_text()
+
+    def kill(self, name: str) -> None:
+        for process in self.processes.pop(name):
+            process.kill()
+            process.wait()
+
     def stop(self, name: str) -> list[int]:
         """Send SIGTERM to a service's replicas and return their exit codes."""
         for process in self.processes[name]:
             process.terminate()
         return [process.wait(60) for process in self.processes[name]]
 
+    def list_violations(self) -> list[str]:
+        """Return the hosts outside Compose's network that were looked up, and the files written into the image."""
+        written = set(self.workdir.rglob("*")) - self.image_files
+        return [*self.outside_hosts.read_text().split(), *map(str, written)]
+
     def _build_environment(self, name: str) -> dict[str, str]:
-        path = f"{self.venv.bin}{os.pathsep}{os.defpath}"
-        return {"PATH": path, "HOME": str(self.directory / "no-home")} | self.services[name]["environment"]
+        service = self.services[name]
+        image = dict(pair.split("=") for pair in re.findall(r"(?m)^ENV (.*)", FINAL_STAGE)[0].split())
+        image |= {"PATH": f"{self.venv.bin}{os.pathsep}{os.defpath}", "HOME": str(self.directory / "no-home")}
+        # The image's packages are compiled when they are installed. Here that happens on first use.
+        image |= {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(self.directory / "bytecode")}
+        variables = service.get("environment", {}).items()
+        return image | {key: resolve_mounts(value, service, self.directory) for key, value in variables}
 
 
 class ContainerRunner:
@@ -85,7 +127,7 @@ class ContainerRunner:
     """
 
     def __init__(self, services: Services, directory: Path, cleanup: ExitStack) -> None:
-        self.directory = directory
+        self.services, self.directory = services, directory
         self.environment = {
             "PATH": CLEAN_ENVIRONMENT["PATH"],
             "HOME": str(directory),
@@ -102,8 +144,11 @@ class ContainerRunner:
             "depends_on": {},
         }
         built = {name: service | overrides for name, service in services.items() if "build" in service}
-        (directory / "docker-compose.yml").write_text(json.dumps({"services": built, "volumes": {"git": {}}}))
-        shutil.copytree(ROOT / "deploy", directory / "deploy")
+        (directory / "docker-compose.yml").write_text(
+            json.dumps({"services": built, "volumes": compose()["volumes"]})
+        )
+        for mounted in ("deploy", "plans"):
+            shutil.copytree(ROOT / mounted, directory / mounted)
         self._run("docker-compose", "build")
         cleanup.callback(subprocess.run, ["docker-compose", "logs"], cwd=directory, env=self.environment)
 
@@ -115,6 +160,17 @@ class ContainerRunner:
 
     def execute(self, name: str, *command: str, exit_code: int = 0) -> str:
         return self._run("docker-compose", "exec", "-T", name, *command, exit_code=exit_code)
+
+    def launch(self, name: str, *command: str) -> subprocess.Popen[str]:
+        """Like `execute`, but return the running command, with its output in one pipe."""
+        command = ("docker-compose", "exec", "-T", name, *command)
+        return subprocess.Popen(command, cwd=self.directory, env=self.environment, **_PIPED)
+
+    def read_output(self, name: str) -> str:
+        return self._run("docker-compose", "logs", name)
+
+    def kill(self, name: str) -> None:
+        self._run("docker-compose", "kill", name)
 
     def stop(self, name: str) -> list[int]:
         """Send SIGTERM to a service's replicas and return their exit codes."""

@@ -13,7 +13,7 @@ import pytest
 import yaml
 
 from activities.catalogue import CATALOGUE
-from tests.support.compose_file import COMPOSE, ROOT, compose, services
+from tests.support.compose_file import COMPOSE, ROOT, compose, list_outside_providers, services
 
 TAG = re.compile(r"^[a-z0-9./-]+:v?\d+\.\d+(\.\d+)?$")
 
@@ -138,7 +138,7 @@ def test_workers_get_no_administrators_password() -> None:
     """A worker reaches the ledger with the login that may only execute the protocol's functions."""
     worker = services()["worker"]["environment"]
     assert "//rescind_ledger_worker:" in worker["RESCIND_LEDGER_DSN"]
-    assert [name for name in worker if "ADMIN" in name] == []
+    assert [name for name in worker if "LEDGER_ADMIN" in name] == []
     assert "LEDGER_ADMIN_PASSWORD" not in str(yaml.safe_load(COMPOSE.read_text())["services"]["worker"])
 
 
@@ -155,24 +155,46 @@ def test_two_workers_that_may_finish() -> None:
 def test_our_containers_have_no_rights_to_spare() -> None:
     """What runs our code cannot write outside its volumes and /tmp and cannot gain privileges."""
     ours = [service for service in services().values() if "build" in service]
-    assert len(ours) == 7
+    assert len(ours) == 8
     for service in ours:
         assert service["read_only"] is True
         assert service["cap_drop"] == ["ALL"]
         assert service["security_opt"] == ["no-new-privileges:true"]
 
 
-@pytest.mark.release
-@pytest.mark.skipif(shutil.which("docker-compose") is None, reason="no docker-compose program on the PATH")
-@pytest.mark.parametrize("settings", ["defaults", "example.env"])
-def test_compose_itself_takes_the_file(settings: str, tmp_path: Path) -> None:
-    """`docker-compose config` finds nothing wrong, with the defaults and with deploy/example.env as .env."""
-    env = tmp_path / ".env"
-    env.write_text((ROOT / "deploy/example.env").read_text() if settings == "example.env" else "")
-    command = ["docker-compose", "--env-file", str(env), "--file", str(COMPOSE), "config"]
-    clean = {"PATH": "/usr/bin:/bin", "COMPOSE_PROJECT_NAME": "rescind", "HOME": str(tmp_path)}
+def resolve_with_compose(folder: Path, settings: str, *options: str) -> dict[str, dict[str, Any]]:
+    """Return the services as `docker-compose config` resolves them, with `settings` as the .env file."""
+    if shutil.which("docker-compose") is None:
+        pytest.skip("no docker-compose program on the PATH")
+    env = folder / ".env"
+    env.write_text(settings)
+    command = ["docker-compose", "--env-file", str(env), "--file", str(COMPOSE), *options, "config"]
+    clean = {"PATH": "/usr/bin:/bin", "COMPOSE_PROJECT_NAME": "rescind", "HOME": str(folder)}
     clean["DOCKER_HOST"] = os.environ["DOCKER_HOST"]  # no engine
     answer = subprocess.run(command, capture_output=True, text=True, check=False, env=clean)
     assert answer.returncode == 0, answer.stderr
     assert "WARNING" not in answer.stderr
-    assert set(yaml.safe_load(answer.stdout)["services"]) <= set(services())
+    return yaml.safe_load(answer.stdout)["services"]
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(
+    ("settings", "options"),
+    [("", ()), ((ROOT / "deploy/example.env").read_text(), ()), ("", ("--profile", "stand-ins"))],
+    ids=["defaults", "example.env", "released profile"],
+)
+def test_compose_resolves_what_the_tests_run(settings: str, options: tuple[str, ...], tmp_path: Path) -> None:
+    def select(found: dict[str, dict[str, Any]]) -> dict[str, list[Any]]:
+        keys = ("image", "entrypoint", "command", "environment")
+        return {
+            name: [*map(service.get, keys), service.get("healthcheck", {}).get("test")]
+            for name, service in found.items()
+        }
+
+    assert select(resolve_with_compose(tmp_path, settings, *options)) == select(services())
+
+
+@pytest.mark.release
+def test_empty_endpoint_selects_aws_for_that_service_alone(tmp_path: Path) -> None:
+    resolved = resolve_with_compose(tmp_path, "RESCIND_ECS_ENDPOINT=\n")
+    assert list_outside_providers(resolved) == ["RESCIND_ECS_ENDPOINT"]

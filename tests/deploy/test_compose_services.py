@@ -1,42 +1,64 @@
-"""Runs sagas through the commands, environments and health checks in docker-compose.yml.
+"""Runs the manual's walkthrough and the sample plans on the commands and environments of docker-compose.yml.
 
-No image is pulled. The development servers replace the Temporal and PostgreSQL images, and moto replaces S3 and ECS.
-Rescind's own services run from a clean virtual environment and, with RESCIND_SOAK=1, also in real containers.
+Rescind's own services run with the files that the Dockerfile copies and the packages that it installs, as processes
+and, with RESCIND_SOAK=1, also in real containers. Only their addresses and mount points are moved. No image is pulled,
+so `SUBSTITUTES` lists what runs instead of each third-party image.
 """
 
 import json
 import os
 import re
 import shutil
+import sys
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack
+from collections.abc import Container, Iterator
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from graphlib import TopologicalSorter
 from pathlib import Path
+from urllib.parse import urlsplit
 
+import boto3
 import httpx
 import psycopg
 import pytest
+from botocore.config import Config
 
 from embedded import Description, environment
 from rescind_dev.ports import OURS, is_free
 from tests.deploy.conftest import build_job_path
 from tests.deploy.runners import ContainerRunner, ProcessRunner, Services, resolve_command
-from tests.install.environments import run_command
+from tests.docs.test_starter_commands import follow_example_page
+from tests.install.environments import CLEAN_ENVIRONMENT, ROOT, run_command
 from tests.rescind.tools.fake_providers import connect_fake_providers
-from tests.support.compose_file import services
+from tests.support.compose_file import list_outside_providers, services
+from tests.support.polling import wait_until
 from tests.support.private_docker import why_no_engine
+from tests.support.real_servers import run_minio
 from tests.support.stack_fixture import fresh_stack
 
-pytestmark = pytest.mark.release
+pytestmark = [pytest.mark.release, pytest.mark.timeout(1800)]
 
 Runner = ProcessRunner | ContainerRunner
 RUNNERS = [ProcessRunner, ContainerRunner] if os.environ.get("RESCIND_SOAK") else [ProcessRunner]
 DATABASE_SERVICES = ("ledger-db", "app-db", "sandbox-db")
 SCRIPT_JOBS = ("temporal-namespace", "ledger-logins")
-# The worker's defaults for these are the real AWS. deploy/example.env documents this value.
-FAKE_AWS = {"RESCIND_ECS_ENDPOINT": "http://ecs:5000", "RESCIND_EC2_ENDPOINT": "http://ecs:5000"}
+SUBSTITUTES = {
+    "postgres": "PostgreSQL, with one server for all databases, and its psql",
+    "temporalio/server": "Temporal's server inside its CLI, on SQLite, so `temporal-schema` is not run",
+    "temporalio/ui": "Temporal's Web UI inside its CLI",
+    "temporalio/admin-tools": "Temporal's CLI",
+    # The only substitute that is another program: Debian, conda-forge and PyPI have no build of versitygw.
+    "versity/versitygw": "MinIO, with the same keys",
+}
+ENVIRONMENT = ["branch", "bucket", "table", "service"]
+OWN_RESOLVERS = (
+    "temporal",
+    "git",
+    "ledger-db",
+    "app-db",
+    "sandbox-db",
+)  # their clients resolve names outside Python
 
 
 @dataclass
@@ -49,12 +71,62 @@ class Deployment:
     def run_starter(self, *arguments: str, exit_code: int = 0) -> str:
         return self.runner.execute("worker", "python", "starter.py", *arguments, exit_code=exit_code)
 
+    def restart(self, name: str) -> None:
+        """Kill a service, and start it again."""
+        self.runner.kill(name)
+        self.runner.start(name)
+        wait_until_healthy(self.runner, name)
 
-def allocate_ports(servers: Description) -> dict[str, int]:
+    def restart_workers(self) -> None:
+        """Temporal remembers the polls of the killed workers, so the health check passes before the new ones run."""
+
+        def count_starts() -> int:
+            return self.runner.read_output("worker").count("polls the task queue")
+
+        replicas = services()["worker"]["scale"]
+        wait_until(lambda: count_starts() == replicas, 300)
+        self.restart("worker")
+        wait_until(lambda: count_starts() == 2 * replicas, 300)
+
+    def list_services(self) -> set[str]:
+        """Return the names of the services in the fake ECS."""
+        with closing(self._create_client("ecs")) as ecs:
+            arns = ecs.list_services(cluster="default")["serviceArns"]
+            found = ecs.describe_services(cluster="default", services=arns)["services"] if arns else []
+        return {service["serviceName"] for service in found if service["status"] == "ACTIVE"}
+
+    def list_environment(self, name: str) -> list[str]:
+        """Return the kinds of resource that exist for an environment of `starter.py provision`."""
+        remote = json.loads(self.environment["RESCIND_GIT_REMOTES"])["app"]
+        with closing(self._create_client("s3")) as s3:
+            buckets = [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]]
+        with psycopg.connect(json.loads(self.environment["RESCIND_DATABASES"])["app"]) as database:
+            (table,) = database.execute("select to_regclass(%s)", [f"{name}_settings"]).fetchone()
+        exists = {
+            "branch": run_command("git", "ls-remote", "--heads", remote, f"env/{name}", cwd=ROOT),
+            "bucket": f"env-{name}" in buckets,
+            "table": table,
+            "service": name in self.list_services(),
+        }
+        return [kind for kind, found in exists.items() if found]
+
+    def _create_client(self, service: str):
+        variables = self.environment
+        return boto3.client(
+            service,
+            endpoint_url=variables[f"RESCIND_{service.upper()}_ENDPOINT"],
+            region_name=variables["AWS_DEFAULT_REGION"],
+            aws_access_key_id=variables["AWS_ACCESS_KEY_ID"],
+            aws_secret_access_key=variables["AWS_SECRET_ACCESS_KEY"],
+            config=Config(proxies={}),
+        )
+
+
+def allocate_ports(servers: Description, s3_url: str) -> dict[str, int]:
     """Map each `service:port` of the Compose network to a local port."""
-    replaced = {"temporal:7233": "temporal", "s3:7070": "aws", "ecs:5000": "aws"}
-    replaced |= {f"{name}:5432": "postgres" for name in DATABASE_SERVICES}
+    replaced = {"temporal:7233": "temporal"} | {f"{name}:5432": "postgres" for name in DATABASE_SERVICES}
     ports = {address: servers.services[name].port for address, name in replaced.items()}
+    ports["s3:7070"] = urlsplit(s3_url).port
     # These ports stay unbound during the build, so take them from outside the range that other tests choose from.
     free_ports = filter(is_free, range(OURS.start - 500, OURS.start))
     for name, service in services().items():
@@ -63,10 +135,9 @@ def allocate_ports(servers: Description) -> dict[str, int]:
     return ports
 
 
-def relocate_services(ports: dict[str, int], *, keep_host_names: bool) -> Services:
-    """Return the Compose services with their addresses moved to loopback ports."""
+def relocate_services(ports: dict[str, int], *, on_loopback: Container[str]) -> Services:
+    """Return the Compose services with their ports moved, and the hosts in `on_loopback` named by their address."""
     relocated = services()
-    relocated["worker"]["environment"] |= FAKE_AWS
     relocated["worker"]["environment"]["RESCIND_CONSOLE_URL"] = f"http://127.0.0.1:{ports['console:8234']}"
     relocated["git"]["environment"] = {"PORT": "9418", "LISTEN_ADDRESS": "127.0.0.1"}
     logins = relocated["ledger-logins"]["environment"]
@@ -75,7 +146,9 @@ def relocate_services(ports: dict[str, int], *, keep_host_names: bool) -> Servic
         text = re.sub(r"(git://[\w.]+)/", r"\1:9418/", json.dumps(service)).replace("0.0.0.0", "127.0.0.1")
         for address, local_port in ports.items():
             host, port = address.split(":")
-            text = re.sub(rf"\b{address}\b", f"{host if keep_host_names else '127.0.0.1'}:{local_port}", text)
+            text = re.sub(
+                rf"\b{address}\b", f"{'127.0.0.1' if host in on_loopback else host}:{local_port}", text
+            )
             if host == name:
                 text = re.sub(rf"\b{port}\b", str(local_port), text)
         relocated[name] = json.loads(text)
@@ -98,11 +171,11 @@ def recreate_databases(servers: Description) -> None:
         admin.execute("drop role rescind_ledger_worker")
 
 
-def wait_until_healthy(runner: Runner, name: str, health_check: list[str]) -> None:
+def wait_until_healthy(runner: Runner, name: str) -> None:
     deadline = time.monotonic() + 120
     while True:
         try:
-            runner.execute(name, *health_check)
+            runner.execute(name, *runner.services[name]["healthcheck"]["test"][1:])
         except AssertionError:
             if time.monotonic() > deadline:
                 raise
@@ -119,12 +192,21 @@ def deployment(
     in_containers = request.param is ContainerRunner
     if in_containers and (why_no_engine() or not all(map(shutil.which, ("debootstrap", "docker-compose")))):
         pytest.skip("needs root, dockerd, docker-compose and debootstrap")
-    directory = tmp_path_factory.mktemp("compose")
-    with fresh_stack(directory / "servers") as stack, ExitStack() as cleanup:
+    # Nothing is started from a file that could reach a real provider.
+    assert list_outside_providers(services()) == []
+    images = {service["image"].partition(":")[0] for service in services().values() if "build" not in service}
+    assert images == SUBSTITUTES.keys()
+    directory, s3 = tmp_path_factory.mktemp("compose"), services()["s3"]["environment"]
+    with (
+        fresh_stack(directory / "servers") as stack,
+        run_minio(s3["ROOT_ACCESS_KEY_ID"], s3["ROOT_SECRET_ACCESS_KEY"]) as minio,
+        ExitStack() as cleanup,
+    ):
         recreate_databases(stack.description)
-        ports = allocate_ports(stack.description)
-        local = relocate_services(ports, keep_host_names=False)
-        runner = request.param(relocate_services(ports, keep_host_names=in_containers), directory, cleanup)
+        ports = allocate_ports(stack.description, minio["AWS_ENDPOINT_URL"])
+        local = relocate_services(ports, on_loopback=services())
+        moved = relocate_services(ports, on_loopback=() if in_containers else OWN_RESOLVERS)
+        runner = request.param(moved, directory, cleanup)
         dependencies = {name: service.get("depends_on", {}) for name, service in local.items()}
         for name in TopologicalSorter(dependencies).static_order():
             service = local[name]
@@ -135,9 +217,38 @@ def deployment(
                 runner.run_job(name)
             elif "build" in service:
                 runner.start(name)
-                wait_until_healthy(runner, name, service["healthcheck"]["test"][1:])
+                wait_until_healthy(runner, name)
         yield Deployment(runner, local["worker"]["environment"])
         assert runner.stop("worker") == [0, 0]
+        assert in_containers or runner.list_violations() == []
+
+
+def test_walkthrough_prints_documented_output_and_changes_the_systems(deployment: Deployment) -> None:
+    follow_example_page(
+        lambda command: deployment.runner.launch("worker", "python", *command),
+        deployment.restart_workers,
+    )
+    deployment.restart("ecs")  # the ledger outlives a restart, so the services must too
+    left = {name: deployment.list_environment(name) for name in ("red", "blue", "teal", "green")}
+    assert left == {"red": [], "blue": [], "teal": ENVIRONMENT, "green": []}
+    page = httpx.get(
+        f"{deployment.environment['RESCIND_CONSOLE_URL']}/sagas", trust_env=False, timeout=60
+    ).text
+    assert {"provision-red", "provision-teal", "trip-rome"} <= set(re.findall(r">([\w-]+)</a>", page))
+
+
+@pytest.mark.parametrize("mail_fails", [False, True], ids=["commit", "rollback"])
+async def test_trip_commits_or_is_undone_when_email_is_rejected(
+    deployment: Deployment, mail_fails: bool
+) -> None:
+    name = f"ada-{mail_fails}"
+    if mail_fails:
+        deployment.runner.execute("worker", "python", "-m", "demo", "fault", "mail.rcpt", "refuse")
+    options = (f"--trip={name}", f"--traveller={name}", "--email=ada@example.com", "--day=2099-01-10")
+    deployment.run_starter("trip", *options, "--flight=LH123", "--hotel=Grand", exit_code=int(mail_fails))
+    async with connect_fake_providers(deployment.environment) as providers:
+        for supplier in ("flights", "hotels"):
+            assert len(await providers.list_active_bookings(supplier, name)) == int(not mail_fails)
 
 
 @pytest.mark.parametrize(
@@ -164,25 +275,43 @@ async def test_order_saga_commits_or_is_undone_when_email_is_rejected(
         ) == expected
 
 
-def test_provisioning_saga_commits_or_is_undone_when_migration_fails(
+def test_starter_outside_the_containers_needs_only_the_published_port(
     deployment: Deployment, tmp_path: Path
 ) -> None:
-    """A committed saga keeps its branch, bucket and table. One whose migration fails leaves none."""
-    provision = ("provision", "--pre-approve=chat.notify")
-    deployment.run_starter(*provision, "--name=kept")
-    deployment.run_starter(*provision, "--name=undone", "--up=ALTER TABLE missing ADD x int", exit_code=1)
-    variables = deployment.environment
-    branches = run_command(
-        "git", "ls-remote", "--heads", json.loads(variables["RESCIND_GIT_REMOTES"])["app"], cwd=tmp_path
-    )
-    assert branches.split()[1::2] == ["refs/heads/env/kept", "refs/heads/main"]
-    buckets = httpx.get(variables["RESCIND_S3_ENDPOINT"], trust_env=False, timeout=60).text
-    assert re.findall("<Name>(.*?)</Name>", buckets) == ["env-kept"]
-    with psycopg.connect(json.loads(variables["RESCIND_DATABASES"])["app"]) as database:
-        tables = database.execute("select tablename from pg_tables where schemaname = 'public'").fetchall()
-    assert tables == [("kept_settings",)]
-    page = httpx.get(f"{variables['RESCIND_CONSOLE_URL']}/sagas", trust_env=False, timeout=60).text
-    assert re.findall(r">(provision-\w+)</a>", page) == ["provision-undone", "provision-kept"]
+    """Compose publishes Temporal on its clients' default port, which this test has moved."""
+    variables = CLEAN_ENVIRONMENT | {"TEMPORAL_ADDRESS": deployment.environment["TEMPORAL_ADDRESS"]}
+    provision = (sys.executable, ROOT / "starter.py", "provision", "--pre-approve=chat.notify")
+    run_command(*provision, "--name=kept", cwd=tmp_path, env=variables)
+    run_command(*provision, "--name=undone", "--cluster=missing", cwd=tmp_path, env=variables, exit_code=1)
+    assert [deployment.list_environment(name) for name in ("kept", "undone")] == [ENVIRONMENT, []]
+
+
+def test_sample_plans_run(deployment: Deployment) -> None:
+    """Each is prepared as its header says. The environment is renamed, because the walkthrough used its name."""
+
+    def run_plan(name: str, old: str = "", new: str = "") -> None:
+        script = (
+            'sed "$1" "plans/$2.yaml" | python starter.py plan - --workflow-id "$2" --pre-approve chat.notify'
+        )
+        deployment.runner.execute("worker", "sh", "-c", script, "sh", f"s/{old}/{new}/g" if old else "", name)
+
+    assert {plan.stem for plan in ROOT.glob("plans/*")} == {"environment", "machine", "order", "rename"}
+    run_plan("environment", "blue", "navy")
+    assert deployment.list_environment("navy") == ENVIRONMENT
+
+    run_plan("machine")
+    script = "import json, os; print(os.listdir(json.loads(os.environ['RESCIND_FILE_ROOTS'])['app']))"
+    assert "build-1.txt" in deployment.runner.execute("worker", "python", "-c", script)
+
+    printed = deployment.runner.execute("worker", "python", "-m", "demo", "order", "order-1001")
+    run_plan("order", "cus_1001", re.search(r"cus_\w+", printed)[0])
+    order = httpx.get(f"{deployment.environment['RESCIND_CRM_URL']}/orders/order-1001", trust_env=False)
+    assert order.json()["status"] == "confirmed"
+
+    with psycopg.connect(json.loads(deployment.environment["RESCIND_DATABASES"])["app"]) as database:
+        database.execute("create table orders ()")
+    run_plan("rename")
+    assert "shop" in deployment.list_services()
 
 
 def test_image_contains_conformance_reports(deployment: Deployment) -> None:

@@ -5,7 +5,7 @@ from temporalio.envconfig import ClientConfigProfile
 
 from activities.settings import settings
 from tests.docs.test_configuration_page import find_variables_in_source
-from tests.support.compose_file import COMPOSE, INTERPOLATED, ROOT, services
+from tests.support.compose_file import COMPOSE, INTERPOLATED, ROOT, list_outside_providers, services
 
 
 def example_env() -> dict[str, str]:
@@ -19,8 +19,7 @@ def test_example_env_names_every_variable_with_its_default() -> None:
     used = {found["name"]: found["default"] or "" for found in INTERPOLATED.finditer(COMPOSE.read_text())}
     told = example_env()
     del told["COMPOSE_PROJECT_NAME"]  # read by Compose itself
-    derived = {"RESCIND_S3_ENDPOINT"}  # set only to leave the S3 server for AWS
-    assert {name: value for name, value in used.items() if name not in derived} == told
+    assert used == told
 
 
 def test_each_compose_variable_has_one_default() -> None:
@@ -49,12 +48,20 @@ def test_our_services_get_only_variables_that_are_read() -> None:
     assert set(given) == ours | set(temporal) | aws
 
 
+def test_every_provider_is_a_service_that_starts_by_default() -> None:
+    assert list_outside_providers(services()) == []
+    without_ecs = {name: service for name, service in services().items() if name != "ecs"}
+    assert list_outside_providers(without_ecs) == ["RESCIND_ECS_ENDPOINT", "RESCIND_EC2_ENDPOINT"]
+
+
 def test_worker_settings_load_and_empty_endpoint_means_aws(monkeypatch: pytest.MonkeyPatch) -> None:
     """With the workers' own variables the settings are whole, and an endpoint left empty is AWS itself."""
     for name, value in services()["worker"]["environment"].items():
         monkeypatch.setenv(name, value)
+    monkeypatch.setenv("RESCIND_EC2_ENDPOINT", "")
     found = settings()
-    assert found.ecs_endpoint is None
+    assert (found.ecs_endpoint, found.ec2_endpoint) == ("http://ecs:5000", None)
+    assert found.aws_shown_within is None  # a value that suits the fake would also apply to AWS
     assert found.s3_endpoint == "http://s3:7070"
     assert set(found.databases) == set(found.git_remotes) == {"app"}
     assert set(found.chat_webhooks) == {"ops"}

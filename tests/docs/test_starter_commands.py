@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -95,30 +95,41 @@ def check_documented_output(page: str, printed: str) -> None:
                 remaining = remaining.partition(passage)[2]
 
 
-@pytest.mark.release
-def test_example_page_commands_print_documented_output_and_exit_codes(tmp_path: Path) -> None:
-    """A command that waits for approval ends after the decision from another terminal."""
+def follow_example_page(
+    launch: Callable[[list[str]], subprocess.Popen[str]], restart_worker: Callable[[], None]
+) -> None:
+    """Run the page's commands with `launch`. One that waits for approval ends after another terminal's decision."""
+
+    def finish(command: list[str], process: subprocess.Popen[str]) -> str:
+        output = process.stdout.read()
+        check_exit_code(command, process.wait(), output)
+        return output
+
     printed = ""
-    with make_up(tmp_path) as environment, ExitStack() as terminals:
+    with ExitStack() as terminals:
         commands = list_commands("docs/example.md")
         while commands:
             command = commands.pop(0)
-            if " ".join(command[1:]) in WAITING:
-                waiting = command, terminals.enter_context(kill_on_exit(start(command, environment)))
-                read_until(waiting[1], "starter.py approve")
-                continue
             if command[1:3] == ["approve", "provision-teal"]:
-                kill_worker(tmp_path)
-            result = run(command, environment)
-            check_exit_code(command, result.code, result.out + result.err)
-            printed += result.out
+                restart_worker()
+            process = terminals.enter_context(kill_on_exit(launch(command)))
+            if " ".join(command[1:]) in WAITING:
+                waiting = command, process
+                read_until(process, "starter.py approve")
+                continue
+            output = finish(command, process)
+            printed += output
             if command[1] in ("approve", "reject"):
-                output = waiting[1].stdout.read()
-                check_exit_code(waiting[0], waiting[1].wait(), output)
-                printed += output
+                printed += finish(*waiting)
             elif command[1:3] == ["demo", "order"]:
-                commands.append(shlex.split(result.out.splitlines()[-1])[1:])
+                commands.append(shlex.split(output.splitlines()[-1])[1:])
     check_documented_output("docs/example.md", printed)
+
+
+@pytest.mark.release
+def test_example_page_commands_print_documented_output_and_exit_codes(tmp_path: Path) -> None:
+    with make_up(tmp_path) as environment:
+        follow_example_page(lambda command: start(command, environment), lambda: kill_worker(tmp_path))
 
 
 @pytest.mark.release

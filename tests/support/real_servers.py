@@ -66,11 +66,11 @@ class _Server(ExitStack):
 
 
 @contextmanager
-def run_minio() -> Generator[dict[str, str]]:
+def run_minio(user: str = USER, password: str = PASSWORD) -> Generator[dict[str, str]]:
     """Yield boto3's variables for an empty server."""
     program = ensure_pinned_package("minio-server", "2025.01.20") / "bin/minio"
     with _Server() as server:
-        server.environment |= {"MINIO_ROOT_USER": USER, "MINIO_ROOT_PASSWORD": PASSWORD}
+        server.environment |= {"MINIO_ROOT_USER": user, "MINIO_ROOT_PASSWORD": password}
         server.environment |= dict.fromkeys(("MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"), "off")
         with alone("start"):
             port = any_free()
@@ -84,8 +84,8 @@ def run_minio() -> Generator[dict[str, str]]:
             url = server.start(command, [port], "/minio/health/cluster")
         yield {
             "AWS_ENDPOINT_URL": url,
-            "AWS_ACCESS_KEY_ID": USER,
-            "AWS_SECRET_ACCESS_KEY": PASSWORD,
+            "AWS_ACCESS_KEY_ID": user,
+            "AWS_SECRET_ACCESS_KEY": password,
             "AWS_DEFAULT_REGION": "us-east-1",
         }
 
