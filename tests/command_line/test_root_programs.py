@@ -1,10 +1,15 @@
-"""`starter.py` starts quickly, although it keeps its released names."""
+"""The root programs keep their released names out of sight, and `starter.py` starts quickly."""
 
+import re
 import subprocess
 import sys
 
+import pytest
+
 import starter
 from tests.support.forked import ROOT
+
+FILE_TO_COPY = "activities/airline_seats.py"
 
 
 def test_starter_has_no_attribute_that_it_never_had() -> None:
@@ -15,3 +20,18 @@ def test_starter_on_import_loads_no_workflow_or_tool() -> None:
     code = "import sys, starter; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     assert {"activities", "workflows", "boto3", "stripe"} & set(done.stdout.split()) == set()
+
+
+@pytest.mark.parametrize(
+    "pattern", ["worker.py", "starter.py", "workflows/[a-z]*.py", "activities/catalogue.py", FILE_TO_COPY]
+)
+def test_files_that_newcomers_read_have_no_release_history(pattern: str) -> None:
+    files = list(ROOT.glob(pattern))
+    assert files
+    for file in files:
+        assert re.findall(r"\bversion\b|\b0\.\d\.\d|release|_old_|patched|CATALOGUE", file.read_text()) == []
+
+
+@pytest.mark.parametrize("page", ["README.md", "CONTRIBUTING.md"])
+def test_pages_name_the_same_file_to_copy(page: str) -> None:
+    assert re.findall(r"[Cc]opy\s+\[?`(activities/\S+?)`", (ROOT / page).read_text()) == [FILE_TO_COPY]
