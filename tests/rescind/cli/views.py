@@ -167,7 +167,7 @@ class Case:
         history = await fetch_changes(
             views.ledger, ledger_id.partition("/")[0], HistoryQuery(prefix=self.handle.id + "/")
         )
-        assert [change.report.status for change in history.changes] == [status] * bool(shown["steps"])
+        assert [change.report.status for change in history.changes] == [status] * bool(found[0].effects)
         if status.is_in_progress:
             assert not SagaReport.model_validate(shown).left
         else:
