@@ -28,6 +28,7 @@ from rescind._core.protocol._report import (
     StepCounts,
     format_undone_result,
     has_no_outstanding_effect,
+    to_step_report,
 )
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._status import HISTORICAL_NOTE, SagaStatus
@@ -163,9 +164,11 @@ def _render_step_row(record: Record) -> str:
 def _format_step_note(record: Record) -> str:
     if record.waits:
         return "waits for approval"
+    step = to_step_report(record, unwound=False)
     detail = record.restoration and record.restoration.detail
-    if record.error and record.state is not RecordState.APPLIED and not (detail and record.settled):
-        return record.error
+    has_failed = record.state is not RecordState.APPLIED and not (detail and record.settled)
+    if step.error and (has_failed or step.has_possible_duplicate):
+        return step.error
     if detail:
         return detail
     if not record.changed and not record.is_saga:

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from temporalio import activity, workflow
+from temporalio.api.sdk.v1 import WorkflowMetadata
 from temporalio.client import WorkflowFailureError
 
 from rescind import (
@@ -67,6 +68,8 @@ async def read_views(ledger: Ledger, handle: Handle) -> tuple[list[SagaReport], 
 async def assert_duplicate(ledger: Ledger, handle: Handle, *, expected: bool) -> None:
     reports, listed = await read_views(ledger, handle)
     assert listed.has_possible_duplicate is expected
+    web_ui = await handle.query("__temporal_workflow_metadata", result_type=WorkflowMetadata)
+    assert (POSSIBLE_DUPLICATE_MESSAGE in web_ui.current_details) is expected
     for report in reports:
         (step,) = report.steps
         assert step.has_possible_duplicate is expected
