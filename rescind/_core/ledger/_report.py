@@ -100,16 +100,17 @@ def _build_unapproved_step(
     view: SagaView, unapproved: UnapprovedStep, reported: dict[str, StepReport]
 ) -> StepReport:
     shown, vote = cast("dict[str, Any]", unapproved.shown), unapproved.refused
-    step = reported.get(shown["step"])
+    name, tool = unapproved.key.removeprefix(f"{strip_namespace(view.id)}/"), shown.get("tool", "")
+    step = reported.get(name)
     error = "the approval request has expired" if unapproved.is_expired else "the step was not started"
     if vote:
         error = f"rejected by {vote.who}: {vote.note}" if vote.note else f"rejected by {vote.who}"
     return StepReport(
-        step=shown["step"],
-        tool=shown["tool"],
+        step=name,
+        tool=tool,
         summary=format_tool_name(step.summary)
         if step
-        else summarize_stored_step(shown["tool"], shown["request"], None),
+        else summarize_stored_step(tool, shown.get("request"), None),
         state=RecordState.ABSENT,
         compensation=CompensationStatus.NOT_NEEDED if view.state in _ROLLED_BACK_STATES else None,
         error=(step and step.error) or error,

@@ -377,6 +377,7 @@ class StepResult(FrozenModel):
         order: The step's identity, for a local activity, whose input is not in the history.
         used: The step's declared resources, so that a failover repair can restore them without the tool.
         undone_by: The saga that had undone an effect with the same ID, if no lookup could check the result.
+        has_possible_duplicate: The ledger's answer to whether the step may have taken effect twice.
     """
 
     state: RecordState
@@ -388,6 +389,7 @@ class StepResult(FrozenModel):
     order: StepRef | None = None
     used: UsedResources | None = None
     undone_by: str | None = None
+    has_possible_duplicate: bool = False
 
 
 class FailedAttempt(FrozenModel):

@@ -66,16 +66,9 @@ class StepCounts(FrozenModel):
         )
 
 
-class AppliedStepResult(StepResult):
-    """A step's result, and the ledger's answer to whether the step may have taken effect twice."""
-
-    has_possible_duplicate: bool = False
-
-
 def read_possible_duplicate(result: StepResult) -> bool:
     """Return whether a worker of any release has reported a possible duplicate."""
-    is_flagged = isinstance(result, AppliedStepResult) and result.has_possible_duplicate
-    return is_flagged or result.why == POSSIBLE_DUPLICATE_MESSAGE
+    return result.has_possible_duplicate or result.why == POSSIBLE_DUPLICATE_MESSAGE
 
 
 class PendingApproval(BaseModel):

@@ -36,7 +36,6 @@ from rescind._core.protocol._payloads import (
 )
 from rescind._core.protocol._remote_calls import FENCE_STEP_ACTIVITY, UNREGISTERED_FAILURE_TYPES
 from rescind._core.protocol._report import (
-    AppliedStepResult,
     Record,
     has_no_outstanding_effect,
     read_possible_duplicate,
@@ -199,7 +198,7 @@ async def settle_step(context: SagaContext, record: Record, *, failed: bool = Fa
     handle = _scheduling.start_activity_with_undo_options(
         reversal.settle,
         ref,
-        AppliedStepResult,
+        StepResult,
         activity_id,
         summary,
         reversal=reversal,

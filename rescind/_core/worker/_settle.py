@@ -29,7 +29,6 @@ from rescind._core.protocol._payloads import (
     StepResult,
     get_changed_flag,
 )
-from rescind._core.protocol._report import AppliedStepResult
 from rescind._core.protocol._states import RecordState
 from rescind._core.worker._attempt import AttemptContext, forbid_before_image, get_activity_state
 from rescind._core.worker._failures import attempt_in_flight_error, lookup_failed_error
@@ -117,7 +116,7 @@ async def _complete_result(runtime: WorkerRuntime, params: StepRef, settled: Ste
     """Note a possible duplicate. Withhold the result of a step that failed definitely, so that the step is undone."""
     address = runtime.effect_address(params)
     if settled.state is RecordState.APPLIED and await fetch_possible_duplicate(runtime.ledger, address):
-        settled = AppliedStepResult(**dict(settled), has_possible_duplicate=True)
+        settled = settled.model_copy(update={"has_possible_duplicate": True})
     has_failed = isinstance(params, SettleInput) and params.failed
     return settled.model_copy(update={"result": None}) if has_failed else settled
 
