@@ -1,0 +1,131 @@
+"""No order of the calls for one step breaks a guarantee, and the enumeration finds faults that are planted in the SQL.
+
+`pytest -s` prints the numbers of states and orders.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import psycopg
+import pytest
+
+from rescind.ledger import install
+from tests.rescind.ledger.orders import guarantees
+from tests.rescind.ledger.orders.database import Database
+from tests.rescind.ledger.orders.known_faults import KNOWN_FAULTS
+from tests.rescind.ledger.orders.search import Search, follow
+from tests.rescind.ledger.postgres import Server
+
+pytestmark = [pytest.mark.ci, pytest.mark.timeout(900)]
+
+
+class Fault(NamedTuple):
+    """A replacement in a function's text, and the guarantee that it breaks for a step of the kind `repeat`."""
+
+    function: str
+    rule: str
+    replacement: str
+    guarantee: str
+    repeat: str = "never"
+
+
+FAULTS = {
+    "a call without a key or lookup is repeated": Fault(
+        "answer_repeated_step", "was.repeat = 'never'", "false", guarantees.DUPLICATE
+    ),
+    "a retry does not wait for the deadline": Fault(
+        "answer_repeated_step", "was.landing > clock_timestamp()", "false", guarantees.DUPLICATE, "looked_up"
+    ),
+    "an applied step is not replayed": Fault(
+        "answer_repeated_step", "was.state = 'applied'", "false", guarantees.WRONG_REPLAY
+    ),
+    "a sealed step is replayed only for its own run": Fault(
+        "begin",
+        "or not same_request",
+        "or not same_request or old_saga.owner <> run",
+        guarantees.WRONG_REPLAY,
+    ),
+    "one rejection proves that no attempt had an effect": Fault(
+        "finish_nothing", "become.unproven = '{}'", "true", guarantees.FALSE_CLEAN, "deduplicated"
+    ),
+    "a late unknown outcome leaves the step absent": Fault(
+        "finish_unknown", "was.state in ('absent', 'undone')", "false", guarantees.FALSE_CLEAN
+    ),
+    "a lookup from before the deadline proves absence": Fault(
+        "settle", "was.landing > looked_at", "was.landing > clock_timestamp()", guarantees.FALSE_CLEAN
+    ),
+    "an unsettled step is sealed": Fault(
+        "seal", "state in ('intended', 'undoing',", "state in ('undoing',", guarantees.FALSE_COMMIT
+    ),
+    "a late effect does not reopen a closed saga": Fault(
+        "must_reopen", "this.state = 'closed'", "false", guarantees.WRONG_STATUS
+    ),
+    "a late effect joins the commit": Fault(
+        "is_late_effect", "else true", "else false", guarantees.FALSE_COMMIT
+    ),
+    "the sweeper claims a committed saga": Fault(
+        "claim", "extent = 'unfinished'", "false", guarantees.WRONGFUL_UNDO
+    ),
+    "a savepoint undoes a sealed step": Fault(
+        "undo_begin", "this.state = 'sealed' and not whole", "false", guarantees.WRONGFUL_UNDO
+    ),
+    "an undo does not wait for the previous one": Fault(
+        "undo_wait_seconds", "seconds_until(was.undo_landing)", "0", guarantees.SECOND_UNDO
+    ),
+    "a takeover does not stop the workflow": Fault(
+        "enter", "this.epoch <> caller_epoch", "false", guarantees.STALE_EPOCH
+    ),
+    "a takeover rejects an attempt's report": Fault(
+        "finish", "enter(saga_id, null)", "enter(saga_id, 0)", guarantees.LOST_REPORT
+    ),
+}
+
+
+@pytest.fixture(scope="module")
+def dsn(server: Server) -> Iterator[str]:
+    dsn = server.create_database("orders")
+    install(dsn)
+    yield dsn
+    server.drop_database("orders")
+
+
+@pytest.fixture
+def connection(dsn: str) -> Iterator[psycopg.Connection]:
+    with psycopg.connect(dsn, autocommit=True) as opened:
+        yield opened
+
+
+@pytest.mark.parametrize("repeat", ["never", "looked_up", "deduplicated"])
+def test_no_order_of_calls_breaks_a_guarantee(connection: psycopg.Connection, repeat: str) -> None:
+    search = Search(database := Database(connection), repeat)
+    search.run()
+    print(  # noqa: T201  (the size of the search)
+        f"{repeat}: {len(search.states)} states, {database.state_count} states of the ledger, "
+        f"{database.call_count} calls, and at least {search.count_orders():.1e} orders"
+    )
+    assert not search.violations, "\n".join(f"{name}: {order}" for name, order in search.violations.items())
+    reached = {state for _, rows in search.states for state in (rows.saga_state, rows.state)}
+    assert reached == {
+        *("open", "sealed", "committed", "unwinding", "closed"),
+        *("intended", "applied", "absent", "in_doubt", "undoing", "undone", "stuck"),
+    }
+
+
+@pytest.mark.parametrize("fault", FAULTS.values(), ids=FAULTS)
+def test_planted_fault_is_found(connection: psycopg.Connection, fault: Fault) -> None:
+    find = "select pg_get_functiondef(oid) from pg_proc where pronamespace = 'rescind'::regnamespace and proname = %s"
+    (original,) = [text for (text,) in connection.execute(find, [fault.function]) if fault.rule in text]
+    search = Search(Database(connection), fault.repeat)
+    connection.execute(original.replace(fault.rule, fault.replacement, 1).encode())
+    try:
+        search.run(until=fault.guarantee)
+    finally:
+        connection.execute(original.encode())
+    assert fault.guarantee in search.violations, search.violations
+
+
+@pytest.mark.xfail(raises=AssertionError, reason="a known fault of the ledger")
+@pytest.mark.parametrize("name", KNOWN_FAULTS)
+def test_order_with_a_known_fault_keeps_the_guarantees(connection: psycopg.Connection, name: str) -> None:
+    fault = KNOWN_FAULTS[name]
+    assert follow(Database(connection), fault.repeat, fault.order) == []
