@@ -94,7 +94,7 @@ class Timings:
     deploy_retry_interval: timedelta = timedelta(seconds=15)
     """A worker that has the plugin but lacks the declaration gets ten minutes to be replaced."""
     late_call_wait: timedelta = timedelta(seconds=10)
-    """How long an alert about calls without an undo waits for further ones, if their block is still running."""
+    """How long an alert about calls without an undo waits for more, while their block or its undo is running."""
     undo_restart_delay: timedelta = timedelta(seconds=10)
 
     # Recovery

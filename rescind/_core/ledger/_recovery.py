@@ -127,7 +127,6 @@ class SagaOutline:
         effects: The effects in saga order.
         min_version: The lowest ledger version of a worker that may process the saga, or 0.
         untracked_calls: The calls without an undo that the stored report names.
-        reported_outcome: The outcome in that report, if there is one.
         undo_kind: The `UndoReason.kind` of the saga's undo, if one has begun.
     """
 
@@ -139,7 +138,6 @@ class SagaOutline:
     effects: tuple[EffectOutline, ...]
     min_version: int = 0
     untracked_calls: tuple[str, ...] = ()
-    reported_outcome: str | None = None
     undo_kind: str | None = None
 
 

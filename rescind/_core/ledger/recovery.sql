@@ -127,7 +127,7 @@ create or replace function outline(saga_id text, options jsonb) returns jsonb la
         'state', s.state, 'epoch', s.epoch, 'owner', s.owner, 'part', s.part,
         'since_seal', case when s.state <> 'open' and not options ? 'limit' then since_seal(s.id) end,
         'min_version', coalesce(s.min_version, 0), 'untracked_calls', coalesce(s.report -> 'beside', '[]'),
-        'reported_outcome', s.report -> 'outcome', 'undo_kind', s.undo_reason -> 'kind',
+        'undo_kind', s.undo_reason -> 'kind',
         'effects', (
             select coalesce(jsonb_agg(jsonb_build_object(
                 'key', key, 'seq', seq, 'tool', tool, 'version', version, 'state', state, 'changed', changed,

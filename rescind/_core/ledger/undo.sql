@@ -120,7 +120,7 @@ begin
         return rejection('not_fitting', 'effect', was.state);
     end if;
     perform reject_waived_effect(this, was);
-    if is_undo_requested(was) then
+    if is_undo_requested(was) or (was.state = 'undone' and not whole) then
         null;  -- the saga keeps its state
     -- A caller in a later epoch of a committed saga has claimed it for a partial undo.
     elsif (this.state = 'committed' and this.epoch = 0) or (this.state = 'sealed' and not whole)

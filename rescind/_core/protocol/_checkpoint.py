@@ -14,7 +14,7 @@ from temporalio.api.common.v1 import Payload
 
 from rescind._core.contract._errors import SagaRefused
 from rescind._core.contract._models import FrozenModel, Grade, UndoReason
-from rescind._core.protocol._payloads import SagaRef
+from rescind._core.protocol._payloads import Notice, SagaRef
 from rescind._core.protocol._report import Record, has_no_outstanding_effect
 
 SAGA_HEADER = "rescind-saga"
@@ -157,12 +157,15 @@ class BeginUnwindInput(SagaRef):
     """Starts an unwind. `expected` holds the steps that the workflow knows to be applied.
 
     `unresolved` has those that it last saw stuck or in doubt. Before 0.5.0, no workflow `reports_waivers` of others.
+    If the run `was_reset`, the result has the `discarded_calls` without an undo that only the replaced runs made.
     """
 
     expected: SagaCheckpoint
     unresolved: list[str] = Field(default=[])
     reports_waivers: bool = False
     reason: UndoReason | None = None
+    notice: Notice | None = None
+    was_reset: bool = False
 
 
 def _expand_ranges(ranges: NumberRanges) -> Iterator[int]:

@@ -319,7 +319,7 @@ class Notice(FrozenModel):
         reference: The saga's business reference, if it is known.
         untracked_calls: The calls without an undo that a rollback has passed.
         cause: What caused that rollback, in Rescind's own words.
-        can_grow: Whether the block is still running, and may add to those calls.
+        can_grow: Whether the block or its undo is still running, and may add to those calls.
         undone_results: For a commit, each step that has an `undone_by`, with that saga.
     """
 
@@ -438,6 +438,7 @@ class BeginUnwindResult(FrozenModel):
     more: bool = False
     shown: bool = False
     min_version: int = 0
+    discarded_calls: tuple[str, ...] = ()
 
 
 class FinalStepTable(RootModel[list[str]]):
@@ -453,7 +454,8 @@ class SealInput(SagaRef):
     `table` is echoed as the result, so that the history shows the steps without a running worker. `final` commits the
     saga immediately instead of when the workflow completes. `untracked_calls` are stored for a later undo, by which
     time the history may have expired. With `keeps_locks`, the block is still running, and its exit releases the locks
-    by another seal without a digest.
+    by another seal without a digest. `is_provisional` means that the commit is final, but that a second activity
+    will record that.
     """
 
     digest: str
@@ -461,6 +463,7 @@ class SealInput(SagaRef):
     final: bool = False
     untracked_calls: tuple[str, ...] = ()
     keeps_locks: bool = False
+    is_provisional: bool = False
     reference: str | None = None
 
 

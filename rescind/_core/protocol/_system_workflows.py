@@ -12,7 +12,7 @@ from rescind._core.contract._models import FrozenModel
 from rescind._core.protocol._formatting import escape_markdown
 from rescind._core.protocol._keys import MAX_ID_BYTES, parse_saga_id, split_saga_id
 from rescind._core.protocol._operator_input import MAX_NOTE_CHARS, OperatorName, OperatorReason, Proof
-from rescind._core.protocol._payloads import truncate_summary
+from rescind._core.protocol._payloads import Notice, truncate_summary
 from rescind._core.protocol._report import StepCounts
 
 OPERATIONS_QUEUE = "rescind-operations"
@@ -38,7 +38,7 @@ RETRY_NOW_SIGNAL = "rescind_retry_now"
 UNDO_SAGA_WORKFLOW = "rescind.UndoSaga"
 
 NOTIFY_WORKFLOW = "rescind.Notify"
-NOTICE_SIGNAL = "notice"
+SEND_NOW_SIGNAL = "send_now"
 
 KEEP_TERMINATION_REASON = "an operator stopped the saga and kept its effects; see `rescind show`"
 """Temporal does not encrypt this, so it omits the note. Read back from histories: do not change it."""
@@ -149,6 +149,14 @@ def format_static_reconciliation_details(saga: str) -> str:
 def undo_id(saga: str, longest: int = MAX_ID_BYTES) -> str:
     """Return the ID of a saga's undo workflow, hashed if it exceeds `longest` bytes. Only one runs at a time."""
     return make_system_workflow_id("rescind-undo", saga, longest)
+
+
+def notice_id(notice: Notice) -> str:
+    """Return the ID of the workflow that sends a notice. It changes only if the notice names other calls or steps."""
+    subject = hashlib.sha256(
+        repr((sorted(notice.untracked_calls), notice.undone_results)).encode()
+    ).hexdigest()
+    return make_system_workflow_id(f"rescind-notify-{subject[:8]}", notice.saga)
 
 
 def format_undo_reason(failed_at: str | None, error: str) -> str:

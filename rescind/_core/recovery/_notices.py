@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 
 from temporalio import activity, workflow
 
@@ -11,59 +12,62 @@ from rescind._core.protocol._formatting import format_untracked_calls
 from rescind._core.protocol._keys import parse_saga_id, provider_key
 from rescind._core.protocol._payloads import ActivitySpec, Notice
 from rescind._core.protocol._report import format_undone_result
-from rescind._core.protocol._system_workflows import NOTICE_SIGNAL, NOTIFY_WORKFLOW
+from rescind._core.protocol._system_workflows import NOTIFY_WORKFLOW, SEND_NOW_SIGNAL, notice_id
 from rescind._core.reconciliation._alerts import Alert, AlertConfig, Severity, SweepFinding
 from rescind._core.recovery._sweep_alerts import SweepAlertInput, send_to_channels
 from rescind._core.saga._scheduling import StepQueues, start_internal_activity
+from rescind._core.worker._runtime import WorkerRuntime
 
 BUILD_ALERT_ACTIVITY = ActivitySpec("rescind.build_alert", Notice, SweepAlertInput)
 
 
 @workflow.defn(name=NOTIFY_WORKFLOW)
 class NotifyWorkflow:
-    """Sends a saga's notices to the alert channels of its application, and ends when none is left."""
+    """Sends one notice to the alert channels of its saga's application."""
 
     def __init__(self) -> None:
-        self._pending: dict[bool, Notice] = {}
+        self._is_due = False
 
-    @workflow.signal(name=NOTICE_SIGNAL)
-    def add(self, notice: Notice) -> None:
-        """Add a notice. A longer list of calls replaces one that has not been sent."""
-        self._pending[bool(notice.untracked_calls)] = notice
+    @workflow.signal(name=SEND_NOW_SIGNAL)
+    def send_now(self) -> None:
+        """Stop waiting, because the notice is complete."""
+        self._is_due = True
 
     @workflow.run
-    async def run(self) -> None:
-        """Send each notice once."""
-        queues, sent = StepQueues(), set[str]()
-        while self._pending:
-            if any(notice.can_grow for notice in self._pending.values()):
-                await workflow.sleep(TIMINGS.late_call_wait, summary="wait for further calls of the block")
-            notice = self._pending.pop(next(iter(self._pending)))
-            params = await _build_alert(notice, queues)
-            if params.alert.key not in sent:
-                sent.add(params.alert.key)
-                await send_to_channels(
-                    params, None if queues.is_unserved(notice.task_queue) else notice.task_queue
-                )
+    async def run(self, notice: Notice) -> list[str]:
+        """Return the names of the channels that failed."""
+        with suppress(TimeoutError):
+            await workflow.wait_condition(lambda: self._is_due, timeout=TIMINGS.late_call_wait)
+        queues = StepQueues()
+        params = await queues.run_with_fallback(
+            notice.task_queue,
+            lambda queue, wait: start_internal_activity(
+                BUILD_ALERT_ACTIVITY,
+                notice,
+                None,
+                "build the alert",
+                queue=queue,
+                schedule_to_start_timeout=wait,
+            ),
+        )
+        return await send_to_channels(
+            params, None if queues.is_unserved(notice.task_queue) else notice.task_queue
+        )
 
 
-async def _build_alert(notice: Notice, queues: StepQueues) -> SweepAlertInput:
-    return await queues.run_with_fallback(
-        notice.task_queue,
-        lambda queue, wait: start_internal_activity(
-            BUILD_ALERT_ACTIVITY, notice, None, "build the alert", queue=queue, schedule_to_start_timeout=wait
-        ),
-    )
+async def build_notice_alert(
+    runtime: WorkerRuntime, notice: Notice, alerting: AlertConfig
+) -> SweepAlertInput:
+    """Build and log a notice's alert. It contains only names, so encryption requires no redaction.
 
-
-def build_notice_alert(notice: Notice, alerting: AlertConfig) -> SweepAlertInput:
-    """Build and log a notice's alert. It contains only names, so encryption requires no redaction."""
+    If the rollback's report has named further calls meanwhile, their notice replaces this one, which gets no channels.
+    """
     severity = Severity.LOW if notice.untracked_calls else Severity.HIGH
     finding = (
         _describe_untracked_calls(notice) if notice.untracked_calls else _describe_undone_results(notice)
     )
     alert = Alert(
-        key=provider_key(f"{notice.saga}/notice/{finding.key}"),
+        key=provider_key(notice_id(notice)),
         number=1,
         severity=severity,
         reference=notice.reference or parse_saga_id(notice.saga).short_name,
@@ -71,6 +75,13 @@ def build_notice_alert(notice: Notice, alerting: AlertConfig) -> SweepAlertInput
         total=1,
         questions=[finding],
     )
+    saga = (
+        await runtime.ledger.outline(runtime.ledger_saga_id(notice.saga), keys=[])
+        if notice.can_grow
+        else None
+    )
+    if saga and saga.undo_kind and set(saga.untracked_calls) > set(notice.untracked_calls):
+        return SweepAlertInput(alert=alert, channels=[], limit=alerting.pace.alert_for)
     activity.logger.log(logging.WARNING if severity is Severity.LOW else logging.ERROR, alert.text)
     channels = [channel.name for channel in alerting.channels]
     return SweepAlertInput(alert=alert, channels=channels, limit=alerting.pace.alert_for)
@@ -78,7 +89,7 @@ def build_notice_alert(notice: Notice, alerting: AlertConfig) -> SweepAlertInput
 
 def _describe_untracked_calls(notice: Notice) -> SweepFinding:
     return SweepFinding(
-        key=f"untracked-calls/{len(notice.untracked_calls)}",
+        key="untracked-calls",
         what=f"the saga was rolled back because {notice.cause}. {format_untracked_calls(notice.untracked_calls)}",
         world="any effects of these calls remain, although the steps around them are undone",
         to_do=(

@@ -161,9 +161,9 @@ class SagaBlock:
         self._handover_reason: str | None = None
         self._unwound: tuple[SagaReport, BaseException] | None = None
         self._background_task: asyncio.Task[None] | None = None
-        self._has_own_rollback = self._was_cancelled_on_entry = False
+        self._has_own_rollback = self._was_cancelled_on_entry = self._has_delayed_call = False
         self._rollback_tasks: list[asyncio.Task[Any] | None] = []
-        self._reported_calls = 0
+        self._reported_calls = self._patch_checks = 0
 
     def report(self) -> SagaReport:
         """Return the saga's current report."""
@@ -264,11 +264,17 @@ class SagaBlock:
             context.committed
             and context.final
             and not (context.parent or self.is_ending)
-            and _is_held(context)
+            and self._is_hold_patched()
         ):
             self.is_commit_held = self.is_ending = context.closed = True
             self._background_task = asyncio.ensure_future(self._seal_in_background())
         return self.is_commit_held
+
+    def _is_hold_patched(self) -> bool:
+        """A run remembers a patch's first answer, so one that passed a commit before 0.6.0 asks under a new ID."""
+        self._patch_checks += 1
+        patch = Patch.HOLD_FINAL_COMMIT
+        return patch.is_active() or patch.is_active(f"-{self.context.key}-{self._patch_checks}")
 
     async def _seal_in_background(self) -> None:
         with self._ending():
@@ -280,7 +286,8 @@ class SagaBlock:
 
     async def _release_locks(self) -> None:
         await self.wait_until_ended()
-        if self.is_sealed and self.context.keeps_locks:
+        # A call that nothing awaits would be lost if the workflow closed in the task that schedules it.
+        if self.is_sealed and (self.context.keeps_locks or self._has_delayed_call):
             await _exit.release_locks(self.context)
 
     async def _exit_after_commit(
@@ -303,6 +310,7 @@ class SagaBlock:
 
     async def admit_call(self, name: str) -> None:
         """Wait until a parcel can ship: its order can no longer be refunded, or the refund's report names the call."""
+        self._has_delayed_call = True
         await workflow.wait_condition(lambda: self.has_ended)
         if not self.is_commit_held:
             await run_shielded(self._report_late_calls())
@@ -492,11 +500,6 @@ class SagaBlock:
         return are_all_undoable_activities(tools) or (
             made_no_step and is_call_error and _had_undoable_activities()
         )
-
-
-def _is_held(context: SagaContext) -> bool:
-    """Return whether the saga's final commit holds. A run that began before 0.6.0 gets that for its later sagas."""
-    return Patch.HOLD_FINAL_COMMIT.is_active() or Patch.HOLD_FINAL_COMMIT.is_active(f"-{context.key}")
 
 
 def _had_undoable_activities() -> bool:

@@ -21,7 +21,7 @@ from typing import Any, NoReturn, TypeVar, get_type_hints
 
 from pydantic import JsonValue, RootModel, TypeAdapter, ValidationError
 from pydantic_core import to_json
-from temporalio import workflow
+from temporalio import exceptions, workflow
 from temporalio.api.common.v1 import Payload
 from temporalio.exceptions import (
     ApplicationError,
@@ -216,6 +216,8 @@ async def _execute_child_workflow(
 async def _record_child_failure(context: SagaContext, record: Record, error: ChildWorkflowError) -> None:
     """Set the step's state from the child's failure. A child undoes its own steps unless it was terminated."""
     raise_if_taken_over(error)
+    if isinstance(error.cause, TerminatedError | exceptions.TimeoutError):
+        context.interruption = "the workflow of a child saga was terminated or timed out"
     report = _read_report(error.cause)
     context.add_untracked_calls(report.beside if report else ())
     context.unlisted_grades.update(report.grades if report else ())

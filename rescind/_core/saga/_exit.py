@@ -249,6 +249,7 @@ async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> E
         final=final,
         untracked_calls=tuple(context.untracked_calls),
         keeps_locks=context.keeps_locks,
+        is_provisional=context.final and not final,
         reference=context.reference,
     )
     context.closed = True

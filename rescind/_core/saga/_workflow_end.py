@@ -118,8 +118,8 @@ def _prevent_repeated_commit(registry: SagaRegistry, error: BaseException) -> No
     if kept and is_retryable(error):
         raise ApplicationError(
             f"{get_cause_message(error)}. The saga {kept[-1]} stays committed, and the workflow is not retried, "
-            "because that would repeat its steps. Finish the remaining work, or use `Saga(key=..., once=True)` to "
-            "allow a retry",
+            "because that would repeat its steps. Finish the remaining work. To allow a retry, set `once=True` on the "
+            "saga and catch its `SagaRefused`",
             type=get_failure_type(error),
             non_retryable=True,
         ) from error
@@ -161,6 +161,9 @@ async def run_signal_handler(
             registry.has_handler_failed = True
             cancel_run_method()
             await _undo_after_handler_failure(registry, error)
+            if workflow.info().retry_policy and Patch.HOLD_FINAL_COMMIT.is_active():
+                await workflow.wait_condition(lambda: True)  # the cancellation reaches the run method's block
+                _prevent_repeated_commit(registry, error)
             raise
         elif isinstance(error, asyncio.CancelledError):  # earlier releases dropped every other failure
             raise

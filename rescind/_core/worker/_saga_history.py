@@ -196,8 +196,10 @@ class SagaHistory:
         with suppress(Exception):  # an application's codec may raise anything
             converter = self._client.data_converter.with_context(context)
             seal = SealInput.model_validate((await converter.decode(scheduled.input.payloads))[0])
-            if seal.saga == self._saga and seal.final and not self.final_seal:
-                self._final_seals[event.event_id] = seal
+            if seal.saga == self._saga and (seal.final or seal.is_provisional) and not self.final_seal:
+                self._final_seals[event.event_id] = seal.model_copy(
+                    update={"final": True, "keeps_locks": False}
+                )
                 self.add_calls(seal.untracked_calls)
 
     def _read_other_call(self, run: _Run, event: HistoryEvent) -> None:

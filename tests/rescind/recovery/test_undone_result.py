@@ -5,30 +5,21 @@ from datetime import timedelta
 
 import pytest
 from temporalio import activity, workflow
-from temporalio.client import Client, WorkflowFailureError
+from temporalio.client import WorkflowFailureError
 from temporalio.exceptions import ApplicationError
 
 from rescind import Saga, SagaReport, get_saga_report, undoable
 from rescind._core.ledger._report import build_report_from_ledger
 from rescind._core.ledger._search import SagaSearch
-from rescind._core.protocol._system_workflows import make_system_workflow_id
-from rescind._core.worker._workflow_status import describe_workflow_or_none
+from rescind._core.protocol._payloads import Notice
 from rescind._operator._formatting import format_step_note
-from rescind.reconciliation import Alert, Severity
+from rescind.reconciliation import Severity
 from tests.rescind.namespaces import define_task_queue
+from tests.rescind.recovery.notices import Channel
 from tests.rescind.sagas import Sagas
 from tests.support.app import define_client
 
-ALERTS: list[Alert] = []
-
-
-class Channel:
-    """Keeps the alerts of all tests."""
-
-    name = "recorded"
-
-    async def send(self, alert: Alert) -> None:
-        ALERTS.append(alert)
+CHANNEL = Channel()
 
 
 @activity.defn
@@ -60,15 +51,8 @@ class PayOrder:
             await saga.commit()
 
 
-client = define_client([], own_namespace="undone-result", alerts=[Channel()])
+client = define_client([], own_namespace="undone-result", alerts=[CHANNEL])
 task_queue = define_task_queue(workflows=[PayOrder], activities=[charge_by_order, refund_by_payment])
-
-
-async def list_alerts(client: Client, saga: str) -> list[Alert]:
-    notify = make_system_workflow_id("rescind-notify", saga)
-    if await describe_workflow_or_none(client, notify):
-        await client.get_workflow_handle(notify).result()
-    return [alert for alert in ALERTS if alert.saga == saga]
 
 
 @pytest.mark.parametrize("kind", ["same", pytest.param("new", marks=pytest.mark.ci)])
@@ -81,7 +65,8 @@ async def test_commit_on_a_refunded_payment_is_marked_and_alerted(sagas: Sagas, 
     second = await client.start_workflow(PayOrder.run, args=[order, False], **options)
     await second.result()
 
-    undone_by = f"{order}/{first.first_execution_run_id}" if kind == "same" else None
+    first_saga = f"{order}/{first.first_execution_run_id}"
+    undone_by = first_saga if kind == "same" else None
     reports = [
         await get_saga_report(second),
         await second.query("rescind_report", result_type=SagaReport),
@@ -95,7 +80,9 @@ async def test_commit_on_a_refunded_payment_is_marked_and_alerted(sagas: Sagas, 
     assert [listed.has_undone_result, *(first.first_execution_run_id in text for text in texts)] == [
         bool(undone_by)
     ] * 3
-    alerts = await list_alerts(client, reports[0].saga)
+    alerts = await CHANNEL.list_alerts(
+        client, Notice(saga=reports[0].saga, undone_results=(("charge_by_order#1", first_saga),))
+    )
     assert [(alert.severity, "charge_by_order#1" in alert.text) for alert in alerts] == [
         (Severity.HIGH, True)
     ] * bool(undone_by)

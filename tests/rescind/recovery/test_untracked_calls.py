@@ -7,12 +7,13 @@ import pytest
 from rescind import get_saga_report
 from rescind._core._timings import TIMINGS
 from rescind._core.ledger._report import build_report_from_ledger
-from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE, make_system_workflow_id, undo_id
+from rescind._core.protocol._payloads import Notice
+from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE, undo_id
 from rescind._core.recovery._preview_workflow import PREVIEW_UNDO_WORKFLOW, PreviewUndoInput, SagaUndoPreview
-from rescind._core.worker._workflow_status import describe_workflow_or_none
 from rescind.reconciliation import Alert, Severity
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.recovery.conftest import Look, Undo, get_saga
+from tests.rescind.recovery.notices import Channel
 from tests.rescind.saga.scripted import (
     COMMIT,
     FAIL,
@@ -25,23 +26,14 @@ from tests.rescind.saga.scripted import (
     saga,
     start,
 )
-from tests.rescind.sagas import Handle, Sagas, eventually, until_called
+from tests.rescind.sagas import Handle, Sagas, eventually, until, until_called
 from tests.rescind.toy_world import TOOLS, World
 from tests.support.app import define_client
 
-ALERTS: list[Alert] = []
+CHANNEL = Channel()
 
 
-class Channel:
-    """Keeps the alerts of all tests."""
-
-    name = "recorded"
-
-    async def send(self, alert: Alert) -> None:
-        ALERTS.append(alert)
-
-
-client = define_client(TOOLS, own_namespace="untracked", alerts=[Channel()])
+client = define_client(TOOLS, own_namespace="untracked", alerts=[CHANNEL])
 task_queue = define_task_queue(**WORKER, max_cached_workflows=0)
 
 PAY, SHIP, READY = ["call", "a"], ["log", "ship"], ["call", "ready"]
@@ -62,10 +54,10 @@ def no_queries(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def get_alerts(sagas: Sagas, saga_id: str) -> list[Alert]:
     """Return a saga's alerts, once its rollback has stored its report."""
-    notify = make_system_workflow_id("rescind-notify", saga_id)
-    if await describe_workflow_or_none(sagas.client, notify):
-        await sagas.client.get_workflow_handle(notify).result()
-    return [alert for alert in ALERTS if alert.saga == saga_id]
+    possible = [(NAME,), (NAME, "ScriptedWithoutHandlers")]
+    return await CHANNEL.list_alerts(
+        sagas.client, *(Notice(saga=saga_id, untracked_calls=calls) for calls in possible)
+    )
 
 
 async def check_views(sagas: Sagas, handle: Handle, calls: list[str], *, alerts: int, key: str = "") -> None:
@@ -213,7 +205,9 @@ async def test_rollback_of_a_child_saga_by_another_task_alerts_although_the_root
     child = saga(PAY, ["spawn", ROLLBACK, ["set"]], WAIT, SHIP)
     handle = await start(sagas, world, saga(["child", child], WAIT, COMMIT))
     assert await finish(handle) == []
-    await eventually(lambda: any(alert.saga == get_saga(handle) and NAME in alert.text for alert in ALERTS))
+    await eventually(
+        lambda: any(alert.saga == get_saga(handle) and NAME in alert.text for alert in CHANNEL.alerts)
+    )
 
 
 @ci
@@ -232,3 +226,41 @@ async def test_preview_and_report_of_an_operators_undo_name_the_calls_without_an
     )
     assert preview.untracked_calls == (await (await undo(handle)).result()).beside == [NAME]
     assert await get_alerts(sagas, get_saga(handle)) == []
+
+
+@ci
+async def test_termination_during_the_last_compensation_loses_neither_the_calls_nor_the_alert(
+    sagas: Sagas, world: World
+) -> None:
+    world.plan["unmake a"] = ["held"]
+    handle = await start(sagas, world, saga(PAY, SHIP, WAIT))
+    await until_called(world, "ship")
+    await handle.cancel()
+    await until_called(world, "unmake a")
+    await handle.terminate()
+    world.release("unmake a")
+
+    async def is_closed() -> bool:
+        return (await sagas.view(handle)).state == "closed"
+
+    await until(is_closed)
+    await check_views(sagas, handle, [NAME], alerts=1)
+
+
+@ci
+async def test_termination_of_a_child_saga_alerts(sagas: Sagas, world: World) -> None:
+    handle = await start(sagas, world, saga(SHIP, ["child", saga(READY, WAIT)]))
+    await until_called(world, "make ready")
+    await sagas.client.get_workflow_handle(f"{handle.id}/Scripted#1").terminate()
+    await get_outcome(handle)
+    await check_views(sagas, handle, [NAME], alerts=1)
+
+
+@ci
+async def test_run_that_fails_after_a_reset_reports_the_calls_of_the_run_before_it(
+    sagas: Sagas, world: World
+) -> None:
+    handle = await start(sagas, world, saga(PAY, ["after_reset", FAIL], COMMIT), SHIP, WAIT)
+    await until_called(world, "ship")
+    await get_outcome(await sagas.reset(handle, before_activity=1))
+    await check_views(sagas, handle, [NAME], alerts=1)

@@ -78,6 +78,11 @@ async def log_scripted_line(world: str, line: str) -> None:
 
 
 @activity.defn
+async def log_scripted_lines(world: str, lines: list[str]) -> None:
+    toy.WORLDS[world].next(" ".join(lines))
+
+
+@activity.defn
 async def notify(notice: FailureNotice) -> None:
     """Log the notice in the world that the saga's reference names."""
     toy.WORLDS[notice.reference].next(f"notice {notice.report.outcome.value}")
@@ -140,6 +145,15 @@ class Interpreter:
         await workflow.execute_local_activity(
             log_scripted_line, args=[self.world, line], start_to_close_timeout=timedelta(seconds=60)
         )
+
+    async def start_logs(self, *lines: str) -> None:
+        """Start a call for each line with one list of arguments, and await none."""
+        args = [self.world, []]
+        for line in lines:
+            args[1][:] = [line]
+            workflow.start_activity(
+                log_scripted_lines, args=args, start_to_close_timeout=timedelta(seconds=60)
+            )
 
     async def plain_child(self) -> None:
         """Run a child workflow that is not a saga."""
@@ -333,7 +347,7 @@ class ScriptedPart:
 
 WORKER = {
     "workflows": [Scripted, ScriptedWithoutHandlers, ScriptedPart],
-    "activities": [add_scripted_thing, remove_scripted_thing, log_scripted_line, notify],
+    "activities": [add_scripted_thing, remove_scripted_thing, log_scripted_line, log_scripted_lines, notify],
 }
 
 

@@ -161,6 +161,24 @@ async def test_workflow_retry_does_not_repeat_a_saga_whose_block_failed_after_it
 
 
 @ci
+async def test_failure_of_a_signal_handler_after_a_commit_is_not_retried_either(
+    sagas: Sagas, world: World
+) -> None:
+    policy = RetryPolicy(maximum_attempts=2, initial_interval=timedelta(milliseconds=1))
+    handle = await start(sagas, world, saga(PAY, COMMIT, SHIP, WAIT, key="k"), retry_policy=policy)
+    await until_called(world, "ship")
+    await handle.signal("signal", [FAIL])
+    assert (await get_outcome(handle), world.log) == ("Scripted", ["make a", "ship"])
+
+
+@ci
+async def test_calls_that_wait_for_the_commit_keep_their_arguments(sagas: Sagas, world: World) -> None:
+    handle = await start(sagas, world, saga(PAY, FINAL_COMMIT, ["start_logs", "ann", "bob"]), WAIT)
+    await until_called(world, "ann", "bob")
+    assert await finish(handle) == []
+
+
+@ci
 async def test_commit_can_be_made_final_after_the_block(sagas: Sagas, world: World) -> None:
     handle = await start(sagas, world, saga(PAY, COMMIT), FINAL_COMMIT, FAIL)
     assert (await get_outcome(handle), await get_state(sagas, handle)) == ("Scripted", SagaState.COMMITTED)
@@ -210,6 +228,8 @@ async def test_history_with_work_after_a_final_commit_replays(sagas: Sagas, worl
         [PAY],
         pytest.param([catch(savepoint(step("b"), FAIL)), PAY], marks=ci),
         pytest.param([catch(step("refused")), PAY], marks=ci),
+        pytest.param([PAY, step("b"), ["undo", "b#1"]], marks=ci),
+        pytest.param([PAY, ["call", "b"], ["compensate", "b"]], marks=ci),
         pytest.param([step("a", ask=True)], marks=ci),
     ],
 )
@@ -229,12 +249,14 @@ async def test_reset_of_a_sealed_saga_repeats_no_step_and_keeps_it(
 
 
 @ci
-async def test_completed_workflow_stays_committed_if_it_is_reset_and_terminated_before_a_sweep(
-    sagas: Sagas, world: World
+@pytest.mark.parametrize("end", [WAIT, FAIL])
+async def test_completed_workflow_stays_committed_if_it_is_reset_before_a_sweep_and_does_not_complete_again(
+    sagas: Sagas, world: World, end: list
 ) -> None:
-    handle = await start(sagas, world, saga(PAY, COMMIT), ["after_reset", WAIT])
+    handle = await start(sagas, world, saga(PAY, ["after_reset", end], COMMIT))
     await handle.result()
-    await (await sagas.reset(handle, before_activity=1)).terminate()
+    new_run = await sagas.reset(handle, before_activity=1)
+    await (new_run.terminate() if end is WAIT else get_outcome(new_run))
     await sweep(sagas, world)
     await until_state(sagas, handle, SagaState.COMMITTED)
     assert world.log == ["make a"]
