@@ -81,9 +81,9 @@ class OpenEffect:
     result: StoredJson = None
     is_disputed: bool = False
     is_confirmed: bool = False
-    is_reopened: bool = False
     hold: Hold | None = None
     result_fields: tuple[ResultField, ...] = ()
+    is_reopened: bool = False
 
     @property
     def remains(self) -> Remains:
