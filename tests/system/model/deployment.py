@@ -24,6 +24,7 @@ from tests.support.faults.process import Process
 from tests.support.postgres_cluster import ReplicatedLedger, run_replicated_ledger
 from tests.system.harness import fetch_namespace_id
 from tests.system.model.driver import STALL_SECONDS, Driver
+from tests.system.model.oracle import Rule
 from tests.system.model.provider import serve_providers
 from tests.system.model.scenarios import Outage, Scenario
 from tests.system.model.service import Service
@@ -134,7 +135,7 @@ class _Deployment:
                 await until(lambda: self._is_recovery_idle(list(drivers.values())), within=STALL_SECONDS)
             async with asyncio.TaskGroup() as group:
                 await self._sweep_during(
-                    [group.create_task(each.wait_for_recovery()) for each in drivers.values()]
+                    [group.create_task(each.wait_for_alerts()) for each in drivers.values()]
                 )
             for driver in drivers.values():
                 await driver.audit_ledger()
@@ -157,7 +158,9 @@ class _Deployment:
             await driver.run()
             self._running.remove(driver)
         with (self._logs / "scenarios.log").open("a") as log:
-            log.write(f"{driver.describe()}\n\n" if driver.judge() else f"{driver.scenario.name} passed\n")
+            # An alert that is missing now can still come with a later sweep.
+            has_failed = any(violation.rule is not Rule.UNREPORTED for violation in driver.judge())
+            log.write(f"{driver.describe()}\n\n" if has_failed else f"{driver.scenario.name} passed\n")
 
     async def _sweep_during(self, tasks: Sequence[asyncio.Task[None]]) -> None:
         """Sweep often only while a scenario waits for it, so that a restart can come before the sweeper.
@@ -166,7 +169,7 @@ class _Deployment:
         """
         last, pause = time.monotonic(), 0.0
         while (await asyncio.wait(tasks, timeout=0.5))[1]:
-            is_awaited = any(
+            is_awaited = not self._running or any(
                 driver.is_awaiting_recovery or driver.scenario.decisions for driver in self._running
             )
             if time.monotonic() > last + (pause if is_awaited else _IDLE_SWEEP_SECONDS):

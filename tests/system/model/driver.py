@@ -5,18 +5,22 @@ import time
 import uuid
 from collections import Counter
 from contextlib import suppress
+from datetime import timedelta
 from typing import Protocol
 
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.workflowservice.v1 import ResetWorkflowExecutionRequest
 from temporalio.client import (
     Client,
+    WorkflowContinuedAsNewError,
     WorkflowExecutionStatus,
     WorkflowFailureError,
     WorkflowUpdateFailedError,
     WorkflowUpdateRPCTimeoutOrCancelledError,
 )
-from temporalio.exceptions import CancelledError, TerminatedError
+from temporalio.common import RetryPolicy
+from temporalio.exceptions import ApplicationError, CancelledError, TerminatedError
+from temporalio.exceptions import TimeoutError as WorkflowTimeoutError
 from temporalio.service import RPCError
 
 from rescind._core.protocol._system_workflows import undo_id
@@ -24,16 +28,19 @@ from rescind.ledger import SagaView
 from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.sagas import Handle, event_name
 from tests.system.harness import ignore_closed_workflow
-from tests.system.model.history import histories
-from tests.system.model.oracle import Observation, Rule, Violation, find_violations
-from tests.system.model.provider import Provider
+from tests.system.model.history import fetch_attempt_result, follow_waits, histories
+from tests.system.model.oracle import PENDING_RULES, Observation, Rule, Violation, find_violations
+from tests.system.model.provider import Provider, ProviderCall
 from tests.system.model.reference_model import (
     FINAL_STATES,
     compare_outcome,
     compare_rows,
+    find_unlisted_calls,
+    find_unnoted_repeats,
     has_unresolved_step,
 )
 from tests.system.model.scenarios import (
+    FAILING_WORK,
     Outage,
     Outcome,
     Program,
@@ -47,6 +54,11 @@ from tests.system.model.simulated_operator import Operator
 STALL_SECONDS = 150
 """How long a scenario may go without an entry in the provider's log."""
 
+_NOTICE_SECONDS = 45
+"""How long an alert may take once all sagas have settled and sweeps run without a pause."""
+
+_RUN_TIMEOUT = timedelta(seconds=10)
+_RETRY_ONCE = RetryPolicy(maximum_attempts=2, initial_interval=timedelta(milliseconds=100))
 
 _FAILURE_TYPES = ("SagaUndone", "UndoIncomplete", "SagaTakenOver")
 
@@ -80,7 +92,7 @@ class Driver:
         self._client, self._servers = client, servers
         self._first: Handle = client.get_workflow_handle(f"{scenario.name}-a{scenario.id_suffix}")
         self._runs: list[Handle] = []  # of the first workflow: the original, and one for each reset
-        self._saga_ids: dict[str, str] = {}
+        self._saga_ids = self.provider.saga_ids
         self._interrupting = asyncio.Lock()
         self._interruption: asyncio.Task[None] | None = None
         self._terminated_at: int | None = None
@@ -91,14 +103,16 @@ class Driver:
     async def run(self) -> None:
         """Return once the scenario has settled, broken a guarantee or stalled."""
         task, entries = asyncio.create_task(self._play()), -1
+        watcher = asyncio.create_task(self._serve_waits())
         try:
             while not task.done() and entries < len(self.provider.log):
                 entries = len(self.provider.log)
                 await asyncio.wait([task], timeout=STALL_SECONDS)
         finally:
-            task.cancel()
-            with suppress(asyncio.CancelledError):
-                await task
+            for each in (watcher, task):
+                each.cancel()
+                with suppress(asyncio.CancelledError):
+                    await each
         self._has_stalled = not self._have_all_closed
         await self.wait_for_recovery()
 
@@ -110,10 +124,19 @@ class Driver:
             await self._attend_to_sagas()
             if self.operator.accepted.total() > decisions:  # an operator may retry in vain several times
                 deadline = time.monotonic() + STALL_SECONDS
-            if {violation.rule for violation in self.judge()} != {Rule.STALL}:
+            if {violation.rule for violation in self.judge()} - {Rule.UNREPORTED} != {Rule.STALL}:
                 return
             await asyncio.sleep(0.5)
             self._has_stalled = time.monotonic() > deadline
+
+    async def wait_for_alerts(self) -> None:
+        """Wait for recovery, and then for the alerts that are still missing."""
+        await self.wait_for_recovery()
+        deadline = time.monotonic() + _NOTICE_SECONDS
+        while time.monotonic() < deadline:
+            if {violation.rule for violation in self.judge()} != {Rule.UNREPORTED}:
+                return
+            await asyncio.sleep(0.5)
 
     async def has_running_undo(self) -> bool:
         """Ask for each saga's undo workflow by its ID, because a list of workflows can lag."""
@@ -128,10 +151,12 @@ class Driver:
         if not self._have_all_closed:
             return
         for saga in self.scenario.sagas:
-            view = await self._servers.fetch_saga(self._saga_ids[saga.name])
+            saga_id = self._saga_ids.get(saga.name)  # a retry may never have started
+            view = await self._servers.fetch_saga(saga_id) if saga_id else None
             state, rows = (view.state, view.effects) if view else (None, ())
             outcome = self.observations[saga.name].outcome
             found = [*compare_rows(self.provider, saga, rows, state), *compare_outcome(outcome, state)]
+            found += find_unlisted_calls(self.provider, saga, view) if view else ()
             if self.scenario.decisions and not (saga.key or saga.continues_as_new):
                 found += (await histories(self._client, self._runs, "RunChild")).wrong(
                     rows,
@@ -139,9 +164,15 @@ class Driver:
                     taken_over=view is not None and view.epoch > 0,
                     lossy=self.has_met_database_outage,
                     quick=[step.name for step in saga.steps if step.can_be_quick],
+                    in_savepoints=[
+                        step.name for group in saga.groups if group.is_savepoint for step in group.steps
+                    ],
                 )
             self._contradictions += [
                 Violation(Rule.LEDGER_DISAGREES, f"{saga.name}: {each}") for each in found
+            ]
+            self._contradictions += [
+                Violation(Rule.UNDONE_TWICE, each) for each in find_unnoted_repeats(self.provider, rows)
             ]
         for difference in await self._servers.verify_journals(f"{self.scenario.name}-"):
             self._contradictions.append(Violation(Rule.LEDGER_DISAGREES, f"journal: {difference}"))
@@ -196,8 +227,11 @@ class Driver:
         """Keep the verdict on the closed run, and judge the new run by its own outcome."""
         if self.scenario.late_reset == "after recovery":
             await self.wait_for_recovery()
-        self._contradictions = [violation for violation in self.judge() if violation.rule is not Rule.STALL]
+        self._contradictions = [
+            violation for violation in self.judge() if violation.rule not in PENDING_RULES
+        ]
         self.observations.clear()
+        self.provider.sealed_before_reset |= self.provider.reported_commits
         self._has_first_closed = self._have_all_closed = False
         async with self._interrupting:
             await self._reset()
@@ -225,7 +259,10 @@ class Driver:
         self.neighbour_may_start.set()
 
     async def _run_second(self) -> None:
-        if program := self.scenario.second:
+        if self.scenario.second and self.scenario.is_retried:
+            await self.neighbour_may_start.wait()
+            self._observe(await self._wait_for_retry(self.scenario.second))
+        elif program := self.scenario.second:
             await self.neighbour_may_start.wait()
             is_restart = self.scenario.neighbour == "restart"
             handle = await self._start(self._first.id if is_restart else f"{self.scenario.name}-b", program)
@@ -234,8 +271,32 @@ class Driver:
             self._observe(outcomes)
         self.neighbour_ended.set()
 
+    async def _wait_for_retry(self, program: Program) -> dict[str, Outcome]:
+        first_run = self._runs[0].run_id
+        if (await self._first.describe()).run_id == first_run:  # its failure was not retryable
+            return dict.fromkeys((saga.name for saga in program.sagas), "unknown")
+        self._note_disruption("workflow retry")
+        for saga in program.sagas:
+            self._saga_ids[saga.name] = f"{self._first.id}/{first_run}@{first_run}~{saga.key}"
+        outcomes, _ = await self._wait_for_outcomes(self._first, program)
+        return outcomes
+
+    async def _serve_waits(self) -> None:
+        """Show the provider each timer and wait of the first workflow, as if it were a call, and then end the wait."""
+        if not any(work.kind in ("timer", "wait") for work in self.scenario.work.values()):
+            return
+        async for name in follow_waits(self._client, self._first.id):
+            await self.provider.handle(ProviderCall(action="work", step=name))
+            if self.scenario.work[name].kind == "wait":
+                with ignore_closed_workflow():
+                    await self._first.signal("resume", name)
+
     async def _start(self, workflow_id: str, program: Program) -> Handle:
-        has_handlers = "handlers" in program.shape or self.scenario.interruption == "signal"
+        scenario, is_first = self.scenario, program is self.scenario.first
+        has_handlers = "handlers" in program.shape or scenario.interruption in ("signal", "rollback")
+        has_handlers |= any(work.kind == "wait" for work in scenario.work.values())
+        if scenario.is_retried:
+            program = program.model_copy(update={"retry": scenario.second})
         name, argument = "RunSagasWithHandlers" if has_handlers else "RunSagas", program.model_dump()
         if program.shape == "plan":
             steps = [
@@ -246,7 +307,14 @@ class Driver:
                 "rescind.ExecutePlan",
                 {"plan": {"steps": steps}, "parallel_undo": program.sagas[0].parallel_undo},
             )
-        handle = await self._client.start_workflow(name, argument, id=workflow_id, task_queue=program.layout)
+        handle = await self._client.start_workflow(
+            name,
+            argument,
+            id=workflow_id,
+            task_queue=program.layout,
+            run_timeout=_RUN_TIMEOUT if is_first and scenario.interruption == "timeout" else None,
+            retry_policy=_RETRY_ONCE if scenario.is_retried else None,
+        )
         for saga in program.sagas:
             key = f"~{saga.key}" if saga.key else ""
             self._saga_ids[saga.name] = f"{handle.id}/{handle.first_execution_run_id}{key}"
@@ -275,11 +343,16 @@ class Driver:
     async def _wait_for_outcomes(
         self, handle: Handle, program: Program
     ) -> tuple[dict[str, Outcome], BaseException | None]:
+        is_retried = self.scenario.is_retried and program is self.scenario.first
         try:
-            outcomes: dict[str, Outcome] = await handle.result()
+            outcomes: dict[str, Outcome] = await (
+                fetch_attempt_result(self._client, self._runs[0]) if is_retried else handle.result()
+            )
         except WorkflowFailureError as failure:
             self.provider.append_log(f"{handle.id} failed: {failure.cause!r}")
             error = failure.cause
+            if isinstance(error, ApplicationError) and error.type == "PlannedRetry":
+                return error.details[0], None
             return {saga.name: self._interpret_failure(saga, error) for saga in program.sagas}, error
         return {program.sagas[0].name: "committed"} if program.shape == "plan" else outcomes, None
 
@@ -288,7 +361,8 @@ class Driver:
         if (
             not self.scenario.decisions
             or error is None
-            or isinstance(error, CancelledError | TerminatedError)
+            or isinstance(error, CancelledError | TerminatedError | WorkflowTimeoutError)
+            or any(work.kind in FAILING_WORK for work in self.scenario.work.values())
         ):
             return
         kind = getattr(error, "type", None)
@@ -297,8 +371,13 @@ class Driver:
             self._contradictions.append(Violation(Rule.WRONG_OUTCOME, f"the workflow failed with {error!r}"))
 
     def _interpret_failure(self, saga: SagaProgram, error: BaseException) -> Outcome:
-        if not isinstance(error, TerminatedError):
-            return "unknown" if saga.key else classify_failure(error)
+        if saga.key and not isinstance(error, TerminatedError):
+            return "unknown"
+        is_outcome = getattr(error, "type", None) in _FAILURE_TYPES
+        may_follow_commit = saga.later_work if saga.is_final else saga.after_block
+        is_ended_by_server = isinstance(error, TerminatedError | WorkflowTimeoutError)
+        if is_outcome or not (is_ended_by_server or may_follow_commit):
+            return classify_failure(error)
         was_still_running = self._terminated_at is not None and any(
             effect.call.step in saga.kept_steps and effect.applied_at > self._terminated_at
             for effect in self.provider.effects
@@ -311,6 +390,8 @@ class Driver:
             outcome = reported
             if outcome == "taken over":  # only after a reset can an earlier run have decided the saga
                 outcome = "unknown" if self._was_reset else "undone"
+            if outcome == "committed":
+                self.provider.reported_commits.add(saga)
             earlier = self.observations.setdefault(saga, Observation(outcome, position)).outcome
             if outcome != "unknown" and (earlier == "committed") != (outcome == "committed"):
                 self._contradictions.append(
@@ -327,6 +408,7 @@ class Driver:
             task_queue=self.scenario.first.layout,
         )
         outcome: Outcome = "undone"
+        self.provider.operator_undos[saga.name] = self.provider.append_log("an operator starts an undo")
         try:
             await (await start_undo(self._client, params, join=True)).result()
         except WorkflowFailureError as failure:
@@ -347,7 +429,15 @@ class Driver:
                 with ignore_closed_workflow():
                     await self._interrupt_workflow()
                     self._note_disruption(self.scenario.interruption)
+                    self._note_interrupted_work()
         await self._cause_outage()
+
+    def _note_interrupted_work(self) -> None:
+        """The provider has held the work's only attempt until now. A timer fires without it."""
+        name, is_held = self.scenario.at_work, self.scenario.timing != "concurrent"
+        if name and is_held and self.provider.calls["work", name] == 1:
+            is_waited_for = self.scenario.work[name].kind not in ("timer", *FAILING_WORK)
+            self.provider.interrupted_work = name if is_waited_for else None
 
     async def _cause_outage(self) -> None:
         if self.scenario.outage:
@@ -364,6 +454,14 @@ class Driver:
                 await self._first.cancel()
             case "signal":
                 await self._first.signal("withdraw")
+            case "rollback":
+                await self._first.signal("roll_back")
+            case "timeout":
+                run = self._client.get_workflow_handle(
+                    self._first.id, run_id=(await self._first.describe()).run_id
+                )
+                with suppress(WorkflowFailureError, WorkflowContinuedAsNewError):
+                    await run.result(follow_runs=False)
             case "terminate":
                 await self._first.terminate()
                 self._terminated_at = len(self.provider.log)
@@ -383,5 +481,12 @@ class Driver:
             request_id=str(uuid.uuid4()),
         )
         self._was_reset = True
+        if self.scenario.interruption == "reset" and not self.scenario.late_reset:
+            self.provider.sealed_before_reset |= {
+                saga.name
+                for saga in self.scenario.sagas
+                for work in saga.after_block
+                if work.name in self.provider.work
+            }
         response = await self._client.workflow_service.reset_workflow_execution(request, retry=True)
         self._runs.append(self._client.get_workflow_handle(self._first.id, run_id=response.run_id))

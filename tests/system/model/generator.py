@@ -1,6 +1,6 @@
 """Draws scenarios. Each has a seed of its own, so that it can be repeated alone.
 
-It does not draw agent tool calls, Nexus operations, reused IDs, cron, workflow retries, deadlocks, `once=True`, a
+It does not draw agent tool calls, Nexus operations, reused IDs, cron, deadlocks, `once=True`, a
 partial undo, `saga.undo` after the commit, another Rescind version, or a failover with lost writes.
 """
 
@@ -9,16 +9,19 @@ import random
 from collections.abc import Iterator, Sequence
 from typing import Any, get_args
 
+from tests.system.model.extensions import extend_scenario
 from tests.system.model.scenarios import (
+    BUSINESS_KEY_PROVIDERS,
     ID_SUFFIXES,
+    KEYLESS_UNDO_PROVIDERS,
     OTHER_REGION_QUEUE,
+    BasicInterruption,
     CallFault,
     Ending,
     Existing,
     FlatGrouping,
     Group,
     Grouping,
-    Interruption,
     LateReset,
     Layout,
     Locking,
@@ -35,6 +38,7 @@ from tests.system.model.scenarios import (
     Scenario,
     Shape,
     SpecialKind,
+    SpecialUndoFault,
     Step,
     StepKind,
     Timing,
@@ -59,8 +63,9 @@ _CALL_FAULTS: dict[StepKind, list[CallFault]] = {
     "irreversible": ["rejected", "busy", "lost response"],
     "read_only": [],
 }
-_SPECIAL_UNDO_FAULTS: list[UndoFault] = [
-    fault for fault in get_args(UndoFault) if fault not in ("error", "down until alert")
+_SPECIAL_UNDO_FAULTS: list[UndoFault] = ["lost request", "lost response", *get_args(SpecialUndoFault)]
+_ORDINARY_PROVIDERS = [
+    kind for kind in get_args(ProviderKind) if kind not in (*KEYLESS_UNDO_PROVIDERS, *BUSINESS_KEY_PROVIDERS)
 ]
 
 
@@ -74,11 +79,11 @@ def draw_run(seed: int, sagas: int) -> list[Scenario]:
     drawn: list[Scenario] = []
     source = draw_scenarios(seed)
     while sum(len(scenario.sagas) for scenario in drawn) < sagas:
-        drawn.append(_vary(next(source)))
+        drawn.append(extend_scenario(_vary(next(source))))
     outages = get_args(Outage)
     if len(drawn) >= len(outages):
         for scenario, outage in zip(random.Random(seed).sample(drawn, len(outages)), outages, strict=True):
-            scenario.outage, scenario.at_call = outage, 1
+            scenario.outage, scenario.at_call, scenario.at_work = outage, 1, None
     return drawn
 
 
@@ -107,7 +112,7 @@ def _list_own_undos(step: Step) -> Sequence[OwnUndo]:
 
 
 def _draw_provider(step: Step, numbers: random.Random, *, has_operator: bool) -> None:
-    step.kind, step.provider = "undoable", numbers.choice(get_args(ProviderKind))
+    step.kind, step.provider = "undoable", numbers.choice(_ORDINARY_PROVIDERS)
     is_provoked = numbers.random() < 0.6
     step.fails_halfway = is_provoked and step.provider == "several writes"
     step.changes_account = is_provoked and step.provider == "other account" and has_operator
@@ -148,7 +153,7 @@ class _Generator:
             second=second,
             neighbour=self._neighbour,
             locking=self._locking,
-            interruption="terminate" if is_terminated else self._choose(Interruption, 0.55),
+            interruption="terminate" if is_terminated else self._choose(BasicInterruption, 0.55),
             at_call=self._random.randint(1, sum(len(saga.steps) for saga in first.sagas) + 1),
             timing="before effect" if self._chance(0.5) else "after effect",
             reset_to=self._random.randrange(20),
@@ -238,7 +243,7 @@ class _OperatorGenerator(_Generator):
         return Scenario(
             name=self._name,
             first=first,
-            interruption=self._choose(Interruption, 0.55),
+            interruption=self._choose(BasicInterruption, 0.55),
             at_call=self._random.randint(1, len(saga.steps) + 3),
             timing=self._choose(Timing, 0.5) or "concurrent",
             reset_to=self._random.randrange(20),

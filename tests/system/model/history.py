@@ -1,18 +1,24 @@
-"""What Temporal's histories tell of a saga's steps, and where the ledger tells something else."""
+"""What Temporal's histories tell of a saga's steps and waits, and where the ledger tells something else."""
 
+import asyncio
 import json
+import re
 from collections import defaultdict
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
 from temporalio.api.common.v1 import Payloads
 from temporalio.api.history.v1 import HistoryEvent
-from temporalio.client import Client
+from temporalio.client import Client, WorkflowContinuedAsNewError, WorkflowFailureError
+from temporalio.exceptions import TimeoutError as WorkflowTimeoutError
+from temporalio.service import RPCError
 
 from rescind import RecordState
 from rescind.ledger import EffectView
 from tests.rescind.sagas import Handle
+from tests.system.model.scenarios import find_step_names
 
 Told = tuple[str, dict[str, Any], Any]
 """An activity about a step: its id, what it was asked, and its answer; None for one that is only scheduled."""
@@ -56,6 +62,7 @@ class Histories:
         taken_over: bool,
         lossy: bool = False,
         quick: Collection[str] = (),
+        in_savepoints: Collection[str] = (),
     ) -> Iterator[str]:
         """Where these rows say something else, in words.
 
@@ -67,6 +74,8 @@ class Histories:
                 person has told the result in short.
             quick: The names of the steps that can be quick. After a reset, one of them can have the key of another
                 step, without a trace in any history.
+            in_savepoints: The names of the steps that the block may roll back. If an earlier run has undone one, the
+                rollback of a reset run finds nothing to do, and leaves no undo in its history.
         """
         by_key = {row.key: row for row in rows}
         for key, row in by_key.items():
@@ -87,6 +96,11 @@ class Histories:
         if committed:
             yield from (f"{key} is committed, and its history has not done it" for key in self._alien(by_key))
             changed = {key for key, answer in self.applied.items() if answer["changed"]}
+            changed -= {
+                key
+                for key in self.undone.keys() & by_key.keys()
+                if any(name in in_savepoints for name in find_step_names(by_key[key].request))
+            }
             yield from (f"{key} is done by its history, and does not stand" for key in changed - standing)
 
     def _alien(self, by_key: dict[str, EffectView]) -> set[str]:
@@ -101,10 +115,18 @@ def _report_was_lost(answer: Any, row: EffectView) -> bool:
     return full is not None and isinstance(row.result, dict) and {**full, **row.result} == full
 
 
+def _remove_version(result: Any) -> Any:
+    """Only the ledger marks the result of a step that began before a deploy and returned after it."""
+    is_object = isinstance(result, dict)
+    return (
+        {name: value for name, value in result.items() if name != "rescind.version"} if is_object else result
+    )
+
+
 def _answered(key: str, answer: Any, row: EffectView | None) -> Iterator[str]:
     if row is None or row.state in {RecordState.INTENDED, RecordState.ABSENT}:
         yield f"{key} took effect by its history, and the ledger has it as {row.state.value if row else 'nothing'}"
-    elif answer["result"] not in (None, row.result):
+    elif answer["result"] not in (None, _remove_version(row.result)):
         yield f"{key} has the result {row.result}, and its history {answer['result']}"
 
 
@@ -117,6 +139,36 @@ async def histories(client: Client, runs: Sequence[Handle], child: str) -> Histo
         async for told in _activities(client, run, child, saga):
             all_of_it.add(told)
     return all_of_it
+
+
+async def fetch_attempt_result(client: Client, run: Handle) -> Any:
+    """Like `result`, but raise the failure of a run that is retried. Temporal reports that as a continue-as-new."""
+    with suppress(WorkflowContinuedAsNewError):
+        return await run.result(follow_runs=False)
+    last = (await run.fetch_history()).events[-1]
+    if last.HasField("workflow_execution_timed_out_event_attributes"):
+        raise WorkflowFailureError(
+            cause=WorkflowTimeoutError("timed out", type=None, last_heartbeat_details=[])
+        )
+    failure = last.workflow_execution_failed_event_attributes.failure
+    raise WorkflowFailureError(cause=await client.data_converter.decode_failure(failure))
+
+
+async def follow_waits(client: Client, workflow_id: str) -> AsyncIterator[str]:
+    """Yield the name of each timer and wait that a run of the workflow records, until the caller stops."""
+    followed = None
+    while True:
+        with suppress(RPCError):  # the workflow has not started yet, or Temporal is down
+            run_id = (await client.get_workflow_handle(workflow_id).describe()).run_id
+            if run_id != followed:
+                run = client.get_workflow_handle(workflow_id, run_id=run_id)
+                async for event in run.fetch_history_events(wait_new_event=True):
+                    memo = event.workflow_properties_modified_event_attributes.upserted_memo.fields
+                    label = memo.get("work", event.user_metadata.summary)
+                    if name := re.fullmatch(rb'"(n[\w-]+-w\d+)"', label.data):
+                        yield name[1].decode()
+                followed = run_id
+        await asyncio.sleep(0.5)
 
 
 async def _activities(client: Client, run: Handle, child: str, saga: str) -> AsyncIterator[Told]:

@@ -1,6 +1,7 @@
 """Compares the provider's state and log with what callers and operators were told. It never reads the ledger."""
 
 import itertools
+import math
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -8,7 +9,18 @@ from enum import Enum, auto
 from typing import get_args
 
 from tests.system.model.provider import OUTSIDE_WRITER, Effect, Provider
-from tests.system.model.scenarios import PERMANENT_FAULTS, Outcome, SagaProgram, SpecialKind
+from tests.system.model.scenarios import (
+    FAILING_WORK,
+    PERMANENT_FAULTS,
+    READ_ONLY_CALL,
+    UNDECLARED_CALLS,
+    Outcome,
+    SagaProgram,
+    SpecialKind,
+)
+
+_OUTSIDE_CAUSES = ("cancel", "terminate", "timeout", "rollback")
+"""The interruptions that roll a saga back although its block has not asked for that."""
 
 
 class Rule(Enum):
@@ -21,8 +33,16 @@ class Rule(Enum):
     WRONG_ORDER = auto()
     WRONG_OUTCOME = auto()
     LEDGER_DISAGREES = auto()
+    WRONGFUL_UNDO = auto()
+    UNDONE_TWICE = auto()
+    WRONG_ALERT = auto()
+    UNREPORTED = auto()
+    """An alert is missing, but a later sweep can still send it."""
     STALL = auto()
-    """The only kind that recovery can still correct."""
+    """Recovery can still correct this."""
+
+
+PENDING_RULES = frozenset({Rule.UNREPORTED, Rule.STALL})
 
 
 @dataclass(frozen=True)
@@ -47,11 +67,25 @@ def find_violations(provider: Provider, observations: Mapping[str, Observation])
     return list(_Oracle(provider, observations).check())
 
 
+def list_passed_calls(provider: Provider, saga: SagaProgram) -> set[str]:
+    """Return the undeclared calls that reached the provider after an effect of the saga that is now undone."""
+    undone = [
+        each.applied_at for each in provider.effects if each.call.step in saga.kept_steps and each.removed_at
+    ]
+    return {
+        UNDECLARED_CALLS[work.kind]
+        for work in saga.work
+        if work.kind in ("activity", "child") and any(at < provider.work.get(work.name, 0) for at in undone)
+    }
+
+
 class _Oracle:
     def __init__(self, provider: Provider, observations: Mapping[str, Observation]) -> None:
         self._provider, self._scenario, self._observations = provider, provider.scenario, observations
         self._live = {effect.call.step for effect in provider.live_effects}
         self._present = self._live | provider.no_ops.keys()
+        # A step without a lookup may commit on a refunded payment, provided that an alert says so.
+        self._present |= {step for step in provider.borrowed if not self._scenario.steps[step].has_lookup}
         committed = [saga for saga in self._scenario.sagas if self._is_committed(saga)]
         self._kept = {step for saga in committed for step in saga.kept_steps}
         self._committable = {step for saga in committed for step in saga.committable_steps}
@@ -67,6 +101,10 @@ class _Oracle:
         for saga in self._scenario.sagas:
             yield from self._check_outcome(saga)
             yield from self._check_undo_order(saga)
+            yield from self._check_final_commit(saga)
+            yield from self._check_reset(saga)
+            yield from self._check_notices(saga)
+        yield from self._check_compensations()
         leftovers = [found for saga in self._scenario.sagas for found in self._check_leftovers(saga)]
         yield from leftovers or self._check_record()  # a pending undo can still change the record
         yield from self._check_isolation()
@@ -74,13 +112,92 @@ class _Oracle:
     def _is_committed(self, saga: SagaProgram) -> bool:
         """If no caller learned the outcome, accept all of the saga's effects or none."""
         outcome = self._observations[saga.name].outcome
+        if self._has_final_commit(saga) and saga.name not in self._provider.operator_undos:
+            return True
         if outcome != "unknown":
             return outcome == "committed"
         is_undoing = any(
             self._provider.calls["remove", step] or self._provider.is_alerted(step)
             for step in saga.kept_steps
         )
-        return saga.ending == "commit" and saga.kept_steps <= self._present and not is_undoing
+        return saga.can_commit and saga.kept_steps <= self._present and not is_undoing
+
+    def _has_final_commit(self, saga: SagaProgram) -> bool:
+        """Return whether any run was seen to go on after a final commit."""
+        has_gone_on = any(work.name in self._provider.work for work in saga.later_work)
+        return saga.is_final and (has_gone_on or saga.name in self._provider.reported_commits)
+
+    def _check_final_commit(self, saga: SagaProgram) -> Iterator[Violation]:
+        """Only an operator undoes a saga after its final commit."""
+        if not self._has_final_commit(saga):
+            return
+        requested_at = self._provider.operator_undos.get(saga.name, math.inf)
+        for effect in self._get_effects(saga):
+            if effect.call.step in saga.kept_steps and (effect.removed_at or math.inf) < requested_at:
+                yield Violation(Rule.WRONGFUL_UNDO, f"{effect.call.step} was undone after a final commit")
+        outcome = self._observations[saga.name].outcome
+        if outcome not in ("committed", "unknown") and saga.name not in self._provider.operator_undos:
+            yield Violation(Rule.WRONG_OUTCOME, f"{saga.name} made a final commit, but is {outcome}")
+
+    def _check_reset(self, saga: SagaProgram) -> Iterator[Violation]:
+        """After a reset, a sealed saga gets its stored results."""
+        scenario, outcome = self._scenario, self._observations[saga.name].outcome
+        is_repeatable = (
+            saga.is_repeatable and scenario.first.sagas == [saga] and scenario.interruption in (None, "reset")
+        )
+        is_sealed = saga.name in self._provider.sealed_before_reset - self._provider.operator_undos.keys()
+        if is_sealed and is_repeatable and outcome != "committed":
+            yield Violation(Rule.WRONGFUL_UNDO, f"{saga.name} was sealed, but is {outcome} after a reset")
+
+    def _check_compensations(self) -> Iterator[Violation]:
+        """Without a lookup a second refund cannot be avoided, and the driver checks that the report notes it."""
+        for step in sorted(self._provider.unwanted_undos):
+            yield Violation(Rule.WRONGFUL_UNDO, f"{step} was undone while it was left to an operator")
+        for effect in self._provider.effects:
+            if effect.refunds > 1 and self._scenario.steps[effect.call.step].has_lookup:
+                yield Violation(Rule.UNDONE_TWICE, f"{effect.call.step} was refunded {effect.refunds} times")
+
+    def _check_notices(self, saga: SagaProgram) -> Iterator[Violation]:
+        """A saga gets one notice if it commits on an undone effect, or if others roll it back past a call."""
+        provider = self._provider
+        notices = list(provider.notices.get(provider.saga_ids.get(saga.name, ""), {}).values())
+        text = " ".join(notice.text for notice in notices)
+        if self._is_committed(saga) or saga.name in provider.operator_undos:
+            steps = [step for step in saga.steps if step.name in provider.borrowed.keys() & saga.kept_steps]
+            required, is_allowed = {f"create with {step.provider}" for step in steps}, bool(steps)
+        else:
+            required = list_passed_calls(provider, saga) if self._was_undone_by_others(saga) else set[str]()
+            is_allowed = self._may_pass_call()
+            if any(notice.severity.value != "low" for notice in notices):
+                yield Violation(Rule.WRONG_ALERT, f"the notice for {saga.name} is not of the lowest severity")
+        for name in sorted(name for name in required if name not in text):
+            yield Violation(Rule.UNREPORTED, f"no alert for {saga.name} names {name}")
+        if len(notices) > is_allowed:
+            yield Violation(Rule.WRONG_ALERT, f"{saga.name} got {len(notices)} notices")
+        if READ_ONLY_CALL in text:
+            yield Violation(Rule.WRONG_ALERT, f"the notice for {saga.name} names a read-only call")
+
+    def _was_undone_by_others(self, saga: SagaProgram) -> bool:
+        """Return True only if the block's own failure cannot have come first."""
+        scenario = self._scenario
+        if (
+            scenario.interruption not in _OUTSIDE_CAUSES
+            or scenario.late_reset
+            or saga not in scenario.first.sagas
+        ):
+            return False
+        was_waiting = any(work.name == self._provider.interrupted_work for work in saga.work)
+        can_fail_later = any(work.kind in FAILING_WORK for work in saga.later_work)
+        return was_waiting or not (can_fail_later or self._can_fail(saga))
+
+    def _may_pass_call(self) -> bool:
+        """A call can be scheduled and never arrive, and the open sagas of a workflow list each other's calls."""
+        scenario = self._scenario
+        fails_outside = any(work.kind in FAILING_WORK for saga in scenario.sagas for work in saga.after_block)
+        has_cause = (
+            scenario.interruption in (*_OUTSIDE_CAUSES, "reset") or scenario.late_reset or fails_outside
+        )
+        return bool(has_cause) and any(work.kind in UNDECLARED_CALLS for work in scenario.work.values())
 
     def _get_effects(self, saga: SagaProgram) -> list[Effect]:
         return [effect for effect in self._provider.effects if effect.call.step.startswith(f"{saga.name}-")]
@@ -128,23 +245,32 @@ class _Oracle:
     def _check_outcome(self, saga: SagaProgram) -> Iterator[Violation]:
         """Reject an engine that is safe only because it commits nothing."""
         outcome = self._observations[saga.name].outcome
-        if outcome == "committed" and saga.ending != "commit":
+        if outcome == "committed" and not saga.can_commit:
             yield Violation(Rule.WRONG_OUTCOME, f"{saga.name} succeeded without a commit")
         if outcome not in ("committed", "unknown") and self._must_commit(saga):
             yield Violation(Rule.WRONG_OUTCOME, f"{saga.name} had only transient faults, but is {outcome}")
 
     def _must_commit(self, saga: SagaProgram) -> bool:
         scenario = self._scenario
+        is_interrupted = scenario.interruption or scenario.late_reset or scenario.has_operator_undo
+        is_disturbed = is_interrupted and (saga in scenario.first.sagas or scenario.is_retried)
+        fails_workflow = not saga.is_final and any(work.kind in FAILING_WORK for work in saga.after_block)
+        return not (is_disturbed or fails_workflow or self._can_fail(saga))
+
+    def _can_fail(self, saga: SagaProgram) -> bool:
+        """Return whether the block can fail without an interruption."""
+        scenario = self._scenario
         is_contended = scenario.neighbour not in (None, "restart") and not scenario.locking
         can_block = any({*step.undo_faults} & {*PERMANENT_FAULTS} for step in scenario.steps.values())
+        if self._provider.alerts or self._provider.had_stuck_step:  # an outage can leave a step in doubt
+            can_block |= not all(step.has_lookup for step in scenario.steps.values())
+        is_refused = any(step.has_lookup and step.name in self._provider.borrowed for step in saga.steps)
         # A remote call has a total deadline, which an outage or a busy machine can exceed.
         can_fail = any(
             "error" in step.faults or step.changes_account or step.kind in ("remote", *get_args(SpecialKind))
             for step in saga.steps
         )
-        is_interrupted = scenario.interruption or scenario.late_reset or scenario.has_operator_undo
-        is_disturbed = saga in scenario.first.sagas and is_interrupted
-        return saga.ending == "commit" and not (is_contended or can_block or can_fail or is_disturbed)
+        return not saga.can_commit or is_contended or can_block or can_fail or is_refused
 
     def _check_leftovers(self, saga: SagaProgram) -> Iterator[Violation]:
         observed = self._observations[saga.name]
@@ -167,7 +293,7 @@ class _Oracle:
         steps = self._scenario.steps
         if steps[effect.call.step].kind in ("set", "set_locked"):
             return OUTSIDE_WRITER in self._live or any(steps[step].value for step in self._kept)
-        return "error" in steps[effect.call.step].undo_faults
+        return "error" in steps[effect.call.step].undo_faults or not steps[effect.call.step].has_lookup
 
     def _check_record(self) -> Iterator[Violation]:
         """The record has the value of the last write that was not undone. A committed no-op counts as a write."""

@@ -13,6 +13,8 @@ from pydantic import BaseModel
 
 from rescind.reconciliation import Alert
 from tests.system.model.scenarios import (
+    BUSINESS_KEY_PROVIDERS,
+    KEYLESS_UNDO_PROVIDERS,
     PERMANENT_FAULTS,
     SHARING_PROVIDERS,
     Scenario,
@@ -45,12 +47,16 @@ class ProviderCall(BaseModel):
 
 @dataclass
 class Effect:
-    """An item or a write. Times are positions in the provider's log, except those of a lookup's lag."""
+    """An item or a write. Times are positions in the provider's log, except those of a lookup's lag.
+
+    `refunds` counts the compensations that a provider without keys has carried out for it.
+    """
 
     call: ProviderCall
     applied_at: int
     removed_at: int | None = None
     removed_by_release: int = 0
+    refunds: int = 0
     is_partial: bool = False
     hidden_until: float = 0
     listed_until: float = 0
@@ -63,6 +69,16 @@ class Provider:
     Attributes:
         no_ops: For each step, when it last found that the record already had its value.
         alerts: For each saga ID, the steps named in alerts since its last all-clear.
+        notices: For each saga ID, the alerts that need no resolving, by their keys.
+        saga_ids: The ID of each saga that may have begun, by its name.
+        work: For each piece of work, when the workflow was first seen to do it.
+        reported_commits: The sagas whose workflow has reported a commit, in any run.
+        sealed_before_reset: The sagas whose block had exited with a commit when a reset began.
+        interrupted_work: The work for which the workflow was certainly waiting when it was interrupted.
+        operator_undos: For each committed saga that an operator undid, when that began.
+        borrowed: For each step that got an earlier saga's payment instead of a new one, that payment.
+        left_to_operator: The steps that an operator has resolved, waived or reopened, until the next decision.
+        unwanted_undos: The steps for which a compensation arrived during that time.
         foreign: The items of other parties, by the name of the step that they are in the way of.
         stolen: The steps whose items another party took over.
         had_stuck_step: The journal shows an escalation. A termination can prevent its alert.
@@ -70,7 +86,7 @@ class Provider:
         waived: The steps whose effects an operator has agreed to leave.
         undo_keys: For each step, the keys under which a provider has added an opposite entry.
         injected: The faults that a call really met, as pairs of action and fault.
-        interrupt: Awaited during the scenario's call number `at_call`.
+        interrupt: Awaited during the scenario's call number `at_call`, or its `at_work`.
     """
 
     scenario: Scenario
@@ -79,6 +95,16 @@ class Provider:
     effects: list[Effect] = field(default_factory=list[Effect])
     no_ops: dict[str, int] = field(default_factory=dict[str, int])
     alerts: dict[str, set[str]] = field(default_factory=dict[str, set[str]])
+    notices: dict[str, dict[str, Alert]] = field(default_factory=dict[str, dict[str, Alert]])
+    saga_ids: dict[str, str] = field(default_factory=dict[str, str])
+    work: dict[str, int] = field(default_factory=dict[str, int])
+    reported_commits: set[str] = field(default_factory=set[str])
+    sealed_before_reset: set[str] = field(default_factory=set[str])
+    interrupted_work: str | None = None
+    operator_undos: dict[str, int] = field(default_factory=dict[str, int])
+    borrowed: dict[str, Effect] = field(default_factory=dict[str, Effect])
+    left_to_operator: set[str] = field(default_factory=set[str])
+    unwanted_undos: set[str] = field(default_factory=set[str])
     calls: Counter[tuple[str, str]] = field(default_factory=Counter[tuple[str, str]])
     foreign: dict[str, str] = field(default_factory=dict[str, str])
     stolen: set[str] = field(default_factory=set[str])
@@ -114,9 +140,14 @@ class Provider:
 
     def receive_alert(self, alert: Alert) -> None:
         """Record an alert or an all-clear."""
+        if alert.questions:
+            self.notices.setdefault(str(alert.saga), {})[alert.key] = alert
+            self.append_log(f"notice: {alert.text!r}")
+            return
         steps = self.alerts.setdefault(str(alert.saga), set())
         lines = [f"{line.summary}: {line.how}: {line.known}" for line in alert.effects]
         named = {name for line in alert.effects for name in find_step_names(line.summary)}
+        named |= {name for name, step in self.scenario.steps.items() if step.repeats in named}
         if not alert.number:
             steps.clear()
         if not alert.number or named - steps:
@@ -127,7 +158,10 @@ class Provider:
         """Apply the delayed calls that are due. Unlike a timer, this cannot be overtaken on a busy machine."""
         while self._late_calls and self._late_calls[0][0] <= time.time():
             due, call = self._late_calls.pop(0)
-            self._apply(call, at=due)
+            if call.action == "apply":
+                self._apply(call, at=due)
+            else:
+                self._remove(call)
 
     async def handle(self, call: ProviderCall) -> str:
         """Return the response to a call."""
@@ -141,16 +175,27 @@ class Provider:
                 self.no_ops[call.step] = self.append_log(f"{call.step} finds {call.value}")
             return self.record
         self.calls[call.action, call.step] += 1
-        timing = self.scenario.timing
-        counted = [n for (action, _), n in self.calls.items() if action != "find" or timing == "concurrent"]
-        is_due = sum(counted) == self.scenario.at_call and (call.action != "find" or timing == "concurrent")
-        interrupt = self.interrupt if is_due else None
+        if call.action == "work":
+            self.work.setdefault(
+                call.step, self.append_log(f"{call.step}: {self.scenario.work[call.step].kind}")
+            )
+        timing, interrupt = self.scenario.timing, self.interrupt if self._is_interruption_due(call) else None
         if interrupt and timing != "after effect":
             await interrupt()
-        response = self._look_up(call) if call.action == "find" else self._change_with_fault(call)
+        if call.action == "work":
+            response = "rejected" if self.scenario.work[call.step].kind == "failing activity" else "ok"
+        else:
+            response = self._look_up(call) if call.action == "find" else self._change_with_fault(call)
         if interrupt and timing == "after effect":
             await interrupt()
         return response
+
+    def _is_interruption_due(self, call: ProviderCall) -> bool:
+        if self.scenario.at_work:
+            return call.step == self.scenario.at_work and self.calls["work", call.step] == 1
+        ignored = "" if self.scenario.timing == "concurrent" else "find"
+        counted = sum(n for (action, _), n in self.calls.items() if action != ignored)
+        return call.action != ignored and counted == self.scenario.at_call
 
     def _take_fault(self, call: ProviderCall) -> str | None:
         self._served[call.action, call.step] += 1
@@ -190,6 +235,8 @@ class Provider:
         if time.time() > call.deadline:
             self.append_log(f"{call.action} {call.step}: expired")
             return "lost"
+        if call.action == "remove" and call.step in self.left_to_operator:
+            self.unwanted_undos.add(call.step)
         fault = self._take_fault(call)
         if fault is None:
             return change(call)
@@ -208,7 +255,11 @@ class Provider:
     def _apply(self, call: ProviderCall, *, at: float | None = None) -> str:
         step = self.scenario.steps.get(call.step)
         kind, earlier = step and step.provider, self._find(call)
-        if call.deduplicate and any(effect.call.key == call.key for effect in self.effects):
+        same = next((effect for effect in self.effects if effect.call.key == call.key), None)
+        if same and kind in BUSINESS_KEY_PROVIDERS and same.call.step != call.step:
+            self.borrowed[call.step] = same
+            self.append_log(f"{call.step} gets the payment of {same.call.step}")
+        if same and call.deduplicate:
             return "duplicate"
         if earlier and kind == "retrying client":
             return "exists"
@@ -242,6 +293,10 @@ class Provider:
             return "conflict"
         if kind in ("counter", "slow undo"):
             self.undo_keys.setdefault(call.step, set()).add(call.undo_key)
+        if kind in KEYLESS_UNDO_PROVIDERS:
+            paid = [effect for effect in self.effects if effect.call.key == call.key]
+            if paid:
+                (self._find(call) or paid[-1]).refunds += 1
         if not self._compare_and_set(call):
             return "busy"
         position = self.append_log(f"removed {call.step} {call.value} in {call.store} as {call.key}")

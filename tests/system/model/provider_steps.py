@@ -1,5 +1,6 @@
 """An `undoable` activity for each ordinary provider, declared as the manual recommends."""
 
+import hashlib
 from datetime import timedelta
 from typing import Any, get_args
 
@@ -8,7 +9,14 @@ from temporalio import activity
 from rescind import Applied, idempotency_key, undoable
 from rescind.evidence import Refused
 from tests.system.model.provider import LATE_SECONDS
-from tests.system.model.scenarios import SHARING_PROVIDERS, ProviderKind
+from tests.system.model.scenarios import (
+    BUSINESS_KEY_PROVIDERS,
+    KEYLESS_UNDO_PROVIDERS,
+    SHARING_PROVIDERS,
+    ProviderKind,
+    find_step_names,
+    get_scenario_name,
+)
 from tests.system.model.steps import OPTIONS, send
 
 
@@ -23,22 +31,29 @@ _STATEMENTS: dict[ProviderKind, dict[str, Any]] = {
     "lagging reads": {"idempotent": False, "max_provider_delay": timedelta(seconds=2 * LATE_SECONDS + 0.3)},
     "retrying client": {"idempotent": False},
     "other account": {"system": _fetch_account},
+    "keyless undo": {"idempotent": False},
 }
+
+
+def _get_key(kind: ProviderKind, step: str) -> str:
+    if kind in BUSINESS_KEY_PROVIDERS:
+        return f"pay_{hashlib.sha256(get_scenario_name(step).encode()).hexdigest()[:24]}"
+    return step if kind in SHARING_PROVIDERS else idempotency_key()
 
 
 def _declare(kind: ProviderKind) -> list[Any]:
     """A call returns the key under which the provider has its item, or None as an error value."""
-    is_keyed = kind not in SHARING_PROVIDERS
+    is_keyed = kind not in (*SHARING_PROVIDERS, *BUSINESS_KEY_PROVIDERS)
+    deduplicates = kind not in SHARING_PROVIDERS
     options = OPTIONS | {"idempotent": True} | _STATEMENTS.get(kind, {})
-
-    def get_key(step: str) -> str:
-        return idempotency_key() if is_keyed else step
 
     @activity.defn(name=f"create with {kind}")
     async def create(step: str) -> str | None:
-        key = get_key(step)
+        # Only the activity ID tells a step that `repeats` another from that one.
+        step = [step, *find_step_names(activity.info().activity_id)][-1]
+        key = _get_key(kind, step)
         try:
-            await send("apply", step, key, deduplicate=is_keyed and options["idempotent"])
+            await send("apply", step, key, deduplicate=deduplicates and options["idempotent"])
         except ConnectionResetError:
             if kind != "retrying client":
                 raise
@@ -52,10 +67,12 @@ def _declare(kind: ProviderKind) -> list[Any]:
     @activity.defn(name=f"delete with {kind}")
     async def delete(step: str, key: str | None) -> None:
         if key:
-            await send("remove", step, key, undo_key=idempotency_key())
+            await send(
+                "remove", step, key, undo_key="" if kind in KEYLESS_UNDO_PROVIDERS else idempotency_key()
+            )
 
     async def find(step: str) -> Any:
-        key = get_key(step)
+        key = _get_key(kind, step)
         response = await send("find", step, key)
         return (
             Applied(result=key, partial=True)
@@ -65,14 +82,9 @@ def _declare(kind: ProviderKind) -> list[Any]:
             else None
         )
 
-    undoable(
-        create,
-        undo=delete,
-        undo_args=lambda arguments, key: [arguments.step, key],
-        lookup=find,
-        lookup_by_key=is_keyed,
-        **options,
-    )
+    if "no lookup" not in kind:
+        options |= {"lookup": find, "lookup_by_key": is_keyed}
+    undoable(create, undo=delete, undo_args=lambda arguments, key: [arguments.step, key], **options)
     return [create, delete]
 
 

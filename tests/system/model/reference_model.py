@@ -3,13 +3,17 @@
 from collections.abc import Iterator, Sequence
 
 from rescind import RecordState, SagaState
+from rescind._core.ledger._report import build_report_from_ledger
 from rescind.ledger import EffectView, SagaView
+from tests.system.model.oracle import list_passed_calls
 from tests.system.model.provider import Provider
 from tests.system.model.scenarios import Outcome, SagaProgram, find_step_names
 
 UNRESOLVED = (RecordState.STUCK, RecordState.IN_DOUBT)
 FINAL_STATES = (SagaState.CLOSED, SagaState.COMMITTED, None)
 """None means that the saga never recorded a step."""
+
+_REPEAT_NOTE = "may have run twice"
 
 _STATES_BY_OUTCOME: dict[Outcome, tuple[SagaState | None, ...]] = {
     "committed": (SagaState.COMMITTED,),
@@ -32,11 +36,32 @@ def compare_outcome(outcome: Outcome, state: SagaState | None) -> Iterator[str]:
         yield f"the outcome is {outcome}, but the ledger has {state.value if state else 'nothing'}"
 
 
+def find_unnoted_repeats(provider: Provider, rows: Sequence[EffectView]) -> Iterator[str]:
+    """Yield a message for each step that was refunded again and closed, although its report does not warn of that."""
+    refunds = {effect.call.step: effect.refunds for effect in provider.effects}
+    for row in rows:
+        is_silent = row.state is RecordState.UNDONE and _REPEAT_NOTE not in str(row.restoration)
+        for step in find_step_names(row.request):
+            if refunds.get(step, 0) > 1 and is_silent:
+                yield f"{step} was refunded {refunds[step]} times, and is undone as {row.restoration}"
+
+
+def find_unlisted_calls(provider: Provider, saga: SagaProgram, view: SagaView) -> Iterator[str]:
+    """Yield a message for each call that a rollback passed and its report omits. A reset makes a run forget calls."""
+    scenario = provider.scenario
+    was_reset = scenario.interruption == "reset" or scenario.late_reset
+    if view.state is SagaState.CLOSED and not was_reset and saga.name not in provider.operator_undos:
+        listed = " ".join(build_report_from_ledger(view).beside)
+        for name in sorted(name for name in list_passed_calls(provider, saga) if name not in listed):
+            yield f"the report does not list the call {name}"
+
+
 def compare_rows(
     provider: Provider, saga: SagaProgram, rows: Sequence[EffectView], state: SagaState | None
 ) -> Iterator[str]:
     """Yield a message for each row that contradicts the provider or the saga's state."""
     by_step = {step: row.state for row in rows for step in find_step_names(row.request)}
+    by_step |= {step.name: by_step[step.repeats] for step in saga.steps if step.repeats in by_step}
     outstanding = {RecordState.APPLIED, RecordState.RESOLVED}
     if state not in FINAL_STATES:
         outstanding |= {RecordState.INTENDED, RecordState.UNDOING, *UNRESOLVED}
@@ -48,7 +73,9 @@ def compare_rows(
             yield f"{step} is applied in a closed saga"
         if state is not SagaState.COMMITTED or recorded is None:
             continue
-        if recorded is RecordState.APPLIED and not (is_live or step in provider.foreign | provider.no_ops):
+        if recorded is RecordState.APPLIED and not (
+            is_live or step in provider.foreign | provider.no_ops | provider.borrowed
+        ):
             yield f"{step} is committed, but has no effect"
         if recorded not in (RecordState.APPLIED, RecordState.ABSENT, RecordState.UNDONE):
             yield f"{step} is {recorded.value} in a committed saga"

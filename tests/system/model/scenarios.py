@@ -31,11 +31,21 @@ ProviderKind: TypeAlias = Literal[
     "retrying client",
     "error values",
     "other account",
+    "keyless undo",
+    "keyless undo, no lookup",
+    "business key",
+    "business key, no lookup",
 ]
 """The provider of an `undoable` step, as in tests/system/providers. By default it has no keys."""
 
 SHARING_PROVIDERS = ("get or create", "several writes")
 """These take no key, and return the item that exists."""
+
+KEYLESS_UNDO_PROVIDERS: tuple[ProviderKind, ...] = ("keyless undo", "keyless undo, no lookup")
+"""These refund again each time that they are asked to."""
+
+BUSINESS_KEY_PROVIDERS: tuple[ProviderKind, ...] = ("business key", "business key, no lookup")
+"""These take one payment for each scenario, and return it to every later call, even after its refund."""
 
 NetworkFault: TypeAlias = Literal["error", "lost request", "lost response", "late call"]
 Bug: TypeAlias = Literal["exit", "cancelled", "circular cause", "stop iteration"]
@@ -53,7 +63,8 @@ CallFault: TypeAlias = Literal[
     "lone surrogate",
 ]
 NetworkUndoFault: TypeAlias = Literal["error", "lost request", "lost response", "down until alert"]
-UndoFault: TypeAlias = Literal[NetworkUndoFault, "slow", "conflict", "rejected", "exit", "exception group"]
+SpecialUndoFault: TypeAlias = Literal["slow", "conflict", "rejected", "exit", "exception group"]
+UndoFault: TypeAlias = Literal[NetworkUndoFault, SpecialUndoFault, "late call"]
 LookupFault: TypeAlias = Literal["unknown", "lost response", "stale"]
 PERMANENT_FAULTS = ("error", "down until alert")
 
@@ -63,13 +74,38 @@ Grouping: TypeAlias = Literal[FlatGrouping, "task group", "alternative", "reject
 OwnUndo: TypeAlias = Literal["by name", "by handle", "plain call"]
 """How the workflow undoes one step: with `saga.undo`, or by calling its compensation."""
 
+WorkKind: TypeAlias = Literal[
+    "activity",
+    "child",
+    "read-only activity",
+    "timer",
+    "wait",
+    "failing activity",
+    "error",
+    "exception",
+    "rollback",
+]
+"""What a workflow does besides its steps. None of its calls has an undo."""
+
+UNDECLARED_CALLS: dict[WorkKind, str] = {
+    "activity": "ship_parcel",
+    "child": "DeliverParcel",
+    "failing activity": "send_mail",
+}
+READ_ONLY_CALL = "check_stock"
+FAILING_WORK: tuple[WorkKind, ...] = ("failing activity", "error", "exception", "rollback")
+"""After a plain commit, these undo the saga if they happen in its block."""
+
 Ending: TypeAlias = Literal["commit", "failure", "rollback", "no commit", "caught exception"]
 Shape: TypeAlias = Literal["one saga", "plan", "keyed sequence", "signal handlers", "update handlers"]
 Layout: TypeAlias = Literal["single", "split", "regional"]
 """Also the name of the workflow's task queue."""
 
 Neighbour: TypeAlias = Literal["concurrent saga", "interleaved saga", "restart", "outside writer"]
-Interruption: TypeAlias = Literal["cancel", "terminate", "reset", "signal"]
+BasicInterruption: TypeAlias = Literal["cancel", "terminate", "reset", "signal"]
+Interruption: TypeAlias = Literal[BasicInterruption, "timeout", "rollback"]
+"""After a `signal` the block rolls itself back. In a `rollback`, a signal's handler does, and the block continues."""
+
 Timing: TypeAlias = Literal["before effect", "after effect", "concurrent"]
 LateReset: TypeAlias = Literal["after close", "after recovery"]
 Outage: TypeAlias = Literal[
@@ -104,6 +140,8 @@ class Step(BaseModel):
         timeout: Seconds after which the workflow continues without the step.
         can_be_quick: If False, the step is an ordinary activity even if its tool is quick.
         fails_halfway: Whether the first call stops after some of its writes.
+        repeats: The step of an earlier saga whose name this call passes instead of its own, so that both are equal.
+        is_reopened: Whether an operator who resolves or waives the step withdraws that decision once.
         changes_account: Whether the workers reach another account after the call, until an operator corrects that.
     """
 
@@ -122,6 +160,14 @@ class Step(BaseModel):
     provider: ProviderKind | None = None
     fails_halfway: bool = False
     changes_account: bool = False
+    is_reopened: bool = False
+    repeats: str | None = None
+
+    @property
+    def has_lookup(self) -> bool:
+        """Whether the engine can ask the provider about the step."""
+        is_blind = self.kind in ("no_lookup", "deduplicated", "threaded", "irreversible")
+        return not (is_blind or "no lookup" in (self.provider or ""))
 
     @property
     def is_optional(self) -> bool:
@@ -135,11 +181,19 @@ class Step(BaseModel):
         return bool(self.faults or self.undo_faults or self.lookup_faults or is_disturbed)
 
 
+class Work(BaseModel):
+    """Something that is not a step. Its name is its saga's, followed by `-w` and a number."""
+
+    name: str
+    kind: WorkKind
+
+
 class Group(BaseModel):
     """Steps and child sagas that run together.
 
     A `savepoint` is always rolled back. An `alternative` is a savepoint that is rolled back if it fails or is
     rejected, and then its `fallback` runs. With `own_undo`, the workflow undoes a savepoint's only step itself.
+    The `work` follows the group, except that a child saga with a block does it before its own commit.
     """
 
     kind: Grouping
@@ -148,12 +202,18 @@ class Group(BaseModel):
     queue: str | None = None
     continues_as_new: bool = False
     own_undo: OwnUndo | None = None
+    work: list[Work] = []
 
     @property
     def steps(self) -> list[Step]:
         """All steps, including those of child sagas and the fallback."""
         nested = ([member] if isinstance(member, Step) else member.steps for member in self.members)
         return [step for steps in nested for step in steps] + self.fallback
+
+    @property
+    def is_savepoint(self) -> bool:
+        """Whether the block can undo the members and continue."""
+        return "savepoint" in self.kind or "alternative" in self.kind
 
     @property
     def committable_steps(self) -> list[Step]:
@@ -164,7 +224,7 @@ class Group(BaseModel):
 
 
 class SagaProgram(BaseModel):
-    """One saga block."""
+    """One saga block, and the work that follows its commit inside the block and after it."""
 
     name: str
     groups: list[Group]
@@ -174,6 +234,24 @@ class SagaProgram(BaseModel):
     locks: list[str] = []
     waits_for_neighbour: bool = False
     parallel_undo: bool = False
+    after_commit: list[Work] = []
+    after_block: list[Work] = []
+
+    @property
+    def later_work(self) -> list[Work]:
+        """The work that follows the commit."""
+        return self.after_commit + self.after_block
+
+    @property
+    def work(self) -> list[Work]:
+        """All work, in the order in which it runs."""
+        return [work for group in self.groups for work in group.work] + self.later_work
+
+    @property
+    def can_commit(self) -> bool:
+        """Whether the block keeps its steps if nothing disturbs it."""
+        is_undone = not self.is_final and any(work.kind in FAILING_WORK for work in self.after_commit)
+        return self.ending == "commit" and not is_undone
 
     @property
     def steps(self) -> list[Step]:
@@ -187,6 +265,16 @@ class SagaProgram(BaseModel):
         return {step.name for group in certain for step in group.committable_steps if not step.is_optional}
 
     @property
+    def is_repeatable(self) -> bool:
+        """Whether a reset run completes on stored results. A step that failed or was undone has none."""
+        return (
+            self.can_commit
+            and self.kept_steps == {step.name for step in self.steps}
+            and all(group.kind != "task group" for group in self.groups)  # its steps can swap their numbers
+            and not any(work.kind in FAILING_WORK for work in self.later_work)
+        )
+
+    @property
     def committable_steps(self) -> set[str]:
         """The names of the steps whose effects a commit may keep."""
         return {step.name for group in self.groups for step in group.committable_steps}
@@ -198,13 +286,17 @@ class SagaProgram(BaseModel):
 
 
 class Program(BaseModel):
-    """A workflow's input. `outcomes` carries results across continue-as-new."""
+    """A workflow's input. `outcomes` carries results across continue-as-new.
+
+    With a `retry`, the workflow fails after its sagas, and its second attempt runs that program.
+    """
 
     shape: Shape
     layout: Layout
     sagas: list[SagaProgram]
     catches_failures: bool = True
     outcomes: dict[str, Outcome] = {}
+    retry: "Program | None" = None
 
 
 class Scenario(BaseModel):
@@ -214,6 +306,8 @@ class Scenario(BaseModel):
     before or after applying it, unless the `timing` is concurrent. Only then do lookups count as calls.
 
     Attributes:
+        at_work: The name of the work at which they happen instead.
+        is_retried: Whether Temporal starts the `restart` neighbour, as a retry of the first workflow.
         reset_to: Selects the workflow task to which a reset returns.
         decisions: Selects, in turn, what an operator decides about unresolved steps. If empty, there is no operator.
         id_suffix: Unusual characters in the first workflow's ID.
@@ -227,6 +321,8 @@ class Scenario(BaseModel):
     interruption: Interruption | None = None
     outage: Outage | None = None
     at_call: int = 1
+    at_work: str | None = None
+    is_retried: bool = False
     timing: Timing = "before effect"
     reset_to: int = 0
     late_reset: LateReset | None = None
@@ -243,6 +339,11 @@ class Scenario(BaseModel):
     def steps(self) -> dict[str, Step]:
         """All steps by name."""
         return {step.name: step for saga in self.sagas for step in saga.steps}
+
+    @property
+    def work(self) -> dict[str, Work]:
+        """All work by name."""
+        return {work.name: work for saga in self.sagas for work in saga.work}
 
 
 def get_scenario_name(name: str) -> str:

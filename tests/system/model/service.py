@@ -24,6 +24,7 @@ class Service:
         return Worker(
             client,
             task_queue=SERVICE_QUEUE,
+            build_id="model",
             activities=[
                 self.book,
                 self.cancel_booking,

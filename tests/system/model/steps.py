@@ -13,6 +13,7 @@ from typing import Any, get_args
 
 from pydantic import BaseModel
 from temporalio import activity
+from temporalio.exceptions import ApplicationError
 
 from rescind import (
     Absent,
@@ -36,7 +37,7 @@ from rescind import (
 )
 from rescind.evidence import Conflict, NothingHappened, Refused
 from tests.system.model.provider import LATE_SECONDS, ProviderCall, send_message
-from tests.system.model.scenarios import SpecialKind
+from tests.system.model.scenarios import READ_ONLY_CALL, UNDECLARED_CALLS, SpecialKind
 
 PORT = int(os.environ.get("MODEL_PROVIDER_PORT", "0"))
 RELEASE = int(os.environ.get("MODEL_RELEASE", "1"))
@@ -299,6 +300,20 @@ async def find_reservation(step: str, shelf: str = _SHELF) -> str | None:
     """Return the key of this call's item."""
     return idempotency_key() if await send("find", step, f"{shelf}/{idempotency_key()}") == "found" else None
 
+
+def _build_undeclared_activity(name: str) -> Any:
+    @activity.defn(name=name)
+    async def call(work: str) -> None:
+        if await send_message(PORT, ProviderCall(action="work", step=work)) == "rejected":
+            raise ApplicationError("the mail server is down", non_retryable=True)
+
+    return call
+
+
+UNDECLARED_ACTIVITIES = [
+    _build_undeclared_activity(name)
+    for name in (UNDECLARED_CALLS["activity"], UNDECLARED_CALLS["failing activity"], READ_ONLY_CALL)
+]
 
 undoable(
     reserve,

@@ -48,7 +48,10 @@ DIMENSIONS: dict[str, tuple[tuple[object, ...], Callable[[Scenario], Iterable[ob
     "caught failure": ((False, True), _read_steps("is_caught")),
     "step timeout": ((None, 1), _read_steps("timeout")),
     "quick switched off": ((False, True), _read_steps("can_be_quick")),
-    "provider": ((None, *get_args(scenarios.ProviderKind)), _read_steps("provider")),
+    "provider": (
+        tuple({None, *get_args(scenarios.ProviderKind)} - {*scenarios.BUSINESS_KEY_PROVIDERS}),
+        _read_steps("provider"),
+    ),
     "failure halfway": ((False, True), _read_steps("fails_halfway")),
     "changed account": ((False, True), _read_steps("changes_account")),
     "parallel undo": ((False, True), lambda s: (saga.parallel_undo for saga in s.sagas)),
@@ -77,6 +80,7 @@ DIMENSIONS: dict[str, tuple[tuple[object, ...], Callable[[Scenario], Iterable[ob
     "operator": ((False, True), lambda s: [bool(s.decisions)]),
     "operator undo": ((False, True), lambda s: [s.has_operator_undo]),
     "outage": ((None, *get_args(scenarios.Outage)), lambda s: [s.outage]),
+    "reopened step": ((False, True), _read_steps("is_reopened")),
 }
 
 
@@ -111,6 +115,14 @@ _PAIRED_WITH_OPERATOR = {
 }
 
 
+_NEVER_PAIRED = {
+    ("plan", "timeout"),
+    ("plan", "rollback"),
+    ("timeout", "after close"),
+    ("timeout", "after recovery"),
+}
+
+
 @pytest.fixture(scope="module")
 def long_run() -> list[Scenario]:
     return draw_run(DEFAULT_SEED, SOAK_SAGAS)
@@ -124,7 +136,36 @@ def test_long_run_draws_every_pair(has_operator: bool, long_run: list[Scenario])
     for left, right in itertools.combinations(paired, 2):
         read_left, read_right = DIMENSIONS[left][1], DIMENSIONS[right][1]
         pairs = {pair for each in drawn for pair in itertools.product(read_left(each), read_right(each))}
-        assert pairs == set(itertools.product(paired[left], paired[right]))
+        assert set(itertools.product(paired[left], paired[right])) - pairs <= _NEVER_PAIRED
+
+
+def test_long_run_interrupts_all_work_after_each_commit(long_run: list[Scenario]) -> None:
+    """Every interruption meets every call and wait, in the block and after it, after each kind of commit."""
+    drawn = {
+        (scenario.interruption, work.kind, work in saga.after_commit, saga.is_final, bool(saga.key))
+        for scenario in long_run
+        for saga in scenario.sagas
+        for work in saga.later_work
+        if work.name == scenario.at_work
+    }
+    interruptions = set(get_args(scenarios.Interruption)) - {"signal"}
+    kinds = {"activity", "child", "read-only activity", "timer", "wait", "failing activity"}
+    assert {each[:2] for each in drawn} == set(itertools.product(interruptions, kinds))
+    commits = [(False, False), (True, False), (True, True)]
+    assert {(each[0], each[2], each[3:]) for each in drawn} == set(
+        itertools.product(interruptions, (False, True), commits)
+    )
+    assert {work.kind for each in long_run for work in each.work.values()} == set(
+        get_args(scenarios.WorkKind)
+    )
+
+
+def test_long_run_repeats_each_business_key_by_restart_and_by_retry(long_run: list[Scenario]) -> None:
+    """The short run has no such scenario, so `test_wrongful_undos.py` has fixed ones."""
+    drawn = {
+        (step.provider, each.is_retried) for each in long_run for step in each.steps.values() if step.repeats
+    }
+    assert drawn == set(itertools.product(scenarios.BUSINESS_KEY_PROVIDERS, (False, True)))
 
 
 def test_scenario_drawn_alone_is_the_same() -> None:

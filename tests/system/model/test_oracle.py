@@ -2,9 +2,20 @@
 
 import pytest
 
+from rescind.reconciliation import Alert, Question, Severity
 from tests.system.model.oracle import Observation, Rule, find_violations
 from tests.system.model.provider import Provider, ProviderCall
-from tests.system.model.scenarios import Group, Outcome, Program, SagaProgram, Scenario, Step
+from tests.system.model.scenarios import (
+    Group,
+    Interruption,
+    Outcome,
+    Program,
+    ProviderKind,
+    SagaProgram,
+    Scenario,
+    Step,
+    Work,
+)
 
 
 def _build_program(saga: str, *steps: Step) -> Program:
@@ -14,24 +25,46 @@ def _build_program(saga: str, *steps: Step) -> Program:
     )
 
 
+def _build_notice(saga: str, number: int, text: str) -> Alert:
+    finding = Question(key="calls", what=text, world="", to_do="")
+    return Alert(
+        key=str(number), number=1, severity=Severity.LOW, reference=saga, saga=saga, questions=[finding]
+    )
+
+
+async def _play(provider: Provider, event: str) -> None:  # noqa: C901  (one case for each event)
+    match event.split():
+        case ["alert", step]:
+            provider.alerts["a"] = {step}
+        case ["notice", saga, *names]:
+            provider.receive_alert(_build_notice(saga, len(provider.log), " ".join(names)))
+        case ["reopen", step]:
+            provider.left_to_operator.add(step)
+        case ["reset", saga]:
+            provider.sealed_before_reset.add(saga)
+        case ["operator", saga]:
+            provider.operator_undos[saga] = provider.append_log(event)
+        case ["pay", step]:
+            await provider.handle(ProviderCall(action="apply", step=step, key="a-1", deduplicate=True))
+        case ["waive", step]:
+            provider.waived.add(step)
+        case ["steal", step]:
+            provider.stolen.add(step)
+            provider.foreign[step] = "conflicting"
+        case ["destroy", step]:
+            del provider.foreign[step]
+        case [action, step, *store]:
+            await provider.handle(ProviderCall(action=action, step=step, key=step, store="".join(store)))
+
+
 async def _judge(scenario: Scenario, events: str, outcomes: dict[str, Outcome]) -> set[Rule]:
     """Play events of the form `ACTION STEP [STORE]`. The outcomes arrive at `result`, or else last."""
-    provider, result_at = Provider(scenario), 100
+    provider, result_at = Provider(scenario, saga_ids={saga: saga for saga in outcomes}), 100
     for event in filter(None, events.split(", ")):
-        match event.split():
-            case ["alert", step]:
-                provider.alerts["a"] = {step}
-            case ["waive", step]:
-                provider.waived.add(step)
-            case ["steal", step]:
-                provider.stolen.add(step)
-                provider.foreign[step] = "conflicting"
-            case ["destroy", step]:
-                del provider.foreign[step]
-            case [action, step, *store]:
-                await provider.handle(ProviderCall(action=action, step=step, key=step, store="".join(store)))
-            case _:
-                result_at = provider.append_log(event)
+        if event == "result":
+            result_at = provider.append_log(event)
+        else:
+            await _play(provider, event)
     observations = {saga: Observation(outcome, result_at) for saga, outcome in outcomes.items()}
     return {violation.rule for violation in find_violations(provider, observations)}
 
@@ -150,3 +183,80 @@ async def test_oracle_for_a_parallel_undo_names_the_broken_rule(removals: str, r
     scenario = Scenario(name="n", first=program, interruption="terminate")
     events = f"apply a-1, apply a-2, apply a-3, {removals}"
     assert await _judge(scenario, events, {"a": "abandoned"}) == {rule} - {None}
+
+
+@pytest.mark.parametrize(
+    ("is_final", "interruption", "events", "outcome", "rules"),
+    [
+        (True, "terminate", "work a-w1", "unknown", set()),
+        (True, "terminate", "remove a-1", "unknown", set()),
+        (True, "terminate", "work a-w1, remove a-1", "unknown", {Rule.WRONGFUL_UNDO, Rule.LOST_WORK}),
+        (True, "terminate", "work a-w1", "abandoned", {Rule.WRONG_OUTCOME}),
+        (True, "cancel", "work a-w1, operator a, remove a-1", "undone", set()),
+        (True, "cancel", "work a-w1, remove a-1, operator a", "undone", {Rule.WRONGFUL_UNDO}),
+        (True, "terminate", "work a-w1, notice a ship_parcel", "unknown", {Rule.WRONG_ALERT}),
+        (False, "terminate", "work a-w1, remove a-1", "abandoned", {Rule.UNREPORTED}),
+        (False, "terminate", "work a-w1, remove a-1, notice a send_mail", "abandoned", {Rule.UNREPORTED}),
+        (False, "terminate", "work a-w1, remove a-1, notice a ship_parcel", "abandoned", set()),
+        (False, "terminate", "work a-w2, remove a-1", "abandoned", set()),
+        (False, "terminate", "remove a-1, notice a check_stock", "abandoned", {Rule.WRONG_ALERT}),
+        (False, "cancel", "remove a-1, notice a ship_parcel, notice a", "undone", {Rule.WRONG_ALERT}),
+        (False, "rollback", "remove a-1, work a-w1", "undone", {Rule.UNREPORTED}),
+        (False, "signal", "work a-w1, remove a-1", "undone", set()),
+        (False, "signal", "work a-w1, remove a-1, notice a ship_parcel", "undone", {Rule.WRONG_ALERT}),
+        (False, "reset", "reset a", "committed", set()),
+        (False, "reset", "remove a-1", "unknown", set()),
+        (False, "reset", "reset a, remove a-1", "unknown", {Rule.WRONGFUL_UNDO}),
+    ],
+)
+async def test_oracle_for_work_after_a_commit_names_the_broken_rules(
+    is_final: bool, interruption: Interruption, events: str, outcome: Outcome, rules: set[Rule]
+) -> None:
+    """A final commit holds. Others may roll a plain one back, but not silently past a call that changes something."""
+    program = _build_program("a", Step(name="a-1", kind="tool"))
+    [saga] = program.sagas
+    saga.is_final = is_final
+    saga.after_commit = [Work(name="a-w1", kind="activity"), Work(name="a-w2", kind="read-only activity")]
+    scenario = Scenario(name="n", first=program, interruption=interruption, at_call=0)
+    assert await _judge(scenario, f"apply a-1, {events}", {"a": outcome}) == rules
+
+
+@pytest.mark.parametrize(
+    ("provider", "events", "rule"),
+    [
+        ("keyless undo", "remove a-1", None),
+        ("keyless undo", "remove a-1, remove a-1", Rule.UNDONE_TWICE),
+        ("keyless undo, no lookup", "remove a-1, remove a-1", None),
+        ("keys", "remove a-1, remove a-1", None),
+        ("keys", "reopen a-1, remove a-1", Rule.WRONGFUL_UNDO),
+    ],
+)
+async def test_oracle_for_a_further_compensation_names_the_broken_rule(
+    provider: ProviderKind, events: str, rule: Rule | None
+) -> None:
+    """A second refund is wrong if a lookup could have prevented it, and any refund is while an operator decides."""
+    program = _build_program("a", Step(name="a-1", kind="undoable", provider=provider))
+    scenario = Scenario(name="n", first=program, interruption="terminate")
+    assert await _judge(scenario, f"apply a-1, {events}", {"a": "abandoned"}) == {rule} - {None}
+
+
+@pytest.mark.parametrize(
+    ("provider", "events", "outcome", "rules"),
+    [
+        ("business key, no lookup", "pay b-1", "committed", {Rule.UNREPORTED}),
+        ("business key, no lookup", "pay b-1, notice a", "committed", {Rule.UNREPORTED, Rule.WRONG_ALERT}),
+        ("business key, no lookup", "pay b-1", "undone", {Rule.WRONG_OUTCOME}),
+        ("business key", "pay b-1", "undone", set()),
+        ("business key", "pay b-1", "committed", {Rule.LOST_WORK, Rule.UNREPORTED}),
+    ],
+)
+async def test_oracle_for_a_restart_on_a_refunded_payment_names_the_broken_rules(
+    provider: ProviderKind, events: str, outcome: Outcome, rules: set[Rule]
+) -> None:
+    """Without a lookup the restart commits and gets an alert. With one, it fails."""
+    first, second = (
+        _build_program(saga, Step(name=f"{saga}-1", kind="undoable", provider=provider)) for saga in "ab"
+    )
+    scenario = Scenario(name="n", first=first, second=second, neighbour="restart", interruption="terminate")
+    outcomes: dict[str, Outcome] = {"a": "abandoned", "b": outcome}
+    assert await _judge(scenario, f"pay a-1, remove a-1, {events}", outcomes) == rules

@@ -30,8 +30,9 @@ class _Servers(ExclusivePorts, DevServers):
 
 
 @pytest.fixture
-def servers(tmp_path: Path) -> Iterator[DevServers]:
+def servers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[DevServers]:
     """Servers that the test can kill."""
+    monkeypatch.setenv("GOGC", "600")  # Temporal otherwise spends much of its time collecting garbage
     with _Servers(tmp_path / "servers", ui_port=0) as started:
         yield started
 

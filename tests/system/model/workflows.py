@@ -9,21 +9,26 @@ from typing import Any
 from temporalio import workflow
 from temporalio.exceptions import ActivityError, ApplicationError, FailureError
 
-from rescind import RollbackIncomplete, Saga, StepFailed, saga_part
+from rescind import RollbackIncomplete, Saga, SagaRefused, StepFailed, saga_part
 from tests.system.model.scenarios import (
+    READ_ONLY_CALL,
     SERVICE_QUEUE,
+    UNDECLARED_CALLS,
     Group,
     Outcome,
     OwnUndo,
     Program,
     SagaProgram,
     Step,
+    Work,
     build_request,
     classify_failure,
 )
 from tests.system.model.steps import RETRIES, TIMEOUT, TOOLS, reserve
 
 _APPROVED = ["model.irreversible"]
+_READ_ONLY_CALLS = [READ_ONLY_CALL, "run_neighbour", "wait_for_undo"]
+_WORK_TIMEOUT = timedelta(seconds=15)
 
 
 class PlannedError(Exception):
@@ -36,36 +41,54 @@ class RunSagas:
 
     @workflow.init
     def __init__(self, program: Program) -> None:
-        self.program = program
+        self.program = program.retry if program.retry and workflow.info().attempt > 1 else program
         self.is_withdrawn = False
+        self.resumed: set[str] = set()
+        self.entered: dict[str, Saga] = {}
+        self.rolled_back: set[str] = set()
+        self._kept: set[str] = set()  # the sagas that this run's own failures can no longer undo
 
     @workflow.run
     async def run(self, program: Program) -> dict[str, Outcome]:
+        program = self.program
         for saga in program.sagas:
             if saga.name not in program.outcomes:
                 await self.run_saga(saga)
+        if program.retry:
+            raise ApplicationError("planned", program.outcomes, type="PlannedRetry")
         return program.outcomes
 
     async def run_saga(self, saga: SagaProgram) -> None:
-        outcomes = self.program.outcomes
         try:
-            outcomes[saga.name] = await self._run_block(saga)
+            outcome = await self._run_block(saga)
+            if outcome == "committed":
+                self._kept.add(saga.name)
+                await self._run_work(saga.after_block)
         except PlannedError:
-            await _call_driver("wait_for_undo", saga.name)
-            outcomes[saga.name] = "abandoned"
+            outcome = "abandoned"
+            if saga.name not in self._kept:
+                await _call_driver("wait_for_undo", saga.name)
         except (FailureError, asyncio.CancelledError) as error:
             if not self.program.catches_failures:
                 raise
             workflow.logger.warning("%s failed: %r, caused by %r", saga.name, error, error.__cause__)
-            outcomes[saga.name] = classify_failure(error)
+            outcome = classify_failure(error)
+        self.program.outcomes[saga.name] = "committed" if saga.name in self._kept else outcome
 
     async def _run_block(self, program: SagaProgram) -> Outcome:
         async with Saga(
-            key=program.key, locks=program.locks, approved=_APPROVED, parallel_undo=program.parallel_undo
+            key=program.key,
+            locks=program.locks,
+            approved=_APPROVED,
+            parallel_undo=program.parallel_undo,
+            read_only_calls=_READ_ONLY_CALLS,
         ) as saga:
+            self.entered[program.name] = saga
             while program.groups and not self.is_withdrawn:
                 group = program.groups.pop(0)
                 await _run_group(saga, group)
+                if group.kind != "child" or group.queue:
+                    await self._run_work(group.work)
                 if group.continues_as_new:
                     workflow.continue_as_new(self.program)
             if program.waits_for_neighbour:
@@ -74,12 +97,32 @@ class RunSagas:
                 await saga.rollback("withdrawn")
                 return "undone"
             if program.ending == "failure":
-                raise ApplicationError("planned", non_retryable=True)
+                raise ApplicationError("planned", non_retryable=not self.program.retry)
             if program.ending == "caught exception":
                 raise PlannedError
             if program.ending == "commit":
-                await saga.commit(final=program.is_final)
+                return await self._commit(saga, program)
+        # A block that a handler has rolled back needs no commit to exit normally.
+        return "abandoned" if program.name in self.rolled_back else "committed"
+
+    async def _commit(self, saga: Saga, program: SagaProgram) -> Outcome:
+        await saga.commit(final=program.is_final)
+        if program.is_final and program.after_commit:
+            self._kept.add(program.name)
+        await self._run_work(program.after_commit)
+        if any(work.kind == "rollback" for work in program.after_commit):
+            with suppress(*([SagaRefused] if program.is_final else [])):
+                await saga.rollback("regretted")
+                return "undone"
         return "committed"
+
+    async def _run_work(self, pieces: Sequence[Work]) -> None:
+        for work in pieces:
+            if work.kind == "wait":
+                workflow.upsert_memo({"work": work.name})  # shows the driver what the workflow waits for
+                await workflow.wait_condition(lambda name=work.name: name in self.resumed)
+            else:
+                await _do_work(work)
 
 
 @workflow.defn
@@ -105,6 +148,19 @@ class RunSagasWithHandlers(RunSagas):
         self.is_withdrawn = True
 
     @workflow.signal
+    def resume(self, work: str) -> None:
+        self.resumed.add(work)
+
+    @workflow.signal
+    async def roll_back(self) -> None:
+        async def roll_back(saga: Saga) -> None:
+            with suppress(FailureError):
+                await saga.rollback("the customer withdrew")
+
+        self.rolled_back |= self.entered.keys()
+        await asyncio.gather(*map(roll_back, self.entered.values()))
+
+    @workflow.signal
     async def start_saga(self, number: int) -> None:
         await self.execute_saga(number)
 
@@ -122,8 +178,10 @@ class RunChild:
 
     @workflow.run
     async def run(self, group: Group) -> None:
-        async with Saga(approved=_APPROVED) as saga:
+        async with Saga(approved=_APPROVED, read_only_calls=_READ_ONLY_CALLS) as saga:
             await _run_members(saga, group.members)
+            for work in group.work:
+                await _do_work(work)
             await saga.commit()
 
 
@@ -138,6 +196,35 @@ class RunPart:
 
 
 saga_part(RunPart)
+
+
+@workflow.defn
+class DeliverParcel:
+    """A child workflow that is no part of the saga."""
+
+    @workflow.run
+    async def run(self, work: str) -> None:
+        await _do_work(Work(name=work, kind="activity"))
+
+
+async def _do_work(work: Work) -> None:
+    match work.kind:
+        case "activity" | "failing activity" | "read-only activity":
+            await workflow.execute_activity(
+                UNDECLARED_CALLS.get(work.kind, READ_ONLY_CALL),
+                work.name,
+                start_to_close_timeout=_WORK_TIMEOUT,
+            )
+        case "child":
+            await workflow.execute_child_workflow(DeliverParcel.run, work.name)
+        case "timer":
+            await workflow.sleep(1, summary=work.name)
+        case "error":
+            raise ApplicationError("planned", type="AfterCommit", non_retryable=True)
+        case "exception":
+            raise PlannedError
+        case _:  # these need the block or the workflow
+            pass
 
 
 async def _run_group(saga: Saga, group: Group) -> None:
@@ -239,7 +326,8 @@ def _start_activity(step: Step) -> workflow.ActivityHandle[Any]:
 def _start_undoable_call(activity: Any, step: Step, *arguments: str) -> workflow.ActivityHandle[Any]:
     return workflow.start_activity(
         activity,
-        args=[step.name, *arguments],
+        args=[step.repeats or step.name, *arguments],
+        activity_id=step.name if step.repeats else None,
         task_queue=step.queue,
         start_to_close_timeout=TIMEOUT,
         retry_policy=RETRIES.policy(),
