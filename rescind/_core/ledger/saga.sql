@@ -21,7 +21,9 @@ begin
         return rejection('saga_not_open', 'saga', this.state);
     elsif this.state = 'open' and exists (
         select from effect as e
-        where saga = saga_id and (may_be_duplicated(e) or state in ('intended', 'undoing', 'stuck', 'in_doubt'))
+        where saga = saga_id and (may_be_duplicated(e) or state in ('intended', 'undoing', 'stuck', 'in_doubt')
+            -- The caller would commit an effect that a compensation may have removed.
+            or case when state = 'applied' and undo_try > 0 then standing_keys_digest(saga_id) = keys_digest end)
     ) then
         return rejection('unsettled', 'saga', this.state);
     elsif standing_keys_digest(saga_id) <> keys_digest then

@@ -250,12 +250,14 @@ declare
     is_last boolean := attempt_n = was.undo_try;
     other_results jsonb := case when was.dirty then was.facts -> 'other_results' end;
 begin
-    if try_outcome = 'undone' and not is_last and exists (
-        select from journal
-        where saga = saga_id and event = 'undo_finish'
-          and body @> jsonb_build_object('key', effect_key, 'try', attempt_n, 'outcome', 'undone')
-    ) then  -- a resent report must not also finish the second undo of an effect that was applied twice
-        return jsonb_build_object('state', was.state);
+    if try_outcome = 'undone' and not (is_last and isfinite(was.undo_landing)) then
+        if exists (
+            select from journal
+            where saga = saga_id and event = 'undo_finish'
+              and body @> jsonb_build_object('key', effect_key, 'try', attempt_n, 'outcome', 'undone')
+        ) then  -- a resent report must not also clear a second effect
+            return jsonb_build_object('state', was.state);
+        end if;
     end if;
     if is_last and was.state in ('undoing', 'stuck') then
         become.undo_landing := '-infinity';
@@ -286,8 +288,17 @@ begin
         end if;
     end if;
     if become is distinct from was then
-        perform store('undo_finish', entered, entered, was, become,
+        entered := store('undo_finish', entered, entered, was, become,
             jsonb_build_object('try', attempt_n, 'outcome', try_outcome));
+    end if;
+    if become.state = 'undone' and was.state <> 'undone' and attempt_n <= (was.facts ->> 'overlapped_undo')::int
+        and cardinality(was.unproven) > was.found::int
+    then
+        -- A forward attempt may have acted after the compensation. Treat its report as if it arrived now.
+        was := known_effect(saga_id, effect_key);
+        become := with_overlap(was);
+        perform store('finish', entered, entered, was, become,
+            jsonb_build_object('attempt', was.unproven[cardinality(was.unproven)], 'outcome', 'unknown'));
     end if;
     return jsonb_build_object('state', become.state);
 end $$;

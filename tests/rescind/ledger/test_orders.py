@@ -12,8 +12,7 @@ import pytest
 from rescind.ledger import install
 from tests.rescind.ledger.orders import guarantees
 from tests.rescind.ledger.orders.database import Database
-from tests.rescind.ledger.orders.known_faults import KNOWN_FAULTS
-from tests.rescind.ledger.orders.search import Search, follow
+from tests.rescind.ledger.orders.search import Search
 from tests.rescind.ledger.postgres import Server
 
 pytestmark = [pytest.mark.ci, pytest.mark.timeout(900)]
@@ -49,7 +48,7 @@ FAULTS = {
         "finish_nothing", "become.unproven = '{}'", "true", guarantees.FALSE_CLEAN, "deduplicated"
     ),
     "a late unknown outcome leaves the step absent": Fault(
-        "finish_unknown", "was.state in ('absent', 'undone')", "false", guarantees.FALSE_CLEAN
+        "with_late_attempt", "e.state in ('absent', 'undone')", "false", guarantees.FALSE_CLEAN
     ),
     "a lookup from before the deadline proves absence": Fault(
         "settle", "was.landing > looked_at", "was.landing > clock_timestamp()", guarantees.FALSE_CLEAN
@@ -122,10 +121,3 @@ def test_planted_fault_is_found(connection: psycopg.Connection, fault: Fault) ->
     finally:
         connection.execute(original.encode())
     assert fault.guarantee in search.violations, search.violations
-
-
-@pytest.mark.xfail(raises=AssertionError, reason="a known fault of the ledger")
-@pytest.mark.parametrize("name", KNOWN_FAULTS)
-def test_order_with_a_known_fault_keeps_the_guarantees(connection: psycopg.Connection, name: str) -> None:
-    fault = KNOWN_FAULTS[name]
-    assert follow(Database(connection), fault.repeat, fault.order) == []

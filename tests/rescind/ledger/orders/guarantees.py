@@ -53,7 +53,10 @@ def check_call(world: World, rows: Rows, event: Event, answer: Answer, after: Ro
 
 def _check_replay(world: World, rows: Rows, answer: Answer) -> Iterator[str]:
     is_replayed = answer.get("answer") == "replay"
-    must_replay = rows.state == "applied" and rows.saga_state in ("open", "sealed", "committed")
+    if is_replayed and rows.state == "undone" and world.sealed_steps == 0:
+        return  # After a reset, a step that its block undid before the seal returns again, and is not undone again.
+    stands = rows.state == "applied" and not world.undos
+    must_replay = stands and rows.saga_state in ("open", "sealed", "committed")
     if is_replayed != must_replay or (is_replayed and answer["result"] not in world.effects):
         yield WRONG_REPLAY
 

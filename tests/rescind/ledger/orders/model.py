@@ -86,9 +86,6 @@ class Event(NamedTuple):
     function: str | None = None
     call: str | None = None
     epoch: int | None = None
-    number: int = 0
-    """The forward attempt that reports `outcome`."""
-    outcome: str | None = None
 
 
 def _call(
@@ -245,8 +242,7 @@ def _list_attempt_events(number: int, attempt: Attempt) -> list[Event]:
         late = FAR_FUTURE_SECONDS if outcome == "unknown" else 0
         arguments = f"'{KEY}', '{{1}}', {number}, '{outcome}', {result}, {late}, null, '{{}}'"
         name = f"attempt {number} reports {outcome}" + " again" * bool(attempt.report)
-        event = _call(name, partial(_report_attempt, number, outcome), "finish", arguments)
-        events.append(event._replace(number=number, outcome=outcome))
+        events.append(_call(name, partial(_report_attempt, number, outcome), "finish", arguments))
     return events
 
 
@@ -299,5 +295,8 @@ def _end_undo(number: int, outcome: str, takes_effect: bool, world: World, _: An
     if takes_effect:
         removed = world.effects if world.repeat == "deduplicated" else {undo.result, *undo.unproven}
         world = world._replace(effects=world.effects - removed)
+    if takes_effect and world.lookup and world.lookup.verdict == "applied":
+        # This lookup is stale. The step can await a verdict again only if one of these attempts gets a later deadline.
+        world = world._replace(lookup=world.lookup._replace(overlaps=frozenset(undo.unproven)))
     report = "undone" if outcome == "undone" else "failed"
     return world.with_undo(number, report=report, is_in_flight=False, unproven=())

@@ -4,7 +4,6 @@ from dataclasses import dataclass, field
 
 from tests.rescind.ledger.orders.database import Database, Rows
 from tests.rescind.ledger.orders.guarantees import check_call, check_state
-from tests.rescind.ledger.orders.known_faults import starts_known_fault
 from tests.rescind.ledger.orders.model import World, list_events
 
 
@@ -29,7 +28,7 @@ class Search:
 
     def _visit(self, number: int) -> list[int]:
         world, rows = self.states[number]
-        events, successors = [e for e in list_events(world) if not starts_known_fault(world, rows, e)], []
+        events, successors = list(list_events(world)), []
         self.database.run(rows, [event.call for event in events if event.call])
         for event in events:
             answer, after = rows.answers[event.call] if event.call else ({}, rows)
@@ -57,16 +56,3 @@ class Search:
         for number in reversed(range(len(self.states))):
             orders[number] = sum(orders[later] for later in self._successors[number] if later > number) or 1
         return orders[0]
-
-
-def follow(database: Database, repeat: str, order: list[str]) -> list[str]:
-    """Run one order of events, by their names, and return the guarantees that it breaks."""
-    world, rows, broken = World(repeat), Rows(), []
-    for name in order:
-        (event,) = [event for event in list_events(world) if event.name == name]
-        database.run(rows, [event.call] if event.call else [])
-        answer, after = rows.answers[event.call] if event.call else ({}, rows)
-        broken += check_call(world, rows, event, answer, after) if event.function else []
-        world, rows = event.apply(world, answer) or world, after
-        broken += check_state(world, rows)
-    return broken
