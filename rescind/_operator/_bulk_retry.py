@@ -106,6 +106,8 @@ class BulkRetry:
             await asyncio.gather(*workers, return_exceptions=True)
 
     async def _retry(self, target: RetryTarget) -> RetryResult:
+        if target.effect.is_reopened:  # for example, it was refunded by hand and is being checked again
+            return RetryResult(target, "unresolved", "it was reopened, so it needs a decision of its own")
         if self._abandoned_for:
             return RetryResult(
                 target, "not_sent", f"Not sent, because earlier retries failed: {self._abandoned_for}"

@@ -553,11 +553,11 @@ class UnknownCompensation(FrozenModel):
     """The latest call of a step's compensation that may have taken effect without returning.
 
     Attributes:
-        has_read_key: Whether the call read its idempotency key. None if its worker was killed and could not say.
+        has_read_key: Whether the call read its idempotency key. A worker that was killed could not report that.
         seconds_ago: The time since it ended, or since its attempt's deadline, by the ledger's clock.
     """
 
-    has_read_key: bool | None = None
+    has_read_key: bool = False
     seconds_ago: float = 0
 
 

@@ -36,10 +36,12 @@ class BeginRemoteResult(StepResult):
     Attributes:
         attempt: The ledger's number for the call.
         began_at: A time on the server's clock shortly before the call was recorded.
+        run_id: The workflow run for which it was recorded.
     """
 
     attempt: int = 0
     began_at: datetime | None = None
+    run_id: str | None = None
 
 
 class FinishRemoteInput(SagaRef):
@@ -48,6 +50,7 @@ class FinishRemoteInput(SagaRef):
     `contradicts_lookup` means that the call reported a failure, so an effect that a lookup finds may be another's.
     `rejected_event_id` is the history event that started a rejected attempt. If that was the call's first attempt, the
     call had no effect. `failed_event_id` is the same for a non-retryable error, and then no request is on its way.
+    `begun_by` is the run for which the attempt was recorded, which a reset may have replaced.
     """
 
     step: StepRef
@@ -59,6 +62,7 @@ class FinishRemoteInput(SagaRef):
     result: JsonValue = None
     error: str | None = None
     seconds: float = 0
+    begun_by: str | None = None
 
 
 class RemoteCallInput(FrozenModel):

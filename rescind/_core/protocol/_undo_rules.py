@@ -16,7 +16,7 @@ cancelled a booking, which is all that the lookup sees, and then failed to refun
 An error which proves that the request had no effect, and a final failure, are not unknown outcomes.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from rescind._core.adapters._lookup import Baseline
 from rescind._core.contract._models import Grade, Restoration
@@ -151,7 +151,9 @@ def decide_undo(facts: UndoFacts) -> Action:
     needs_lookup = _may_have_worked(facts) or (facts.is_authoritative and not facts.is_explicit)
     if needs_lookup and facts.finding is Finding.FAILED and not facts.stored.undo:
         return Action.RETRY
-    action = decide(facts.declared, interpret_undo(facts))
+    # `undo_if_unsure` allows a refund of a payment that was never made, but not of one that is already refunded.
+    declared = replace(facts.declared, undo_if_unsure=False) if _may_have_worked(facts) else facts.declared
+    action = decide(declared, interpret_undo(facts))
     # No lookup would notice the late copy of a PUT, but a delete that comes after it removes it too.
     awaits_copy = facts.may_land and facts.states_delay and facts.declared.is_idempotent
     must_wait = compute_repeat_wait(facts) > 0 or (
@@ -165,7 +167,7 @@ def _get_unsafe_call(facts: UndoFacts) -> UnknownCompensation | None:
     declared = facts.declared
     # A provider without keys may store the key as a reference and still refund twice, so both are needed.
     is_deduplicated = facts.is_transactional or (declared.is_idempotent and facts.sends_key)
-    is_harmless = is_deduplicated or declared.undoes_remainder or declared.undo_if_unsure
+    is_harmless = is_deduplicated or declared.undoes_remainder
     return None if is_harmless else facts.stored.unknown_undo
 
 

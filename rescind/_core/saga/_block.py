@@ -141,6 +141,7 @@ class SagaBlock:
         is_ending: Whether a seal or unwind has begun.
         has_ended: Whether it has finished, or the saga was taken over.
         is_sealed: Whether the saga ended successfully.
+        is_once: Whether the saga sets `once`.
         is_commit_held: Whether code has run after a final commit, so that the seal began without waiting for the exit.
         is_outcome_unreported: Whether the block exited before its unwind, and so could not raise the outcome.
     """
@@ -157,7 +158,7 @@ class SagaBlock:
         self.handler: object = None
         self.on_ended: list[Callable[[], None]] = []
         self.has_exited = self.is_ending = self.has_ended = self.is_sealed = False
-        self.is_outcome_unreported = self.is_commit_held = False
+        self.is_outcome_unreported = self.is_commit_held = self.is_once = False
         self._handover_reason: str | None = None
         self._unwound: tuple[SagaReport, BaseException] | None = None
         self._background_task: asyncio.Task[None] | None = None

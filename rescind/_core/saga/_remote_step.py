@@ -336,6 +336,7 @@ class RemoteStep:
             rejected_event_id=self._rejected_event_id,
             failed_event_id=self._failed_event_id,
             attempt=began.attempt,
+            begun_by=began.run_id,
             outcome=outcome,
             result=result,
             error=error,

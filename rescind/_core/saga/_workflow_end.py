@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from datetime import timedelta
 from typing import Any
 
 from pydantic import JsonValue
@@ -161,9 +162,11 @@ async def run_signal_handler(
             registry.has_handler_failed = True
             cancel_run_method()
             await _undo_after_handler_failure(registry, error)
-            if workflow.info().retry_policy and Patch.HOLD_FINAL_COMMIT.is_active():
-                await workflow.wait_condition(lambda: True)  # the cancellation reaches the run method's block
-                _prevent_repeated_commit(registry, error)
+            if running := registry.list_blocks_after_commit():
+                registry.note_failed_commits(running)
+                # The cancelled block may still schedule activities, which the server rejects after a failure.
+                await workflow.sleep(timedelta(milliseconds=1), summary="let the cancelled saga block stop")
+            _prevent_repeated_commit(registry, error)
             raise
         elif isinstance(error, asyncio.CancelledError):  # earlier releases dropped every other failure
             raise

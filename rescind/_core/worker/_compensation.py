@@ -256,7 +256,6 @@ class Compensation:
         may_duplicate = origin.may_duplicate if origin else can_duplicate(tool, tool.repeats)
         found = sighting.result if isinstance(sighting.result, Applied) and not sighting.mismatch else None
         kind, unknown = get_step_kind(tool), self._stored.unknown_undo
-        has_read_key = unknown.has_read_key if unknown else None
         return UndoFacts(
             declared=_lookup.read_declaration(tool),
             has_lookup=tool.lookup is not None,
@@ -265,9 +264,10 @@ class Compensation:
             is_transactional=kind.is_transactional,
             checks_itself=(tool.lookup is not None and not self._is_adapted)
             or (kind is TOOL_KIND and kind.is_idempotent(tool)),
-            # Only if no attempt has reported on the key does it count that the compensation's code names it.
+            # An attempt can fail before it reads its key. Once a call has returned, only what was recorded counts.
             sends_key=self._calls.has_read_key
-            or (kind.undo_names_key if has_read_key is None else has_read_key),
+            or bool(unknown and unknown.has_read_key)
+            or (kind.undo_names_key and not self._calls.has_compensated),
             repeat_delay=_late_requests.get_repeat_delay(tool),
             undo_delay=tool.verify_within.total_seconds() if tool.verify_within else 0,
             has_effect_id=tool.effect_id is not None,

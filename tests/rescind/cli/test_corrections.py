@@ -170,10 +170,12 @@ async def test_undo_reopens_a_disputed_step_of_a_committed_saga_but_no_waived_on
     await case.run("undo", "--yes")
     await case.run("retry", CHARGE, code=2)
     await case.run("reopen", CHARGE, "--note", "the waiver was a mistake")
+    del FAULTS[order]
+    await case.views.run("retry", "--tool", "debit", "--yes")
+    assert order in PAYMENTS
     await case.run("resolve", CHARGE, "--note", "and so is this", code=3)
     await case.expect(SagaStatus.NEEDS_A_PERSON)
 
-    del FAULTS[order]
     await case.run("undo", "--step", CHARGE, "--yes")
 
     await case.expect(SagaStatus.UNDONE, outcome="completed", code=0)

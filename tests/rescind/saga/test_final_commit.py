@@ -161,12 +161,14 @@ async def test_workflow_retry_does_not_repeat_a_saga_whose_block_failed_after_it
 
 
 @ci
+@pytest.mark.parametrize("waits", [WAIT, ["unserved"], catch(["unserved"], ["unserved"])])
 async def test_failure_of_a_signal_handler_after_a_commit_is_not_retried_either(
-    sagas: Sagas, world: World
+    sagas: Sagas, world: World, waits: list
 ) -> None:
     policy = RetryPolicy(maximum_attempts=2, initial_interval=timedelta(milliseconds=1))
-    handle = await start(sagas, world, saga(PAY, COMMIT, SHIP, WAIT, key="k"), retry_policy=policy)
-    await until_called(world, "ship")
+    handle = await start(sagas, world, saga(PAY, COMMIT, SHIP, waits, key="k"), retry_policy=policy)
+    await sagas.until(handle, "activity_task_completed", 3)
+    await catch_up(handle)
     await handle.signal("signal", [FAIL])
     assert (await get_outcome(handle), world.log) == ("Scripted", ["make a", "ship"])
 

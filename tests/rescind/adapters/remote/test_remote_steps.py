@@ -4,6 +4,7 @@ import base64
 import dataclasses
 import os
 from contextlib import AsyncExitStack
+from datetime import timedelta
 
 import pytest
 from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
@@ -290,6 +291,17 @@ async def test_reset_does_not_repeat_remote_call(shop):
     await again.cancel()
     await shop.cancelled(again)
     assert (shop.count("pay"), shop.payments) == (1, [])
+
+
+async def test_reset_between_the_record_and_the_call_does_not_make_the_call_absent(shop, monkeypatch):
+    handle = await shop.order("blind", "defer", then="wait")
+    await eventually(lambda: shop.count("pay") == 1)
+    monkeypatch.setattr(TIMINGS, "remote_scheduling_margin", timedelta(milliseconds=1))  # the record is stale
+
+    again = await shop.reset(handle, before_activity=2)
+
+    await shop.wait_for_state(handle, "in_doubt")
+    assert shop.count("pay") == 1
 
 
 async def test_call_without_deadline_is_rejected(shop):
