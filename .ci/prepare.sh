@@ -30,6 +30,11 @@ install_packages() {
 # Start a Docker engine for this run alone, and name it to the tests. The machine's own engine is never contacted.
 # Containers use the host's network, so no bridge is needed.
 start_docker() {
+  if [ -e /sys/class/net/docker0 ]; then  # an engine that starts with --bridge=none deletes it
+    echo "This machine has a Docker bridge, which a second engine would delete. No test was run. Use a machine without" >&2
+    echo "Docker, or run 'make check' with RESCIND_DOCKER_SOCKET set to your engine's socket." >&2
+    exit 1
+  fi
   docker_dir=$(mktemp -d /tmp/rescind-ci-docker.XXXXXX)  # the path of a socket must be short
   export RESCIND_DOCKER_SOCKET=$docker_dir/socket
   as_root dockerd --host "unix://$RESCIND_DOCKER_SOCKET" --group "$(id -gn)" \

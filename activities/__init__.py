@@ -32,7 +32,8 @@ without a lookup are never repeated after an unknown outcome.
 
 To write a step, copy `airline_seats.py`, and give its functions and its `name=` new names. Add its activity and
 compensation to `ACTIVITIES` in `catalogue.py`, call the activity in a workflow's `Saga` block, and restart the worker.
-To use a step from `rescind.tools`, add it to `TOOLS` instead.
+To use a step from `rescind.tools`, add it to `TOOLS` instead. To see it roll back, make a later step fail with
+`python -m demo fault`, as `docs/example.md` shows.
 
 `flights.py`, `hotels.py`, `payments.py` and `sms.py` have tools for plans and agents, `operations.py` notifies
 operators, and `settings.py` reads the providers' addresses.

@@ -49,6 +49,12 @@ def get_ledger_dsn() -> str | None:
     find_local_services()
     if dsn := os.environ.get("RESCIND_LEDGER_DSN"):
         return dsn
+    if profile().address:
+        raise Stopped(
+            "This command needs the ledger, but RESCIND_LEDGER_DSN is not set. Nothing was changed. Set it or, under "
+            "Docker Compose, put `docker compose exec worker` before the command.",
+            ExitCode.UNREACHABLE,
+        )
     raise _build_no_servers_error()
 
 

@@ -59,7 +59,7 @@ class Booked(BaseModel):
 
 # Fail the workflow on invalid input instead of retrying the workflow task.
 @workflow.defn(failure_exception_types=[ValidationError])
-@keep_compatible
+@keep_compatible  # may replace the two booking methods, so add your own steps to `run`
 class BookTrip:
     """Books a flight, books rooms concurrently and emails a confirmation. Any failure rolls back all steps."""
 

@@ -40,6 +40,11 @@ def test_every_port_is_on_loopback() -> None:
     assert [port for port in ports if not port.startswith("127.0.0.1:")] == []
 
 
+def test_servers_listen_where_other_containers_can_reach_them() -> None:
+    commands = [each["command"] for each in services().values() if "--host" in each.get("command", [])]
+    assert {command[command.index("--host") + 1] for command in commands} == {"0.0.0.0"}
+
+
 def test_no_service_takes_the_hosts_network() -> None:
     """No service goes round the published ports."""
     assert [name for name, service in services().items() if "network_mode" in service] == []

@@ -139,7 +139,7 @@ def relocate_services(ports: dict[str, int], *, on_loopback: Container[str]) -> 
     """Return the Compose services with their ports moved, and the hosts in `on_loopback` named by their address."""
     relocated = services()
     relocated["worker"]["environment"]["RESCIND_CONSOLE_URL"] = f"http://127.0.0.1:{ports['console:8234']}"
-    relocated["git"]["environment"] = {"PORT": "9418", "LISTEN_ADDRESS": "127.0.0.1"}
+    relocated["git"].setdefault("environment", {}).update(PORT="9418", LISTEN_ADDRESS="127.0.0.1")
     logins = relocated["ledger-logins"]["environment"]
     logins |= {"PGHOST": "127.0.0.1", "PGPORT": str(ports[f"{logins['PGHOST']}:5432"])}
     for name, service in relocated.items():

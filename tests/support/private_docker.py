@@ -24,6 +24,8 @@ def why_no_engine() -> str:
         return "the tests use Docker only if RESCIND_DOCKER_SOCKET is set"
     if os.geteuid() != 0:
         return "dockerd starts only as root"
+    if Path("/sys/class/net/docker0").exists():
+        return "an engine without a bridge would delete this machine's docker0"
     return "" if shutil.which("dockerd") else "there is no dockerd on the PATH"
 
 
