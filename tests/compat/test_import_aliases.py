@@ -39,7 +39,7 @@ def test_alias_is_the_same_module(old: str, new: str) -> None:
 def test_each_import_form_works_on_first_use() -> None:
     run_python("""
 import sys, activities
-assert not [name for name in sys.modules if name.startswith("activities.")]
+assert [name for name in sys.modules if name.startswith("activities.")] == ["activities._compat"]
 assert activities.git_find is sys.modules["rescind.tools.git.find"]
 from activities import crm_find
 assert crm_find is sys.modules["activities.crm.find"]

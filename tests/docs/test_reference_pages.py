@@ -13,6 +13,7 @@ import typer.main
 import rescind
 from rescind import Saga, SagaReport, Tool, testing, undoable
 from rescind._core.contract._activity_checks import list_option_names
+from rescind._core.protocol._report import Record
 from rescind.cli import ExitCode
 from rescind.cli._app import app
 from rescind_dev import _pytest_plugin
@@ -88,7 +89,11 @@ def test_methods_and_functions_have_the_listed_parameters() -> None:
 
 def test_report_fields_and_fixtures_exist() -> None:
     items = read_section("## Reports").partition("\n- ")[2]
-    assert set(re.findall(r"`(\w+)`", items)) <= {*SagaReport.model_fields, *dir(SagaReport)}
+    assert set(re.findall(r"`(\w+)`", items)) <= {
+        *SagaReport.model_fields,
+        *dir(SagaReport),
+        *Record.model_fields,
+    }
     fixtures = {name for name in vars(_pytest_plugin) if name.startswith("rescind_")}
     assert set(re.findall(r"`(rescind_\w+)`", API)) == fixtures
 

@@ -3,6 +3,7 @@
 If a test here fails, restore the entry or add an alias. Never edit a release's snapshot.
 """
 
+from contextlib import suppress
 from functools import cache, reduce
 from itertools import count
 from operator import getitem
@@ -49,6 +50,13 @@ Those of `programs.json` only implemented a command line, whose interface is its
 `0.1.0/api.json` has the public modules that `0.1.0.json` omits.
 """
 
+EQUIVALENT_DEFAULTS = {
+    # None has the effect of False, and lets the worker warn only an author who has not chosen.
+    f"{owner}/members/commit/final": "KEYWORD_ONLY optional = None"
+    for owner in ("rescind/Saga", "rescind.saga/Saga", "rescind.agents/ChatTurn")
+}
+"""Parameters whose default has a new value with the same effect."""
+
 current_interfaces, current_stored_names = cache(snapshot_interfaces), cache(snapshot_stored_names)
 
 
@@ -67,6 +75,11 @@ def test_python_api_is_compatible_with_release_snapshot(snapshot: str) -> None:
     for path in KNOWN_CHANGES.get(snapshot, ()):
         *parents, name = path.split("/")
         del reduce(getitem, parents, released)[name]
+    for path, default in EQUIVALENT_DEFAULTS.items():
+        *parents, name = path.split("/")
+        with suppress(KeyError):
+            if (parameters := reduce(getitem, parents, released))[name]:
+                parameters[name] = default
     assert_compatible(released, describe_current_api(released))
 
 

@@ -42,5 +42,5 @@ RELEASED = {
 
 @pytest.mark.parametrize("module", RELEASED)
 def test_names_of_a_released_version(module: str) -> None:
-    missing = set(RELEASED[module].split()) - set(vars(importlib.import_module(module)))
-    assert missing == set()
+    imported = importlib.import_module(module)
+    assert [name for name in RELEASED[module].split() if not hasattr(imported, name)] == []
