@@ -454,9 +454,9 @@ class Ledger(
 
     async def record_fact(self, at: EffectAddress, name: str, value: JsonValue) -> RecordState:
         """Set a member of the facts of an effect that is being undone. The epoch is ignored."""
-        return await self._call_function(
-            _DECODE_EFFECT_STATE, "record_facts", at.saga, at.key, name, encode_jsonb(value)
-        )
+        # SQL adds a time to `unknown_undo`, so it cannot be encrypted. It holds only a flag.
+        stored = JsonDocument(value) if name == "unknown_undo" else encode_jsonb(value)
+        return await self._call_function(_DECODE_EFFECT_STATE, "record_facts", at.saga, at.key, name, stored)
 
     async def undo_begin(
         self,

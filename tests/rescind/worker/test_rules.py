@@ -11,6 +11,7 @@ from temporalio.client import Client
 from rescind import Catalogue
 from rescind._core._timings import TIMINGS
 from rescind._core.worker._runtime import WorkerRuntime
+from tests.rescind.encryption.vault import make_keys
 from tests.rescind.ledger.script import check_rule, read_rules
 from tests.rescind.recovery.staged import install_ledger
 from tests.rescind.worker.script import Clock, WorkerScript
@@ -18,12 +19,14 @@ from tests.rescind.worker.script import Clock, WorkerScript
 TIMED_MODULES = "compensation existing_activities forward lookup runtime settle threads tool_values"
 
 
-@pytest.fixture(scope="module")
-async def new_script(stack_environment):
-    """Scripts alter the journal's times, so they have a database of their own."""
+@pytest.fixture(scope="module", params=["plain", pytest.param("encrypted", marks=pytest.mark.ci)])
+async def new_script(stack_environment, request):
+    """Scripts alter the journal's times, so they have a database of their own. SQL cannot read encrypted values."""
     admin_dsn, dsn = install_ledger(stack_environment)
     client, clock = await Client.connect(stack_environment["TEMPORAL_ADDRESS"]), Clock()
-    async with WorkerRuntime(Catalogue([]), dsn, connections=1, threads=1).open_for_worker("") as runtime:
+    unopened = WorkerRuntime(Catalogue([]), dsn, connections=1, threads=1)
+    unopened.ledger_options = {"keys": make_keys("rules")} if request.param == "encrypted" else {}
+    async with unopened.open_for_worker("") as runtime:
         with (
             psycopg.connect(admin_dsn, autocommit=True, options="-c search_path=rescind") as connection,
             pytest.MonkeyPatch.context() as patch,
@@ -39,5 +42,7 @@ async def new_script(stack_environment):
 
 
 @pytest.mark.parametrize("scripts", [*read_rules(Path(__file__).with_name("rules"))])
-async def test_rule(new_script, scripts):
+async def test_rule(new_script, scripts, request):
+    if request.node.callspec.params["new_script"] == "encrypted":  # `show` reads the row without the keys
+        scripts = [script.partition("; show -> result.")[0] for script in scripts]
     await check_rule(new_script, scripts)
