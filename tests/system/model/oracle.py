@@ -162,7 +162,9 @@ class _Oracle:
         provider = self._provider
         notices = list(provider.notices.get(provider.saga_ids.get(saga.name, ""), {}).values())
         text = " ".join(notice.text for notice in notices)
-        if self._is_committed(saga) or saga.name in provider.operator_undos:
+        # If every step is optional, the provider cannot show how a saga with an unknown outcome has ended.
+        is_undecided = self._observations[saga.name].outcome == "unknown" and not saga.kept_steps
+        if (self._is_committed(saga) and not is_undecided) or saga.name in provider.operator_undos:
             steps = [step for step in saga.steps if step.name in provider.borrowed.keys() & saga.kept_steps]
             required, is_allowed = {f"create with {step.provider}" for step in steps}, bool(steps)
         else:
