@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import dis
 import inspect
+import itertools
 import json
 import re
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -143,6 +144,24 @@ def infer_record_name(tool: str, request: JsonValue, written: dict[str, JsonValu
         if sources:
             identity.pop(sources[-1], None)
     return json.dumps([tool, identity], sort_keys=True)
+
+
+def may_call_idempotency_key(function: Callable[..., Any]) -> bool:
+    """Like `refers_to_idempotency_key`, but also under a decorator, and as `rescind.idempotency_key`.
+
+    An attribute of the same name, such as `payment.idempotency_key`, does not count.
+    """
+    function = inspect.unwrap(getattr(function, "__func__", function))
+    return refers_to_idempotency_key(function) or (
+        inspect.isfunction(function)
+        and any(
+            owner.opname == "LOAD_GLOBAL"
+            and inspect.ismodule(module := function.__globals__.get(owner.argval))
+            and attribute.argval == "idempotency_key"
+            and getattr(module, "idempotency_key", None) is idempotency_key
+            for owner, attribute in itertools.pairwise(dis.get_instructions(function))
+        )
+    )
 
 
 def refers_to_idempotency_key(function: Callable[..., Any]) -> bool:

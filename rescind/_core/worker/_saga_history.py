@@ -119,8 +119,10 @@ class SagaHistory:
     async def _query_calls(self, run: _Run) -> list[str] | None:
         """Return the calls that the workflow reports, or None if it does not answer."""
         handle = self._client.get_workflow_handle(run.workflow_id, run_id=run.run_id)
+        if not self._query_timeout:
+            return None
         with suppress(RPCError, WorkflowQueryFailedError, WorkflowQueryRejectedError):
-            report = self._query_timeout and await handle.query(
+            report = await handle.query(
                 "rescind_report",
                 args=[self._id.key] if self._id.key and self._is_root(run) else [],
                 reject_condition=QueryRejectCondition.NONE,  # overrides the client's default

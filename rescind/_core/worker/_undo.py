@@ -155,6 +155,9 @@ class _UndoAttempt:
         if state is RecordState.APPLIED:
             message = "the effect was applied twice; the compensation will run again"
             raise ApplicationError(message, FailedAttempt(state=RecordState.APPLIED), type="UndoneOnce")
+        if state is RecordState.IN_DOUBT:
+            message = "the compensation ran, but an earlier attempt of the step may have acted after it"
+            raise permanent_error(message, state, type="UndoneOnce")
         return restoration
 
     async def _build_receipt(self, admission: UndoGo) -> Receipt[Any, Any]:

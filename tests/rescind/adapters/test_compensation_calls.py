@@ -1,11 +1,13 @@
 """A call is a step's compensation only if it has the target and every argument that the step's undo passes."""
 
+import functools
 from dataclasses import dataclass
 from typing import Any
 
 import pytest
 from pydantic import BaseModel
 
+import rescind
 from rescind import undoable, undoable_remote
 from rescind._core.adapters._compensation_calls import (
     CompensationCall,
@@ -14,6 +16,7 @@ from rescind._core.adapters._compensation_calls import (
     find_compensated_tools,
     name_arguments,
 )
+from rescind._core.adapters._detection import may_call_idempotency_key
 from rescind._core.adapters._undoable import build_undoable_tools
 from tests.rescind.adapters.steps.accounts import Accounts
 from tests.rescind.adapters.steps.conftest import isolated_declarations  # noqa: F401  (an autouse fixture)
@@ -208,3 +211,17 @@ def test_arguments_are_named_only_by_a_declared_signature(undo: Any, named: Any)
     undoable(Accounts.charge, undo=undo)
     (declaration,) = find_compensated_tools(None, "refund").values()
     assert name_arguments(make_call("ada", 700), declaration) == named
+
+
+def _refund_with_key(payment: str) -> str:
+    return rescind.idempotency_key()
+
+
+def _refund_by_stored_key(payment: Any) -> str:
+    return payment.idempotency_key
+
+
+def test_attribute_named_like_the_key_does_not_make_a_compensation_safe_to_repeat() -> None:
+    decorated = functools.wraps(_refund_with_key)(lambda _: "wrapped")
+    functions = (_refund_with_key, decorated, _refund_by_stored_key)
+    assert [may_call_idempotency_key(function) for function in functions] == [True, True, False]

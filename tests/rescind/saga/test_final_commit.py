@@ -230,6 +230,7 @@ async def test_history_with_work_after_a_final_commit_replays(sagas: Sagas, worl
         [PAY],
         pytest.param([catch(savepoint(step("b"), FAIL)), PAY], marks=ci),
         pytest.param([catch(step("refused")), PAY], marks=ci),
+        pytest.param([catch(savepoint(step("b"), step("refused"))), PAY], marks=ci),
         pytest.param([PAY, step("b"), ["undo", "b#1"]], marks=ci),
         pytest.param([PAY, ["call", "b"], ["compensate", "b"]], marks=ci),
         pytest.param([step("a", ask=True)], marks=ci),
