@@ -121,6 +121,7 @@ def _prevent_repeated_commit(registry: SagaRegistry, error: BaseException) -> No
             f"{get_cause_message(error)}. The saga {kept[-1]} stays committed, and the workflow is not retried, "
             "because that would repeat its steps. Finish the remaining work. To allow a retry, set `once=True` on the "
             "saga and catch its `SagaRefused`",
+            *(error.details if isinstance(error, ApplicationError) else ()),
             type=get_failure_type(error),
             non_retryable=True,
         ) from error

@@ -199,7 +199,7 @@ class Interpreter:
         await saga_of_this_workflow().undo_to(mark)
 
     async def fail(self) -> None:
-        raise ApplicationError("scripted failure", type="Scripted")
+        raise ApplicationError("scripted failure", "detail", type="Scripted")
 
     async def bug(self) -> None:
         raise OutOfStockError

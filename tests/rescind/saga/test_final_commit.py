@@ -161,6 +161,13 @@ async def test_workflow_retry_does_not_repeat_a_saga_whose_block_failed_after_it
 
 
 @ci
+async def test_error_that_is_not_retried_keeps_its_details(sagas: Sagas, world: World) -> None:
+    script, policy = saga(PAY, COMMIT, FAIL, key="k"), RetryPolicy(maximum_attempts=2)
+    failure = await sagas.failure(await start(sagas, world, script, retry_policy=policy))
+    assert (failure.type, failure.non_retryable, [*failure.details]) == ("Scripted", True, ["detail"])
+
+
+@ci
 @pytest.mark.parametrize("waits", [WAIT, ["unserved"], catch(["unserved"], ["unserved"])])
 async def test_failure_of_a_signal_handler_after_a_commit_is_not_retried_either(
     sagas: Sagas, world: World, waits: list
