@@ -32,7 +32,9 @@ begin
         perform store('fence', entered, entered, was, become);
     end if;
     return jsonb_build_object(
-        'state', become.state, 'result', become.result, 'request', become.request, 'before', become.before,
+        -- After a reset, a workflow that does not know of an operator's waiver must not count the step as settled.
+        'state', case when entered.epoch = 0 and has_residue(become) then 'stuck' else become.state end,
+        'result', become.result, 'request', become.request, 'before', become.before,
         'origin', origin_of(become), 'version', become.version, 'unproven', become.unproven,
         'clock', extract(epoch from clock_timestamp()), 'unanswered_for', seconds_unanswered(become),
         'wait', case when become.unproven = '{}' then 0 else seconds_until(become.landing) end,
