@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hmac
+import json
 import logging
 import time
 import uuid
@@ -46,6 +47,7 @@ from rescind._core.ledger._results import (
     Wait,
 )
 from rescind._core.ledger._results import LedgerRefusal as Refused
+from rescind._core.ledger._values import hash_text
 from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind._core.worker._attempt import Admission, RememberedAttempt, get_activity_state
@@ -224,6 +226,8 @@ class _KeyingStore(StoreWrapper):
             options["fingerprint"] = self._ledger.key_fingerprint(fingerprint)
         if (facts := options.get("facts")) and "detected" in facts:
             options["facts"] = facts | {"detected": self._ledger.key_fingerprint(str(facts["detected"]))}
+        if digest := self._digest_result(options.get("result")):
+            options["facts"] = (options.get("facts") or {}) | {"result_digest": digest}
         return await self.inner.finish(at, attempt, outcome, **options)
 
     async def settle(
@@ -231,7 +235,15 @@ class _KeyingStore(StoreWrapper):
     ) -> RecordState | Wait:
         if fingerprint := options.get("fingerprint"):
             options["fingerprint"] = self._ledger.key_fingerprint(fingerprint)
+        if verdict is RecordState.APPLIED and (digest := self._digest_result(options.get("result"))):
+            options["facts"] = {"found_digest": digest}  # an applied verdict has no other facts
         return await self.inner.settle(at, verdict, **options)
+
+    def _digest_result(self, result: JsonValue) -> str | None:
+        """Let SQL recognize a late report of the effect that a lookup has found, although both are encrypted."""
+        if result is None or not self._ledger.is_encrypting:
+            return None
+        return self._ledger.key_digest(hash_text(json.dumps(result, sort_keys=True)))
 
     async def find_undone_effect(self, at: EffectAddress, fingerprint: str) -> str | None:
         return await self.inner.find_undone_effect(at, self._ledger.key_fingerprint(fingerprint))
