@@ -298,7 +298,7 @@ async def test_reset_between_the_record_and_the_call_does_not_make_the_call_abse
     await eventually(lambda: shop.count("pay") == 1)
     monkeypatch.setattr(TIMINGS, "remote_scheduling_margin", timedelta(milliseconds=1))  # the record is stale
 
-    again = await shop.reset(handle, before_activity=2)
+    await shop.reset(handle, before_activity=2)
 
     await shop.wait_for_state(handle, "in_doubt")
     assert shop.count("pay") == 1
