@@ -1,5 +1,6 @@
 """Builds the demo's Docker image from a static busybox and one page, without a registry."""
 
+import fcntl
 import io
 import shutil
 import socket
@@ -56,6 +57,13 @@ def connected(path: Path) -> Generator[docker.DockerClient]:
 
 def make_images(client: docker.DockerClient) -> str:
     """Build the missing images. Return the reason if that is impossible, otherwise an empty string."""
+    # Stacks that start together would remove each other's intermediate images. Any shared file can be the lock.
+    with Path(__file__).open("rb") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        return _make_missing_images(client)
+
+
+def _make_missing_images(client: docker.DockerClient) -> str:
     missing = [version for version in VERSIONS if not has_image(client, version)]
     if not missing:
         return ""

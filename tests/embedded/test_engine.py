@@ -7,6 +7,7 @@ import socket
 import sys
 import tempfile
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -20,6 +21,7 @@ from rescind.ledger import install
 from tests.support.application import LEDGER_LOGIN, Application
 from tests.support.containers import ENGINE_SETTING, none_stays
 from tests.support.polling import wait_until
+from tests.support.private_docker import own_engine, why_no_engine
 from tests.support.stack_fixture import fresh_stack
 
 needs_engine = pytest.mark.skipif(not ENGINE_SETTING, reason="RESCIND_DOCKER_SOCKET is not set")
@@ -96,6 +98,13 @@ def test_directory_with_docker_steps_says_how_to_continue_and_that_works(tmp_pat
         with run_application() as application:
             application.run("starter.py", "undo", f"provision-{name}", "--note=done")
         assert list_containers() == []
+
+
+@pytest.mark.skipif(bool(why_no_engine()), reason=why_no_engine())
+def test_stacks_that_start_together_can_all_use_an_empty_engine() -> None:
+    with own_engine() as address, ThreadPoolExecutor(4) as pool:
+        providers = pool.map(choose_provider, [{"RESCIND_DOCKER_SOCKET": address}] * 4)
+        assert [provider.name for provider in providers] == ["docker"] * 4
 
 
 def test_programs_that_do_not_fit(tmp_path: Path) -> None:
