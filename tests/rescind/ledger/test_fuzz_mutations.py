@@ -27,7 +27,7 @@ STEP_RULES: dict[str, Rule] = {
     ),
     "absent is believed before the landing": (
         "settle.sql",
-        "verdict = 'absent' and was.landing > looked_at",
+        "was.landing > looked_at",
         "false",
     ),
     "the lookup is believed while an attempt is in flight": (
