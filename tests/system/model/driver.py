@@ -19,7 +19,7 @@ from temporalio.client import (
     WorkflowUpdateRPCTimeoutOrCancelledError,
 )
 from temporalio.common import RetryPolicy
-from temporalio.exceptions import ApplicationError, CancelledError, TerminatedError
+from temporalio.exceptions import ActivityError, ApplicationError, CancelledError, TerminatedError
 from temporalio.exceptions import TimeoutError as WorkflowTimeoutError
 from temporalio.service import RPCError
 
@@ -365,6 +365,11 @@ class Driver:
             or any(work.kind in FAILING_WORK for work in self.scenario.work.values())
         ):
             return
+        steps = self.scenario.steps.values()
+        if isinstance(error, ActivityError) and any(
+            step.kind == "undoable" and "error" in step.faults for step in steps
+        ):
+            return  # as in Temporal, the activity's own error fails the workflow
         kind = getattr(error, "type", None)
         is_explained = self._was_reset and "start a new workflow" in str(error)
         if kind not in _FAILURE_TYPES or (kind == "SagaTakenOver" and not is_explained):
