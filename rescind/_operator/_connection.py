@@ -7,7 +7,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import TypeAlias
+from typing import Literal, TypeAlias
+from urllib.parse import quote
 
 from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
 from temporalio.client import Client, Plugin
@@ -19,7 +20,7 @@ from temporalio.service import RPCError, RPCStatusCode
 from rescind._core.encryption._config import EncryptionConfig
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._discovery import use_local_dev_servers
-from rescind._core.worker._presence import TaskType, has_workers
+from rescind._core.worker._presence import has_workers
 from rescind._operator._errors import ExitCode, Stopped
 
 DEFAULT_ADDRESS = "localhost:7233"
@@ -30,6 +31,8 @@ MAX_POLLER_AGE = timedelta(minutes=3)
 # A worker reports that it is running slightly before the server sees its first poll.
 _POLLER_RECHECKS, _POLLER_RECHECK_SECONDS = 4, 0.5
 _ROUTE_TIMEOUT_SECONDS = 3.0
+
+_TaskType: TypeAlias = Literal["workflow", "activity"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +53,13 @@ class Server:
 
     def page(self, workflow_id: str) -> str | None:
         """Return the workflow's URL in the Web UI, or None if `web_ui` is not set."""
-        return self.web_ui and f"{self.web_ui}/namespaces/{self.client.namespace}/workflows/{workflow_id}"
+        return format_web_ui_url(self.web_ui, self.client.namespace, workflow_id)
+
+
+def format_web_ui_url(web_ui: str | None, namespace: str, workflow_id: str, *path: str) -> str | None:
+    """Return the URL of a workflow in Temporal's Web UI, or None if the UI's address is unknown."""
+    parts = ("namespaces", namespace, "workflows", workflow_id, *path)
+    return web_ui and "/".join([web_ui, *(quote(part, safe="") for part in parts)])
 
 
 def profile() -> ClientConfigProfile:
@@ -155,7 +164,7 @@ async def find_unpolled_task_types(client: Client, task_queue: str, dsn: str | N
     """
     from rescind._operator._find_saga import open_ledger  # noqa: PLC0415  (it imports this module)
 
-    async def select_idle(types: Sequence[TaskType], ledger: Ledger | None) -> list[TaskType]:
+    async def select_idle(types: Sequence[_TaskType], ledger: Ledger | None) -> list[_TaskType]:
         checks = (has_workers(client, ledger, task_queue, kind, within=MAX_POLLER_AGE) for kind in types)
         return [kind for kind, found in zip(types, await asyncio.gather(*checks), strict=True) if not found]
 

@@ -1,7 +1,5 @@
-"""Describes sagas, steps, locks and undo previews as plain text, and quotes commands for the shell."""
+"""Describes sagas, steps, locks and undo previews as plain text."""
 
-import re
-import shlex
 from collections.abc import Collection, Mapping
 
 from rescind._core.contract._models import Grade
@@ -12,15 +10,6 @@ from rescind._core.recovery._claim_activity import format_duration
 from rescind._core.recovery._preview_workflow import SagaUndoPreview, StepUndoPreview
 from rescind._operator._find_saga import get_short_name
 from rescind.ledger import SagaStatus
-
-_SHELL_SAFE_PATTERN = re.compile(r"[\w@%+=:,./-][\w@%+=:,./#-]*", re.ASCII)
-"""Arguments that need no quoting. `#` starts a comment only at the start of an argument."""
-
-
-def format_command(command: str, *args: str) -> str:
-    """Build a shell command that is safe to paste. `args` are quoted; `command` is used verbatim."""
-    quoted = [arg if _SHELL_SAFE_PATTERN.fullmatch(arg) else shlex.quote(arg) for arg in args]
-    return " ".join([command, *quoted] if command else quoted)
 
 
 def format_step_state(step: StepReport) -> str:

@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from pydantic import JsonValue
 
 from rescind._core.ledger._report import strip_namespace
+from rescind._core.protocol._formatting import format_command
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
 from rescind._operator._errors import ExitCode, Stopped
-from rescind._operator._formatting import format_command
 from rescind.ledger import OpenEffect, OpenSaga, UnresolvedReason
 from rescind.parsing import Unreadable, parse_document
 from rescind.reconciliation import Action, Answer
@@ -39,16 +39,11 @@ def list_suggested_verbs(effect: OpenEffect) -> tuple[str, ...]:
 def suggest_commands(saga: OpenSaga, effect: OpenEffect, command: str) -> list[str]:
     """Return a command for each suggested decision. The operator replaces the words in capitals."""
     target = (strip_namespace(saga.id), get_step_name(saga, effect))
-    looks_like_option = any(name.startswith("-") for name in target)
-    commands: list[str] = []
     to_fill_in = {**_OPTIONS_TO_FILL_IN, "confirm": ("--result", effect.result_template)}
     to_fill_in["hold"] = ("--for", "0" if effect.hold else "30m")
     verbs = list_suggested_verbs(effect)
-    for verb in (*verbs, "hold") if effect.hold or "retry" in verbs else verbs:
-        options = to_fill_in.get(verb, ())
-        arguments = (*options, "--", *target) if looks_like_option else (*target, *options)
-        commands.append(format_command(command, verb, *arguments))
-    return commands
+    verbs = (*verbs, "hold") if effect.hold or "retry" in verbs else verbs
+    return [format_command(command, verb, *target, options=to_fill_in.get(verb, ())) for verb in verbs]
 
 
 def parse_result_option(text: str | None, label: str = "--result") -> JsonValue:

@@ -21,10 +21,9 @@ from temporalio.service import RPCError
 
 from rescind import plans
 from rescind._core.contract._tool import AnyTool
-from rescind._core.protocol._formatting import escape_control_characters
+from rescind._core.protocol._formatting import escape_control_characters, format_command
 from rescind._operator._connection import ServerConnector
 from rescind._operator._errors import ExitCode, Stopped
-from rescind._operator._formatting import format_command
 from rescind.cli._agent_loop import run_agent_loop
 from rescind.cli._options import HelpPanel, PreApproveOption
 from rescind.cli._plan import format_plan_markdown, render_plan_preview

@@ -20,13 +20,13 @@ from rescind._core.protocol._formatting import (
     escape_control_characters,
     fits_in_summary,
     format_approver_count,
+    format_command,
     format_step_summary,
 )
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._operator._connection import Server, ServerConnector
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import get_short_name, is_named, open_ledger
-from rescind._operator._formatting import format_command
 from rescind._operator._mcp_changes import is_mcp_change, list_change_workflow_ids, run_upstream_worker
 from rescind._operator._submit import (
     get_approval_details,
@@ -144,15 +144,15 @@ def format_pending_approval(approval: OpenGate, command: str) -> str:
 def _format_approval_details(approval: OpenGate, command: str) -> str:
     since, until = (f"{time.astimezone():%Y-%m-%d %H:%M}" for time in (approval.asked, approval.until))
     approvers = ", ".join(f"{vote.who} ({vote.note})" if vote.note else vote.who for vote in approval.given)
-    target = (_get_approval_target(approval), "--step", get_pending_step_name(approval))
+    target, step = _get_approval_target(approval), ("--step", get_pending_step_name(approval))
     lines = [
         _summarize_pending_step(approval),
         *_format_unsummarized_fields(get_approval_details(approval)["request"]),
         f"requested {since}, expires {until}; requires {format_approver_count(approval.people)}; approvals: "
         f"{approvers or 'none'}",
         *_format_blocked_sagas(approval),
-        format_command(command, "approve", *target),
-        format_command(command, "reject", *target, "--note", "REASON"),
+        format_command(command, "approve", target, options=step),
+        format_command(command, "reject", target, options=(*step, "--note", "REASON")),
     ]
     return "\n".join(f"  {line}" for line in lines)
 

@@ -17,13 +17,12 @@ from rescind._core.contract._errors import truncate_text
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._report import strip_namespace, workflow_id_from_ledger_id
 from rescind._core.ledger._search import LabeledSaga, SagaFilter, SagaSearch
-from rescind._core.protocol._formatting import escape_control_characters
+from rescind._core.protocol._formatting import escape_control_characters, format_command
 from rescind._core.protocol._status import SagaStatus
 from rescind._operator._connection import ServerConnector, fetch_namespace_id
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._filters import REFERENCE_HINT, parse_time
 from rescind._operator._find_saga import find_saga, get_short_name, open_ledger
-from rescind._operator._formatting import format_command
 from rescind._operator._mcp_changes import describe_mcp_changes
 from rescind._operator._tool_names import resolve_ledger_tool
 from rescind.cli._options import HelpPanel, JsonOption, parse_option, print_json
@@ -118,7 +117,7 @@ async def _print_sagas(
     if any(_is_in_other_namespace(saga, namespace) for saga in sagas):
         typer.echo(f"\n* {_OTHER_NAMESPACE_NOTE}")
     if len(found) > limit:
-        option = format_command("--after", strip_namespace(sagas[-1].id))
+        option = format_command("", options=("--after", strip_namespace(sagas[-1].id)))
         typer.echo(escape_control_characters(f"For the next page, add {option}"), err=True)
 
 

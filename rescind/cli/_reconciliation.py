@@ -15,6 +15,7 @@ from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._recovery import StalledSaga
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
+from rescind._core.protocol._formatting import format_command
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import format_undo_reason
 from rescind._core.reconciliation import _payloads as messages
@@ -22,7 +23,6 @@ from rescind._operator._bulk_retry import DEFAULT_CONCURRENCY
 from rescind._operator._connection import ServerConnector
 from rescind._operator._errors import ExitCode
 from rescind._operator._find_saga import get_short_name, open_ledger
-from rescind._operator._formatting import format_command
 from rescind._operator._unresolved import get_step_name, parse_result_option, suggest_commands
 from rescind.cli._options import (
     HelpPanel,
@@ -275,7 +275,7 @@ def _print_cases(
         console.print(Text(f"  {stall.problem}\n  next action: {stall.action}\n"), soft_wrap=True)
     for name, count in tools.items():
         if count > 1:
-            preview = format_command(command, "retry", f"--tool={name}", "--dry-run")
+            preview = format_command(command, "retry", options=(f"--tool={name}", "--dry-run"))
             line = f"{name} is unresolved in {count} sagas. To preview a retry of all:\n  {preview}"
             console.print(Text(line), soft_wrap=True)
 

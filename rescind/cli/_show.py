@@ -13,6 +13,7 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core.ledger._recovery import StalledSaga
 from rescind._core.ledger._report import build_report_from_ledger, list_workflow_sagas, strip_namespace
+from rescind._core.protocol._formatting import format_command
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import SagaReport
 from rescind._core.recovery._waits import Wait
@@ -20,7 +21,6 @@ from rescind._core.worker._workflow_status import describe_workflow
 from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import find_saga, get_short_name, open_ledger
-from rescind._operator._formatting import format_command
 from rescind._operator._saga_result import FinishedSaga, try_fetch_waits
 from rescind.cli._approvals import format_pending_approval
 from rescind.cli._journal_format import format_journal_json, render_journal

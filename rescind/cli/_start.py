@@ -9,11 +9,10 @@ from temporalio.client import Client, WorkflowHandle
 from temporalio.exceptions import WorkflowAlreadyStartedError
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind._core.protocol._formatting import escape_markdown
+from rescind._core.protocol._formatting import escape_markdown, format_command
 from rescind._core.protocol._payloads import truncate_summary
 from rescind._operator._connection import RPC_TIMEOUT, Server, recheck_unpolled_task_types, server_from_client
 from rescind._operator._errors import ExitCode, Stopped
-from rescind._operator._formatting import format_command
 from rescind.cli._rerun_guard import confirm_rerun
 from rescind.cli._terminal import Text
 from rescind.cli._watch import UNREACHABLE_STATUSES, follow_saga

@@ -16,6 +16,7 @@ from temporalio.exceptions import WorkflowAlreadyStartedError
 from temporalio.service import RPCError
 
 from rescind._core.ledger._report import list_workflow_sagas
+from rescind._core.protocol._formatting import format_command
 from rescind._core.protocol._operator_input import MAX_OPERATOR_NAME_CHARS
 from rescind._core.protocol._report import Outcome, SagaReport
 from rescind._core.protocol._system_workflows import UndoSagaInput, undo_id
@@ -23,7 +24,6 @@ from rescind._core.recovery._preview_workflow import SagaUndoPreview
 from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import find_saga, open_ledger
-from rescind._operator._formatting import format_command
 from rescind._operator._mcp_changes import is_mcp_change, run_upstream_worker
 from rescind._operator._saga_result import FinishedSaga, load_ledger_report, wait_for_undo_result
 from rescind._operator._submit import UndoTarget, build_undo_input, build_undo_target, fetch_undo_preview
@@ -199,7 +199,8 @@ class _UndoCommand:
             raise Stopped(message, ExitCode.BAD_INPUT)
         raise Stopped(
             f"{self.identifier} belongs to another namespace, or the Temporal server was recreated. Nothing was "
-            f"changed. If it is no longer running there, undo it by its full ID: {self.command} undo {view.id}",
+            f"changed. If it is no longer running there, undo it by its full ID: "
+            + format_command(self.command, "undo", view.id),
             ExitCode.BAD_INPUT,
         )
 
@@ -256,7 +257,7 @@ class _UndoCommand:
     async def _run_undo(self, server: Server, target: UndoTarget, params: UndoSagaInput) -> ExitCode | None:
         """Return the exit code, or None if another undo ran first and the preview must be repeated."""
         step_option = ("--step", self.step) if self.step else ()
-        resume_command = format_command(self.command, "undo", self.identifier, *step_option)
+        resume_command = format_command(self.command, "undo", self.identifier, options=step_option)
         try:
             handle: WorkflowHandle[Any, Any] = await start_undo(server.client, params, join=False)
         except WorkflowAlreadyStartedError:

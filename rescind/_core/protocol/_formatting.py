@@ -2,10 +2,12 @@
 
 import math
 import re
+import shlex
 import unicodedata
 from collections.abc import Collection, Iterable, Sequence
 from itertools import islice
 from typing import NamedTuple, TypeGuard, cast
+from urllib.parse import quote
 
 from pydantic import JsonValue
 
@@ -22,6 +24,9 @@ _INLINE_MARKUP_PATTERN = re.compile(r"[\\`*<\[|~]|&(?=#?\w+;)|(?<![^\W_])_|_(?![
 
 _BLOCK_MARKUP_PATTERN = re.compile(r"^(?=[#+=>-])|^(\d+)(?=[.)])")
 """The start of a heading, list or block quote."""
+
+_SHELL_SAFE_PATTERN = re.compile(r"[\w@%+=:,./-][\w@%+=:,./#-]*", re.ASCII)
+"""Arguments that need no quoting. `#` starts a comment only at the start of an argument."""
 
 _MAX_CELL_CHARS = 200
 
@@ -270,6 +275,25 @@ def escape_control_characters(text: str) -> str:
         else char
         for char in text
     )
+
+
+def format_command(command: str, *arguments: str, options: Sequence[str] = ()) -> str:
+    """Build a shell command that is safe to paste. `command` is used verbatim, and the rest is quoted.
+
+    `arguments` are the verb and its positional arguments. If one looks like an option, as the ID `-1001` of a group
+    chat does, they follow the options and `--`.
+    """
+    verb, targets = arguments[:1], arguments[1:]
+    is_ambiguous = any(target.startswith("-") for target in targets)
+    words = (*verb, *options, "--", *targets) if is_ambiguous else (*arguments, *options)
+    return " ".join(filter(None, [command, *map(_quote_argument, words)]))
+
+
+def _quote_argument(word: str) -> str:
+    if "\n" in word or escape_control_characters(word) != word:
+        # The output would escape these characters and so name another ID. Bash and zsh decode `$'\xNN'`.
+        return "$'" + quote(word, errors="surrogatepass").replace("%", "\\x") + "'"
+    return word if _SHELL_SAFE_PATTERN.fullmatch(word) else shlex.quote(word)
 
 
 def format_untracked_calls(calls: Sequence[str]) -> str:

@@ -13,6 +13,7 @@ from urllib.parse import quote, urlsplit
 from pydantic import Field
 
 from rescind._core.contract._models import FrozenModel, Grade
+from rescind._core.protocol._formatting import escape_control_characters
 from rescind._core.protocol._remains import Remains
 from rescind._core.protocol._status import SagaStatus
 from rescind._core.protocol._system_workflows import format_undo_reason
@@ -70,7 +71,7 @@ class OpenLine(FrozenModel):
             call=self.summary, result=self.result, compensation=self.compensation, error=self.known
         )
         facts = (f"  {label}: {text}" for label, text in (*remains.list_facts(), ("action", self.to_do)))
-        return "\n".join([f"{self.step}: {self.how}, since {self.since:%Y-%m-%d %H:%M} UTC", *facts])
+        return _join_lines(f"{self.step}: {self.how}, since {self.since:%Y-%m-%d %H:%M} UTC", *facts)
 
 
 class SweepFinding(FrozenModel):
@@ -91,7 +92,7 @@ class SweepFinding(FrozenModel):
     @property
     def text(self) -> str:
         """The finding as plain text."""
-        return f"{self.what}\n  state: {self.world}\n  action: {self.to_do}"
+        return _join_lines(self.what, f"  state: {self.world}", f"  action: {self.to_do}")
 
 
 class Alert(FrozenModel):
@@ -133,7 +134,10 @@ class Alert(FrozenModel):
 
     @property
     def headline(self) -> str:
-        """A one-line summary with the reference and the number of unresolved items."""
+        """A one-line summary with the reference and the number of unresolved items, escaped like `text`."""
+        return _join_lines(self._summarize().replace("\n", " "))
+
+    def _summarize(self) -> str:
         if not self.number and self.effects:
             return f"{self.reference}: marked as resolved, but the lookup still finds an effect"
         if not self.number:
@@ -146,14 +150,14 @@ class Alert(FrozenModel):
 
     @property
     def text(self) -> str:
-        """The full alert as plain text."""
+        """The full alert as plain text, with terminal codes and other invisible characters escaped."""
         lines = [self.headline + ".", *([self.url] if self.url else [])]
         if self.status:
             lines.append(f"Status: {self.status.describe(self.grades)}")
         if self.error:
             lines.append(f"Cause: {format_undo_reason(self.failed_at, self.error)}")
-        lines += [f"\n- {effect.text}" for effect in self.effects]
-        lines += [f"\n- {finding.text}" for finding in self.questions]
+        for item in (*self.effects, *self.questions):
+            lines += ["", *f"- {item.text}".split("\n")]
         if more := self.total - len(self.effects) - len(self.questions):
             lines += ["", f"And {more} more."]
         if self.closed:
@@ -161,7 +165,12 @@ class Alert(FrozenModel):
         if self.is_redacted and self.total:
             lines += ["", "Encrypted values and errors are omitted. `rescind unresolved` shows them."]
         footer = f"Saga {self.saga}, alert {self.key}" if self.saga else f"Alert {self.key}"
-        return "\n".join([*lines, "", footer])
+        return _join_lines(*lines, "", footer)
+
+
+def _join_lines(*lines: str) -> str:
+    """Escape and join an alert's lines. An error's own lines are indented, so that none passes for the next step."""
+    return escape_control_characters("\n".join(line.replace("\n", "\n    ") for line in lines))
 
 
 def redact_alert(alert: Alert) -> Alert:

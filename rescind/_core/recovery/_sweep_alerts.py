@@ -7,7 +7,6 @@ workflow sends the alerts, so that a slow channel cannot block sweeps.
 from __future__ import annotations
 
 import asyncio
-import shlex
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 
@@ -21,7 +20,7 @@ from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import get_cause_message, truncate_text
 from rescind._core.contract._models import FrozenModel
 from rescind._core.ledger._errors import LedgerBehind
-from rescind._core.protocol._formatting import escape_markdown
+from rescind._core.protocol._formatting import escape_markdown, format_command
 from rescind._core.protocol._keys import provider_key
 from rescind._core.protocol._payloads import truncate_summary
 from rescind._core.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY, SendAlertInput
@@ -203,7 +202,7 @@ def sweep_error_finding(saga: str, reason: str) -> SweepFinding:
         key=f"not-looked-at/{saga}",
         what=f"the sweeper cannot process {saga}: {reason}",
         world="any steps that it applied remain; other sagas are unaffected",
-        to_do=f"fix the error, or run `rescind undo {shlex.quote(saga)}`",
+        to_do=f"fix the error, or run `{format_command('rescind', 'undo', saga)}`",
     )
 
 
@@ -214,8 +213,8 @@ def sealed_orphan_finding(saga: str) -> SweepFinding:
         what=f"{saga} is sealed and its workflow is gone; it probably completed, but this cannot be verified",
         world="nothing was undone, so any steps that it applied remain",
         to_do=(
-            f"keep the effects, or run `rescind undo {shlex.quote(saga)}`; set workflow retention longer than any "
-            "sweeper downtime"
+            f"keep the effects, or run `{format_command('rescind', 'undo', saga)}`; set workflow retention "
+            "longer than any sweeper downtime"
         ),
     )
 
@@ -259,7 +258,8 @@ def stalled_undo_finding(saga: str, seconds: float, cause: Wait | None) -> Sweep
         key=f"no-progress/{saga}",
         what=f"the undo of {saga} has made no progress for {format_duration(seconds)}{detail}",
         world="the undo keeps running; any steps that it has not reached remain applied",
-        to_do=f"run `rescind show {shlex.quote(saga)}`, then check the workers and the provider of the current step",
+        to_do=f"run `{format_command('rescind', 'show', saga)}`, then check the workers and the "
+        "provider of the current step",
     )
 
 
