@@ -124,8 +124,8 @@ class Applied(_LookupResult, Generic[T]):
     Attributes:
         result: The call's result, as far as the lookup can reconstruct it. For an `undoable` activity, this is its
             return value.
-        partial: True if only some of the call's provider requests took effect. Either a retry completes the step, or
-            the step fails and is undone.
+        partial: True if the call would not have returned yet: only some of its requests took effect, or it waits for a
+            confirmation that is still pending. Either a retry completes the step, or the step fails and is undone.
         why: A description of the partial effect, for operators.
     """
 

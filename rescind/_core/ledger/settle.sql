@@ -34,7 +34,9 @@ begin
     return jsonb_build_object(
         -- After a reset, a workflow that does not know of an operator's waiver must not count the step as settled.
         'state', case when entered.epoch = 0 and has_residue(become) then 'stuck' else become.state end,
-        'result', become.result, 'request', become.request, 'before', become.before,
+        -- The result of a step that has failed, such as the ID of a pending payment, is only for its compensation.
+        'result', case when become.facts -> 'has_failed' is null then become.result end,
+        'request', become.request, 'before', become.before,
         'origin', origin_of(become), 'version', become.version, 'unproven', become.unproven,
         'clock', extract(epoch from clock_timestamp()), 'unanswered_for', seconds_unanswered(become),
         'wait', case when become.unproven = '{}' then 0 else seconds_until(become.landing) end,

@@ -16,6 +16,8 @@ STEP_KEY_HEADER = "rescind-step-key"
 UNDECLARED_CALL_HEADER = "rescind-undeclared"
 """Marks an activity that a saga calls by name without knowing a compensation for it."""
 
+CALL_NOT_ENDED_FAILURE_TYPE = "CallNotEnded"
+
 UNREGISTERED_FAILURE_TYPES = (
     "NotFoundError",
     "ActivityNotRegisteredError",
@@ -37,11 +39,13 @@ class BeginRemoteResult(StepResult):
         attempt: The ledger's number for the call.
         began_at: A time on the server's clock shortly before the call was recorded.
         run_id: The workflow run for which it was recorded.
+        first_run_id: The run of the step's first attempt, if this is a later one.
     """
 
     attempt: int = 0
     began_at: datetime | None = None
     run_id: str | None = None
+    first_run_id: str | None = None
 
 
 class FinishRemoteInput(SagaRef):
@@ -50,7 +54,9 @@ class FinishRemoteInput(SagaRef):
     `contradicts_lookup` means that the call reported a failure, so an effect that a lookup finds may be another's.
     `rejected_event_id` is the history event that started a rejected attempt. If that was the call's first attempt, the
     call had no effect. `failed_event_id` is the same for a non-retryable error, and then no request is on its way.
-    `begun_by` is the run for which the attempt was recorded, which a reset may have replaced.
+    `begun_by` is the run for which the attempt was recorded, which a reset may have replaced. `cancelled_call` is
+    the activity ID or Nexus key of a call that the workflow has cancelled, and `sent_after_event_id` precedes its
+    events.
     """
 
     step: StepRef
@@ -63,6 +69,8 @@ class FinishRemoteInput(SagaRef):
     error: str | None = None
     seconds: float = 0
     begun_by: str | None = None
+    cancelled_call: str | None = None
+    sent_after_event_id: int = 0
 
 
 class RemoteCallInput(FrozenModel):

@@ -69,6 +69,10 @@ class ProgressCheck:
             if await self._lacks_worker(wait, is_recovery=is_recovery):
                 return _sweep_alerts.unserved_queue_finding(self._name, wait)
         overdue = next(filter(self._is_overdue, waits), None)
+        # The call itself is older, and may be overdue too, but the advice for it is to cancel the workflow.
+        for wait in waits if overdue or undo_seconds >= self._limit else ():
+            if wait.kind is WaitKind.REMOTE_CALL:
+                return _sweep_alerts.running_call_finding(self._name, wait)
         if undo_seconds >= self._limit:
             cause = overdue or next(iter(waits), None)
             return _sweep_alerts.stalled_undo_finding(self._name, undo_seconds, cause)

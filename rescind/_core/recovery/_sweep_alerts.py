@@ -23,6 +23,7 @@ from rescind._core.ledger._errors import LedgerBehind
 from rescind._core.protocol._formatting import escape_markdown, format_command
 from rescind._core.protocol._keys import provider_key
 from rescind._core.protocol._payloads import truncate_summary
+from rescind._core.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
 from rescind._core.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY, SendAlertInput
 from rescind._core.reconciliation._alerts import (
     LAST_ERROR_PREFIX,
@@ -260,6 +261,19 @@ def stalled_undo_finding(saga: str, seconds: float, cause: Wait | None) -> Sweep
         world="the undo keeps running; any steps that it has not reached remain applied",
         to_do=f"run `{format_command('rescind', 'show', saga)}`, then check the workers and the "
         "provider of the current step",
+    )
+
+
+def running_call_finding(saga: str, cause: Wait) -> SweepFinding:
+    """Report an undo that waits for a remote call. Only a call that its workflow has cancelled can be ended sooner."""
+    return SweepFinding(
+        key=f"held-up/{saga}",
+        what=f"{saga} is held up: {_format_cause(cause)}",
+        world="the step and those before it remain applied, and the saga keeps any locks that it holds",
+        to_do="wait, because the undo continues when the call ends. To end it now, stop its work at the provider, then "
+        "fail its activity with `temporal activity fail` or cancel its Nexus handler. Do not terminate the workflow"
+        if cause.activity == FINISH_REMOTE_ACTIVITY.name
+        else "wait, because the undo continues after that time. To shorten such waits, lower the call's timeouts",
     )
 
 

@@ -31,6 +31,7 @@ from rescind._core.encryption._config import decode_failure_messages, get_workfl
 from rescind._core.ledger._views import EffectView
 from rescind._core.protocol import _keys
 from rescind._core.protocol._locks import CHECK_ONCE_ACTIVITY, WAIT_FOR_LOCKS_ACTIVITY
+from rescind._core.protocol._remote_calls import CALL_NOT_ENDED_FAILURE_TYPE
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.protocol._system_workflows import reconciliation_id, undo_id
 from rescind._core.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY
@@ -53,6 +54,8 @@ class WaitKind(StrEnum):
     """What a saga waits for. `ACTIVITY` is a call that is not a step, or Rescind's bookkeeping."""
 
     CALL = "call"
+    REMOTE_CALL = "remote_call"
+    """The end of a remote call whose result no workflow awaits any more."""
     LOOKUP = "lookup"
     COMPENSATION = "compensation"
     VERIFICATION = "verification"
@@ -77,6 +80,7 @@ _KINDS_BY_FAILURE_TYPE = {
     "LedgerNotInstalled": WaitKind.LEDGER,
     "LedgerBehind": WaitKind.LEDGER,
     "WaitingForSaga": WaitKind.LOCK,
+    CALL_NOT_ENDED_FAILURE_TYPE: WaitKind.REMOTE_CALL,
     "LookupFailed": WaitKind.LOOKUP,
     "EffectRemains": WaitKind.VERIFICATION,
 }
@@ -95,7 +99,8 @@ class Wait(FrozenModel):
         activity: The activity type or Nexus operation. Empty for a workflow task.
         activity_id: The activity's ID, if Temporal has one.
         task_queue: The queue of the work. Empty if the server does not report it.
-        attempts: The number of attempts that have ended. A wait for a lock or the ledger counts its checks.
+        attempts: The number of attempts that have ended. A wait for a lock, the ledger or a remote call counts its
+            checks.
         last_error: The error of the last attempt that ended.
         next_attempt: When the next attempt is due, if one is scheduled.
         since: When the work was first scheduled, or a later time if its history is too long to read.
@@ -153,6 +158,8 @@ class Wait(FrozenModel):
             case WaitKind.LOCK | WaitKind.LEDGER:
                 awaited = "the ledger" if self.kind is WaitKind.LEDGER else "another saga"
                 return f"{self.step or 'the saga'} waits for {awaited}"
+            case WaitKind.REMOTE_CALL:
+                return f"the undo of {self.step or 'a step'} waits for its call to end"
             case _:
                 return f"the {self.kind} of {self.step or self.activity}"
 

@@ -30,6 +30,7 @@ from temporalio.worker import StartActivityInput, StartNexusOperationInput, Work
 from temporalio.workflow import NexusOperationHandle
 
 from rescind._core._timings import TIMINGS
+from rescind._core.adapters._activity_context import FIRST_RUN_PREFIX
 from rescind._core.adapters._remote import RemoteDeclaration
 from rescind._core.adapters._signature import decode_value, encode_value
 from rescind._core.contract._errors import SagaRefused, StepFailed, get_failure_type, truncate_and_escape
@@ -134,6 +135,7 @@ class RemoteStep:
         self._request = declared.build_request(args, target, call_id, workflow.payload_converter())
         self._sensitive = find_names_in_values(tuple(declared.parameters), args)
         self._error: BaseException | None = None
+        self._sent_after_event_id = 0
         self.operation_token: str | None = None
 
     async def run(self, saga: Saga) -> Any:
@@ -167,9 +169,10 @@ class RemoteStep:
         task = asyncio.current_task()
         if task and task.cancelling():  # the SDK drops a cancellation if the activity succeeds
             await self._fail(params, began, exceptions.CancelledError(), AttemptOutcome.REFUSED)
-        sent_at = workflow.now()
+        sent_at, self._sent_after_event_id = workflow.now(), workflow.info().get_current_history_length()
         try:
-            value = encode_value(await self._send(provider_key(params.key)), workflow.payload_converter())
+            returned = await self._send(self._get_call_id(params), began.first_run_id or began.run_id)
+            value = encode_value(returned, workflow.payload_converter())
         except (ActivityError, NexusOperationError, asyncio.CancelledError) as error:
             raise_if_evicted()
             self._error = error
@@ -207,15 +210,16 @@ class RemoteStep:
             for name, text in (self._call.headers or {}).items()
         }
 
-    async def _send(self, key: str) -> Any:
+    def _get_call_id(self, params: ForwardInput) -> str:
+        return (self._activity and self._activity.activity_id) or provider_key(params.key)
+
+    async def _send(self, key: str, first_run_id: str | None) -> Any:
         """Make the call. The result stays encoded, so that it is recorded even if the caller cannot decode it."""
         call = self._call
         if isinstance(call, StartActivityInput):
-            policy = self._limit_retries(call.retry_policy)
+            policy = self._limit_retries(call.retry_policy, first_run_id)
             return await self._outbound.start_activity(
-                dataclasses.replace(
-                    call, activity_id=call.activity_id or key, retry_policy=policy, ret_type=RawValue
-                )
+                dataclasses.replace(call, activity_id=key, retry_policy=policy, ret_type=RawValue)
             )
         headers = {**(call.headers or {}), STEP_KEY_HEADER: key}
         handle = await self._outbound.start_nexus_operation(
@@ -224,12 +228,16 @@ class RemoteStep:
         self.operation_token = handle.operation_token
         return await handle
 
-    def _limit_retries(self, policy: RetryPolicy | None) -> RetryPolicy | None:
+    def _limit_retries(
+        self, policy: RetryPolicy | None, first_run_id: str | None = None
+    ) -> RetryPolicy | None:
         if not self._declared.idempotent:
             policy = dataclasses.replace(policy or RetryPolicy(), maximum_attempts=1)
-        if rejected := sorted(self._declared.rejected):
+        if added := sorted(self._declared.rejected) + (
+            [FIRST_RUN_PREFIX + first_run_id] if first_run_id else []
+        ):
             policy = policy or RetryPolicy()
-            types = [*(policy.non_retryable_error_types or ()), *rejected]
+            types = [*(policy.non_retryable_error_types or ()), *added]
             policy = dataclasses.replace(policy, non_retryable_error_types=types)
         return policy
 
@@ -328,6 +336,7 @@ class RemoteStep:
         in_flight: timedelta = timedelta(),
     ) -> StepResult:
         step = {name: getattr(params, name) for name in StepRef.model_fields}
+        is_cancelled = self._error is not None and exceptions.is_cancelled_exception(self._error)
         finish = FinishRemoteInput(
             saga=params.saga,
             epoch=params.epoch,
@@ -337,6 +346,8 @@ class RemoteStep:
             failed_event_id=self._failed_event_id,
             attempt=began.attempt,
             begun_by=began.run_id,
+            cancelled_call=self._get_call_id(params) if is_cancelled else None,
+            sent_after_event_id=self._sent_after_event_id,
             outcome=outcome,
             result=result,
             error=error,

@@ -21,8 +21,9 @@ from rescind._core.ledger._results import LedgerRefusal as Refused
 from rescind._core.ledger._results import Refusal
 from rescind._core.protocol._locks import BLOCKED_FAILURE_TYPE
 from rescind._core.protocol._payloads import FailedAttempt
+from rescind._core.protocol._remote_calls import CALL_NOT_ENDED_FAILURE_TYPE
 from rescind._core.protocol._states import RecordState
-from rescind.evidence import Evidence, NothingHappened
+from rescind.evidence import Evidence, NothingHappened, Unproven
 from rescind.evidence._classification import StatedEvidence
 from rescind.evidence._exception_utils import error_message, iter_causes
 
@@ -49,6 +50,10 @@ class TooLate(NothingHappened):
 
 class InFlight(TooLate):
     """An earlier attempt's request may still arrive. No call was made; the attempt is not counted."""
+
+
+class AsyncCompletionUnsupported(Unproven):
+    """The call left its result to someone else. Its effect may exist, but the step fails whatever a lookup finds."""
 
 
 @contextmanager
@@ -157,6 +162,16 @@ def attempt_in_flight_error(wait: float, message: str | None = None) -> Applicat
         or f"an earlier attempt has not reported and may be in flight for up to {wait:.1f} s; nothing was sent",
         FailedAttempt(state=None),
         type="InFlight",
+        next_retry_delay=timedelta(seconds=compute_poll_delay(wait)),
+    )
+
+
+def call_not_ended_error(call: str, wait: float) -> ApplicationError:
+    """Build the failure that waits for a remote call, which Rescind cannot stop."""
+    return ApplicationError(
+        f"{call} may still take effect for up to {wait:.0f} s, so it is not undone yet",
+        FailedAttempt(state=None),
+        type=CALL_NOT_ENDED_FAILURE_TYPE,
         next_retry_delay=timedelta(seconds=compute_poll_delay(wait)),
     )
 

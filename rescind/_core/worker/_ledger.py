@@ -236,7 +236,8 @@ class _KeyingStore(StoreWrapper):
         if fingerprint := options.get("fingerprint"):
             options["fingerprint"] = self._ledger.key_fingerprint(fingerprint)
         if verdict is RecordState.APPLIED and (digest := self._digest_result(options.get("result"))):
-            options["facts"] = {"found_digest": digest}  # an applied verdict has no other facts
+            facts = options.get("facts")
+            options["facts"] = (facts if isinstance(facts, dict) else {}) | {"found_digest": digest}
         return await self.inner.settle(at, verdict, **options)
 
     def _digest_result(self, result: JsonValue) -> str | None:

@@ -12,6 +12,7 @@ import stamina
 from temporalio import activity
 
 from rescind._core._timings import TIMINGS
+from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.contract._errors import error_if_serializable, truncate_and_escape
 from rescind._core.contract._models import Applied, Call, Unknown
 from rescind._core.contract._sensitive import find_sensitive_names
@@ -31,7 +32,7 @@ from rescind._core.protocol._payloads import (
 )
 from rescind._core.protocol._states import RecordState
 from rescind._core.worker._attempt import AttemptContext, forbid_before_image, get_activity_state
-from rescind._core.worker._failures import attempt_in_flight_error, lookup_failed_error
+from rescind._core.worker._failures import attempt_in_flight_error, call_not_ended_error, lookup_failed_error
 from rescind._core.worker._late_requests import compute_default_wait, describe_wait
 from rescind._core.worker._lookup import (
     NO_SIGHTING,
@@ -64,7 +65,7 @@ _MAX_LOOKUPS_PER_ATTEMPT = 4
 _HUNG_LOOKUP_TIMEOUT_FACTOR = 5
 """A lookup that hangs is retried for this multiple of its timeout."""
 
-_PARTIAL_EFFECT_MESSAGE = "the step was only partially applied"
+_PARTIAL_EFFECT_MESSAGE = "the step's effect is incomplete or still pending"
 
 _NO_RESULT = SerializedResult(None)
 
@@ -143,9 +144,14 @@ async def _fence_and_settle(tool: AnyTool, runtime: WorkerRuntime, params: StepR
     if fenced.wait > 0 and (
         tool.lookup or tool.undo_if_unsure or fenced.wait <= TIMINGS.max_in_flight_wait_seconds
     ):
+        if is_remote_tool(params.tool):
+            raise call_not_ended_error("the remote call", fenced.wait)
         raise attempt_in_flight_error(fenced.wait)
     verdict = await _decide_outcome(tool, runtime, params, fenced, ends_at)
     serialized = _NO_RESULT if verdict.result is None else serialize_result(tool, verdict.result)
+    # A pending payment is recorded as applied, so that it is undone. After a reset or a retry of this activity, that
+    # record must not pass for the step's success.
+    has_failed = verdict.state is RecordState.APPLIED and (verdict.reason or getattr(params, "failed", False))
     settled = await runtime.steps.settle(
         runtime.effect_address(params),
         verdict.state,
@@ -155,6 +161,8 @@ async def _fence_and_settle(tool: AnyTool, runtime: WorkerRuntime, params: StepR
         fenced_at=fenced.clock,
         facts={"result_fields": [field.model_dump() for field in list_result_fields(tool)]}
         if verdict.state is RecordState.IN_DOUBT
+        else {"has_failed": True}
+        if has_failed
         else None,
     )
     if isinstance(settled, Wait):

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from rescind import Absent, Applied, Call, Unknown, idempotency_key, undoable
+from rescind import Absent, Applied, Call, Unknown, idempotency_key, undoable, undoable_remote
 from rescind._core.adapters._declaration import get_adapter
 from rescind._core.adapters._lookup import (
     Baseline,
@@ -13,6 +13,7 @@ from rescind._core.adapters._lookup import (
     dump_baseline,
     parse_baseline,
 )
+from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from tests.rescind.adapters.steps.bank import Bank
 from tests.rescind.adapters.steps.conftest import isolated_declarations  # noqa: F401  (an autouse fixture)
 
@@ -44,6 +45,29 @@ def test_only_none_proves_absence_and_an_empty_value_proves_nothing(
         assert (before.lookup, isinstance(result, result_type)) == (baseline, True), value
         assert bool(before.is_partial) == getattr(result, "partial", False) == is_partial
         assert baseline != "found" or result.result.value == "pay-1"
+
+
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        ({"result": "p1", "partial": True, "why": None}, ("p1", True)),
+        ({"result": "p1", "partial": False, "why": None}, ("p1", False)),
+        ({"why": "the search is down"}, Unknown),
+        ({"result": "p1", "partial": True}, Unknown),
+        (own := {"result": "ok", "partial": False}, (own, False)),
+        (own := {"result": "ok", "partial": True, "why": None, "id": 7}, (own, False)),
+    ],
+)
+async def test_remote_lookup_is_wrapped_only_with_exactly_the_wrappers_fields(
+    value: Any, expected: Any
+) -> None:
+    async def invoke(*_: Any) -> Any:
+        return value
+
+    undoable_remote("pay", undo="refund", lookup="find", idempotent=True)
+    tool = REMOTE_DECLARATIONS["remote.pay"].build_tool(invoke)
+    found = await tool.lookup(Call[tool.request_type](request=tool.request_type(), key="1", undo_key="2"))
+    assert ((found.result.value, found.partial) if isinstance(found, Applied) else type(found)) == expected
 
 
 def test_baselines_are_equal_only_for_equal_effects() -> None:

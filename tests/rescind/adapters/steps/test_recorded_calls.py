@@ -6,6 +6,7 @@ from temporalio import activity, workflow
 from temporalio.exceptions import ApplicationError
 
 from rescind import undoable_remote
+from rescind._core._timings import TIMINGS
 from rescind._core.protocol._payloads import ForwardInput
 from tests.rescind.adapters.steps.app import SECOND, call, get_outcome, in_saga, retries
 from tests.rescind.adapters.steps.bank import Bank, charge
@@ -37,8 +38,9 @@ async def test_options_of_a_call_reach_its_step(app):
     ]
 
 
-async def test_remote_call_is_absent_only_if_its_only_attempt_was_rejected(app, ledger):
-    """A call that was cancelled stays in flight until its timeout."""
+async def test_remote_call_is_absent_only_if_its_only_attempt_was_rejected(app, ledger, monkeypatch):
+    """A call that was cancelled, and has not ended, stays in flight until its timeout."""
+    monkeypatch.setattr(TIMINGS, "max_in_flight_wait_seconds", 0)
     has_started = asyncio.Event()
 
     @activity.defn

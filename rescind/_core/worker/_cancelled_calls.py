@@ -1,0 +1,124 @@
+"""Follows a remote call that its workflow has cancelled, until the workflow's history shows its end.
+
+Cancelling only asks the other service to stop. The workflow no longer awaits the call, but Temporal still records how
+it ends, for example that a webhook has completed it. Reading that in an activity leaves the workflow's commands as they
+were, so it works for every cancellation type, and for calls that an earlier release scheduled.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+from pydantic import JsonValue
+from pydantic_core import to_json
+from temporalio import activity
+from temporalio.api.enums.v1 import TimeoutType
+from temporalio.common import RawValue
+from temporalio.converter import ActivitySerializationContext
+
+from rescind._core._timings import TIMINGS
+from rescind._core.adapters._remote import REMOTE_DECLARATIONS
+from rescind._core.adapters._signature import encode_value, get_payload_converter
+from rescind._core.ledger._errors import TakenOver
+from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES
+from rescind._core.protocol._remote_calls import STEP_KEY_HEADER, FinishRemoteInput
+from rescind._core.worker._failures import call_not_ended_error
+from rescind._core.worker._runtime import WorkerRuntime
+from rescind.evidence._classification import AttemptOutcome
+
+
+async def follow_cancelled_call(runtime: WorkerRuntime, params: FinishRemoteInput) -> FinishRemoteInput:
+    """Return what to record about a call. For a cancelled one, that is how it ended.
+
+    Raises:
+        ApplicationError: Type `CallNotEnded`, which makes Temporal repeat the activity.
+    """
+    info, address = activity.info(), runtime.effect_address(params.step)
+    declared = REMOTE_DECLARATIONS.get(params.step.tool)
+    # After a reset, this history does not show what became of the call that the earlier run sent.
+    if not (declared and params.cancelled_call and params.begun_by == info.workflow_run_id):
+        return params
+    tool, waited, left = (
+        declared.tool,
+        (info.started_time - info.scheduled_time).total_seconds(),
+        params.seconds,
+    )
+    if await runtime.steps.fetch_step(address):  # a fence would take a lost record for an absent step
+        with suppress(TakenOver):
+            left = max(0, min(left - waited, (await runtime.steps.fence(address)).wait))
+    events = await _fetch_call_events(params) if left else {}
+    if "completed" in events:
+        with suppress(Exception):  # without the result, the lookup decides
+            result = await _decode_result(events, declared.name)
+            if len(to_json(result)) <= MAX_PAYLOAD_BYTES:
+                delay = tool.late_for if _is_first_attempt(events) else tool.provider_delay
+                applied = {"outcome": AttemptOutcome.APPLIED, "result": result, "error": None}
+                return params.model_copy(update=applied | {"seconds": delay.total_seconds()})
+    # A call that was cancelled in the workflow task that made it has no events, because it was never sent.
+    if not events or events.keys() & {"completed", "failed", "canceled", "timed_out"}:
+        left = left if _may_still_run(events) else min(left, tool.late_for.total_seconds())
+    elif tool.lookup or tool.undo_if_unsure or waited < TIMINGS.max_in_flight_wait_seconds:
+        raise call_not_ended_error(
+            f"the cancelled call {declared.name} with the ID {params.cancelled_call}", left
+        )
+    return params.model_copy(update={"seconds": left})
+
+
+async def _fetch_call_events(params: FinishRemoteInput) -> dict[str, Any]:
+    """Return the attributes of the call's events, by names such as `scheduled` and `timed_out`."""
+    info, events, scheduled_id = activity.info(), dict[str, Any](), None
+    handle = activity.client().get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id)
+    async for event in handle.fetch_history_events():
+        field = event.WhichOneof("attributes") or ""
+        attributes: Any = getattr(event, field, None)
+        name = (
+            field.removeprefix("activity_task_")
+            .removeprefix("nexus_operation_")
+            .removesuffix("_event_attributes")
+        )
+        if name == "scheduled" and not scheduled_id and event.event_id > params.sent_after_event_id:
+            call_id = getattr(attributes, "activity_id", None) or attributes.nexus_header.get(STEP_KEY_HEADER)
+            if call_id == params.cancelled_call:
+                scheduled_id, events[name] = event.event_id, attributes
+        elif getattr(attributes, "scheduled_event_id", 0) == scheduled_id:
+            events[name] = attributes
+    return events
+
+
+def _is_first_attempt(events: dict[str, Any]) -> bool:
+    """Temporal records only an activity's last attempt, and none of a Nexus operation."""
+    return getattr(events.get("started"), "attempt", 0) == 1
+
+
+def _may_still_run(events: dict[str, Any]) -> bool:
+    """Return whether Temporal may have given up on an attempt that is still within its Start-To-Close timeout."""
+    scheduled, timed_out = events.get("scheduled"), events.get("timed_out")
+    if scheduled is None or not hasattr(scheduled, "heartbeat_timeout"):
+        return timed_out is not None  # a timeout does not stop a Nexus handler
+    if (
+        timed_out
+        and timed_out.failure.timeout_failure_info.timeout_type == TimeoutType.TIMEOUT_TYPE_HEARTBEAT
+    ):
+        return True
+    is_only_attempt = _is_first_attempt(events) or scheduled.retry_policy.maximum_attempts == 1
+    return bool(scheduled.heartbeat_timeout.ToNanoseconds()) and not is_only_attempt
+
+
+async def _decode_result(events: dict[str, Any], name: str) -> JsonValue:
+    """Return the call's result in the form in which its workflow would have recorded it."""
+    info, converter = activity.info(), activity.client().data_converter
+    scheduled, result = events["scheduled"], events["completed"].result
+    if hasattr(scheduled, "activity_id"):
+        context = ActivitySerializationContext(
+            namespace=info.namespace,
+            workflow_id=info.workflow_id,
+            workflow_type=info.workflow_type,
+            activity_type=name,
+            activity_id=scheduled.activity_id,
+            activity_task_queue=scheduled.task_queue.name,
+            is_local=False,
+        )
+        converter = converter.with_context(context)
+    values = await converter.decode(getattr(result, "payloads", [result]), [RawValue])
+    return encode_value(next(iter(values), None), get_payload_converter())
