@@ -268,17 +268,27 @@ def create_thread_interrupter() -> tuple[
 
 
 @contextmanager
-def hide_activity_cancellation() -> Generator[None]:
-    """Make `activity.is_cancelled()` and the like report no cancellation in the block.
+def hide_activity_cancellation() -> Generator[Callable[[], None]]:
+    """Make `activity.is_cancelled()` and the like report no cancellation in the block, and in the tasks that it starts.
 
-    Only a cancellation ends an activity's retries, but a compensation that stopped for it would be called again.
+    The block gets a function that reveals a cancellation after it has arrived.
+
+    Only a cancellation ends an activity's retries, but a compensation that stopped for it would be called again. And a
+    shutdown cancels all activities after one grace period, which is too short for some steps. Remove this once
+    interceptors can filter cancellations.
     """
-    context = copy.copy(pkgutil.resolve_name(_ACTIVITY_CONTEXT)())
+    original = pkgutil.resolve_name(_ACTIVITY_CONTEXT)()
+    context = copy.copy(original)
     context.cancelled_event = type(context.cancelled_event)(threading.Event(), asyncio.Event())
     context.cancellation_details = type(context.cancellation_details)()
+
+    def reveal() -> None:
+        context.cancellation_details.details = original.cancellation_details.details
+        context.cancelled_event.set()
+
     token = context.set(context)
     try:
-        yield
+        yield reveal
     finally:
         context.reset(token)
 

@@ -34,6 +34,8 @@ class Timings:
     """How long a worker waits for a startup task that does not respond. The task continues in the background."""
     max_ledger_check_delay_seconds: float = 5.0
     max_startup_delay_seconds: float = 60.0
+    client_poll_seconds: float = 0.5
+    """How soon the companions and system workers notice that a worker's client was replaced."""
 
     # Attempts and lookups
     heartbeat_timeout: timedelta = timedelta(seconds=10)

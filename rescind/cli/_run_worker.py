@@ -6,7 +6,6 @@ import signal
 import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from datetime import timedelta
 from functools import partial
 from typing import Any
 
@@ -101,7 +100,7 @@ async def run_until_signal(
     worker: Worker, *, address: str, console: Console, ready: Callable[[], None]
 ) -> ExitCode:
     """Like `serve`, for a caller that constructs the worker itself. `address` names the server in errors."""
-    signals = _ShutdownSignalHandler(console, worker)
+    signals = _ShutdownSignalHandler(console)
     running = asyncio.ensure_future(worker.run())
     stopping = asyncio.ensure_future(signals.event.wait())
     asyncio.get_running_loop().call_later(0, _notify_when_polling, worker, running, ready)
@@ -132,12 +131,10 @@ def _notify_when_polling(worker: Worker, running: asyncio.Future[None], ready: C
 class _ShutdownSignalHandler:
     """Sets `event` on the first SIGTERM or SIGINT, and exits the process on the second."""
 
-    def __init__(self, console: Console, worker: Worker) -> None:
+    def __init__(self, console: Console) -> None:
         self.event = asyncio.Event()
         self.first_signal: signal.Signals | None = None
         self._console = console
-        config = worker.config(active_config=True)
-        self._shutdown_timeout = config.get("graceful_shutdown_timeout", timedelta())
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, self._handle_signal, number)
 
@@ -146,7 +143,6 @@ class _ShutdownSignalHandler:
             self._console.print(Text("Exiting immediately. Another worker will settle the running steps."))
             leave(_SIGNAL_EXIT_CODE_BASE + number)
         self.first_signal = number
-        seconds = self._shutdown_timeout.total_seconds()
-        message = f"Finishing the running steps (up to {seconds:.0f} s). A second signal exits immediately."
+        message = "Finishing the running steps. A second signal exits immediately."
         self._console.print(Text(message), soft_wrap=True)
         self.event.set()

@@ -26,6 +26,7 @@ from rescind._core.protocol._system_workflows import KEEP_TERMINATION_REASON
 from rescind._core.reconciliation._payloads import action_rejected_error
 from rescind._core.saga._scheduling import StepQueues, start_internal_activity
 from rescind._core.worker._approvals import identify_author
+from rescind._core.worker._attempt import get_client
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._workflow_status import (
     SagaWorkflowState,
@@ -118,9 +119,7 @@ def create_keep_activities(runtime: WorkerRuntime) -> Sequence[Callable[..., Any
     async def terminate(params: SagaRef) -> bool:
         saga = parse_saga_id(params.saga)
         # The first run ID follows resets and continue-as-new, and spares a new workflow with the same ID.
-        handle = activity.client().get_workflow_handle(
-            saga.workflow_id, first_execution_run_id=saga.first_run_id
-        )
+        handle = get_client().get_workflow_handle(saga.workflow_id, first_execution_run_id=saga.first_run_id)
         try:
             await handle.terminate(reason=KEEP_TERMINATION_REASON)
         except RPCError as error:
@@ -154,10 +153,10 @@ async def _require_only_saga(runtime: WorkerRuntime, saga: str) -> None:
         raise action_rejected_error(
             "a saga with a key cannot be stopped without ending its workflow's other work. Let it commit, or cancel it"
         )
-    owner = await describe_owner_workflow(activity.client(), saga)
+    owner = await describe_owner_workflow(get_client(), saga)
     if owner.run is None or owner.state is not SagaWorkflowState.RUNNING:
         return
-    async for run in _iter_workflow_tree(activity.client(), owner.run):
+    async for run in _iter_workflow_tree(get_client(), owner.run):
         first_run = run.raw_description.workflow_execution_info.first_run_id or run.run_id
         for other in await list_workflow_sagas(runtime.ledger, runtime.namespace_id, run.id):
             name = strip_namespace(other.id)

@@ -23,7 +23,7 @@ from rescind._core._timings import TIMINGS
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD
 from rescind._core.protocol._payloads import FailedAttempt, ForwardInput
 from rescind._core.protocol._states import RecordState
-from rescind._core.worker._attempt import get_activity_state
+from rescind._core.worker._attempt import get_activity_state, get_client
 from rescind._core.worker._failures import get_tool_error_type, permanent_error, truncated_message
 from rescind.evidence._classification import StatedEvidence
 
@@ -85,13 +85,13 @@ async def _decode_failure(failure: Failure) -> BaseException | None:
         is_local=False,
     )
     with suppress(Exception):  # the step must fail whatever the codec does
-        return await activity.client().data_converter.with_context(context).decode_failure(failure)
+        return await get_client().data_converter.with_context(context).decode_failure(failure)
     return None
 
 
 async def _fetch_last_failure() -> Failure:
     info = activity.info()
-    handle = activity.client().get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id)
+    handle = get_client().get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id)
     with suppress(RPCError, ValueError):  # the SDK cannot convert a status that it does not know
         description = await handle.describe(rpc_timeout=TIMINGS.attempt_describe_timeout)
         for pending in description.raw_description.pending_activities:

@@ -44,6 +44,7 @@ from rescind._core.worker._attempt import HeartbeatRelay, get_activity_state, st
 from rescind._core.worker._backoff import correct_backoff
 from rescind._core.worker._ledger import AttemptMemory
 from rescind._core.worker._origin import OriginHeaders, get_original_identity
+from rescind._core.worker._shutdown import outlast_shutdown
 from rescind._core.worker._telemetry import continue_trace
 from rescind.evidence._exception_utils import error_message, iter_causes
 
@@ -52,6 +53,9 @@ _APPROVAL_INPUTS = (RequestApprovalInput, RecordDecisionInput)
 
 _ADMITTED_INPUTS = (UndoInput, SettleInput, LockRequest, OnceInput)
 """These activities call a tool or poll the ledger, so overload turns them away. A step's own wrapper admits it."""
+
+_STEP_INPUTS = (ForwardInput, UndoInput, SettleInput)
+"""These activities run a step, its compensation or its lookup."""
 
 _MAX_INVALID_REQUEST_ATTEMPTS = 3
 """Client libraries reject a request with a plain `ValueError`, but so may code that wants another response."""
@@ -119,7 +123,14 @@ class InnerInterceptor(Interceptor):
         undoable: The names of this worker's `undoable` activities.
         workflows: This worker's workflow types. They share its declarations, except during a deploy.
         memory: Keeps the forward attempts for a failover repair.
+
+    Attributes:
+        client: The client for Rescind's activities, once the worker runs.
+        waits_for_steps: Whether a shutdown waits for steps up to their own timeouts.
     """
+
+    client: client.Client | None = None
+    waits_for_steps = False
 
     def __init__(self, undoable: Collection[str], workflows: Collection[str], memory: AttemptMemory) -> None:
         self.undoable, self.workflows, self.memory = undoable, workflows, memory
@@ -135,6 +146,7 @@ class _InnerInbound(WrapperInterceptor):
         self._root, self._added_types = root, set[str]()
 
     def init(self, outbound: ActivityOutboundInterceptor) -> None:
+        get_activity_state().client = self._root.client
         outbound = HeartbeatRelay(outbound)
         policy, count = outbound.info().retry_policy, len(UNREGISTERED_FAILURE_TYPES)
         types = tuple(policy.non_retryable_error_types or ()) if policy else ()
@@ -156,7 +168,8 @@ class _InnerInbound(WrapperInterceptor):
                 memory.track(params) if isinstance(params, ForwardInput) and params.seq else nullcontext(),
                 continue_trace(call.headers) if state.application_interceptors else nullcontext(),
             ):
-                return await self.proceed(call)
+                outlasts = self._root.waits_for_steps and isinstance(params, _STEP_INPUTS)
+                return await (outlast_shutdown(self.proceed(call)) if outlasts else self.proceed(call))
         except Exception as error:
             is_final = MODEL_REQUEST_HEADER in call.headers and _should_stop_retrying(error)
             if not isinstance(error, ApplicationError):

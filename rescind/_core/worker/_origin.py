@@ -40,7 +40,7 @@ from rescind._core.protocol._payloads import (
     build_undo_spec,
     parse_origin,
 )
-from rescind._core.worker._attempt import auto_heartbeat, get_activity_state
+from rescind._core.worker._attempt import auto_heartbeat, get_activity_state, get_client
 from rescind._core.worker._versions import UndoQueues, add_version_note, get_step_priority, get_worker_version
 
 if TYPE_CHECKING:
@@ -275,7 +275,7 @@ class _HistoryHeaders:
 
 async def _read_scheduled_activities(origin: StepOrigin) -> dict[str, list[_ScheduledActivity]]:
     by_id: dict[str, list[_ScheduledActivity]] = {}
-    handle = activity.client().get_workflow_handle(origin.workflow_id, run_id=origin.run_id)
+    handle = get_client().get_workflow_handle(origin.workflow_id, run_id=origin.run_id)
     try:
         async for event in handle.fetch_history_events():
             scheduled = event.activity_task_scheduled_event_attributes
@@ -294,7 +294,7 @@ async def _read_scheduled_activities(origin: StepOrigin) -> dict[str, list[_Sche
 
 async def _decode(event: _ScheduledActivity, origin: StepOrigin) -> dict[str, Payload]:
     """Apply the payload codec if the worker would have."""
-    client = activity.client()
+    client = get_client()
     headers = {name: Payload.FromString(value) for name, value in event.headers.items()}
     context = ActivitySerializationContext(
         namespace=client.namespace,

@@ -20,6 +20,7 @@ from rescind._core.protocol._payloads import (
     StepResult,
     build_undo_spec,
 )
+from rescind._core.worker._attempt import get_client
 from rescind._core.worker._failures import fail_on_takeover
 from rescind._core.worker._origin import format_missing_tool
 from rescind._core.worker._presence import has_workers
@@ -48,7 +49,7 @@ def create_queue_checks(runtime: WorkerRuntime) -> Sequence[Any]:
                 return StepQueueCheck(undo=origin.undo.model_copy(update={"queue": queue}))
             if version:
                 return StepQueueCheck()
-        if await has_workers(activity.client(), runtime.ledger, params.task_queue, within=within):
+        if await has_workers(get_client(), runtime.ledger, params.task_queue, within=within):
             return StepQueueCheck()
         reason = (
             f"no worker polls the step's task queue {params.task_queue!r}, and it is never undone on another. Start a "

@@ -35,6 +35,7 @@ from rescind._core.ledger._routes import RouteCalls, WorkerRoute
 from rescind._core.protocol._keys import get_companion_queue, get_version_queue
 from rescind._core.protocol._payloads import ForwardInput, StepOrigin
 from rescind._core.worker._application_calls import WrapperInterceptor
+from rescind._core.worker._attempt import get_client
 from rescind._core.worker._presence import has_workers
 from rescind._core.worker._workflow_status import describe_workflow
 
@@ -203,7 +204,7 @@ class UndoQueues:
     async def _describe_run(self, workflow_id: str, run_id: str) -> WorkflowExecutionVersioningInfo | None:
         try:
             async with self._slots:
-                run = await describe_workflow(activity.client(), workflow_id, run_id)
+                run = await describe_workflow(get_client(), workflow_id, run_id)
         except RPCError as error:
             if error.status not in _NO_ANSWER:
                 raise
@@ -222,7 +223,7 @@ class UndoQueues:
         # A pinned caller must name the version, so it cannot leave an unknown one to Temporal.
         if_unknown = not await self._may_caller_be_pinned()
         for route in await self._list_tool_routes(task_queue, tool):
-            if await can_reach_workers(activity.client(), route.polled_queue, [route], if_unknown=if_unknown):
+            if await can_reach_workers(get_client(), route.polled_queue, [route], if_unknown=if_unknown):
                 return route
         return None
 
@@ -236,9 +237,7 @@ class UndoQueues:
         routes = filter(None, map(WorkerRoute.to_version_route, await self._fetch_once(self._list_routes)))
         queue = get_version_queue(task_queue, version)
         for name in {queue, get_companion_queue(queue)} - {route.polled_queue for route in routes}:
-            if await has_workers(
-                activity.client(), self._ledger, name, within=self._within, with_companion=False
-            ):
+            if await has_workers(get_client(), self._ledger, name, within=self._within, with_companion=False):
                 return True
         return False
 

@@ -1,0 +1,36 @@
+"""Lets a running step, compensation or lookup outlast the grace period of its worker's shutdown.
+
+The SDK has one grace period for all activities, and it is fixed before any call's timeout is known. A long one would
+delay each deploy of a worker with long activities that are not steps. So the period stays short, and an attempt hears
+of the cancellation that ends it only when its own timeout has passed. The SDK waits for every activity to end.
+"""
+
+import asyncio
+from collections.abc import Coroutine
+from typing import Any, TypeVar
+
+from temporalio import activity
+
+from rescind._temporal_compat import hide_activity_cancellation
+
+T = TypeVar("T")
+
+
+async def outlast_shutdown(work: Coroutine[Any, Any, T]) -> T:
+    """Run an activity's work. Any cancellation other than a shutdown's reaches it at once."""
+    loop, timeout = asyncio.get_running_loop(), activity.info().start_to_close_timeout
+    ends_at = loop.time() + (timeout.total_seconds() if timeout else 0)
+    with hide_activity_cancellation() as reveal:  # a step may poll `activity.is_cancelled()`
+        task = asyncio.ensure_future(work)
+
+    def cancel() -> None:
+        reveal()
+        task.cancel("Activity cancelled")
+
+    while not task.done():
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError:
+            details = activity.cancellation_details()
+            loop.call_at(ends_at if details and details.worker_shutdown else 0, cancel)
+    return task.result()
