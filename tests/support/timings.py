@@ -28,4 +28,5 @@ def shorten_waits() -> None:
     for name in POLLS_AND_BACKOFFS:
         setattr(TIMINGS, name, getattr(Timings(), name) * FACTOR)
     TIMINGS.default_provider_delay_seconds = 0  # a test of late requests restores it
+    TIMINGS.lookup_retry_seconds = 8  # a test of an outage restores it
     TIMINGS.startup_wait_seconds = 30  # on a busy machine, a test's first step must not be held and retried

@@ -506,6 +506,10 @@ class Ledger(
             _DECODE_EFFECT_STATE, "extend_undo", at.saga, at.key, attempt, seconds
         )
 
+    async def record_lookup_failure(self, at: EffectAddress, seconds: float) -> float:
+        """Return how long the effect's lookup has kept failing, with at most `seconds` between two failures."""
+        return await self._call_for_value(float, "record_lookup_failure", at.saga, at.key, seconds)
+
     async def give_up(self, at: EffectAddress, why: str) -> RecordState:
         """Mark an effect as stuck because it is irreversible or its undo attempts are exhausted."""
         return await self._call_function(

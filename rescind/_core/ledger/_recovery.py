@@ -57,6 +57,7 @@ class Unfinished:
         has_cleared_conflict: Whether a step is stuck on a conflict with sagas that have been undone since.
         contended_lock_age: Seconds for which the saga has held a lock that another saga waits for.
         keeps_locks: Whether the saga has committed, and holds its locks until its workflow leaves the block.
+        lookup_outage_age: Seconds since a lookup first failed for a step that has not changed state since, if one did.
     """
 
     saga: str
@@ -77,6 +78,7 @@ class Unfinished:
     has_cleared_conflict: bool = False
     contended_lock_age: float = field(default=0, compare=False)
     keeps_locks: bool = False
+    lookup_outage_age: float | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

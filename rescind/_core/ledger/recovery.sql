@@ -206,6 +206,8 @@ create or replace function looked_at(ids text[], options jsonb) returns jsonb la
             coalesce(bool_or(e.origin #> '{undo,quick}' = 'true'), false) as has_quick_step,
             array_remove(array_agg(distinct e.origin ->> 'task_queue'), null) as task_queues,
             coalesce(bool_or(is_conflict_cleared(e)), false) as has_cleared_conflict,
+            extract(epoch from clock_timestamp() - max((e.facts #>> '{lookup_outage,first}')::timestamptz)
+                filter (where e.facts #>> '{lookup_outage,state}' = e.state))::float8 as lookup_outage_age,
             contended_lock_age(s.id) as contended_lock_age, keeps_locks(s) as keeps_locks,
             exists (select from stall where stall.saga = s.id) as is_stalled
         from saga as s left join effect as e on e.saga = s.id

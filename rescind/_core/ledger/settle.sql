@@ -76,3 +76,24 @@ begin
     end if;
     return jsonb_build_object('answer', 'settled', 'state', become.state);
 end $$;
+
+-- Record that the effect's lookup has failed, and return the seconds for which it has kept failing. The count starts again
+-- in each state of the effect, and after `gap` seconds without a failure. Only the former moves `first`, from which the
+-- sweeper counts, so that no series of waits can hide a stall.
+create or replace function record_lookup_failure(saga_id text, effect_key text, gap float8) returns jsonb
+language plpgsql as $$
+declare
+    entered saga := enter(saga_id, null);
+    was effect := known_effect(saga_id, effect_key);
+    failed_at timestamptz := clock_timestamp();
+    outage jsonb := was.facts -> 'lookup_outage';
+begin
+    if outage ->> 'state' is distinct from was.state then
+        outage := jsonb_build_object('state', was.state, 'first', failed_at, 'since', failed_at);
+    elsif (outage ->> 'last')::timestamptz < failed_at - make_interval(secs => gap) then
+        outage := outage || jsonb_build_object('since', failed_at);
+    end if;
+    perform store('record_facts', entered, entered, was,
+        with_facts(was, jsonb_build_object('lookup_outage', outage || jsonb_build_object('last', failed_at))));
+    return jsonb_build_object('seconds', extract(epoch from failed_at - (outage ->> 'since')::timestamptz)::float8);
+end $$;

@@ -576,6 +576,7 @@ class StepFacts(FrozenModel):
         is_early_retry: The call was repeated while an earlier request could still arrive.
         copy_deadline: When a stated provider delay ends, counted from the moment when the call returned.
         was_with_operator: An operator has held or reopened the step, and so may have undone it manually.
+        lookup_outage: Set once the step has waited for a lookup that failed. Only the ledger reads its members.
         undo: Set once the compensation has returned.
     """
 
@@ -588,6 +589,7 @@ class StepFacts(FrozenModel):
     is_early_retry: bool = False
     copy_deadline: datetime | None = None
     was_with_operator: bool = False
+    lookup_outage: JsonValue = None
     undo: ReturnedCompensation | None = None
 
 

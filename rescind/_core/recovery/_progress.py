@@ -68,6 +68,11 @@ class ProgressCheck:
                 return report(self._name, wait)
             if await self._lacks_worker(wait, is_recovery=is_recovery):
                 return _sweep_alerts.unserved_queue_finding(self._name, wait)
+        if self._is_waiting_for_lookup:
+            return self._check_unresolved()
+        return self._find_overdue_work(waits, undo_seconds)
+
+    def _find_overdue_work(self, waits: Sequence[Wait], undo_seconds: float) -> SweepFinding | None:
         overdue = next(filter(self._is_overdue, waits), None)
         # The call itself is older, and may be overdue too, but the advice for it is to cancel the workflow.
         for wait in waits if overdue or undo_seconds >= self._limit else ():
@@ -99,6 +104,16 @@ class ProgressCheck:
     @property
     def _is_undoing(self) -> bool:
         return self.saga.undoable > 0 and self.saga.state in (SagaState.UNWINDING, SagaState.COMMITTED)
+
+    @property
+    def _is_waiting_for_lookup(self) -> bool:
+        """Whether a step is in a wait that ends by itself, with progress or with an alert of its own.
+
+        By default that wait is as long as the limit, so both would page for one outage. The extra half covers a
+        compensation's attempts after the wait. A shorter limit still applies, and a reported stall is not withdrawn.
+        """
+        age, wait = self.saga.lookup_outage_age, TIMINGS.lookup_retry_seconds
+        return age is not None and age < 1.5 * wait and self._limit >= wait and not self.saga.is_stalled
 
     def _measure(self, wait: Wait) -> float:
         return count_seconds_since(wait.since) if wait.since else self.saga.since_progress

@@ -25,11 +25,14 @@ from rescind._core.adapters._activity_context import AttemptContext, override_in
 from rescind._core.adapters._signature import AnyFunction, get_function_name, is_async
 from rescind._core.worker._attempt import get_activity_state
 from rescind._core.worker._failures import TooLate, sanitize_error_messages
+from rescind._core.worker._threads import held_thread
 from rescind._temporal_compat import get_activity_name
 from rescind.evidence import NothingHappened
 
 ADAPTED_WRAPPER_ATTRIBUTE = "rescind_is_adapted"
 """Set on the activities that wrap the functions of an `undoable` declaration."""
+
+NO_THREAD_MESSAGE = "no thread became free within the timeout; the call was not made"
 
 _Execute = Callable[[ExecuteActivityInput], Awaitable[Any]]
 
@@ -141,9 +144,9 @@ class ApplicationCaller:
             except StopIteration as error:  # asyncio would never wake the awaiting task
                 raise RuntimeError("the tool was interrupted by StopIteration") from error
 
-        result = loop.run_in_executor(
-            executor if isinstance(executor, ThreadPoolExecutor) else self.executor, run
-        )
+        pool = executor if isinstance(executor, ThreadPoolExecutor) else self.executor
+        held = held_thread.get()
+        result = loop.run_in_executor(held if held and held.can_replace(pool) else pool, run)
         timer = loop.call_later(self.ends_at - time.monotonic(), lambda: started.cancel() and result.cancel())
         try:
             return await result
@@ -152,6 +155,6 @@ class ApplicationCaller:
                 raise
             # Like a timeout in Temporal, this uses up one of a call's attempts.
             error_type = NothingHappened if self.attempt.cancellation else TooLate
-            raise error_type("no thread became free within the timeout; the call was not made") from None
+            raise error_type(NO_THREAD_MESSAGE) from None
         finally:
             timer.cancel()

@@ -41,6 +41,7 @@ from rescind._core.worker._attempt import AttemptContext, forbid_before_image
 from rescind._core.worker._failures import TooLate, get_tool_error_type
 from rescind._core.worker._isolation import format_conflict
 from rescind._core.worker._lookup import NO_SIGHTING, Sighting
+from rescind._core.worker._outages import wait_for_lookup
 from rescind._core.worker._runtime import WorkerRuntime, with_fault_injection
 from rescind._core.worker._threads import keep_in_flight, wait_for_threads
 from rescind._core.worker._versions import add_version_note
@@ -133,8 +134,24 @@ class UndoCalls:
         """Return a sighting if this worker reaches another system than the step did."""
         if self.tool.system is None:
             return None
-        limit = self._next_timeout() / 2
-        return await _lookup.check_system(self.tool, self.runtime, call, self._build_context(), limit=limit)
+        limit, context = self._next_timeout() / 2, self._build_context()
+        try:
+            return await _lookup.check_system(self.tool, self.runtime, call, context, limit=limit)
+        except Exception as error:  # for example, a database step asks its database for the name
+            await self.wait_for_lookup(error)
+            raise
+
+    async def wait_for_lookup(self, error: Exception, *, is_optional: bool = False) -> None:
+        """Raise `LookupFailed` unless the lookup has failed for too long.
+
+        `rescind undo`, a reconciliation and the workflow's own call to the compensation wait only briefly.
+        """
+        params, is_requested = self.params, self.reason is not None and self.reason.kind == "requested"
+        is_brief = is_requested or params.last_try is not None or params.arguments is not None
+        address = self.runtime.effect_address(params)
+        await wait_for_lookup(
+            self.tool, self.runtime, address, error, is_optional=is_optional, is_brief=is_brief
+        )
 
     async def look_up_outcome(self, call: Call[Any]) -> Sighting:
         """Run the lookup to recover the call's result."""
@@ -180,11 +197,13 @@ class UndoCalls:
     async def has_twin(self, receipt: Receipt[Any, Any]) -> bool:
         """Return whether another saga may rely on the step's effect, although the ledger found no conflict."""
         address = self.runtime.effect_address(self.params)
-        with suppress(LedgerUnavailable):
+        try:
             if get_step_kind(self.tool).is_transactional:
                 return await self.runtime.ledger.has_neighbour(address)
             return await _lookup.has_twin(self.runtime, address, receipt.result)
-        return True
+        except LedgerUnavailable as error:  # the next attempt repeats only the verification
+            message = f"the undo is not confirmed yet, because the ledger is unavailable: {error}"
+            raise EffectRemains(message, timedelta(seconds=TIMINGS.min_verify_poll_seconds)) from error
 
     async def record_fact(self, name: str, value: JsonValue) -> bool:
         """Record a member of `StepFacts`. Return False during an outage, after which the store sends it again."""
@@ -221,6 +240,7 @@ class Compensation:
 
         Raises:
             EffectRemains: The lookup does not confirm the undo yet.
+            LookupFailed: The lookup is to be repeated.
             UndoBlocked: The step needs an operator for now.
             Exception: The compensation's error, or a `Conflict` or `Refused` that needs an operator.
         """
@@ -233,7 +253,10 @@ class Compensation:
         sighting = await self._calls.check_system(self._receipt.call) or await self._look_up()
         while True:
             facts = self._collect_facts(sighting)
-            match decide_undo(facts):
+            action = decide_undo(facts)
+            if sighting.error:
+                await self._calls.wait_for_lookup(sighting.error, is_optional=action is Action.COMPENSATE)
+            match action:
                 case Action.COMPENSATE:
                     sighting = await self._compensate_and_look_up(sighting, facts)
                 case Action.NO_EFFECT:
@@ -307,9 +330,16 @@ class Compensation:
         try:
             await self._compensate(sighting, facts)
         except Exception as error:
-            if not (is_missing and _is_rejection(self._tool, error)):
+            # A `Tool` is not looked up first. That is as good only if the error proves that nothing has changed since:
+            # a compensation that fails otherwise may have cancelled a booking, and not refunded it.
+            may_be_missing = (
+                sighting is NO_SIGHTING and classify_error(error, self._tool.proves).nothing_happened
+            )
+            if not ((is_missing or may_be_missing) and _is_rejection(self._tool, error)):
                 raise
-            self._rejection, sighting = get_tool_error_type(error), await self._look_up()
+            self._rejection = get_tool_error_type(error)
+            if (sighting := await self._look_up()).error:
+                await self._calls.wait_for_lookup(sighting.error, is_optional=True)
             if decide_undo(self._collect_facts(sighting)) not in (Action.UNDONE, Action.WAIT):
                 raise
             return sighting
@@ -353,12 +383,14 @@ class Compensation:
                 if self._stored.undo.was_recreated
                 else sighting
             )
-        looks_first = self._calls.params.look_first or self._tool.authoritative_lookup
-        if not (self._is_adapted or (looks_first and self._tool.lookup)):
+        tool, params = self._tool, self._calls.params
+        # A `Tool` would use up its attempts within a minute of an outage, so the last one waits for its lookup.
+        is_last_attempt = 1 < self._admission.tries == tool.undo_retries.tries and params.last_try is None
+        may_be_down = is_last_attempt or self._stored.lookup_outage
+        looks_first = params.look_first or tool.authoritative_lookup or may_be_down or self._rejection
+        if not (self._is_adapted or (looks_first and tool.lookup)):
             return NO_SIGHTING
-        return await self._calls.look_up(
-            self._receipt.call, share=1 if self._calls.params.look_first else 0.5
-        )
+        return await self._calls.look_up(self._receipt.call, share=1 if params.look_first else 0.5)
 
     def _identify(self, result: Any) -> str | None:
         return _lookup.identify_effect(self._tool, self._receipt.call.request, result)

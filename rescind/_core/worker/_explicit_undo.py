@@ -60,6 +60,11 @@ class ExplicitUndoCalls(UndoCalls):
             return await _existing_activities.fetch_unreported_failure(self._as_step)
         return None
 
+    async def wait_for_lookup(self, error: Exception, *, is_optional: bool = False) -> None:
+        """See base class. The wait must not use up a Schedule-To-Close timeout that the compensation needs."""
+        if not (is_optional and self._options.schedule_to_close):
+            await super().wait_for_lookup(error, is_optional=is_optional)
+
     async def compensate(
         self, receipt: Receipt[Any, Any], arguments: list[JsonValue] | None, attempt: int
     ) -> Restoration:

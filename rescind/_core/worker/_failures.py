@@ -186,12 +186,6 @@ def overloaded_error(cause: str, remedy: str) -> ApplicationError:
     )
 
 
-def lookup_failed_error(error: BaseException) -> ApplicationError:
-    """Build the retryable failure for a lookup error. The step stays unsettled."""
-    message = f"the lookup failed: {type(error).__name__}: {truncated_message(error)}"
-    return ApplicationError(message, FailedAttempt(state=None), type="LookupFailed")
-
-
 def permanent_error(message: str, state: RecordState | None = None, *, type: str) -> ApplicationError:  # noqa: A002
     """Build a non-retryable failure. `type` is the failure type, as in `ApplicationError`."""
     return ApplicationError(message, FailedAttempt(state=state), type=type, non_retryable=True)

@@ -15,8 +15,6 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any, cast
 
-from pydantic import JsonValue
-
 from rescind._core.adapters._application_calls import call_application, get_async_form
 from rescind._core.adapters._detection import ID_PREFIX, detect_shared_effect
 from rescind._core.adapters._lookup import (
@@ -24,7 +22,6 @@ from rescind._core.adapters._lookup import (
     AdaptedLookup,
     Baseline,
     Observation,
-    dump_baseline,
     parse_baseline,
 )
 from rescind._core.adapters._step_kind import get_step_kind, states_sharing
@@ -221,13 +218,15 @@ async def look_up(
     try:
         if lookup is None:
             result = await runtime.call_lookup(tool.lookup, call, attempt, limit=limit)
-            return Sighting(_classify(tool, result), result)
-        observation: Observation = await runtime.call_lookup(lookup.to_observer(), call, attempt, limit=limit)
-        return _read_observation(
-            tool, lookup, call, observation, _get_baseline(attempt, is_keyed=observation.is_keyed)
-        )
+            sighting = Sighting(_classify(tool, result), result)
+        else:
+            found: Observation = await runtime.call_lookup(lookup.to_observer(), call, attempt, limit=limit)
+            before = _get_baseline(attempt, is_keyed=found.is_keyed)
+            sighting = _read_observation(tool, lookup, call, found, before)
     except Exception as error:  # noqa: BLE001  (the rules of evidence say what a failed lookup means)
         return to_failed_sighting(tool, attempt, error)
+    runtime.broken_lookups.discard(tool.name)
+    return sighting
 
 
 def _read_observation(
@@ -273,17 +272,14 @@ async def look_up_outcome(
     return (await look_up(tool, runtime, call, attempt, limit=limit)).compare_with_baseline(tool)
 
 
-async def take_baseline(
+async def look_up_baseline(
     tool: AnyTool, runtime: WorkerRuntime, call: Call[Any], attempt: AttemptContext, *, limit: timedelta
-) -> JsonValue:
-    """Return the before-image that holds what the lookup finds now, or None if the step needs no baseline."""
+) -> Sighting | None:
+    """Return what the lookup finds before the call, or None if the step needs no baseline."""
     lookup = get_step_kind(tool).lookup
     if lookup is None or lookup.is_keyed:
         return None
-    sighting = await look_up_within(tool, runtime, call, attempt, limit=min(limit, tool.undo_timeout))
-    return dump_baseline(
-        sighting.now or Baseline(lookup="unavailable")
-    )  # a failing lookup must not prevent the call
+    return await look_up_within(tool, runtime, call, attempt, limit=min(limit, tool.undo_timeout))
 
 
 async def has_twin(runtime: WorkerRuntime, address: EffectAddress, result: Any) -> bool:

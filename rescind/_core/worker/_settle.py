@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-import stamina
 from temporalio import activity
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._step_kind import is_remote_tool
-from rescind._core.contract._errors import error_if_serializable, truncate_and_escape
+from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.contract._models import Applied, Call, Unknown
 from rescind._core.contract._sensitive import find_sensitive_names
 from rescind._core.contract._tool import AnyTool, get_activity_names
@@ -32,7 +30,12 @@ from rescind._core.protocol._payloads import (
 )
 from rescind._core.protocol._states import RecordState
 from rescind._core.worker._attempt import AttemptContext, forbid_before_image, get_activity_state
-from rescind._core.worker._failures import attempt_in_flight_error, call_not_ended_error, lookup_failed_error
+from rescind._core.worker._failures import (
+    TooLate,
+    attempt_in_flight_error,
+    call_not_ended_error,
+    to_application_error,
+)
 from rescind._core.worker._late_requests import compute_default_wait, describe_wait
 from rescind._core.worker._lookup import (
     NO_SIGHTING,
@@ -41,8 +44,8 @@ from rescind._core.worker._lookup import (
     doubt_if_taken,
     look_up_outcome,
     read_declaration,
-    to_failed_sighting,
 )
+from rescind._core.worker._outages import LookupFailed, wait_for_lookup
 from rescind._core.worker._result_fields import list_result_fields
 from rescind._core.worker._runtime import (
     WorkerRuntime,
@@ -59,11 +62,6 @@ from rescind._core.worker._tool_values import (
     upgrade_step,
 )
 from rescind._core.worker._versions import add_version_note
-
-_MAX_LOOKUPS_PER_ATTEMPT = 4
-
-_HUNG_LOOKUP_TIMEOUT_FACTOR = 5
-"""A lookup that hangs is retried for this multiple of its timeout."""
 
 _PARTIAL_EFFECT_MESSAGE = "the step's effect is incomplete or still pending"
 
@@ -225,7 +223,9 @@ async def _decide_outcome(
     else:
         attempt = AttemptContext(stored.before, forbid_before_image, ends_at, asyncio.get_running_loop())
         sighting = (
-            await _look_up_with_retries(tool, runtime, call, attempt, fenced) if tool.lookup else NO_SIGHTING
+            await _look_up_or_wait(tool, runtime, params, call, attempt, state=fenced.state)
+            if tool.lookup
+            else NO_SIGHTING
         )
         sighting = await doubt_if_taken(tool, runtime, runtime.effect_address(params), sighting)
         problem = (
@@ -272,41 +272,26 @@ def _fingerprint(tool: AnyTool, call: Call[Any] | None, result: object) -> str |
     return None
 
 
-async def _look_up_with_retries(
-    tool: AnyTool, runtime: WorkerRuntime, call: Call[Any], attempt: AttemptContext, fenced: Fenced
+async def _look_up_or_wait(
+    tool: AnyTool,
+    runtime: WorkerRuntime,
+    params: StepRef,
+    call: Call[Any],
+    attempt: AttemptContext,
+    *,
+    state: RecordState,
 ) -> Sighting:
-    """Run the lookup. Its error counts as a finding only once it has outlasted a brief outage."""
-    limit, lookup_count = tool.undo_timeout, 0
-
-    def has_time() -> bool:
-        return time.monotonic() + limit.total_seconds() <= attempt.deadline
-
+    """Run the lookup. Its error counts as a finding only once it has outlasted an outage."""
+    sighting = await look_up_outcome(tool, runtime, call, attempt, limit=tool.undo_timeout)
+    if isinstance(error := sighting.error, TooLate):  # the lookup was not even called
+        raise to_application_error(error, error.evidence, state)
     try:
-        async for retry in stamina.retry_context(
-            on=lambda _: has_time(), attempts=_MAX_LOOKUPS_PER_ATTEMPT, timeout=limit, wait_initial=0.2
-        ):
-            with retry:
-                lookup_count += has_time()
-                sighting = await look_up_outcome(tool, runtime, call, attempt, limit=limit)
-                if sighting.error:
-                    raise sighting.error
-                return sighting
-    except Exception as error:  # noqa: BLE001  (any lookup error leaves the outcome unknown)
-        hung_seconds = _HUNG_LOOKUP_TIMEOUT_FACTOR * limit.total_seconds()
-        retry_seconds = (
-            TIMINGS.lookup_retry_seconds if lookup_count >= _MAX_LOOKUPS_PER_ATTEMPT else hung_seconds
-        )
-        if not lookup_count or _lookup_elapsed_seconds(tool, fenced) < retry_seconds:
-            raise lookup_failed_error(error) from error_if_serializable(error)
-        return to_failed_sighting(tool, attempt, error)
-    raise AssertionError("stamina either returns or raises")
-
-
-def _lookup_elapsed_seconds(tool: AnyTool, fenced: Fenced) -> float:
-    """Return the seconds since this activity was scheduled or the last request could arrive, whichever is less."""
-    info = activity.info()
-    elapsed = (info.started_time - info.scheduled_time).total_seconds()  # both by the server's clock
-    return min(elapsed, elapsed if fenced.quiet is None else fenced.quiet, -_compute_wait(tool, fenced))
+        if error:
+            is_escalated = state is RecordState.IN_DOUBT
+            await wait_for_lookup(tool, runtime, runtime.effect_address(params), error, is_brief=is_escalated)
+    except LookupFailed as failed:
+        raise to_application_error(failed, failed.evidence, state) from failed.__cause__
+    return sighting
 
 
 def _format_operator_hint(tool: AnyTool, params: StepRef, call: Call[Any]) -> str:

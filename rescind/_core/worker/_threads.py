@@ -1,12 +1,15 @@
-"""Keeps an attempt in flight until its code has stopped, because a timeout does not stop a thread."""
+"""The threads of an attempt. It is in flight only once it has one, and until its code has stopped."""
 
 from __future__ import annotations
 
 import asyncio
+import functools
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
+from contextvars import ContextVar
+from queue import SimpleQueue
 from typing import Any, cast
 
 from rescind._core._timings import TIMINGS
@@ -17,6 +20,57 @@ _Extend = Callable[[float], Awaitable[object]]
 
 _EXTENSION_MARGIN_SECONDS = 2.0
 """How long before the in-flight deadline an attempt starts to move it."""
+
+
+class HeldThread(ThreadPoolExecutor):
+    """Runs functions on one thread of another pool, which it occupies until it is released. It starts none itself."""
+
+    def __init__(self, pool: ThreadPoolExecutor) -> None:
+        super().__init__(1)
+        self._pool, self._latest, self.started = pool, Future[Any](), Future[None]()
+        self._latest.cancel()
+        self._jobs = SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None]()
+        pool.submit(self._serve)
+
+    def can_replace(self, pool: Executor) -> bool:
+        """Return False for another pool, and while the thread still runs a lookup that has timed out."""
+        return pool is self._pool and self._latest.done()
+
+    def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
+        """See base class."""
+        self._latest = Future[Any]()
+        self._jobs.put((self._latest, functools.partial(fn, *args, **kwargs)))
+        return self._latest
+
+    def release(self) -> None:
+        """Return the thread to its pool once its functions have ended."""
+        self._jobs.put(None)
+
+    def _serve(self) -> None:
+        self.started.set_result(None)
+        while job := self._jobs.get():
+            future, function = job
+            try:
+                if future.set_running_or_notify_cancel():
+                    future.set_result(function())
+            except BaseException as error:  # noqa: BLE001  (the caller receives it, as from any executor)
+                future.set_exception(error)
+
+
+held_thread = ContextVar[HeldThread | None]("rescind_held_thread", default=None)
+"""The thread of the worker's executor that the current attempt keeps for its functions."""
+
+
+@asynccontextmanager
+async def hold_thread(pool: ThreadPoolExecutor, seconds: float) -> AsyncGenerator[bool]:
+    """Keep a thread of the pool while the block runs. Yield False if none becomes free in that time."""
+    token = held_thread.set(held := HeldThread(pool))
+    try:
+        done, _ = await asyncio.wait([asyncio.wrap_future(held.started)], timeout=seconds)
+        yield bool(done)
+    finally:
+        held_thread.reset(token)
+        held.release()
 
 
 class _ThreadTracker:

@@ -41,6 +41,7 @@ from rescind._core.worker._failures import (
     truncated_message,
 )
 from rescind._core.worker._isolation import admit_undo, attribute_conflict
+from rescind._core.worker._outages import LookupFailed
 from rescind._core.worker._own_undo_activities import add_overlap_doubt, drop_unrelated_overlap
 from rescind._core.worker._versions import add_version_note
 from rescind.evidence import Conflict, classify_error
@@ -104,6 +105,8 @@ class _UndoAttempt:
                 return await self._validate_and_compensate(drop_unrelated_overlap(self.tool, admission))
 
     async def _validate_and_compensate(self, admission: UndoGo) -> Restoration:
+        get_activity_state().recorded_attempts = admission.tries  # waits must not lengthen the backoff
+        self._calls.reason = _parse_reason(admission.reason)
         has_returned = StepFacts.model_validate(admission.facts or {}).undo is not None
         if self._explicit:
             if (failure := await self._explicit.find_expired_limit(admission.tries)) and not has_returned:
@@ -123,7 +126,6 @@ class _UndoAttempt:
         return await self._compensate_and_record(receipt, admission)
 
     async def _compensate_and_record(self, receipt: Receipt[Any, Any], admission: UndoGo) -> Restoration:
-        self._calls.reason = _parse_reason(admission.reason)
         try:
             restoration = await Compensation(self._calls, admission, receipt).run()
         except EffectRemains as error:
@@ -133,7 +135,7 @@ class _UndoAttempt:
             details = FailedAttempt(state=RecordState.UNDOING)
             raise ApplicationError(
                 str(error), details, type="EffectRemains", next_retry_delay=error.delay
-            ) from None
+            ) from error.__cause__
         except UndoBlocked as error:
             await self._mark_stuck_without_call(admission, truncated_message(error), error)
         except Conflict as error:
@@ -170,6 +172,7 @@ class _UndoAttempt:
             call = _tool_values.read_call(self.tool, stored)
             sighting = await self._calls.look_up_outcome(call)
             if sighting.error:
+                await self._calls.wait_for_lookup(sighting.error)
                 raise sighting.error from None
             if not isinstance(sighting.result, Applied):
                 raise _tool_values.UnreadableStepError(f"{error} (no lookup could recover it)") from error
@@ -177,7 +180,7 @@ class _UndoAttempt:
 
     async def _handle_failure(self, admission: UndoGo, error: Exception) -> NoReturn:
         message = f"{type(error).__name__}: {truncated_message(error)}"
-        not_sent = isinstance(error, TooLate) and not self._calls.has_compensated
+        not_sent = isinstance(error, LookupFailed if self._calls.has_compensated else TooLate)
         outcome = UndoOutcome.UNMADE if not_sent else UndoOutcome.FAILED
         await self._record_outcome(admission, outcome, error=message)
         evidence = classify_error(error, self.tool.proves)

@@ -95,6 +95,11 @@ MOVE_CLOCK_SQL = """
     set facts = jsonb_set(
         facts, array['unknown_undo', 'at'], to_jsonb((facts -> 'unknown_undo' ->> 'at')::timestamptz - {0}))
     where facts ? 'unknown_undo' and saga {1};
+    update effect
+    set facts = jsonb_set(facts, array['lookup_outage'], (facts -> 'lookup_outage') || (
+        select jsonb_object_agg(key, value::timestamptz - {0})
+        from jsonb_each_text((facts -> 'lookup_outage') - 'state')))
+    where facts ? 'lookup_outage' and saga {1};
     update gate set until = until - {0} where saga {1};
     update journal set at = at - {0} where saga {1};
     update saga set started = started - {0} where id {1};

@@ -18,6 +18,7 @@ from rescind._core.recovery._sweep_workflow import SWEEP_ACTIVITY, SweepInput, S
 from rescind._core.recovery._waits import fetch_waits
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._workflow_status import is_workflow_open
+from rescind.ledger import EffectAddress
 from rescind.reconciliation import reconciliation_id
 from rescind.recovery import Sweeping, undo_id
 from tests.rescind.recovery.staged import INSTANT, LONG, QUEUE, UNSERVED_QUEUE, Stage
@@ -269,6 +270,27 @@ async def test_stall_is_recorded_once_it_has_lasted(
     for settings, kinds in ((patient, []), (impatient, kind.split()), (patient, [])):
         assert summarize(await sweep(stage, **settings)).split() == ["running", *kinds]
         assert [stall.kind for stall in await stage.ledger.list_stalls(saga.id)] == kinds
+    await saga.handle.terminate()
+
+
+@pytest.mark.parametrize(("wait", "kinds"), [(60, []), (0, ["held-up"])])
+async def test_wait_for_a_lookup_is_no_stall_until_it_is_overdue(
+    stage: Stage, monkeypatch, wait, kinds
+) -> None:
+    """The step's own alert follows if the lookup keeps failing, so a stall alert would page twice."""
+    saga = await stage.add("applied", "open", "retrying")
+    [effect] = (await stage.ledger.show(saga.id)).effects
+    await stage.ledger.record_lookup_failure(EffectAddress(saga.id, 0, effect.key, effect.seq), 60)
+    monkeypatch.setattr(TIMINGS, "lookup_retry_seconds", wait)
+    monkeypatch.setattr(
+        "rescind._core.recovery._progress.count_seconds_since", lambda since: 61 if since else 0
+    )
+
+    assert summarize(await sweep(stage, no_progress_after=timedelta(seconds=60))).split() == [
+        "running",
+        *kinds,
+    ]
+    assert summarize(await sweep(stage, no_progress_after=INSTANT)) == "running held-up"
     await saga.handle.terminate()
 
 

@@ -64,6 +64,7 @@ class WorkerScript(Script):
         super().__init__(*ledgers)
         self.client, self.clock, self.runtime = client, clock, copy.copy(runtime)
         self.runtime._resources = replace(runtime._resources, namespace_id=self.namespace)
+        self.runtime.broken_lookups = set()
         self.attempts, self.scheduled, self.held = Counter(), {}, []
         self.memory, self.headers = AttemptMemory(), {}
 
@@ -160,6 +161,7 @@ class WorkerScript(Script):
     async def reset(self) -> None:
         """Schedule new activities, as after a workflow reset."""
         self.attempts.clear()
+        self.scheduled.clear()
 
     async def forward(self, *calls: str, total: float = 0, **fields: Any) -> Any:
         """`total` is the call's Schedule-To-Close timeout."""

@@ -16,7 +16,7 @@ from tests.rescind.ledger.script import check_rule, read_rules
 from tests.rescind.recovery.staged import install_ledger
 from tests.rescind.worker.script import Clock, WorkerScript
 
-TIMED_MODULES = "compensation existing_activities forward lookup runtime settle threads tool_values"
+TIMED_MODULES = "compensation existing_activities forward lookup runtime threads tool_values"
 
 
 @pytest.fixture(scope="module", params=["plain", pytest.param("encrypted", marks=pytest.mark.ci)])
@@ -32,6 +32,7 @@ async def new_script(stack_environment, request):
             pytest.MonkeyPatch.context() as patch,
             stamina.set_testing(testing=True, attempts=9, cap=True),
         ):
+            patch.setattr(TIMINGS, "lookup_retry_seconds", 1800)
             patch.setattr(TIMINGS, "min_lease_seconds", 3600)
             patch.setattr(TIMINGS, "max_lease_seconds", 3600)
             for name in TIMED_MODULES.split():

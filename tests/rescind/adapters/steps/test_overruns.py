@@ -106,6 +106,31 @@ async def test_call_that_gets_no_thread_times_out_without_an_effect(app: App) ->
 
 
 @pytest.mark.ci
+@pytest.mark.filterwarnings("ignore:Worker max_concurrent_activities")
+async def test_call_is_not_recorded_while_it_waits_for_a_thread(app: App) -> None:
+    """If the worker were killed now, only a recorded attempt could be in doubt."""
+    bank, reserve = Bank("charge"), activity.defn(name="reserve")(lambda: bank.book("reserve"))
+    undoable(reserve, undo=lambda: None, idempotent=False)
+    with ThreadPoolExecutor(1) as executor:
+        executor.submit(bank.book, "charge")
+
+        async def is_queued() -> bool:
+            return not bank.slow and not executor._work_queue.empty()
+
+        async with app.serve(reserve, worker_options={"activity_executor": executor}):
+            try:
+                handle = await app.start(in_saga(lambda: call("reserve")))
+                await until(is_queued)
+                async with Ledger(app.dsn, connections=1) as ledger:
+                    assert await ledger.sagas_of(handle.id) == []
+                executor.submit(bank.book, "neighbour")
+            finally:
+                bank.release.set()
+            await handle.result()
+    assert bank.log == ["charge", "reserve", "neighbour"]
+
+
+@pytest.mark.ci
 @pytest.mark.parametrize("final", [True, False])
 async def test_second_effect_after_the_commit_goes_to_an_operator(app: App, monkeypatch, final: bool) -> None:
     monkeypatch.setattr(

@@ -1,0 +1,78 @@
+"""Waits for a lookup that fails, because a provider that cannot be reached is evidence of nothing.
+
+The attempt ends without being counted, and Temporal starts the next one. So the wait holds no activity slot, survives
+its worker, and shows as the activity's last failure. The ledger times it, so that a step has one wait in all, even if
+its retries and then its settling need the lookup.
+"""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+
+from temporalio import activity
+
+from rescind._core._timings import TIMINGS
+from rescind._core.contract._errors import error_if_serializable
+from rescind._core.contract._tool import AnyTool
+from rescind._core.ledger._errors import LedgerUnavailable
+from rescind._core.ledger._results import EffectAddress
+from rescind._core.worker._attempt import get_activity_state
+from rescind._core.worker._failures import TooLate, truncated_message
+from rescind._core.worker._runtime import WorkerRuntime
+from rescind.evidence import classify_error
+
+_BRIEF_WAIT_SECONDS = 8.0
+
+_MAX_POLL_SECONDS = 10.0
+
+_OUTAGE_GAP_SECONDS = 60
+"""Failures that are further apart than this, plus the time for two lookups, belong to separate outages."""
+
+
+class LookupFailed(TooLate):
+    """The lookup is to be repeated. The attempt is not counted. Histories and views rely on the class name."""
+
+
+async def wait_for_lookup(
+    tool: AnyTool,
+    runtime: WorkerRuntime,
+    address: EffectAddress,
+    error: Exception,
+    *,
+    is_optional: bool = False,
+    is_brief: bool = False,
+) -> None:
+    """Return only once the lookup has failed for so long that the caller must do without it.
+
+    Args:
+        tool: The step's tool.
+        runtime: The worker's runtime.
+        address: The step's address.
+        error: What the lookup, or the `system` function before it, raised.
+        is_optional: The call or the compensation can run without the lookup, at the cost of an `unverified` undo.
+        is_brief: Somebody waits for the answer, or a reconciliation already retries the step on its own schedule.
+
+    Raises:
+        LookupFailed: The attempt must end, so that the next one repeats the lookup.
+    """
+    info, is_check = activity.info(), not get_activity_state().can_be_late
+    # A 403, or a lookup that has already used up one step's wait, must not delay every order by five minutes.
+    is_broken = tool.name in runtime.broken_lookups or not classify_error(error, tool.proves).try_again
+    if is_optional and (is_broken or is_check):
+        return
+    elapsed, limit = 0.0, TIMINGS.lookup_retry_seconds
+    with suppress(LedgerUnavailable):  # the next attempt waits for the ledger, and then asks again
+        gap = _OUTAGE_GAP_SECONDS + 2 * tool.undo_timeout.total_seconds()
+        elapsed = await runtime.ledger.record_lookup_failure(address, gap)
+    if elapsed >= limit:
+        runtime.broken_lookups.add(tool.name)
+    if is_brief or is_check:
+        elapsed = (info.started_time - info.scheduled_time).total_seconds()  # both by the server's clock
+        limit = _BRIEF_WAIT_SECONDS
+    if elapsed < limit:
+        raise LookupFailed(
+            f"the lookup failed, and is repeated for up to {math.ceil(limit - elapsed)} s: "
+            f"{type(error).__name__}: {truncated_message(error)}",
+            retry_after=min(TIMINGS.min_verify_poll_seconds + elapsed / 4, _MAX_POLL_SECONDS),
+        ) from error_if_serializable(error)
