@@ -28,6 +28,8 @@ class Timings:
     quick_step_memory_seconds: float = 60
     """The same for a successful quick step, whose request is not in the history."""
     gauge_interval_seconds: float = 15.0
+    outage_log_seconds: float = 30.0
+    """The interval between the log lines of one outage, whether of the ledger, Temporal or a lookup."""
 
     # A worker's startup
     startup_wait_seconds: float = 2.0

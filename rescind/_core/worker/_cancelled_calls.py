@@ -23,6 +23,7 @@ from rescind._core.adapters._signature import encode_value, get_payload_converte
 from rescind._core.ledger._errors import TakenOver
 from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES
 from rescind._core.protocol._remote_calls import STEP_KEY_HEADER, FinishRemoteInput
+from rescind._core.worker._attempt import get_client
 from rescind._core.worker._failures import call_not_ended_error
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind.evidence._classification import AttemptOutcome
@@ -68,7 +69,7 @@ async def follow_cancelled_call(runtime: WorkerRuntime, params: FinishRemoteInpu
 async def _fetch_call_events(params: FinishRemoteInput) -> dict[str, Any]:
     """Return the attributes of the call's events, by names such as `scheduled` and `timed_out`."""
     info, events, scheduled_id = activity.info(), dict[str, Any](), None
-    handle = activity.client().get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id)
+    handle = get_client().get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id)
     async for event in handle.fetch_history_events():
         field = event.WhichOneof("attributes") or ""
         attributes: Any = getattr(event, field, None)
@@ -107,7 +108,7 @@ def _may_still_run(events: dict[str, Any]) -> bool:
 
 async def _decode_result(events: dict[str, Any], name: str) -> JsonValue:
     """Return the call's result in the form in which its workflow would have recorded it."""
-    info, converter = activity.info(), activity.client().data_converter
+    info, converter = activity.info(), get_client().data_converter
     scheduled, result = events["scheduled"], events["completed"].result
     if hasattr(scheduled, "activity_id"):
         context = ActivitySerializationContext(

@@ -44,6 +44,7 @@ from rescind._core.worker._attempt import HeartbeatRelay, get_activity_state, st
 from rescind._core.worker._backoff import correct_backoff
 from rescind._core.worker._ledger import AttemptMemory
 from rescind._core.worker._origin import OriginHeaders, get_original_identity
+from rescind._core.worker._outage_log import OUTAGE_LOGGER, log_temporal_outage, lower_outage_record
 from rescind._core.worker._shutdown import outlast_shutdown
 from rescind._core.worker._telemetry import continue_trace
 from rescind.evidence._exception_utils import error_message, iter_causes
@@ -99,7 +100,11 @@ class _OuterInbound(WrapperInterceptor):
     async def intercept(self, call: ExecuteActivityInput) -> Any:
         params = call.args[0] if call.args else None
         current_ticket.set(Ticket())
-        with correct_backoff() if isinstance(params, (ForwardInput, *_ADMITTED_INPUTS)) else nullcontext():
+        is_ours = isinstance(params, StepRef) or activity.info().activity_type.startswith("rescind.")
+        with (
+            correct_backoff() if isinstance(params, (ForwardInput, *_ADMITTED_INPUTS)) else nullcontext(),
+            log_temporal_outage() if is_ours else nullcontext(),
+        ):
             async with admit_attempt() if isinstance(params, _ADMITTED_INPUTS) else nullcontext():
                 return await self._execute_with_headers(call, params)
 
@@ -217,9 +222,11 @@ def _should_stop_retrying(error: Exception) -> bool:
     return type(error) is ValueError and info.attempt >= _MAX_INVALID_REQUEST_ATTEMPTS
 
 
-def mask_activity_logs() -> None:
-    """Mask each activity's sensitive values in Temporal's and stamina's loggers."""
+def filter_activity_logs() -> None:
+    """Keep each activity's sensitive values, and the retries during an outage, out of the logs that it writes to."""
+    OUTAGE_LOGGER.addFilter(_mask_log_record)
     for logger in (activity.logger.base_logger, logging.getLogger("stamina")):
+        logger.addFilter(lower_outage_record)  # first, because masking can turn an exception into text
         logger.addFilter(_mask_log_record)
 
 

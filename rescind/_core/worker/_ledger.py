@@ -33,7 +33,13 @@ from rescind._core.ledger._client import (
     UndoFinishOptions,
 )
 from rescind._core.ledger._connection import ResultDecoder, object_decoder
-from rescind._core.ledger._errors import LedgerError, LedgerKeyUnavailable, LedgerUnavailable, SagaPurged
+from rescind._core.ledger._errors import (
+    LedgerBehind,
+    LedgerError,
+    LedgerKeyUnavailable,
+    LedgerUnavailable,
+    SagaPurged,
+)
 from rescind._core.ledger._failover import ActivityAttempt, RestoredStep
 from rescind._core.ledger._recovery import Claimed
 from rescind._core.ledger._results import (
@@ -47,11 +53,13 @@ from rescind._core.ledger._results import (
     Wait,
 )
 from rescind._core.ledger._results import LedgerRefusal as Refused
+from rescind._core.ledger._turnstile import LedgerBusy
 from rescind._core.ledger._values import hash_text
 from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind._core.worker._attempt import Admission, RememberedAttempt, get_activity_state
 from rescind._core.worker._failures import TooLate
+from rescind._core.worker._outage_log import OutageLog
 from rescind._core.worker._telemetry import CountingStore, ObservedLedger
 from rescind.evidence._classification import AttemptOutcome
 
@@ -79,12 +87,13 @@ class WorkerLedger(ObservedLedger):
 
     Attributes:
         hold: Why the ledger has not passed the check for a restore, or None. Meanwhile, calls fail as in an outage.
+        outage_log: Where its outages are logged.
     """
 
     def __init__(self, dsn: str, **options: Any) -> None:
         super().__init__(dsn, **options)
         self.hold: str | None = None
-        self._is_connected = False
+        self.outage_log, self._is_connected = OutageLog("The ledger"), False
         self._resending = _ResendingStore(self)
         counted: StepStore = (
             CountingStore(self._resending, self._metrics) if self._metrics else self._resending
@@ -103,12 +112,21 @@ class WorkerLedger(ObservedLedger):
 
     async def _call_function(self, decoder: ResultDecoder[T], function: LiteralString, *values: object) -> T:
         is_exempt = function in (_UNHELD_FUNCTIONS if self._is_connected else _VERSION_FUNCTIONS)
-        if self.hold and not is_exempt:
-            raise LedgerUnavailable(
-                f"This worker holds sagas until it has checked that the ledger was not restored. {self.hold}",
-                ran=False,
-            )
-        return await super()._call_function(decoder, function, *values)
+        try:
+            if self.hold and not is_exempt:
+                raise LedgerUnavailable(
+                    f"This worker holds sagas until it has checked that the ledger was not restored. {self.hold}",
+                    ran=False,
+                )
+            result = await super()._call_function(decoder, function, *values)
+        except (LedgerUnavailable, LedgerBehind) as error:
+            is_outage = not isinstance(error, LedgerBusy | LedgerKeyUnavailable)
+            # The startup task logs a hold, which is an outage only once it delays a saga.
+            if is_outage and (activity.in_activity() or not self.hold):
+                self.outage_log.record_failure(error, function)
+            raise
+        self.outage_log.record_success(function)
+        return result
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -330,11 +348,13 @@ class _ResendingStore(StoreWrapper):
             )
         tasks = [task for (effect_key, _), task in self._resends.items() if effect_key == key]
         if tasks and (await asyncio.wait(tasks, timeout=TIMINGS.outage_grace_seconds))[1]:
-            raise LedgerUnavailable(
+            error = LedgerUnavailable(
                 "The ledger has not accepted the outcome of an earlier attempt yet. The statement was not sent and is "
                 "safe to retry.",
                 ran=False,
             )
+            self._ledger.outage_log.record_failure(error, "finish")
+            raise error
 
     def _resend_in_background(
         self, key: str, write_id: object, write: Callable[[], Awaitable[object]]

@@ -226,6 +226,7 @@ async def look_up(
     except Exception as error:  # noqa: BLE001  (the rules of evidence say what a failed lookup means)
         return to_failed_sighting(tool, attempt, error)
     runtime.broken_lookups.discard(tool.name)
+    runtime.get_lookup_log(tool.name).record_success()
     return sighting
 
 

@@ -56,6 +56,7 @@ async def wait_for_lookup(
     Raises:
         LookupFailed: The attempt must end, so that the next one repeats the lookup.
     """
+    runtime.get_lookup_log(tool.name).record_failure(error)
     info, is_check = activity.info(), not get_activity_state().can_be_late
     # A 403, or a lookup that has already used up one step's wait, must not delay every order by five minutes.
     is_broken = tool.name in runtime.broken_lookups or not classify_error(error, tool.proves).try_again

@@ -23,7 +23,7 @@ from temporalio.runtime import Runtime
 from rescind._core._timings import TIMINGS
 from rescind._core.ledger._client import FinishOptions, Ledger, StepStore, StoreWrapper, UndoFinishOptions
 from rescind._core.ledger._connection import ResultDecoder, object_decoder
-from rescind._core.ledger._errors import LedgerError
+from rescind._core.ledger._errors import LedgerError, LedgerUnavailable
 from rescind._core.ledger._results import EffectAddress, Finished
 from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
@@ -216,7 +216,10 @@ class ObservedLedger(Ledger):
             try:
                 values = await self._call_function(_DECODE_GAUGES, "read_gauges", metrics.namespace_id)
             except LedgerError as error:
-                _LOG.warning("The gauges keep their last values until the ledger can be read: %s", error)
+                level = (
+                    logging.DEBUG if type(error) is LedgerUnavailable else logging.WARNING
+                )  # see `OutageLog`
+                _LOG.log(level, "The gauges keep their last values until the ledger can be read: %s", error)
                 metrics.set_gauges({"ledger_up": 0})
             else:
                 metrics.set_gauges({**values, "ledger_up": 1})

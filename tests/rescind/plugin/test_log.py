@@ -12,6 +12,7 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
+from rescind import undoable
 from rescind._core.plugin._worker_setup import TOOL_TRACEBACK_FILTER
 from rescind._core.protocol._payloads import FailedAttempt
 from rescind.reconciliation import Alert
@@ -107,3 +108,29 @@ async def test_worker_without_alert_channel_warns_once_per_plugin(
     said = [each.getMessage() for each in caplog.records if "has no alert channel" in each.getMessage()]
     assert len(said) == (0 if alerts else 1)
     assert all("RescindPlugin(alerts=[...])" in each for each in said)
+
+
+class Printer:
+    """An application's class with a step."""
+
+    @activity.defn
+    async def print_label(self, order: str) -> str:
+        return order
+
+    @activity.defn
+    async def void_label(self, label: str) -> None:
+        pass
+
+
+PRINT_LABEL = undoable(Printer.print_label, undo=Printer.void_label, idempotent=True)
+
+
+@pytest.mark.parametrize("has_instance", [True, False])
+async def test_worker_names_the_methods_of_a_step_without_an_instance(
+    connect_app, task_queue, caplog, has_instance
+):
+    client, printer = await connect_app([PRINT_LABEL]), Printer()
+    activities = [printer.print_label, printer.void_label] if has_instance else [fail]
+    async with Worker(client, task_queue=task_queue, activities=activities):
+        named = [name in caplog.text for name in ("Printer.print_label", "Printer.void_label")]
+    assert named == [not has_instance] * 2
