@@ -44,8 +44,11 @@ class Timings:
     """Activities heartbeat three times within this period."""
     in_flight_poll_seconds: float = 5.0
     """Polling interval for an attempt in flight. A long wait backs off to a sixtieth of its length."""
-    lookup_retry_seconds: float = 8.0
-    """How long a failing lookup is retried. Long enough to outlast a brief outage."""
+    lookup_retry_seconds: float = 300.0
+    """How long a failing lookup is retried. Long enough to outlast a provider's restart or failover."""
+    brief_lookup_retry_seconds: float = 8.0
+    """The same while an operator or a test waits for the answer."""
+    max_lookup_poll_seconds: float = 10.0
     max_in_flight_wait_seconds: float = 60
     """Longest wait for an in-flight attempt of a tool without a lookup. A later report is still recorded."""
     min_lease_seconds: float = 10.0

@@ -22,10 +22,6 @@ from rescind._core.worker._failures import TooLate, truncated_message
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind.evidence import classify_error
 
-_BRIEF_WAIT_SECONDS = 8.0
-
-_MAX_POLL_SECONDS = 10.0
-
 _OUTAGE_GAP_SECONDS = 60
 """Failures that are further apart than this, plus the time for two lookups, belong to separate outages."""
 
@@ -70,10 +66,10 @@ async def wait_for_lookup(
         runtime.broken_lookups.add(tool.name)
     if is_brief or is_check:
         elapsed = (info.started_time - info.scheduled_time).total_seconds()  # both by the server's clock
-        limit = _BRIEF_WAIT_SECONDS
+        limit = TIMINGS.brief_lookup_retry_seconds
     if elapsed < limit:
         raise LookupFailed(
             f"the lookup failed, and is repeated for up to {math.ceil(limit - elapsed)} s: "
             f"{type(error).__name__}: {truncated_message(error)}",
-            retry_after=min(TIMINGS.min_verify_poll_seconds + elapsed / 4, _MAX_POLL_SECONDS),
+            retry_after=min(TIMINGS.min_verify_poll_seconds + elapsed / 4, TIMINGS.max_lookup_poll_seconds),
         ) from error_if_serializable(error)
