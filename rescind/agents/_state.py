@@ -151,6 +151,7 @@ class AgentState(SagaExtension):
 
 def ensure_agent_state(context: SagaContext) -> AgentState:
     """Return the state of a saga's agents. The saga owns it, so it is released with the saga."""
+    context.reject_pivot_for("an agent")
     if not isinstance(context.extension, AgentState):
         context.extension = AgentState(context.saga)
     return context.extension

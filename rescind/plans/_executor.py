@@ -15,7 +15,7 @@ from temporalio.exceptions import ActivityError, is_cancelled_exception
 from rescind._core.contract._errors import StepFailed, get_cause_message
 from rescind._core.contract._sensitive import find_secrets, find_sensitive_names, mask_fields
 from rescind._core.contract._tool import AnyTool, Catalogue
-from rescind._core.saga._saga import Saga
+from rescind._core.saga._saga import Saga, get_saga_context
 from rescind.plans._expressions import UnresolvedReferenceError, get_dependencies, resolve_expressions
 from rescind.plans._payloads import (
     ExecutedStep,
@@ -33,6 +33,7 @@ class PlanExecutor:
     """Executes one plan stage by stage. `done` holds the step outcomes in completion order."""
 
     def __init__(self, saga: Saga, plan: Plan, catalogue: Catalogue) -> None:
+        get_saga_context(saga).reject_pivot_for("a plan")
         self._saga, self._plan, self._catalogue = saga, plan, catalogue
         self._steps = {step.id: step for step in plan.steps}
         self._results: dict[str, JsonValue] = {}

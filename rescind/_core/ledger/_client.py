@@ -19,6 +19,7 @@ from rescind._core.ledger._labels import ENCRYPTED_LABEL, dump_labels
 from rescind._core.ledger._locks import LockCalls, dump_isolation
 from rescind._core.ledger._operator_calls import ApprovalMethods, IdentityCalls, UnresolvedCalls
 from rescind._core.ledger._origins import pack_origin
+from rescind._core.ledger._pivot_calls import PivotCalls
 from rescind._core.ledger._recovery import RecoveryCalls
 from rescind._core.ledger._results import (
     Blocked,
@@ -258,6 +259,7 @@ class Ledger(
     UnresolvedCalls,
     RestoreCalls,
     RecoveryCalls,
+    PivotCalls,
     RouteCalls,
     IdentityCalls,
     BrowseCalls,

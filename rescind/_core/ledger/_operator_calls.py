@@ -60,6 +60,9 @@ class OpenEffect:
     If the effect `is_disputed`, it is resolved, and `state` is the one to which a new decision returns it.
     `is_confirmed` means that its result is from an operator, and `result_fields` are those that a `confirm` takes.
     `is_reopened` means that an operator has withdrawn a decision and not yet made another, whatever `how` says.
+
+    `goes_forward` means that the saga is past its pivot, so that nothing undoes the step. If it `has_failed` there, it
+    is absent or partly applied. In a rollback, an earlier step `waits_for_pivot` while that may still have an effect.
     """
 
     key: str
@@ -84,6 +87,9 @@ class OpenEffect:
     hold: Hold | None = None
     result_fields: tuple[ResultField, ...] = ()
     is_reopened: bool = False
+    goes_forward: bool = False
+    has_failed: bool = False
+    waits_for_pivot: bool = False
 
     @property
     def remains(self) -> Remains:
@@ -100,7 +106,8 @@ class OpenEffect:
 class OpenSaga:
     """A saga's unresolved effects. `effects` holds the newest ones first, and `total` counts them all.
 
-    `error` and `failed_at` come from the saga's stored report.
+    `error` and `failed_at` come from the saga's stored report. `pivot` and `has_stopped` are as in `SagaView`.
+    `unsettled` has the steps that were running when a workflow stopped past its pivot, and can no longer report.
     """
 
     id: str
@@ -112,6 +119,9 @@ class OpenSaga:
     total: int
     effects: tuple[OpenEffect, ...]
     min_version: int = 0
+    pivot: str | None = None
+    has_stopped: bool = False
+    unsettled: tuple[OpenEffect, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,6 +172,7 @@ class ApprovalMethods(LedgerConnection):
         shown: JsonValue,
         labels: SagaLabels | None = None,
         tool: str | None = None,
+        has_failed: bool = False,
     ) -> GateAnswer | LedgerRefusal:
         """Record an approval request for a step. Repeating the same request returns its current status.
 
@@ -174,9 +185,15 @@ class ApprovalMethods(LedgerConnection):
             shown: The details to show to approvers.
             labels: What operators find the saga by, if it has no step yet.
             tool: The step's tool, by which operators find the saga too.
+            has_failed: Whether the step has failed after the pivot, so that the request is to call it again.
         """
         options = JsonDocument(
-            {"labels": dump_labels(labels, self._encryption), "tool": tool}, [ENCRYPTED_LABEL]
+            {
+                "labels": dump_labels(labels, self._encryption),
+                "tool": tool,
+                "failed_at": [*at.seq] if has_failed else None,
+            },
+            [ENCRYPTED_LABEL],
         )
         args = (run, digest, people, seconds, encode_jsonb(shown), options)
         return await self._call_function(_DECODE_APPROVAL, "ask", at.saga, at.epoch, at.key, *args)

@@ -72,6 +72,7 @@ def build_report_from_ledger(view: SagaView) -> SagaReport:
         beside=stored_report.beside if stored_report else [],
         status=view.status,
         note=None,
+        pivot=view.pivot,
     )
 
 
@@ -122,6 +123,8 @@ def _get_outcome(view: SagaView, stored_report: SagaReport | None) -> Outcome:
     reported = stored_report.outcome if stored_report else Outcome.COMPLETED
     match view.status, view.state:
         case SagaStatus.NEEDS_A_PERSON, _:
+            return Outcome.INCOMPLETE
+        case _ if view.has_stopped:
             return Outcome.INCOMPLETE
         case SagaStatus.NOT_CLEAN, _:
             return Outcome.LEFT

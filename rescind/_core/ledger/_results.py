@@ -197,6 +197,7 @@ class LedgerRefusal:
     why: Refusal
     state: RecordState | SagaState
     hold: Hold | None = None
+    is_held_by_pivot: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -128,7 +128,11 @@ class SagaSummary:
 
 @dataclass(frozen=True, slots=True)
 class SagaView:
-    """A saga with its effects and journal. `part` holds the effect keys of a partial undo in progress."""
+    """A saga with its effects and journal. `part` holds the effect keys of a partial undo in progress.
+
+    `pivot` names the step from which the saga has to go forward, until it ends. If it `has_stopped` there, it is
+    unfinished: no workflow will commit it, and none of its calls is running.
+    """
 
     id: str
     state: SagaState
@@ -142,6 +146,8 @@ class SagaView:
     min_version: int | None = None
     status: SagaStatus = SagaStatus.RUNNING
     unapproved: tuple[UnapprovedStep, ...] = ()
+    pivot: str | None = None
+    has_stopped: bool = False
 
     @property
     def task_queues(self) -> list[str]:

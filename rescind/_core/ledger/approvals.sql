@@ -41,7 +41,8 @@ create or replace function decision_ids(this gate) returns text[] language sql i
 $$;
 
 -- Request approval. An applied effect needs none. An identical request is reused if it is still unconsumed or belongs
--- to this run. A request that changed, or that another run consumed, starts over.
+-- to this run. A request that changed, or that another run consumed, starts over. If `options` has `failed_at`, the
+-- step at that position has failed after the pivot, and the request is whether to call it again.
 create or replace function ask(
     saga_id text, caller_epoch int, effect_key text, asking_run text, asked_digest text, needed int,
     seconds float8, for_people jsonb, options jsonb
@@ -51,11 +52,18 @@ declare
     this saga := entered;
     was gate;
     become gate;
-    is_applied boolean := (find_effect(saga_id, effect_key)).state = 'applied';
+    step effect := find_effect(saga_id, effect_key);
+    failed_at int[] := json_texts(nullif(options -> 'failed_at', 'null'));
+    is_applied boolean := step.state = 'applied' and failed_at is null;
+    recalled text := case when this.pivots is not null
+        then recall_decision(this, effect_key, asking_run, asked_digest, failed_at is not null) end;
     is_sealed boolean := this.state in ('sealed', 'committed');
 begin
     select * into was from gate where key = effect_key;
-    if not (can_request_approval(this, effect_key) or (is_sealed and is_applied is true)) then
+    if recalled is not null then
+        return case when was.state = recalled then approval_status(was) else jsonb_build_object(
+            'answer', 'gate', 'state', recalled, 'given', '[]'::jsonb, 'refused', null, 'people', needed, 'left', 0) end;
+    elsif not (can_request_approval(this, effect_key) or (is_sealed and is_applied is true)) then
         -- A run that was reset to before the commit gets the same rejection, as it gets the same results.
         return case when is_sealed and was.digest = asked_digest and was.state in ('rejected', 'expired')
             and effect_key <> undo_approval_key(saga_id)
@@ -72,6 +80,16 @@ begin
     end if;
     become := row(effect_key, saga_id, asked_digest, asking_run, for_people, needed, seconds, clock_timestamp(),
         in_seconds(seconds), '[]'::jsonb, null, 'waiting', was.past || decision_ids(was), options ->> 'tool');
+    if failed_at is not null then
+        -- A reset is the operator's decision to continue, so a call that only an earlier run made needs no other.
+        if step.state = 'absent' and origin_of(step) ->> 'run_id' <> asking_run then
+            become.state := 'granted';
+        end if;
+        delete from stall where saga = saga_id and kind = 'unfinished';
+        this := store('record_facts', entered, this, step, with_facts(
+            case when step.key is null then tombstone(saga_id, effect_key, failed_at) else step end, '{"has_failed": true}'));
+        entered := this;
+    end if;
     if this.state = 'open' then
         this.owner := asking_run;
         this.labels := coalesce(this.labels, nullif(options -> 'labels', 'null'));
@@ -175,7 +193,8 @@ create or replace function gates(prefix text, row_limit int) returns jsonb langu
     select jsonb_build_object('gates', coalesce(jsonb_agg(found order by asked), '[]'))
     from (
         select g.saga, g.key, g.digest, g.shown, g.people, g.asked, g.until, g.given,
-            (waiting_for(g.saga, false))[:20] as blocked
+            (waiting_for(g.saga, false))[:20] as blocked,
+            exists (select from effect where key = g.key and facts ? 'has_failed') as has_failed
         from gate as g join saga as s on s.id = g.saga
         where starts_with(g.saga, prefix) and g.state = 'waiting' and g.until > clock_timestamp()
           and can_request_approval(s, g.key)

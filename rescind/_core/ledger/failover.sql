@@ -384,6 +384,10 @@ begin
     ) then  -- another worker has finished the repair, so the caller's histories are out of date
         return '{"changed": false}';
     end if;
+    -- Past a pivot, a reset must not repeat a failed call that a later one has replaced.
+    if e.key is null and step ->> 'state' = 'absent' and (select pivots from saga where id = saga_id) is not null then
+        e := store_repair(tombstone(saga_id, effect_key, place));
+    end if;
     if accepts_attempt(e) and (case step ->> 'state'
         when 'absent' then false
         when 'intended' then saga_state = 'open' and count_unknown_attempts(e, effect_key, step) > 0
@@ -422,7 +426,9 @@ begin
         entered := enter(saga_id, -1);
     end if;
     this := entered;
-    if this.state in ('open', 'sealed') or (this.state = 'committed' and claim_epoch > this.epoch) then
+    if wanted = 'unwinding' and claim_epoch = 0 and goes_forward(this) then
+        null;  -- the ledger rejected that rollback
+    elsif this.state in ('open', 'sealed') or (this.state = 'committed' and claim_epoch > this.epoch) then
         this.state := wanted;
     end if;
     if claim_epoch > this.epoch then

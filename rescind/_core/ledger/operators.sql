@@ -1,6 +1,15 @@
 -- Unresolved effects, the operators' decisions on them, and the identity of those who decide.
 
+-- The last journal entry before number `below` that changed a column of the effect.
+create or replace function find_change(e effect, changed_column text, below bigint default null) returns journal
+language sql stable as $$
+    select * from journal
+    where saga = e.saga and n < coalesce(below, n + 1) and body ->> 'key' = e.key and body -> 'effect' ? changed_column
+    order by n desc limit 1
+$$;
+
 -- A saga's unresolved effects, newest first, each with its cause and the time it became unresolved. Disputed ones follow.
+-- Past a pivot, they include the steps that have failed. Those whose workflow has left them unsettled are listed apart.
 create or replace function list_open_effects(saga_id text, row_limit int, with_disputed boolean) returns jsonb
 language sql stable as $$
     with escalated as (  -- the journal entries that escalated an effect to an operator
@@ -11,17 +20,23 @@ language sql stable as $$
         where saga = saga_id and body -> 'effect' ->> 'state' in ('stuck', 'in_doubt')
         group by body ->> 'key'
     ), found as (
-        select e.key, e.seq, e.tool, e.version, e.request, e.before, e.result, escalated.state, e.undo_try,
+        select e.key, e.seq, e.tool, e.version, e.request, e.before, e.result, e.undo_try,
+            case when is_missing then e.state else coalesce(escalated.state, 'in_doubt') end as state,
+            is_missing as has_failed, e.state = 'intended' as is_unsettled,
+            is_missing or (e.state in ('in_doubt', 'intended') and goes_forward(s)) as goes_forward,
+            coalesce(e.facts ? 'waits_for_pivot', false) and (standing_pivot(s)).key is not null as waits_for_pivot,
             origin_of(e) as origin,
             case when is_disputed(e) then e.restoration ->> 'detail' else e.error end as error,
             is_disputed(e) is true as is_disputed, current_hold(e) as hold,
             coalesce(e.facts ? 'is_confirmed', false) as is_confirmed, awaits_decision(e) as is_reopened,
             coalesce(e.facts -> 'result_fields', '[]') as result_fields,
-            e.conflict_saga, is_conflict_cleared(e) as is_conflict_cleared,
+            e.conflict_saga, is_conflict_cleared(e)
+                or (coalesce(e.facts ? 'waits_for_pivot', false) and (standing_pivot(s)).key is null) as is_conflict_cleared,
             case when is_disputed(e) then 0 else e.undo_try - coalesce(e.undo_unmade, 0) end as undo_tries,  -- once reopened
-            escalated.since,
+            case when is_missing or e.state = 'intended' then (find_change(e, 'state')).at else escalated.since end as since,
             is_committed_duplicate(s, e) as is_committed_duplicate,
-            case when e.state = 'in_doubt' then 'in_doubt'
+            case when e.state in ('in_doubt', 'intended') then 'in_doubt'
+                 when is_missing then 'final'  -- no release retries that on a schedule
                  when is_disputed(e) then 'disputed'
                  when is_committed_duplicate(s, e) then 'untried'
                  when escalated.outcome = 'final' and escalated.verdict = 'reopen' then 'reopened'
@@ -29,19 +44,24 @@ language sql stable as $$
                  when escalated.outcome in ('conflict', 'final') then escalated.outcome
                  when e.undo_try > 0 or escalated.outcome in ('no_worker', 'failed') then 'failed'
                  else 'untried' end as cause
-        from effect as e join escalated using (key) join saga as s on s.id = e.saga
-        where e.saga = saga_id and (e.state in ('stuck', 'in_doubt') or (with_disputed and is_disputed(e)))
+        from effect as e left join escalated using (key) join saga as s on s.id = e.saga,
+            is_missing_step(s, e) as is_missing
+        where e.saga = saga_id and (e.state in ('stuck', 'in_doubt') or (with_disputed and is_disputed(e)) or is_missing
+            or (e.state = 'intended' and e.facts ? 'is_orphaned' and goes_forward(s)))
     )
     select jsonb_build_object(
         'id', s.id, 'state', s.state, 'epoch', s.epoch, 'owner', s.owner, 'min_version', coalesce(s.min_version, 0),
         'error', s.report ->> 'error', 'failed_at', s.report ->> 'failed_at',
-        'total', (select count(*) from found),
+        'pivot', pivot_step(s), 'has_stopped', has_stopped(s),
+        'unsettled', array(select to_jsonb(f) from found as f where is_unsettled order by seq limit row_limit),
+        'total', (select count(*) from found where not is_unsettled),
         'effects', (
             select coalesce(jsonb_agg(f order by f.is_disputed, f.seq desc, f.key desc), '[]')
             from (
                 select *, case how when 'final' then 'conflict' else how end as why  -- for workers of version 3
                 from found, lateral (  -- for workers of version 6
                     select case when cause in ('disputed', 'reopened') then 'final' else cause end as how) as earlier
+                where not is_unsettled
                 order by is_disputed, seq desc, key desc limit row_limit) as f))
     from saga as s where s.id = saga_id
 $$;
@@ -60,7 +80,11 @@ create or replace function desk(prefix text, row_limit int) returns jsonb langua
         from (
             select saga from effect where stage = 'unresolved' and starts_with(saga, prefix)
             union
-            select saga from effect where stage = 'residue' and facts ? 'is_disputed' and starts_with(saga, prefix)) as e
+            select saga from effect where stage = 'residue' and facts ? 'is_disputed' and starts_with(saga, prefix)
+            union
+            select id from saga as s
+            where state in ('open', 'sealed', 'unwinding') and pivots is not null and starts_with(id, prefix)
+              and exists (select from effect as e where e.saga = s.id and is_missing_step(s, e))) as e
         join saga as s on s.id = e.saga
         order by s.started
         limit row_limit
@@ -87,14 +111,6 @@ language sql stable as $$
     select exists (
         select from journal
         where saga = saga_id and event = 'resolve' and body ->> 'key' = effect_key and body ->> 'word' = word)
-$$;
-
--- The last journal entry before number `below` that changed a column of the effect.
-create or replace function find_change(e effect, changed_column text, below bigint default null) returns journal
-language sql stable as $$
-    select * from journal
-    where saga = e.saga and n < coalesce(below, n + 1) and body ->> 'key' = e.key and body -> 'effect' ? changed_column
-    order by n desc limit 1
 $$;
 
 -- The effect as it was before the decision that closed it, with a fresh set of attempts, or null if no decision did.
@@ -162,7 +178,11 @@ begin
         return jsonb_build_object('answer', 'resolved', 'state', was.state);
     end if;
     become := was;
-    become.state := decided_state(was, verdict);
+    become.state := case
+        when verdict = 'confirm' and is_missing_step(entered, was) then 'applied'
+        -- The saga's direction depends on what has happened, so only `confirm` and `absent` can close such a step.
+        when verdict in ('done', 'waive') and was.state = 'in_doubt' and goes_forward(entered) then null
+        else decided_state(was, verdict) end;
     if was.state = stored.state and is_committed_duplicate(entered, was) and verdict <> 'hold' then
         -- The decision concerns only the second effect.
         become.state := case when verdict in ('done', 'waive') then 'applied' end;
@@ -194,7 +214,8 @@ begin
         become.fingerprint := coalesce(options ->> 'fingerprint', case when result_body is null then was.fingerprint end);
         become.found := was.unproven <> '{}';
         -- A repeated confirmation without a result concerns the effect for which the compensation may have returned.
-        become.facts := become.facts - 'was_with_operator'
+        become.error := case when not goes_forward(entered) then was.error end;
+        become.facts := become.facts - 'was_with_operator' - 'has_failed'
             - case when was.state = 'stuck' and result_body is null then '{}' else undo_call_facts() end;
         become := with_facts(become, '{"is_confirmed": true}');
     elsif verdict = 'absent' then
@@ -211,6 +232,9 @@ begin
                 case when disagrees then 'but ' || (seen ->> 'words') end));
     end if;
     perform store('resolve', entered, entered, was, become, detail);
+    if verdict = 'confirm' and was.facts ? 'has_failed' then
+        perform close_request(saga_id, effect_key, 'used');
+    end if;
     return jsonb_build_object('answer', 'resolved', 'state', become.state);
 end $$;
 
@@ -280,7 +304,7 @@ declare
     was effect := known_effect(saga_id, effect_key);
     become effect := was;
 begin
-    if fenced_state in ('absent', 'undone', 'resolved') then
+    if fenced_state in ('absent', 'undone', 'resolved') or (was.state = 'applied' and goes_forward(entered)) then
         return jsonb_build_object('state', was.state);
     elsif is_no_op(was) then
         become := undone_no_op(was);

@@ -70,6 +70,7 @@ begin
     if this.state = 'open' and cardinality(keys) = (
         select count(*) from effect
         where saga = saga_id and key = any (keys) and state = 'applied' and not dirty
+          and not is_held_by_pivot(this, effect, '{}')
           and (unproven = '{}' or (origin ->> 'may_duplicate')::boolean is not true)
     ) then
         for was in select * from effect where saga = saga_id and key = any (keys) order by seq desc loop

@@ -98,7 +98,8 @@ $$;
 create or replace function show(saga_id text) returns jsonb language sql stable as $$
     select jsonb_build_object(
         'saga', (select to_jsonb(s) - 'n' - 'head'
-                     || jsonb_build_object('status', saga_status(s), 'unapproved', describe_unapproved(s, null))
+                     || jsonb_build_object('status', saga_status(s), 'unapproved', describe_unapproved(s, null),
+                         'pivot', pivot_step(s), 'has_stopped', has_stopped(s))
                  from saga as s where s.id = saga_id),
         'effects', (select coalesce(jsonb_agg(describe_effect(e) order by e.seq, e.key), '[]') from effect as e where e.saga = saga_id),
         'journal', (select coalesce(jsonb_agg(jsonb_build_object('n', n, 'at', at, 'event', event, 'body', describe_entry(journal))
@@ -264,7 +265,7 @@ language sql stable as $$
     select jsonb_build_object('saga', (
         select jsonb_build_object(
             'view', to_jsonb(s) - 'n' - 'head' || jsonb_build_object(
-                'status', saga_status(s),
+                'status', saga_status(s), 'pivot', pivot_step(s), 'has_stopped', has_stopped(s),
                 'unapproved', describe_unapproved(s, row_limit),
                 'effects', (
                     select coalesce(jsonb_agg(describe_effect(e) || '{"before": null}' order by e.seq, e.key), '[]')
@@ -275,7 +276,8 @@ language sql stable as $$
             'entry_count', s.n,
             'residue_count', (select count(*) from residue),
             'unresolved', case when exists (
-                select from effect as e where saga = saga_id and (state in ('stuck', 'in_doubt') or is_disputed(e))
+                select from effect as e 
+                where saga = saga_id and (state in ('stuck', 'in_doubt') or is_disputed(e) or is_missing_step(s, e))
             ) then list_open_effects(saga_id, row_limit, true) end,
             'stall', (select to_jsonb(stall) from stall where stall.saga = saga_id and is_current_stall(stall)),
             'locks', (

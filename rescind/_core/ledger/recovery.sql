@@ -51,7 +51,8 @@ begin
     perform enter(saga_id, caller_epoch);
     if this.state = 'closed' then
         return rejection('saga_closed', 'saga', this.state);
-    elsif extent = 'unfinished' and this.state = 'committed' then
+    -- Past a pivot, only an operator may claim the saga. Sweepers of every release know this refusal, and accept it.
+    elsif (extent = 'unfinished' and this.state = 'committed') or (not options ? 'who' and goes_forward(this)) then
         return rejection('saga_committed', 'saga', this.state);
     elsif extent = 'part' and this.state <> 'committed' then
         return rejection('not_committed', 'saga', this.state);
@@ -127,7 +128,7 @@ create or replace function outline(saga_id text, options jsonb) returns jsonb la
         'state', s.state, 'epoch', s.epoch, 'owner', s.owner, 'part', s.part,
         'since_seal', case when s.state <> 'open' and not options ? 'limit' then since_seal(s.id) end,
         'min_version', coalesce(s.min_version, 0), 'untracked_calls', coalesce(s.report -> 'beside', '[]'),
-        'undo_kind', s.undo_reason -> 'kind',
+        'undo_kind', s.undo_reason -> 'kind', 'pivot', pivot_step(s),
         'effects', (
             select coalesce(jsonb_agg(jsonb_build_object(
                 'key', key, 'seq', seq, 'tool', tool, 'version', version, 'state', state, 'changed', changed,
@@ -201,7 +202,9 @@ create or replace function looked_at(ids text[], options jsonb) returns jsonb la
             count(e.key) filter (where e.state in ('intended', 'applied', 'undoing', 'stuck', 'in_doubt')) as standing,
             count(e.key) filter (where (s.state <> 'committed' or e.key = any (s.part))
                 and (e.state in ('intended', 'undoing') or (e.state = 'applied' and not is_no_op(e)))) as undoable,
-            count(e.key) filter (where e.state in ('stuck', 'in_doubt')) as needs_person,
+            count(e.key) filter (where e.state in ('stuck', 'in_doubt') or (s.pivots is not null and waits_after_failure(e)))
+                as needs_person,
+            pivot_step(s) as pivot, s.state = 'open' and s.report is not null as was_left,
             seconds_until(coalesce(max(greatest(e.landing, e.undo_landing)), '-infinity')) as in_flight,
             coalesce(bool_or(e.origin #> '{undo,quick}' = 'true'), false) as has_quick_step,
             array_remove(array_agg(distinct e.origin ->> 'task_queue'), null) as task_queues,
@@ -226,7 +229,8 @@ returns jsonb language sql as $$
     insert into stall (saga, kind, problem, action) values (saga_id, new_kind, new_problem, new_action)
     on conflict (saga) do update set kind = new_kind, problem = new_problem, action = new_action,
         since = case when stall.since < last_progress(saga_id) then excluded.since else stall.since end
-    returning jsonb_build_object('rows', 1)
+    where stall.kind <> 'unfinished' or not has_stopped((select s from saga as s where s.id = saga_id));
+    select jsonb_build_object('rows', 1)
 $$;
 
 create or replace function is_unfinished(s saga) returns boolean language sql immutable as $$
@@ -234,8 +238,10 @@ create or replace function is_unfinished(s saga) returns boolean language sql im
 $$;
 
 -- A stall ends with the saga's next progress, although its row stays until the next sweep. Every reader applies this.
+-- A saga that has stopped past its pivot stays unfinished, whatever an operator decides about its steps.
 create or replace function is_current_stall(found stall) returns boolean language sql stable as $$
-    select is_unfinished(s) and found.since >= coalesce(last_progress(s.id), '-infinity')
+    select case found.kind when 'unfinished' then has_stopped(s)
+        else is_unfinished(s) and found.since >= coalesce(last_progress(s.id), '-infinity') end
     from saga as s where s.id = found.saga
 $$;
 

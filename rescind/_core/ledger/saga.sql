@@ -11,11 +11,10 @@ begin
             or (state = 'stuck' and is_committed_duplicate((select s from saga as s where s.id = saga_id), e))));
 end $$;
 
-create or replace function seal(saga_id text, caller_epoch int, keys_digest text) returns jsonb
-language plpgsql as $$
+-- Why the saga cannot be sealed with the applied effects that the workflow knows, or null.
+create or replace function find_seal_obstacle(this saga, keys_digest text) returns jsonb language plpgsql as $$
 declare
-    entered saga := enter(saga_id, caller_epoch);
-    this saga := entered;
+    saga_id text := this.id;
 begin
     if this.state not in ('open', 'sealed', 'committed') then
         return rejection('saga_not_open', 'saga', this.state);
@@ -30,8 +29,22 @@ begin
         return rejection('keys_differ', 'saga', this.state);
     elsif this.state = 'open' and has_lost_shared_effect(saga_id) then
         return rejection('shared_effect_undone', 'saga', this.state);
+    end if;
+    return null;
+end $$;
+
+create or replace function seal(saga_id text, caller_epoch int, keys_digest text) returns jsonb
+language plpgsql as $$
+declare
+    entered saga := enter(saga_id, caller_epoch);
+    this saga := entered;
+    obstacle jsonb := find_seal_obstacle(this, keys_digest);
+begin
+    if obstacle is not null then
+        return obstacle;
     elsif this.state = 'open' then
         this.state := 'sealed';
+        this.report := case when this.pivots is null then this.report end;  -- a reset has continued an unfinished saga
         perform store('seal', entered, this, null, null);
     end if;
     return jsonb_build_object('answer', 'sealed', 'undone_results', (
@@ -128,10 +141,13 @@ declare
     this saga := entered;
 begin
     this.report := report_body;
-    if this.state = 'open' then
+    if this.state = 'open' and not goes_forward(this) then
         this.state := 'unwinding';
     end if;
     this := store('report', entered, this, null, null);
+    if this.state = 'open' and caller_epoch = 0 then
+        perform stop_saga(saga_id);
+    end if;
     return jsonb_build_object('state', this.state);
 end $$;
 

@@ -16,7 +16,8 @@ create table if not exists saga (
     part     text[]      not null default '{}',
     min_version int,                                  -- workers of an earlier ledger version must not process the saga
     labels   jsonb,                                   -- workflow type and reference: see `dump_labels`
-    undo_reason jsonb                                 -- why the saga, or its `part`, is being undone: see undo.sql
+    undo_reason jsonb,                                -- why the saga, or its `part`, is being undone: see undo.sql
+    pivots   text[]                                   -- the keys of the calls to its pivot: see pivot.sql
 ) with (fillfactor = 70);
 
 create index if not exists saga_unfinished on saga (id) where state in ('open', 'sealed', 'unwinding');

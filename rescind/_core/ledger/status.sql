@@ -26,7 +26,9 @@ begin
     if s.state = 'closed' then
         return case when steps.left_in_place > 0 then 'not_clean' else 'undone' end;
     -- An operator decides only after the undo has done what it can. The workflow of an open saga may still do that.
-    elsif s.state <> 'open' and steps.unresolved > 0 and steps.to_undo = 0 then
+    elsif (s.state <> 'open' or goes_forward(s)) and steps.unresolved > 0 and steps.to_undo = 0 then
+        return 'needs_a_person';
+    elsif goes_forward(s) and exists (select from effect as e where e.saga = s.id and waits_after_failure(e)) then
         return 'needs_a_person';
     elsif is_unfinished(s) and exists (select from stall where saga = s.id and is_current_stall(stall)) then
         return 'stalled';
@@ -57,6 +59,7 @@ $$;
 create or replace function find_unapproved(s saga) returns setof gate language sql stable as $$
     select * from gate as g
     where g.saga = s.id and g.key <> undo_approval_key(s.id) and g.state <> 'used'
+      and not exists (select from effect where key = g.key and facts ? 'has_failed')
       and (g.state in ('rejected', 'expired') or g.until <= clock_timestamp() or s.state <> 'open')
 $$;
 

@@ -120,6 +120,19 @@ begin
         return rejection('not_fitting', 'effect', was.state);
     end if;
     perform reject_waived_effect(this, was);
+    if this.pivots is not null and was.state in ('applied', 'stuck') then
+        if is_held_by_pivot(this, was, own_reason) then
+            if this.state = 'unwinding' and was.state = 'applied' then  -- it is retried like a failed undo
+                become := with_facts(become, '{"waits_for_pivot": true}');
+                become.state := 'stuck';
+                become.fenced := true;
+                become.error := 'it is not undone while the effect of the saga''s pivot may remain';
+                perform store('undo_begin', entered, this, was, become, '{"outcome": "failed"}');
+            end if;
+            return rejection('not_fitting', 'effect', become.state) || '{"is_held_by_pivot": true}';
+        end if;
+        become.facts := was.facts - 'waits_for_pivot';
+    end if;
     if is_undo_requested(was) or (was.state = 'undone' and not whole) then
         null;  -- the saga keeps its state
     -- A caller in a later epoch of a committed saga has claimed it for a partial undo.
@@ -310,7 +323,7 @@ declare
     was effect := known_effect(saga_id, effect_key);
     become effect := was;
 begin
-    if was.state in ('applied', 'undoing') then
+    if was.state = 'undoing' or (was.state = 'applied' and not goes_forward(entered)) then
         if entered.state in ('sealed', 'committed') and entered.epoch = 0 and not is_undo_requested(was) then
             raise 'Saga % is %, so its effects cannot be marked stuck. Nothing was changed.', saga_id, entered.state
                 using errcode = 'RS003';

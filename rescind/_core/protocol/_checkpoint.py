@@ -14,7 +14,7 @@ from temporalio.api.common.v1 import Payload
 
 from rescind._core.contract._errors import SagaRefused
 from rescind._core.contract._models import FrozenModel, Grade, UndoReason
-from rescind._core.protocol._payloads import Notice, SagaRef
+from rescind._core.protocol._payloads import Notice, SagaRef, StepRef
 from rescind._core.protocol._report import Record, has_no_outstanding_effect
 
 SAGA_HEADER = "rescind-saga"
@@ -39,6 +39,7 @@ class ChildSagaPosition(FrozenModel):
         seq: The child's position in the root's step order.
         undoable_only: Whether the root rejects calls that have no undo.
         concurrent_steps: What was running when the child started, or None unless an ancestor sets `parallel_undo`.
+        pivots: The tools of the root's pivot, which a child saga must not call.
     """
 
     saga: str
@@ -47,6 +48,7 @@ class ChildSagaPosition(FrozenModel):
     seq: tuple[int, ...]
     undoable_only: bool = False
     concurrent_steps: tuple[str, ...] | None = None
+    pivots: tuple[str, ...] = ()
 
 
 class SagaCheckpoint(FrozenModel):
@@ -158,6 +160,7 @@ class BeginUnwindInput(SagaRef):
 
     `unresolved` has those that it last saw stuck or in doubt. Before 0.5.0, no workflow `reports_waivers` of others.
     If the run `was_reset`, the result has the `discarded_calls` without an undo that only the replaced runs made.
+    A workflow that `can_stop` learns from the result if a pivot forbids the unwind. `pivot` is the call that it knows.
     """
 
     expected: SagaCheckpoint
@@ -166,6 +169,8 @@ class BeginUnwindInput(SagaRef):
     reason: UndoReason | None = None
     notice: Notice | None = None
     was_reset: bool = False
+    can_stop: bool = False
+    pivot: StepRef | None = None
 
 
 def _expand_ranges(ranges: NumberRanges) -> Iterator[int]:

@@ -430,6 +430,7 @@ class BeginUnwindResult(FrozenModel):
         more: Whether there are more effects than one run can undo.
         shown: Whether the namespace has the `RescindState` search attribute.
         min_version: The lowest ledger version that a worker needs for this saga, or 0 for any.
+        pivot: The step that forbids the unwind, if the saga is past its point of no return.
     """
 
     standing: list[OutstandingEffect]
@@ -439,6 +440,7 @@ class BeginUnwindResult(FrozenModel):
     shown: bool = False
     min_version: int = 0
     discarded_calls: tuple[str, ...] = ()
+    pivot: str | None = None
 
 
 class FinalStepTable(RootModel[list[str]]):

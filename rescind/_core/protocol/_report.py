@@ -316,6 +316,7 @@ class SagaReport(BaseModel):
         status: What the saga is doing or how it ended, in the words of every view. It is finer than the outcome.
         grades: The distinct grades of the compensations, including those of unlisted steps.
         note: A reminder that a workflow made the report, which may be out of date. None if it is from the ledger.
+        pivot: The step that is the saga's point of no return, from its call until the saga ends or is undone.
     """
 
     saga: str
@@ -328,6 +329,7 @@ class SagaReport(BaseModel):
     status: SagaStatus = SagaStatus.RUNNING
     grades: list[Grade] = []
     note: str | None = HISTORICAL_NOTE
+    pivot: str | None = None
 
     @model_validator(mode="after")
     def _complete(self) -> Self:

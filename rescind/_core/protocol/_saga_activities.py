@@ -56,6 +56,21 @@ FIND_UNCLAIMED_STEPS_ACTIVITY = ActivitySpec(
 SEAL_ACTIVITY_NAME = "rescind.seal"
 SEAL_ACTIVITY = ActivitySpec(SEAL_ACTIVITY_NAME, SealInput, FinalStepTable)
 
+
+class DeclarePivotInput(StepRef):
+    """Announces a call to the saga's pivot. `digest` is that of the applied steps, as for the seal."""
+
+    digest: str
+
+
+DECLARE_PIVOT_ACTIVITY: ActivitySpec[DeclarePivotInput, None] = ActivitySpec(
+    "rescind.declare_pivot", DeclarePivotInput, None
+)
+AWAIT_DECISION_ACTIVITY: ActivitySpec[StepRef, None] = ActivitySpec(
+    "rescind.await_decision", StepRef, None, wait_for_cancellation=False
+)
+"""Fails until a lookup or an operator has decided about the step."""
+
 COMPENSATED_STATES = (RecordState.APPLIED, RecordState.UNDOING, RecordState.UNDONE, RecordState.STUCK)
 """The states of a step whose compensation the saga has run, or would run."""
 

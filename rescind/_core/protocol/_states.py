@@ -123,7 +123,10 @@ RECORD_TRANSITIONS: tuple[RecordTransition, ...] = (
         "absent", "intended", "begin mistrust repair", "a retry starts in an open saga, before any fence"
     ),
     _make_step_transition(
-        "absent", "applied", "finish", "stray: an attempt recorded as having no effect reports one"
+        "absent",
+        "applied",
+        "finish resolve",
+        "an attempt reports an effect after all, or an operator has done a failed step past a pivot",
     ),
     _make_step_transition(
         "absent",

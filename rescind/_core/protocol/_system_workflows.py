@@ -81,6 +81,7 @@ class ReconciliationProgress(BaseModel):
         seen: The steps that operators have been alerted to.
         closed: How the most recently closed steps were resolved, by step.
         told: The channels that delivered an alert. They are also notified when the reconciliation ends.
+        has_stopped: Whether operators have been alerted that the saga is unfinished.
     """
 
     alerts: int = 0
@@ -91,6 +92,7 @@ class ReconciliationProgress(BaseModel):
     seen: list[str] = []
     closed: dict[str, str] = {}
     told: list[str] = []
+    has_stopped: bool = False
 
     def close(self, step: str, resolution: str) -> None:
         """Record how a step was resolved. Every alert carries these entries, so the oldest are dropped."""

@@ -15,7 +15,14 @@ from rescind._core.contract._models import FrozenModel
 from rescind._core.protocol._keys import parse_saga_id, provider_key
 from rescind._core.protocol._payloads import ActivitySpec
 from rescind._core.protocol._system_workflows import ReconcileInput, ReconciliationProgress
-from rescind._core.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, OpenLine, Severity, redact_alert
+from rescind._core.reconciliation._alerts import (
+    MAX_ALERT_ITEMS,
+    Alert,
+    OpenLine,
+    Severity,
+    SweepFinding,
+    redact_alert,
+)
 from rescind._core.reconciliation._payloads import (
     ReconciliationStatus,
     UnresolvedStep,
@@ -115,7 +122,8 @@ class AlertDispatcher:
             saga=params.saga,
             error=status.error,
             failed_at=status.failed_at,
-            total=status.total + len(status.disputed),
+            total=status.total + len(status.disputed) + status.has_stopped,
+            questions=[_describe_unfinished_saga(params.saga, status)] if status.has_stopped else [],
             effects=[_to_alert_line(step) for step in [*status.steps, *status.disputed][:MAX_ALERT_ITEMS]],
             closed=[
                 f"{step}: {message}"
@@ -129,6 +137,15 @@ class AlertDispatcher:
 def get_alert_severity(status: ReconciliationStatus) -> Severity:
     """Return CRITICAL if an irreversible step is still applied, otherwise HIGH."""
     return Severity.CRITICAL if any(step.is_irreversible for step in status.steps) else Severity.HIGH
+
+
+def _describe_unfinished_saga(saga: str, status: ReconciliationStatus) -> SweepFinding:
+    return SweepFinding(
+        key=f"unfinished/{saga}",
+        what=f"past its point of no return, {status.pivot}, and its workflow has stopped without a commit",
+        world="its steps stay applied, and the rest of its block has not run",
+        to_do="reset the workflow to let it continue, or finish the work manually and run `rescind keep`",
+    )
 
 
 def _to_alert_line(step: UnresolvedStep) -> OpenLine:

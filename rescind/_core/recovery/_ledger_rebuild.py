@@ -85,6 +85,12 @@ class LedgerRebuilder:
         `check` raises if the activities are out of date. It precedes each write, except those of steps, which the
         ledger checks itself.
         """
+        for activity in activities:
+            # An announcement that is still running may have been written and lost. One without a call does no harm.
+            if activity.name == _saga_activities.DECLARE_PIVOT_ACTIVITY.name and activity.failure is None:
+                with suppress(IllegalTransition):
+                    if await self._ledger.restore_pivot(self._address(activity)):
+                        self.restored.add(activity.saga)
         await self._restore_steps(activities, check)
         last_requests = {
             self._address(item): item for item in activities if item.name == REQUEST_APPROVAL_ACTIVITY.name
@@ -177,7 +183,7 @@ class LedgerRebuilder:
             if (
                 activity.has_succeeded
                 and self._address(activity).key in keys
-                and not _is_step_activity(activity)
+                and not (_is_step_activity(activity) or activity.params.get("has_failed"))
             ):
                 if check:
                     await check()
@@ -210,12 +216,12 @@ class LedgerRebuilder:
                 return await ledger.restore_saga(
                     saga, SagaState.COMMITTED if params.get("final") else SagaState.SEALED
                 )
-            case _saga_activities.BEGIN_UNWIND_ACTIVITY.name:
+            case _saga_activities.BEGIN_UNWIND_ACTIVITY.name if not activity.result.get("pivot"):
                 return await ledger.restore_saga(saga, SagaState.UNWINDING)
             case (
                 _saga_activities.STORE_REPORT_ACTIVITY.name
                 | _saga_activities.STORE_REPORT_LOCALLY_ACTIVITY.name
-            ) if activity.saga in self.restored:
+            ) if activity.saga in self.restored and not params["report"].get("pivot"):
                 await ledger.report(saga, REPAIR_EPOCH, params["report"])
                 return True
             case CLAIM_SAGA_ACTIVITY.name if epoch := activity.result["epoch"]:
@@ -252,13 +258,16 @@ class LedgerRebuilder:
                 pass
 
     async def _restore_operator_action(self, activity: SagaActivity) -> None:
-        """Restore a decision that closed, reopened or held a step. The undo after any other is restored by itself."""
+        """Restore a decision that closed, reopened or held a step. The undo after any other is restored by itself.
+
+        No undo follows a `confirm` past a pivot, so that is restored too.
+        """
         action = OperatorActionInput.model_validate(activity.params)
         result = OperatorActionResult.model_validate(activity.result)
         verb, seconds = action.verb, None
         if action.seconds is not None:
             seconds = max(0, action.seconds - _seconds_since(activity.last_active))
-        elif result.state not in CLEARED_STATES:
+        elif result.state not in CLEARED_STATES and result.confirmed is None:
             if verb is not Action.REOPEN and not result.was_disputed:
                 return
             verb = Action.REOPEN
@@ -269,6 +278,7 @@ class LedgerRebuilder:
             VERDICT_BY_ACTION[verb],
             who=result.author or action.word.who,
             note=action.word.note,
+            result=result.confirmed,
             word=f"{activity.run.run_id}/{activity.scheduled.activity_id}",
             seen=LookupFinding(result.seen, result.disagrees) if result.seen else None,
             seconds=seconds,
@@ -382,8 +392,8 @@ async def reconcile_restored_ledger(
 
     A step is marked if a workflow scheduled it and the ledger has no record, no outcome, or only attempts without
     effect. The scan covers open workflows and those that closed after the ledger's newest saga started. It skips
-    steps that the history shows as undone or without effect. Sagas that reached their commit or were kept, and declared
-    locks, are restored from the history.
+    steps that the history shows as undone or without effect. Sagas that reached their pivot or commit or were kept, and
+    declared locks, are restored from the history.
 
     The client needs the application's data converter.
 
@@ -398,7 +408,7 @@ async def reconcile_restored_ledger(
     marked: dict[str, RecordState] = {}
     cutoff = await _find_restore_cutoff(ledger, namespace_id)
     activities = await HistoryScan(client, cutoff, skip_unreadable).run()
-    endings = (SEAL_ACTIVITY_NAME, KEEP_EFFECTS_ACTIVITY.name)
+    endings = (SEAL_ACTIVITY_NAME, KEEP_EFFECTS_ACTIVITY.name, _saga_activities.DECLARE_PIVOT_ACTIVITY.name)
     sealed = {item.saga for item in activities if item.name in endings and item.has_succeeded}
     rebuilder = LedgerRebuilder(ledger, namespace_id)
     await rebuilder.apply(

@@ -150,9 +150,10 @@ class ProgressCheck:
         return 0
 
     def _check_unresolved(self) -> SweepFinding | None:
-        """Report unresolved steps of an open saga, which has no reconciliation to send alerts."""
+        """Report unresolved steps of an open saga, which has no reconciliation to send alerts before a pivot."""
         saga = self.saga
-        if saga.state is SagaState.OPEN and saga.needs_person and saga.since_progress >= self._recovery_limit:
+        is_unreported = saga.state is SagaState.OPEN and saga.needs_person and not saga.pivot
+        if is_unreported and saga.since_progress >= self._recovery_limit:
             return _sweep_alerts.stopped_saga_finding(self._name, saga.needs_person)
         return None
 

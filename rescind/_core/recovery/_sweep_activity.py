@@ -160,7 +160,11 @@ class Sweeper:
             saga = by_id[current.saga]
             if current.epoch == saga.epoch:  # otherwise it was just claimed; leave it to the next sweep
                 handler = self._handle_closed if saga.saga in closed else self._handle_running
-                await self._record_finding(current, await handler(current, owners[saga]))
+                finding = await handler(current, owners[saga])
+                if finding or not (
+                    current.pivot and saga.saga in closed
+                ):  # an unfinished saga keeps its stall
+                    await self._record_finding(current, finding)
 
         await self._map_concurrently(handle, running)
         if closed:
@@ -211,7 +215,11 @@ class Sweeper:
         self.tally.running += 1
         has_unwound = saga.state is SagaState.UNWINDING and not saga.undoable
         has_ended = not saga.epoch and (has_unwound or saga.state in (SagaState.SEALED, SagaState.COMMITTED))
-        if has_ended and saga.needs_person and saga.quiet > TIMINGS.own_reconciliation_seconds:
+        if (
+            (has_ended or saga.pivot)
+            and saga.needs_person
+            and saga.quiet > TIMINGS.own_reconciliation_seconds
+        ):
             self._count_outcome(saga, await self._recovery.ensure_reconciliation(saga, owner))
         return await ProgressCheck(self.client, self.runtime.ledger, self.params.sweeping, saga).find_stall(
             owner.run
@@ -228,7 +236,14 @@ class Sweeper:
             case RecoveryOutcome.UNDOING:
                 activity.logger.warning(f"undoing saga {name}: its workflow is {owner.status_text}")
                 workflow_id = undo_id(name)
-            case RecoveryOutcome.UNCHANGED if saga.needs_person:
+            case RecoveryOutcome.UNCHANGED if saga.pivot and saga.in_flight:
+                is_overdue = saga.since_progress >= self.params.sweeping.no_progress_after.total_seconds()
+                return (
+                    _sweep_alerts.stopped_during_call_finding(name, saga.pivot, saga.in_flight)
+                    if is_overdue
+                    else None
+                )
+            case RecoveryOutcome.UNCHANGED if saga.needs_person or saga.pivot:
                 workflow_id = reconciliation_id(name)
             case _:
                 return None

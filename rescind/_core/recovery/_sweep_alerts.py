@@ -287,6 +287,19 @@ def stopped_saga_finding(saga: str, unresolved: int) -> SweepFinding:
     )
 
 
+def stopped_during_call_finding(saga: str, pivot: str, seconds: float) -> SweepFinding:
+    """Report a saga whose workflow has stopped at or after its pivot, while a long call was running."""
+    return SweepFinding(
+        key=f"held-up/{saga}",
+        what=(
+            f"{saga} has reached its point of no return, {pivot}. Its workflow has stopped, but a call may be running "
+            f"for another {format_duration(seconds)}"
+        ),
+        world="its steps stay applied, and it keeps any locks that it holds",
+        to_do="do not finish the work manually yet. Wait for the call's outcome, or reset the workflow",
+    )
+
+
 def unserved_queue_finding(saga: str, task: Wait) -> SweepFinding:
     """Report a task whose queue has no workers."""
     return SweepFinding(

@@ -32,6 +32,7 @@ from rescind._core.ledger._views import EffectView
 from rescind._core.protocol import _keys
 from rescind._core.protocol._locks import CHECK_ONCE_ACTIVITY, WAIT_FOR_LOCKS_ACTIVITY
 from rescind._core.protocol._remote_calls import CALL_NOT_ENDED_FAILURE_TYPE
+from rescind._core.protocol._saga_activities import AWAIT_DECISION_ACTIVITY
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.protocol._system_workflows import reconciliation_id, undo_id
 from rescind._core.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY
@@ -313,7 +314,7 @@ class _RunReader:
         return waits
 
     async def _is_own(self, pending: PendingActivityInfo) -> bool:
-        if pending.activity_type.name == SEND_ALERT_ACTIVITY.name:
+        if pending.activity_type.name in (SEND_ALERT_ACTIVITY.name, AWAIT_DECISION_ACTIVITY.name):
             return False
         is_own = self._work.decide_by_id(pending.activity_id) if self._work.is_shared(self._run) else True
         if is_own is not None:

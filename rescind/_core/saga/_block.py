@@ -28,6 +28,7 @@ from rescind._core.protocol._checkpoint import SagaCheckpoint
 from rescind._core.protocol._formatting import format_untracked_calls
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import Outcome, SagaReport
+from rescind._core.protocol._states import CLEARED_STATES
 from rescind._core.saga import _exit, _preconditions
 from rescind._core.saga._agent_frameworks import is_agent_stop_error
 from rescind._core.saga._concurrency import (
@@ -69,6 +70,12 @@ def raise_unwind_outcome(report: SagaReport, error: BaseException, raised: BaseE
 
 def _raise_saga_failure(report: SagaReport, error: BaseException) -> NoReturn:
     message = f"{report.failed_at} failed: {report.error}" if report.failed_at else f"{report.error}"
+    if report.pivot:
+        raise UndoIncomplete(
+            f"{message}. The saga is past its point of no return, {report.pivot}, so its steps stay. An operator must "
+            "finish it; see `rescind unresolved`",
+            report,
+        ) from error_if_serializable(error)
     if report.outcome is Outcome.INCOMPLETE:
         raise UndoIncomplete(
             f"{message}. The undo is NOT complete; an operator must resolve: {_format_unresolved_steps(report)}. The "
@@ -357,6 +364,10 @@ class SagaBlock:
     async def _unwind(self, cause: BaseException) -> None:
         context = self.context
         context.closed = True
+        if (pivot := context.declared_pivot) and pivot.state not in CLEARED_STATES:
+            context.committed = (
+                False  # the ledger has rejected any commit, so the saga still has to go forward
+            )
         if workflow.cancellation_reason() is not None and not self._was_cancelled_on_entry:
             context.interruption = context.interruption or "its workflow was cancelled"
         elif isinstance(cause, asyncio.CancelledError):
@@ -366,6 +377,10 @@ class SagaBlock:
         self._reported_calls = 0 if context.parent else len(self._unwound[0].beside)
 
     async def _send_notices(self) -> None:
+        if (
+            self.context.stopped_at
+        ):  # a notice would tell the customer that an order which has shipped has failed
+            return
         await run_shielded(_exit.send_failure_notices(self.on_failure, self.context.reference, self.report()))
 
     def undo_in_background(self, cause: BaseException, *, is_failure: bool = True) -> None:
@@ -404,6 +419,7 @@ class SagaBlock:
 
     async def roll_back(self, reason: str) -> SagaReport:
         """Implement `Saga.rollback`."""
+        self.context.reject_past_pivot("the rollback")
         if self.hold_commit():
             with redeliver_cancellation():
                 await self.wait_until_ended()

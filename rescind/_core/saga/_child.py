@@ -151,6 +151,7 @@ async def _execute_child_step(
         seq=record.seq,
         undoable_only=context.undoable_only,
         concurrent_steps=context.list_concurrent_steps(record),
+        pivots=context.parent.pivots if context.parent else tuple(sorted(context.pivots)),
     )
     header = SagaCheckpoint(under=parent).payload()
     execution = _execute_child_workflow(header, workflow_type, arg, child_id, record.summary)

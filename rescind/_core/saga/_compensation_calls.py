@@ -147,6 +147,7 @@ class CompensationCalls:
         record = None if needs_approval else self._find_reversed_step(context, call.encode(), tools)
         if record is None or not _is_patched(call):
             return None
+        context.reject_past_pivot(f"{call.name}, which would undo {record.step},", record.step)
         return asyncio.create_task(_cancel_out(context, record, len(context.records), call, call.send()))
 
     def _find_reversed_step(
@@ -310,6 +311,8 @@ class CompensationCalls:
     async def _undo(self, block: SagaBlock, record: Record, call: OutboundCall) -> Any:
         context = block.context
         try:
+            if record.state not in CLEARED_STATES:
+                context.reject_past_pivot(f"{call.name}, which would undo {record.step},", record.step)
             undo = run_before_commit(context, compensate_if_open(context, record, call))
             result = await await_shielded(
                 asyncio.ensure_future(undo), lambda: setattr(call, "is_cancelled", True)

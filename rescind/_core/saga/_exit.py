@@ -172,8 +172,9 @@ async def seal_saga(context: SagaContext, *, has_continued: bool = False) -> Bas
 def _choose_seal_mode(context: SagaContext) -> _SealMode:
     if not must_record_before_seal(context):
         return _SealMode.LOCAL
-    # A cancellation that was sent during quick steps arrives only with the seal's result, and must still win.
-    if context.final and not context.local_activities.was_used:
+    # A cancellation that was sent during quick steps arrives only with the seal's result, and must still win,
+    # except past a pivot.
+    if context.final and (context.declared_pivot or not context.local_activities.was_used):
         return _SealMode.FINAL
     return _SealMode.PROVISIONAL
 

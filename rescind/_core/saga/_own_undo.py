@@ -35,6 +35,7 @@ async def undo_one_step(own: SagaBlock, step: object) -> None:
     registry = ensure_registry()
     block = registry.find_block(own.context.saga) or own
     name = await _resolve_step(block.context, step)
+    block.context.reject_past_pivot(f"the undo of {name}", name)
     if block.context.key in registry.inherited.resumable:
         raise SagaRefused(f"{name} was not undone: its saga is still open. Enter the saga's block first")
     with redeliver_cancellation(), registry.hold_saga(block.context.saga, name) as lock:

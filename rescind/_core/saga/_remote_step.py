@@ -163,6 +163,7 @@ class RemoteStep:
     async def _execute(self, forward: StartActivityInput) -> StepResult:
         """Take the place of the step's forward activity. Like that activity, fail only with `ActivityError`."""
         params: ForwardInput = forward.args[0]
+        self._error = None  # past a pivot, an operator can have a failed call made again
         began = await self._record_begin(forward)
         if began.state is not RecordState.INTENDED:
             return began

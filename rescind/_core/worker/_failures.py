@@ -201,13 +201,14 @@ def ledger_rejection_error(refused: Refused, step: str) -> ApplicationError:
             RecordState.STUCK,
             refused.hold.text if refused.hold else "waived, or waits for an operator's decision",
         )
+        reason = "held back while the saga's pivot may have an effect" if refused.is_held_by_pivot else reason
         message = f"{step} was not undone: it is {reason}"
     return permanent_error(message, state, type=_FAILURE_TYPE_BY_REFUSAL.get(refused.why, "RefusedByLedger"))
 
 
-def seal_rejected_error(refused: Refused) -> ApplicationError:
-    """Build the failure for a seal that the ledger rejected."""
-    message = f"the saga was not sealed: {refused.why.sentence}"
+def seal_rejected_error(refused: Refused, problem: str = "the saga was not sealed") -> ApplicationError:
+    """Build the failure for a seal, or for its checks before a pivot, that the ledger rejected."""
+    message = f"{problem}: {refused.why.sentence}"
     return permanent_error(message, type=_FAILURE_TYPE_BY_REFUSAL.get(refused.why, "SealRefused"))
 
 

@@ -33,8 +33,8 @@ from rescind._core.protocol._checkpoint import (
     make_untracked_header,
 )
 from rescind._core.protocol._keys import parse_saga_id
-from rescind._core.protocol._payloads import SealInput, is_internal_activity, parse_origin
-from rescind._core.protocol._saga_activities import SEAL_ACTIVITY_NAME
+from rescind._core.protocol._payloads import SealInput, StepRef, is_internal_activity, parse_origin
+from rescind._core.protocol._saga_activities import DECLARE_PIVOT_ACTIVITY, SEAL_ACTIVITY_NAME
 from rescind._core.worker._workflow_status import LOCAL_ACTIVITY_MARKER, describe_owner_workflow
 
 _MAX_READ_ATTEMPTS = 3
@@ -67,6 +67,7 @@ class SagaHistory:
     Attributes:
         untracked_calls: The calls without an undo, including those of child sagas and of runs that a reset discarded.
         has_completed: Whether a run of the workflow has completed, even if it was reset afterwards.
+        pivots: The calls to the pivot whose announcement the ledger has accepted.
     """
 
     def __init__(self, client: Client, saga: str, query_timeout: timedelta | None) -> None:
@@ -76,6 +77,8 @@ class SagaHistory:
         self._final_seals: dict[int, SealInput] = {}
         self.untracked_calls: list[str] = []
         self.has_completed = False
+        self.pivots: list[StepRef] = []
+        self._announcements: dict[tuple[str, int], StepRef] = {}
 
     @property
     def final_seal(self) -> SealInput | None:
@@ -144,6 +147,9 @@ class SagaHistory:
                 self._add_inherited_calls(event.workflow_execution_started_event_attributes.header.fields)
             case "activity_task_scheduled":
                 await self._read_activity(run, event)
+            case "activity_task_completed":
+                scheduled_id = event.activity_task_completed_event_attributes.scheduled_event_id
+                self.pivots += filter(None, [self._announcements.get((run.run_id, scheduled_id))])
             case "activity_task_failed":
                 self._final_seals.pop(event.activity_task_failed_event_attributes.scheduled_event_id, None)
             case "marker_recorded" | "nexus_operation_scheduled" | "child_workflow_execution_started":
@@ -184,7 +190,10 @@ class SagaHistory:
         name = scheduled.activity_type.name
         self._add_marked_calls(scheduled.header.fields)
         _note_activity(run, name, scheduled.activity_id)
-        if name != SEAL_ACTIVITY_NAME or scheduled.activity_id.rpartition("~")[0] != self._id.key:
+        is_pivot = name == DECLARE_PIVOT_ACTIVITY.name and not self._id.key
+        if not is_pivot and (
+            name != SEAL_ACTIVITY_NAME or scheduled.activity_id.rpartition("~")[0] != self._id.key
+        ):
             return
         context = ActivitySerializationContext(
             namespace=self._client.namespace,
@@ -197,7 +206,11 @@ class SagaHistory:
         )
         with suppress(Exception):  # an application's codec may raise anything
             converter = self._client.data_converter.with_context(context)
-            seal = SealInput.model_validate((await converter.decode(scheduled.input.payloads))[0])
+            params = (await converter.decode(scheduled.input.payloads))[0]
+            if is_pivot:
+                self._announcements[run.run_id, event.event_id] = StepRef.model_validate(params)
+                return
+            seal = SealInput.model_validate(params)
             if seal.saga == self._saga and (seal.final or seal.is_provisional) and not self.final_seal:
                 self._final_seals[event.event_id] = seal.model_copy(
                     update={"final": True, "keeps_locks": False}

@@ -252,7 +252,7 @@ async def describe_saga_owner(
     is_undoing_steps = bool(row.part) and not row.epoch  # requested by `Saga.undo`
     can_be_forgotten = (
         is_keyed
-        or (row.state is SagaState.OPEN and row.has_quick_step)
+        or (row.state is SagaState.OPEN and (row.has_quick_step or row.was_left))
         or (row.state is SagaState.COMMITTED and (is_undoing_steps or row.keeps_locks))
     )
     if owner.run is None or owner.state is not SagaWorkflowState.RUNNING or not can_be_forgotten:
@@ -260,7 +260,10 @@ async def describe_saga_owner(
     if is_undoing_steps or row.keeps_locks or row.state not in (SagaState.COMMITTED, SagaState.CLOSED):
         if not await is_saga_forgotten(client, saga):
             return owner
-        can_resume = row.state is not SagaState.UNWINDING and row.quiet < grace.total_seconds()
+        # Past a pivot, nothing is undone, so a run that enters the block later can still continue.
+        can_resume = (
+            row.state is not SagaState.UNWINDING and row.quiet < grace.total_seconds() and not row.pivot
+        )
         if can_resume and await _was_reset(client, owner.run):
             return owner
     return replace(owner, state=SagaWorkflowState.CLOSED, status_text="running without this saga")

@@ -153,7 +153,7 @@ class Script:
         self.namespace = uuid.uuid4().hex
         self.name, self.step = "A", "a"
         self.latest: dict[tuple[str, str], int] = {}
-        self.has_altered_rows = False
+        self.has_altered_rows = self.has_pivot = False
 
     async def run(self, script: str) -> None:
         """Check each expectation, and then that the journal accounts for every row."""
@@ -265,6 +265,7 @@ class Script:
             if name in options
         }
         isolation = StepIsolation(tuple(on), replaces=self._get_id(replaces) if replaces else None, **fields)
+        options.setdefault("origin", {"run_id": options.get("owner", "run")} if self.has_pivot else None)
         return await self._call("begin", digest=self.namespace + digest, isolation=isolation, **options)
 
     async def write(self, on: str, fields: Any = (), **options: Any) -> None:
@@ -289,12 +290,21 @@ class Script:
         """Report a manual undo that the lookup contradicts."""
         return await self._call("resolve", "done", seen=LookupFinding("found", disagrees=True), **options)
 
-    async def seal(self, steps: list[str] | None = None, **options: Any) -> Any:
+    async def seal(self, steps: list[str] | None = None, method: str = "seal", **options: Any) -> Any:
         """Seal the saga with these steps, by default the applied ones."""
         view = await self.ledger.show(self._get_address().saga)
         keys = [row.key for row in view.effects if row.state == "applied"] if view else []
         keys = keys if steps is None else [self._get_address(step).key for step in steps]
-        return await self._call("seal", digest=seal_digest(keys), **options)
+        return await self._call(method, digest=seal_digest(keys), **options)
+
+    async def pivot(self, steps: list[str] | None = None) -> Any:
+        """Announce the step as the pivot after these steps, by default the applied ones."""
+        self.has_pivot = True
+        return await self.seal(steps, method="declare_pivot")
+
+    async def look_again(self) -> Any:
+        """Return the sweeper's row for the saga."""
+        return await self.ledger.look_again([self._get_address().saga])
 
     async def commit(self) -> None:
         """Seal and promote the saga."""

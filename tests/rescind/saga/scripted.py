@@ -112,6 +112,8 @@ class Interpreter:
     async def saga(self, options: dict[str, Any], *script: Any) -> None:
         if "lock_timeout" in options:
             options = options | {"lock_timeout": timedelta(seconds=options["lock_timeout"])}
+        if isinstance(options.get("pivot"), str):  # a constant of the toy world, or else an activity's name
+            options = options | {"pivot": getattr(toy, options["pivot"], options["pivot"])}
         async with Saga(**options):
             await self.run(*script)
 

@@ -1,0 +1,30 @@
+"""Finds the declared tools that an author names in an option of `Saga`."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+from rescind._core.adapters._remote import REMOTE_DECLARATIONS
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind._core.contract._tool import AnyTool, Tool
+from rescind._core.contract._tool_names import list_stored_names
+from rescind._temporal_compat import get_activity_name
+
+
+def find_declared_tools(step: object) -> list[AnyTool]:
+    """Return the tools of a `Tool`, a database step, an activity, a Nexus operation, or the name of a declared one.
+
+    A remote call has one tool for each task queue or endpoint for which it is declared.
+    """
+    if isinstance(tool := getattr(step, "tool", step), Tool):
+        return [cast("Tool[Any, Any]", tool)]
+    name = step if isinstance(step, str) else get_activity_name(step) or getattr(step, "name", None)
+    stored = list_stored_names(step) if isinstance(step, str) else []
+    declared = [*UNDOABLE_ACTIVITIES.values(), *REMOTE_DECLARATIONS.values()]
+    return [item.tool for item in declared if item.name == name or item.tool.name in stored]
+
+
+def is_retired(tool: AnyTool) -> bool:
+    """Return whether the calls of a declared activity are no longer steps."""
+    local = [item.declared for item in UNDOABLE_ACTIVITIES.values() if item.tool.name == tool.name]
+    return any(item and item.retired for item in (*local, REMOTE_DECLARATIONS.get(tool.name)))

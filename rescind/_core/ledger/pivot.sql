@@ -1,0 +1,219 @@
+-- The point of no return. `saga.pivots` has the keys of the calls to the saga's pivot. The saga stays open, and while one
+-- of those calls has or may have an effect, it "goes forward": only an operator can start a rollback. The functions of
+-- the other scripts apply these rules, so they also bind the workers of earlier releases.
+
+-- The first call to the pivot that has or may have an effect. A waiver leaves the effect in place.
+create or replace function standing_pivot(this saga) returns effect language sql stable as $$
+    select e from effect as e
+    where key = any (this.pivots) and (state not in ('absent', 'undone', 'resolved') or has_residue(e))
+    order by seq limit 1
+$$;
+
+-- The name of that step, such as 'ship#1', while the saga goes forward. Otherwise null.
+create or replace function pivot_step(this saga) returns text language sql stable as $$
+    select case when this.pivots is not null and this.state in ('open', 'sealed')
+        then substr((standing_pivot(this)).key, length(this.id) - strpos(this.id, '/') + 2) end
+$$;
+
+create or replace function goes_forward(this saga) returns boolean language sql stable as $$
+    select pivot_step(this) is not null
+$$;
+
+-- Whether the saga is unfinished: it goes forward, but its workflow has stopped, and no call is running any more.
+create or replace function has_stopped(this saga) returns boolean language sql stable as $$
+    select this.state = 'open' and goes_forward(this)
+        and exists (select from stall where saga = this.id and kind = 'unfinished')
+        and not exists (select from effect where saga = this.id and state = 'intended')
+$$;
+
+-- Whether the pivot forbids this undo. Going forward, only the workflow may undo a later step, and it gives a `reason`.
+-- In a rollback, the refund of a withdrawal waits until the deposit is undone. If an operator leaves the deposit in
+-- place, the refund needs a decision of its own: the request for the undo, or a `retry`.
+create or replace function is_held_by_pivot(this saga, e effect, reason jsonb) returns boolean language plpgsql stable as $$
+declare
+    pivot effect := standing_pivot(this);
+    is_requested boolean := this.undo_reason ->> 'kind' is not distinct from 'requested';
+begin
+    if pivot.key is null or this.state in ('committed', 'closed') then
+        return false;
+    elsif this.state <> 'unwinding' then
+        return e.seq <= pivot.seq or reason is null;
+    elsif e.seq >= pivot.seq or (is_requested and pivot.permanent is true) then
+        return false;
+    end if;
+    return not (has_residue(pivot) and e.state = 'applied'
+        and (is_requested or (find_change(e, 'state')).body ->> 'verdict' is not distinct from 'retry'));
+end $$;
+
+-- Whether the workflow went on after the step, or the request about it, last changed its state. For example, `bill#1`
+-- was declined, and `bill#2` then began. A reset must take the same path, because no rollback would remove a second bill.
+create or replace function was_overtaken(saga_id text, effect_key text) returns boolean language sql stable as $$
+    select coalesce((
+        select effect_key is distinct from coalesce(body ->> 'key', body ->> 'gate') from journal
+        where saga = saga_id and (
+            event = 'seal' or body #>> '{effect,state}' = 'intended'
+            or (body ->> 'key' = effect_key and body -> 'effect' ? 'state')
+            or (body ->> 'gate' = effect_key and body -> 'approval' ? 'state'))
+        order by n desc limit 1), false)
+$$;
+
+-- Whether a workflow waits for an operator's decision about this step, which has failed after the pivot. The request is
+-- stored like an approval: granted means "call it again", and used means that the step has succeeded after all.
+create or replace function waits_after_failure(e effect) returns boolean language sql stable as $$
+    select coalesce(e.facts ? 'has_failed', false)
+        and exists (select from gate where key = e.key and state = 'waiting' and until > clock_timestamp())
+$$;
+
+-- Whether an operator can do this step's work manually, and `confirm` it.
+create or replace function is_missing_step(this saga, e effect) returns boolean language sql stable as $$
+    select case when this.pivots is null then false
+        when waits_after_failure(e) then goes_forward(this)
+        when (e.state = 'applied' and e.facts ? 'has_failed') or (e.state = 'absent' and e.seq > (standing_pivot(this)).seq)
+        then has_stopped(this) and not was_overtaken(this.id, e.key)
+        else false end
+$$;
+
+-- End the step's waiting request, if it has one. The caller has locked the saga, and has stored its own changes.
+create or replace function close_request(saga_id text, effect_key text, new_state text) returns void language plpgsql as $$
+declare
+    this saga := (select s from saga as s where id = saga_id);
+    was gate := (select g from gate as g where key = effect_key and state = 'waiting');
+    become gate := was;
+begin
+    if was.key is not null then
+        become.state := new_state;
+        perform store_approval('expire', this, this, was, become);
+    end if;
+end $$;
+
+-- What `begin` answers for a step that has been begun before, or null if the usual rules apply.
+create or replace function answer_past_pivot(this saga, was effect, run text, request_digest text, same_request boolean)
+returns jsonb language plpgsql stable as $$
+begin
+    if not goes_forward(this) then
+        return null;
+    elsif same_request and was_withdrawn(was) then
+        return jsonb_build_object('answer', 'replay', 'result', was.result);
+    elsif was.state <> 'absent' or origin_of(was) ->> 'run_id' = run then
+        return null;
+    elsif was_overtaken(this.id, was.key) then
+        return rejection(case when same_request then 'decided' else 'key_reused' end, 'effect', was.state);
+    -- After a reset, concurrent calls can get each other's numbers.
+    elsif not same_request and exists (
+        select from effect where saga = this.id and digest = request_digest and state <> 'absent')
+    then
+        return rejection('key_reused', 'effect', was.state);
+    end if;
+    return null;
+end $$;
+
+-- The state in which `ask` finds a request, if what happened before a reset decides it. Otherwise null.
+create or replace function recall_decision(this saga, effect_key text, run text, asked_digest text, has_failed boolean)
+returns text language plpgsql stable as $$
+declare
+    e effect := find_effect(this.id, effect_key);
+    was gate := (select g from gate as g where key = effect_key);
+    is_from_other_run boolean := origin_of(e) ->> 'run_id' <> run;
+begin
+    if (standing_pivot(this)).key is null or this.state in ('unwinding', 'closed') then
+        return null;
+    elsif has_failed and e.state = 'applied' and (e.facts ? 'has_failed') is not true then
+        return 'used';
+    elsif not was_overtaken(this.id, effect_key) then
+        return null;
+    elsif was.digest = asked_digest and (was.state in ('rejected', 'expired') or (has_failed and was.state = 'granted')) then
+        return was.state;
+    elsif is_from_other_run and not has_failed then  -- `begin` rejects the step, so its approvers need not be asked
+        return 'granted';
+    end if;
+    return case when is_from_other_run and was.state is distinct from 'waiting' then 'expired' end;
+end $$;
+
+-- Announce a call to the pivot. The saga must be able to commit as it is, because it cannot go back afterwards.
+create or replace function declare_pivot(saga_id text, caller_epoch int, effect_key text, keys_digest text)
+returns jsonb language plpgsql as $$
+declare
+    entered saga := enter_in_sync(saga_id, caller_epoch);
+    is_known boolean := effect_key = any (entered.pivots);
+    obstacle jsonb;
+begin
+    if is_known and (entered.state <> 'open' or goes_forward(entered)) then  -- repeated after a reset
+        return '{"answer": "sealed"}';
+    end if;
+    obstacle := case entered.state when 'open' then find_seal_obstacle(entered, keys_digest)
+        else rejection('saga_not_open', 'saga', entered.state) end;
+    if obstacle is null then
+        perform add_pivot(entered, effect_key, 'pivot');
+    end if;
+    return coalesce(obstacle, '{"answer": "sealed"}');
+end $$;
+
+create or replace function add_pivot(entered saga, effect_key text, line_event text) returns boolean language plpgsql as $$
+declare
+    this saga := entered;
+begin
+    if effect_key = any (this.pivots) then
+        return false;
+    end if;
+    this.pivots := this.pivots || effect_key;
+    perform store(line_event, entered, this, null, null);
+    return true;
+end $$;
+
+-- Restore an announcement that a history shows. Outside a repair, which restores the steps too, the ledger has also lost
+-- whatever followed, so the call may have been made.
+create or replace function restore_pivot(saga_id text, caller_epoch int, effect_key text, place int[]) returns jsonb
+language plpgsql as $$
+declare
+    is_lost boolean := add_pivot(enter(saga_id, caller_epoch), effect_key, 'repair');
+begin
+    if is_lost and caller_epoch <> -1 then
+        perform mistrust(saga_id, effect_key, place, 0, 'the ledger has lost its record of this call to the pivot');
+    end if;
+    return note_loss(split_part(saga_id, '/', 1), is_lost);
+end $$;
+
+-- Record that no workflow will commit a saga that goes forward. An operator who captured a payment manually while the
+-- workflow's call was still running would capture it twice. So the saga is unfinished only once its steps are settled,
+-- and until then those that can no longer report are passed to its reconciliation. Return whether that has work to do.
+create or replace function stop_saga(saga_id text) returns jsonb language plpgsql as $$
+declare
+    this saga := enter(saga_id, 0);
+    e effect;
+    become effect;
+begin
+    if this.state <> 'open' or not goes_forward(this) then
+        return '{"has_work": false}';
+    end if;
+    for e in select * from effect where saga = saga_id and state in ('intended', 'undoing') loop
+        become := e;
+        if e.state = 'undoing' then  -- by a savepoint
+            become.state := 'stuck';
+            become.error := coalesce(e.error, 'its workflow stopped during the undo');
+        elsif e.landing < clock_timestamp() then
+            become := with_facts(e, '{"is_orphaned": true}');
+        end if;
+        if become is distinct from e then
+            this := store(case e.state when 'undoing' then 'give_up' else 'record_facts' end, this, this, e, become);
+        end if;
+    end loop;
+    perform close_request(saga_id, key, 'expired') from gate where saga = saga_id and state = 'waiting';
+    if not exists (select from effect where saga = saga_id and state = 'intended') then
+        perform record_stall(saga_id, 'unfinished',
+            format('%s is past its point of no return, %s, and its workflow has stopped without a commit',
+                substr(saga_id, strpos(saga_id, '/') + 1), pivot_step(this)),
+            'reset the workflow to let it continue, or finish the work manually and run `rescind keep`, or reverse the '
+            'whole saga with `rescind undo`');
+    end if;
+    return jsonb_build_object('has_work', has_stopped(this) or exists (
+        select from effect where saga = saga_id and state = 'intended' and facts ? 'is_orphaned'));
+end $$;
+
+-- Whether the workflow must still wait for a lookup or an operator to decide about a step.
+create or replace function is_undecided(saga_id text, caller_epoch int, effect_key text) returns jsonb
+language plpgsql as $$
+declare
+    e effect := find_effect((enter(saga_id, caller_epoch)).id, effect_key);
+begin
+    return jsonb_build_object('is_undecided', e.state is not distinct from 'in_doubt' or waits_after_failure(e));
+end $$;

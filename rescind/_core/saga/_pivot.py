@@ -1,0 +1,215 @@
+"""The point of no return. The ledger enforces it, and this module makes the workflow wait instead of failing.
+
+The saga stays open past its pivot. Committing there would not do: the sweeper can claim the saga while the pivot's call
+is running, and nobody would notice that a committed saga still lacks its capture.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Iterable
+
+from temporalio.exceptions import ActivityError, is_cancelled_exception
+
+from rescind._core.adapters._named_steps import find_declared_tools, is_retired
+from rescind._core.approvals._decisions import is_denied
+from rescind._core.contract._errors import (
+    SagaRefused,
+    StepFailed,
+    get_cause_message,
+    get_failure_type,
+    raise_if_taken_over,
+)
+from rescind._core.contract._tool import AnyTool
+from rescind._core.contract._tool_names import format_tool_name, list_stored_names
+from rescind._core.protocol._keys import seal_digest
+from rescind._core.protocol._report import Record
+from rescind._core.protocol._saga_activities import (
+    AWAIT_DECISION_ACTIVITY,
+    DECLARE_PIVOT_ACTIVITY,
+    DeclarePivotInput,
+)
+from rescind._core.protocol._states import GateState, RecordState
+from rescind._core.saga import _preconditions, _step
+from rescind._core.saga._approvals import ApprovalCoordinator
+from rescind._core.saga._concurrency import raise_if_evicted
+from rescind._core.saga._patches import Marker, Patch
+from rescind._core.saga._scheduling import start_internal_activity
+from rescind._core.saga._state import SagaContext, get_savepoint_scope
+from rescind._core.saga._system_workflows import open_reconciliation
+
+
+class CallAgain(Exception):
+    """An operator wants a failed step to be called again. `approval` says who, unless a reset asked for it."""
+
+    def __init__(self, approval: str | None) -> None:
+        self.approval = approval
+
+
+def read_pivot(context: SagaContext, pivot: object) -> frozenset[str]:
+    """Return the tools that `Saga(pivot=...)` names, or none if this run entered its block before it had a pivot."""
+    if pivot is None or not Marker.PIVOT.is_active():
+        return frozenset()
+    tools = find_declared_tools(pivot)
+    problem = None
+    if context.parent:
+        problem = "a child saga is undone with its parent, so it can't have a pivot. Give the root saga one"
+    elif context.key or _preconditions.is_repeating_workflow():
+        problem = (
+            "only a workflow's first saga, without a key, retry policy or cron schedule, can have a pivot, because an "
+            "operator could not finish any other. Run this saga in a workflow of its own"
+        )
+    elif not tools or any(map(is_retired, tools)):
+        problem = (
+            "the pivot is not a declared step. Pass a `Tool`, or an activity that is declared with `undoable` (if "
+            "necessary with undo=None), `undoable_remote` or `undoable_transaction` before the workflow runs"
+        )
+    elif any(tool.read_only or tool.undo_if_unsure for tool in tools):
+        problem = "the pivot must write, and can't set undo_if_unsure, because its outcome decides what follows"
+    if problem:
+        raise SagaRefused(f"the saga was rejected, and nothing was done: {problem}")
+    return frozenset(tool.name for tool in tools)
+
+
+def is_pre_approved(tool: AnyTool, approved: Iterable[object]) -> bool:
+    """Return whether `Saga(approved=...)` lists a tool: by a name that commands accept, or as an object."""
+    if tool.name in approved:
+        return True
+    names = (
+        list_stored_names(item)
+        if isinstance(item, str)
+        else [each.name for each in find_declared_tools(item)]
+        for item in approved
+    )
+    return any(tool.name in each for each in names) and Patch.APPROVE_BY_ANY_NAME.is_active()
+
+
+def admit_step(context: SagaContext, tool: AnyTool) -> bool:
+    """Return whether this step is the pivot. It runs alone, so that every other step is either before or after it."""
+    if context.parent and tool.name in context.parent.pivots:
+        raise SagaRefused(
+            f"{format_tool_name(tool.name)} was rejected: it is the root saga's pivot; nothing was done. Call it "
+            "in the root saga's own block"
+        )
+    if (running := context.pivot_call) and running.running:
+        raise SagaRefused(
+            f"{format_tool_name(tool.name)} was rejected: the pivot {running.step} is still running; nothing was done. "
+            "Await it first"
+        )
+    if tool.name not in context.pivots or context.standing_pivot:
+        return False
+    unsettled = ", ".join(context.get_unsettled_steps())
+    if unsettled or context.open_savepoints or context.undo_lock.locked():
+        problem = f"{unsettled} is still running or in doubt" if unsettled else "a savepoint is open"
+        raise SagaRefused(
+            f"the pivot {format_tool_name(tool.name)} was rejected: {problem}; nothing was done. Call it outside any "
+            "savepoint, once the earlier steps have ended"
+        )
+    return True
+
+
+async def declare_pivot(context: SagaContext, record: Record) -> None:
+    """Tell the ledger before the call. A worker of an earlier release would ignore a field in the step's own input."""
+    digest = seal_digest(context.get_applied_keys())
+    params = DeclarePivotInput(**dict(context.make_step_ref(record)), digest=digest)
+    summary = f"announce the point of no return: {record.summary}"
+    context.declared_pivot = record
+    try:
+        await start_internal_activity(DECLARE_PIVOT_ACTIVITY, params, f"{record.step}/pivot", summary)
+        _step.raise_if_cancelled()
+        _preconditions.require_open_saga(context, record.step)
+    except (ActivityError, SagaRefused, asyncio.CancelledError) as error:
+        raise_if_evicted()
+        context.set_state(record, RecordState.ABSENT, error="the pivot was not started")
+        raise_if_taken_over(error)
+        _step.raise_if_cancelled()
+        if isinstance(error, ActivityError):
+            raise SagaRefused(
+                f"the pivot {record.step} was not started: {get_cause_message(error)}"
+            ) from error
+        raise
+
+
+async def run_step(
+    context: SagaContext,
+    approvals: ApprovalCoordinator,
+    tool: AnyTool,
+    record: Record,
+    execution: Awaitable[None],
+    *,
+    approvers: int,
+) -> None:
+    """Await a step. From the pivot on, wait for a decision before its failure reaches the workflow's code.
+
+    Raises:
+        CallAgain: The step has failed, and `approvers` operators want it to be called again as a new step.
+    """
+    try:
+        await execution
+    except StepFailed as error:
+        if (
+            not context.standing_pivot
+            or is_denied(error)
+            or get_failure_type(error.__cause__ or error) == "KeyReused"
+        ):
+            raise
+        if record.state is RecordState.IN_DOUBT:
+            await context.in_flight.wait_for_step(
+                record.step, asyncio.ensure_future(_alert_and_wait(context, record))
+            )
+            if await _has_succeeded(context, record):
+                return
+            message = f"{record.step} failed, and was then found to be {record.state.describe()}"
+            error = _with_cause(StepFailed(message, step=record.step, absent=not record.stands), error)
+        # In a savepoint, the author has said what happens instead.
+        is_optional = get_savepoint_scope(context.saga) is not None
+        if (
+            record is context.declared_pivot
+            or is_optional
+            or not (record.settled and context.has_approval_handlers)
+        ):
+            raise error from error.__cause__
+        status = await approvals.wait_after_failure(
+            record, risk=tool.risk, approvers=approvers, watch=lambda: _alert_and_wait(context, record)
+        )
+        if status.state is GateState.GRANTED:
+            given = "; ".join(status.given)
+            raise CallAgain(f"called again after {record.step} by {given}" if given else None) from None
+        if not (status.state is GateState.USED and await _has_succeeded(context, record)):
+            record.error = "; ".join(filter(None, (record.error, status.why)))
+            raise error from error.__cause__
+
+
+def _with_cause(error: StepFailed, earlier: StepFailed) -> StepFailed:
+    """Keep the activity's own error, which is what the caller of an `undoable` activity receives."""
+    error.__cause__ = earlier.__cause__
+    return error
+
+
+async def _alert_and_wait(context: SagaContext, record: Record) -> None:
+    """Alert the operators, and return once the ledger has a decision. The activity's retries add no history."""
+    _step.raise_if_cancelled()
+    if context.closed:
+        raise asyncio.CancelledError
+    await open_reconciliation(context.saga, task_queue=context.task_queue, reference=context.reference)
+    _step.raise_if_cancelled()  # the SDK drops a cancellation that arrives while a child is starting
+    ref, summary = context.make_step_ref(record), f"wait for an operator: {record.summary}"
+    try:
+        await start_internal_activity(AWAIT_DECISION_ACTIVITY, ref, f"{record.step}/decision", summary)
+    except ActivityError as error:
+        raise_if_taken_over(error)
+        if is_cancelled_exception(error):
+            raise asyncio.CancelledError from error
+        raise
+
+
+async def _has_succeeded(context: SagaContext, record: Record) -> bool:
+    """Read the decision from the ledger. A step that took effect only in part has no result."""
+    try:
+        result = await _step.settle_step(context, record)
+    except ActivityError as error:
+        raise_if_taken_over(error)
+        _step.raise_if_cancelled()
+        return False
+    record.error = None if result.result is not None else record.error
+    return result.state is RecordState.APPLIED and result.result is not None

@@ -1,0 +1,44 @@
+"""The activities with which a workflow announces its pivot, and waits for a decision about a step past it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from temporalio import activity
+
+from rescind._core._timings import TIMINGS
+from rescind._core.ledger._errors import IllegalTransition
+from rescind._core.ledger._results import LedgerRefusal
+from rescind._core.protocol._payloads import StepRef
+from rescind._core.protocol._saga_activities import (
+    AWAIT_DECISION_ACTIVITY,
+    DECLARE_PIVOT_ACTIVITY,
+    DeclarePivotInput,
+)
+from rescind._core.worker._failures import attempt_in_flight_error, fail_on_takeover, seal_rejected_error
+from rescind._core.worker._runtime import WorkerRuntime
+
+_ASSUMED_WAIT_POLLS = 180
+"""Polling backs off to a sixtieth of a wait, so the ledger is read at least every 15 seconds."""
+
+
+def create_pivot_activities(runtime: WorkerRuntime) -> Sequence[Any]:
+    """Return the activities for a worker to register."""
+
+    @activity.defn(name=DECLARE_PIVOT_ACTIVITY.name)
+    async def declare_pivot(params: DeclarePivotInput) -> None:
+        with fail_on_takeover(IllegalTransition):
+            answer = await runtime.ledger.declare_pivot(runtime.effect_address(params), params.digest)
+        if isinstance(answer, LedgerRefusal):
+            raise seal_rejected_error(answer, "the saga could not commit after it")
+
+    @activity.defn(name=AWAIT_DECISION_ACTIVITY.name)
+    async def await_decision(params: StepRef) -> None:
+        with fail_on_takeover(IllegalTransition):
+            is_undecided = await runtime.ledger.is_undecided(runtime.effect_address(params))
+        if is_undecided:
+            message = f"{params.step} waits for an operator; see `rescind unresolved`"
+            raise attempt_in_flight_error(_ASSUMED_WAIT_POLLS * TIMINGS.in_flight_poll_seconds, message)
+
+    return (declare_pivot, await_decision)
