@@ -156,8 +156,8 @@ class Alert(FrozenModel):
             lines.append(f"Status: {self.status.describe(self.grades)}")
         if self.error:
             lines.append(f"Cause: {format_undo_reason(self.failed_at, self.error)}")
-        for item in (*self.effects, *self.questions):
-            lines += ["", *f"- {item.text}".split("\n")]
+        for text in [each.text for each in self.effects] + [each.text for each in self.questions]:
+            lines += ["", *f"- {text}".split("\n")]
         if more := self.total - len(self.effects) - len(self.questions):
             lines += ["", f"And {more} more."]
         if self.closed:

@@ -20,7 +20,7 @@ from rescind._core.adapters._activity_context import ExplicitUndoCall, ProvidedK
 from rescind._core.adapters._lookup import Baseline
 from rescind._core.adapters._signature import encode_value, get_payload_converter
 from rescind._core.adapters._step_kind import TOOL_KIND, can_duplicate, get_step_kind, states_sharing
-from rescind._core.contract._errors import truncate_and_escape
+from rescind._core.contract._errors import error_if_serializable, truncate_and_escape
 from rescind._core.contract._models import Applied, Call, Grade, Receipt, Repeat, Restoration, UndoReason
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._errors import LedgerUnavailable
@@ -264,7 +264,9 @@ class Compensation:
                 case Action.UNDONE:
                     return await self._grade(facts)
                 case Action.VERIFY_LATER:
-                    raise EffectRemains(self._describe_remains(sighting), self._compute_delay())
+                    raise EffectRemains(self._describe_remains(sighting), self._compute_delay()) from (
+                        sighting.error and error_if_serializable(sighting.error)
+                    )
                 case Action.WAIT:
                     raise self._build_wait(facts)
                 case Action.RETRY:

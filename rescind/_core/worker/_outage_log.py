@@ -104,7 +104,8 @@ def _is_waiting_for_outage(error: BaseException | None) -> bool:
     if isinstance(error, ApplicationError):
         if error.non_retryable:
             return False
-        if error.type == "LookupFailed":
+        # A verification that is to be repeated has a cause only if the lookup or the ledger has failed.
+        if error.type == "LookupFailed" or (error.type == "EffectRemains" and error.__cause__):
             return any(isinstance(detail, FailedAttempt) for detail in error.details)
     # Anything else that was raised while an outage was being handled is a bug, and keeps its traceback.
     chain: list[BaseException] = [error] if isinstance(error, (ApplicationError, *_OUTAGE_ERRORS)) else []

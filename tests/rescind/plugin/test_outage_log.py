@@ -10,6 +10,7 @@ from temporalio.client import Client, WorkflowFailureError
 from temporalio.common import RetryPolicy
 from temporalio.worker import Worker
 
+from rescind import Saga, idempotency_key, undoable
 from rescind._core._timings import TIMINGS
 from rescind._core.worker._attempt import get_client
 from rescind._core.worker._outage_log import OUTAGE_LOGGER, OutageLog
@@ -17,7 +18,7 @@ from rescind.ledger import LedgerUnavailable
 from tests.rescind.plugin.test_lost_connection import relayed
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, Plan
-from tests.rescind.toy_world import TOOLS
+from tests.rescind.toy_world import TOOLS, WORLDS
 
 pytestmark = pytest.mark.ci
 
@@ -80,6 +81,52 @@ async def test_lookup_outage_logs_no_failed_attempt(connect_app, ledger, task_qu
     [own_failure] = list_records(caplog, "temporalio.activity")
     assert own_failure.getMessage().endswith("the reply was lost")
     caplog.records.remove(own_failure)
+    assert count_lowered_failures(caplog) == 3
+    assert_one_outage(caplog)
+
+
+@activity.defn
+async def book_room(world: str) -> str:
+    WORLDS[world].make("room", idempotency_key())
+    return "room"
+
+
+@activity.defn
+async def cancel_room(world: str) -> None:
+    WORLDS[world].take_away("room")
+    WORLDS[world].plan["find room"] = ["fail"] * 3
+
+
+async def find_room(world: str) -> str | None:
+    if WORLDS[world].next("find room") == "fail":
+        raise ConnectionRefusedError("the hotel is unreachable")
+    return "room" if WORLDS[world].owner("room") == idempotency_key() else None
+
+
+undoable(book_room, undo=cancel_room, lookup=find_room, idempotent=True)
+
+
+@workflow.defn(sandboxed=False)
+class BookAndRollBack:
+    """Undoes its only step."""
+
+    @workflow.run
+    async def run(self, world: str) -> None:
+        async with Saga() as saga:
+            await workflow.execute_activity(book_room, world, start_to_close_timeout=timedelta(seconds=60))
+            await saga.rollback()
+
+
+async def test_verification_that_outlasts_the_wait_for_its_lookup_logs_no_failed_attempt(
+    connect_app, task_queue, world, caplog, monkeypatch
+):
+    caplog.set_level(logging.DEBUG, "temporalio.activity")
+    monkeypatch.setattr(TIMINGS, "lookup_retry_seconds", 0)
+    client = await connect_app(operations=False)
+    async with Worker(
+        client, task_queue=task_queue, workflows=[BookAndRollBack], activities=[book_room, cancel_room]
+    ):
+        await client.execute_workflow(BookAndRollBack.run, world.name, id=task_queue, task_queue=task_queue)
     assert count_lowered_failures(caplog) == 3
     assert_one_outage(caplog)
 
