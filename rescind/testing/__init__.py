@@ -22,6 +22,7 @@ from rescind.testing._world import (
     SupportsExternalChange,
     SupportsInterruption,
     SupportsOtherInstance,
+    SupportsPendingEffect,
     SupportsPreexistingState,
     World,
 )
@@ -71,6 +72,7 @@ __all__ = [
     "SupportsExternalChange",
     "SupportsInterruption",
     "SupportsOtherInstance",
+    "SupportsPendingEffect",
     "SupportsPreexistingState",
     "Verdict",
     "World",

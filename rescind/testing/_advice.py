@@ -34,6 +34,14 @@ def explain_duplicate(tool: AnyTool) -> str:
     )
 
 
+def explain_pending_effect() -> str:
+    """Advise on a lookup that reported a pending effect as finished or absent."""
+    return (
+        "While the call would still be waiting for its confirmation, make the lookup return "
+        "`Applied(result=..., partial=True)`"
+    )
+
+
 def explain_missed_effect(tool: AnyTool) -> str:
     """Advise on a lookup that did not find a call which had taken effect."""
     delay = tool.late_for.total_seconds()

@@ -237,12 +237,14 @@ class StepHarness:
     Attributes:
         called_at: The monotonic time at which the forward function last returned.
         compensated_at: The same for the compensation.
+        call_timeout: Replaces the tool's timeout.
     """
 
     def __init__(self, tool: AnyTool, runtime: CrashingRuntime, request: Request, *, scope: str = "") -> None:
         self.tool, self.runtime = tool, runtime
         self.called_at: float | None = None
         self.compensated_at: float | None = None
+        self.call_timeout: timedelta | None = None
         self._request, self._scope = request, scope
         self._is_effect_unrecorded = False
         self._skipped_time = timedelta(0)
@@ -479,6 +481,9 @@ class StepHarness:
         environment.info = dataclasses.replace(
             environment.info, attempt=number, scheduled_time=scheduled, started_time=started
         )
+        if self.call_timeout:
+            timeout = self.call_timeout + ATTEMPT_OVERHEAD
+            environment.info = dataclasses.replace(environment.info, start_to_close_timeout=timeout)
         environment.payload_converter = self.runtime.converter
         return environment
 

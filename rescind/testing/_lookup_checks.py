@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
+from datetime import timedelta
 from typing import Any
 
 from temporalio.exceptions import ApplicationError
@@ -13,7 +14,7 @@ from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._states import RecordState
 from rescind._core.worker._runtime import LookupResult
 from rescind.testing import _world
-from rescind.testing._advice import explain_missed_effect
+from rescind.testing._advice import explain_missed_effect, explain_pending_effect
 from rescind.testing._check_context import (
     CheckFailed,
     CheckNotApplicable,
@@ -26,6 +27,9 @@ from rescind.testing._harness import StepHarness
 _GRACE_SECONDS = 5.0
 """How long a lookup is polled beyond its declared delay, to tell one that lags from one that is wrong."""
 
+_PENDING_CALL_SECONDS = 6.0
+"""How much longer than a confirmed call a pending one may poll. Some tools send nothing with less time left."""
+
 
 async def check_lookup(trial: ToolCheckContext) -> str:
     """Run the lookup before the call, after the call and after the undo, and measure how long it lags."""
@@ -34,7 +38,9 @@ async def check_lookup(trial: ToolCheckContext) -> str:
     step, lags = trial.new_step(), list[str]()
     if isinstance(await step.look_up(), Applied):
         raise CheckFailed("the lookup finds a call that was never made")
+    started = time.monotonic()
     applied = await trial.apply_step(step)
+    call_seconds = time.monotonic() - started
     match await _wait_until_found(step, lags):
         case Applied(result=result, partial=False):
             observed = _compare_results(trial.tool, applied.result, result.model_dump(mode="json"))
@@ -55,7 +61,46 @@ async def check_lookup(trial: ToolCheckContext) -> str:
         )
     await step.probe_lookup()
     trial.lookup_lags = lags
-    return f"The lookup found nothing before the call and {observed}."
+    summary = f"The lookup found nothing before the call and {observed}."
+    if isinstance(trial.world, _world.SupportsPendingEffect):
+        await _check_pending_effect(trial, trial.world, call_seconds)
+        return f"{summary} It agreed with the call about a pending effect."
+    return summary
+
+
+async def _check_pending_effect(
+    trial: ToolCheckContext, world: _world.SupportsPendingEffect, call_seconds: float
+) -> None:
+    """Assert that the lookup reports a pending effect as finished only if the call does, and that it can be undone."""
+    await trial.reset()
+    step, before = trial.new_step(), await trial.snapshot()
+    step.call_timeout = min(trial.tool.timeout, timedelta(seconds=_PENDING_CALL_SECONDS + call_seconds))
+    async with _world.enter_block(world.keep_pending()):
+        with suppress(ApplicationError):
+            await step.run_attempt()
+    if await trial.snapshot() == before:
+        raise CheckFailed(
+            "in `World.keep_pending()` the call changed nothing, so the check is inconclusive. Make the snapshot show "
+            "pending effects"
+        )
+    found = await _wait_until_found(step, [])
+    is_finished = isinstance(found, Applied) and not found.partial
+    if step.called_at and not (is_finished or isinstance(found, Unknown)):
+        raise CheckFailed(
+            f"the call returned while its effect was pending, but the lookup returned {found!r}, so the step would "
+            "fail after a lost response. Make the lookup return the call's result"
+        )
+    if not step.called_at and (is_finished or isinstance(found, Absent)):
+        verdict = (
+            "finished, so the saga would continue" if is_finished else "absent, so it would never be undone"
+        )
+        raise CheckFailed(f"the lookup reports a pending effect as {verdict}. {explain_pending_effect()}")
+    if (await step.settle()).state is RecordState.APPLIED and trial.has_undo:
+        try:
+            restoration = await trial.undo_step(step)
+            trial.require_restored(before, await trial.snapshot(), restoration)
+        except CheckFailed as error:
+            raise CheckFailed(f"for a pending effect, {error}. Make the compensation cancel it") from error
 
 
 async def _wait_until_found(step: StepHarness, lags: list[str]) -> LookupResult:

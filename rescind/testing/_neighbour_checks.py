@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -127,7 +127,7 @@ async def check_other_instance(trial: ToolCheckContext) -> str:
     step = trial.new_step()
     await trial.apply_and_crash(step)
     await step.expire_in_flight()
-    async with _use_other_instance(world):
+    async with _world.enter_block(world.other_instance()):
         outcome = await step.run_and_settle()
         if outcome.state is RecordState.ABSENT or (
             outcome.state is RecordState.APPLIED and not trial.tool.undo_if_unsure
@@ -141,21 +141,10 @@ async def check_other_instance(trial: ToolCheckContext) -> str:
         await trial.reset()
         await _apply_or_skip(trial, step := trial.new_step())
     await step.expire_in_flight()
-    async with _use_other_instance(world):
+    async with _world.enter_block(world.other_instance()):
         if restoration := await _undo_or_escalate(step):
             raise _wrong_instance_error(trial, f"the undo reported {restoration.grade.value!r}")
     return "A call with an unknown outcome and an undo were both escalated."
-
-
-@asynccontextmanager
-async def _use_other_instance(world: _world.SupportsOtherInstance) -> AsyncGenerator[None]:
-    block = world.other_instance()
-    if isinstance(block, AbstractAsyncContextManager):
-        async with block:
-            yield
-    else:
-        with block:
-            yield
 
 
 def _wrong_instance_error(trial: ToolCheckContext, problem: str) -> CheckFailed:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from collections.abc import AsyncGenerator
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
 from typing import Any, Protocol, runtime_checkable
 
 
@@ -87,6 +88,31 @@ class SupportsOtherInstance(Protocol):
     def other_instance(self) -> AbstractContextManager[object] | AbstractAsyncContextManager[object]:
         """Point the tool at another, empty instance of its provider for the duration of the block."""
         ...
+
+
+@runtime_checkable
+class SupportsPendingEffect(Protocol):
+    """A `World` whose provider confirms an effect after creating it. Its snapshot must tell the two states apart.
+
+    The other conformance checks compare snapshots, so they need it to confirm at once outside `keep_pending`.
+    """
+
+    def keep_pending(self) -> AbstractContextManager[object] | AbstractAsyncContextManager[object]:
+        """Make the provider never confirm the effects that it creates during the block, even after the block."""
+        ...
+
+
+@asynccontextmanager
+async def enter_block(
+    block: AbstractContextManager[object] | AbstractAsyncContextManager[object],
+) -> AsyncGenerator[None]:
+    """Enter a `World`'s context manager of either kind."""
+    if isinstance(block, AbstractAsyncContextManager):
+        async with block:
+            yield
+    else:
+        with block:
+            yield
 
 
 def get_world_description(world: World) -> str:

@@ -87,7 +87,8 @@ async def check_saga(
         make_input: Creates a fresh workflow argument for each run, since a reused one could fail at the first step.
             May be async. Return a tuple if the workflow has several parameters.
         world: A function from that argument to a snapshot of the run's external state, which allows concurrent
-            runs. With a `World` or a function without parameters, which see all state, runs are sequential.
+            runs. With a `World` or a function without parameters, which see all state, runs are sequential. A
+            `World` with `keep_pending` also gets `Fault.PENDING`.
         activities: The application's activities.
         workflows: Other workflows that the workflow starts.
         temporal: The application's client, or a server address. None starts a temporary server.

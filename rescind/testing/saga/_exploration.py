@@ -47,7 +47,7 @@ class FaultExplorer:
         plans = [
             {**path.injector.plan, step: fault}
             for path, steps in self._paths
-            for fault in STEP_FAULTS
+            for fault in (*STEP_FAULTS, *[Fault.PENDING] * self._runner.can_keep_pending)
             if fault in self._faults
             for step in steps
         ]

@@ -7,7 +7,7 @@ import inspect
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum
@@ -68,9 +68,11 @@ class Fault(StrEnum):
     - `LOOKUP_LAGS`: A step's last response is lost, so its lookup runs at once, or after a stated `max_provider_delay`.
     - `REPEATED`: A run commits, and a second one with the same input and another workflow ID is undone.
     - `REPEATED_REQUEST_LOST`: The last request of a step in such a second run never arrives.
+    - `PENDING`: A step's effect is never confirmed. The call gets one short attempt, and if it returns all the same,
+      the workflow is cancelled. This needs a `World` with `keep_pending`.
 
-    Leave out the last two if the application never sees the same input twice. Injected errors pass through
-    `rejected`, `refused`, the classifier and the retry policy. If an `undoable` activity lists no errors, its
+    Leave out the two with a repeated input if the application never sees the same input twice. Injected errors pass
+    through `rejected`, `refused`, the classifier and the retry policy. If an `undoable` activity lists no errors, its
     permanent failure has an unknown outcome, as in production.
     """
 
@@ -86,6 +88,7 @@ class Fault(StrEnum):
     LOOKUP_LAGS = "its reply is lost and its lookup runs as early as declared"
     REPEATED = "the input of a committed run is submitted again"
     REPEATED_REQUEST_LOST = "its request is lost when the input of a committed run is submitted again"
+    PENDING = "its effect is never confirmed"
 
     @property
     def label(self) -> str:
@@ -106,6 +109,7 @@ _FAULT_LABELS = {
     Fault.LOOKUP_LAGS: "earliest lookup",
     Fault.REPEATED: "input repeated",
     Fault.REPEATED_REQUEST_LOST: "input repeated, request lost",
+    Fault.PENDING: "never confirmed",
 }
 
 
@@ -147,6 +151,7 @@ class FaultInjector:
         snapshot: Reads the external state.
         stop: Cancels or terminates the workflow.
         is_busy: Returns whether the workflow with this ID is doing more than waiting for one activity.
+        keep_pending: Returns a block whose effects the provider never confirms.
         find_tool: Returns the tool with this name, if this process declares it.
         scope: Runs with the same scope share locks, resources and effect IDs in the ledger.
 
@@ -174,6 +179,7 @@ class FaultInjector:
         stop: Callable[[Fault], Awaitable[object]],
         is_busy: Callable[[str], Awaitable[bool]],
         *,
+        keep_pending: Callable[[], AbstractAsyncContextManager[None]],
         find_tool: Callable[[str], AnyTool | None],
         scope: str,
     ) -> None:
@@ -189,7 +195,7 @@ class FaultInjector:
         self.idle.set()
         self._baseline_seconds = baseline_seconds
         self._snapshot = snapshot
-        self._stop = stop
+        self._stop, self._keep_pending = stop, keep_pending
         self._is_busy = is_busy
         self._calls = Counter[ActivityKey]()
         self._lost = Counter[ActivityKey]()
@@ -206,8 +212,8 @@ class FaultInjector:
     def get_attempt_timeout(
         self, step: ActivityKey, configured: timedelta | None, params: object
     ) -> timedelta | None:
-        """Return the attempt's timeout, shortened for a simulated crash so that Temporal detects it quickly."""
-        if self.plan.get(step) is not Fault.KILLED:
+        """Return the attempt's timeout, shortened if it will crash or wait in vain, so that it ends quickly."""
+        if self.plan.get(step) not in (Fault.KILLED, Fault.PENDING):
             return configured
         timeout = timedelta(seconds=_CRASH_DETECTION_SECONDS + 3 * self._baseline_seconds.get(step, 0))
         if isinstance(params, ForwardInput):
@@ -273,12 +279,26 @@ class FaultInjector:
         fault = self.plan.get(step)
         if fault is None:
             return await execute()
+        if fault is Fault.PENDING:
+            self.reached.add(step)
+            async with self._keep_pending():
+                result = await execute()
+            await self._stop(Fault.CANCELLED)  # the workflow may now wait a day for the confirmation
+            return result
         if isinstance(params, ForwardInput | UndoInput):
             # Inject between the ledger write and the provider call, where real faults occur.
             fault_injector.set(lambda function: self._wrap_tool_function(function, step, fault, params.tool))
             return await execute()
         await self._inject_before_call(step, fault, None)
-        result = await execute()
+        try:
+            result = await execute()
+        except (Exception, asyncio.CancelledError):
+            raise
+        except (
+            BaseException
+        ):  # `raise_complete_async`: the call has been made, and a webhook delivers its result
+            self._inject_after_call(step, fault)
+            raise
         self._inject_after_call(step, fault)
         return result
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 from collections import Counter
 from collections.abc import Mapping
@@ -9,6 +10,7 @@ from typing import Any, NoReturn
 
 from temporalio import activity
 from temporalio.api.common.v1 import Payload
+from temporalio.common import RetryPolicy
 from temporalio.worker import (
     ActivityInboundInterceptor,
     ContinueAsNewInput,
@@ -27,7 +29,7 @@ from rescind._core.ledger._values import resource_scope
 from rescind._core.protocol._payloads import ForwardInput, StepRef, UndoInput, is_internal_activity
 from rescind._core.protocol._remote_calls import BeginRemoteInput, FinishRemoteInput
 from rescind._core.worker._application_calls import WrapperInterceptor
-from rescind.testing.saga._faults import ActivityKey, FaultInjector, format_numbered_name
+from rescind.testing.saga._faults import ActivityKey, Fault, FaultInjector, format_numbered_name
 
 _POSITION_HEADER = "rescind-testing-place"
 
@@ -91,6 +93,13 @@ def _changes_external_state(name: str, params: object) -> bool:
     return isinstance(params, UndoInput) and not name.startswith("rescind.")
 
 
+def _allow_one_attempt(options: StartActivityInput | StartLocalActivityInput, params: object) -> None:
+    if isinstance(params, ForwardInput):  # the ledger counts a step's attempts
+        options.args = [params.model_copy(update={"tries": 1})]
+    else:
+        options.retry_policy = dataclasses.replace(options.retry_policy or RetryPolicy(), maximum_attempts=1)
+
+
 class _StepNumberingInbound(WorkflowInboundInterceptor):
     runs: Mapping[str, FaultInjector]
 
@@ -138,6 +147,8 @@ class _StepNumberingOutbound(WorkflowOutboundInterceptor):
             params = next(iter(options.args), None)
             timeout = run.get_attempt_timeout(step, options.start_to_close_timeout, params)
             options.start_to_close_timeout = timeout
+            if run.plan.get(step) is Fault.PENDING:
+                _allow_one_attempt(options, params)
 
     def _next_number(self, name: str) -> int:
         self.counts[name] += 1

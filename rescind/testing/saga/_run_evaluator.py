@@ -94,10 +94,13 @@ class FaultRunEvaluator:
             undone = (step for step in sorted(sagas.unresolved) if UNDO_PREFIX + step in run.steps.values())
             step = next((step for step in undone if step in run.tools and run.tools[step].lookup), None)
             return f"{step}: {_advice.explain_unverified_undo()}" if step else ""
+        is_wrong = verdict in (RunVerdict.SILENT, RunVerdict.DIFFERENT)
+        if faulted and run.plan[faulted] is Fault.PENDING and is_wrong:
+            return f"{self._get_step_name(result, faulted)}: {_advice.explain_pending_effect()}"
         if faulted is None or run.plan[faulted] not in _RECOVERABLE_FAULTS:
             return ""
         step = self._get_step_name(result, faulted)
-        if step not in run.tools or verdict not in (RunVerdict.SILENT, RunVerdict.DIFFERENT):
+        if step not in run.tools or not is_wrong:
             return ""
         if step in sagas.absent_steps and run.tools[step].lookup:
             return f"{step}: {_advice.explain_missed_effect(run.tools[step])}"

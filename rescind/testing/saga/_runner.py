@@ -18,7 +18,7 @@ from rescind._core.contract._activity_checks import read_signature
 from rescind._core.protocol._system_workflows import UndoSagaInput
 from rescind._temporal_compat import get_workflow_run_method, is_dynamic_workflow
 from rescind.recovery import start_undo
-from rescind.testing._world import Resettable, World
+from rescind.testing._world import Resettable, SupportsPendingEffect, World, enter_block
 from rescind.testing.saga._coverage import BypassedCall, find_bypassed_calls
 from rescind.testing.saga._faults import INJECTED_PREFIX, ActivityKey, Fault, FaultInjector
 from rescind.testing.saga._interceptor import FaultInterceptor
@@ -91,6 +91,7 @@ class FaultRunner:
     def __init__(self, client: Client, application: WorkflowUnderTest, concurrency: int) -> None:
         self.interceptor = FaultInterceptor()
         self.concurrency = concurrency if _is_snapshot_per_run(application.world) else 1
+        self.can_keep_pending = isinstance(cast("object", application.world), SupportsPendingEffect)
         self.baseline_seconds: Mapping[ActivityKey, float] = {}
         self._client, self._application = client, application
         self._slots = asyncio.Semaphore(self.concurrency)
@@ -126,6 +127,9 @@ class FaultRunner:
             lambda: _take_snapshot(self._application.world, workflow_input),
             lambda fault: self._stop_workflow(workflow_id, fault),
             self._is_busy,
+            keep_pending=lambda: enter_block(
+                cast("SupportsPendingEffect", self._application.world).keep_pending()
+            ),
             find_tool=lambda name: find_tool(self._client, name),
             scope=scope or workflow_id,
         )
