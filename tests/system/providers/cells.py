@@ -39,6 +39,9 @@ FAULTS = {
     "reset_halfway": Fault(("reset halfway",)),
     "always_reset_halfway": Fault(("reset halfway",) * 2, is_transient=False),
     "broken_halfway": Fault(("broken halfway",), is_transient=False),
+    "confirmed_late": Fault(("pending",)),
+    "never_confirmed": Fault(("pending",) * 4, is_transient=False),
+    "lost_then_pending": Fault(("lost request", "pending", "pending"), is_transient=False),
     "lost_undo_response": Fault(undo=("lost response",)),
     "undo_error": Fault(undo=("busy",)),
 }
@@ -55,6 +58,10 @@ _SITUATIONS: dict[str, dict[Neighbour, str]] = {
     "recommended": {
         "alone": """healthy/commit healthy/cancel declined/commit lost_request/commit lost_response/terminate
             all_responses_lost/failure undo_error/failure""",
+    },
+    "confirms later": {
+        "alone": """confirmed_late/commit confirmed_late/failure never_confirmed/commit never_confirmed/cancel
+            never_confirmed/terminate lost_then_pending/commit""",
     },
     "confusable": {
         "existing": "lost_request/commit lost_response/failure all_requests_lost/failure",
@@ -90,6 +97,7 @@ def _is_in_class(declared: Declaration, name: str) -> bool:
         "any": True,
         "with a lookup": has_lookup,
         "recommended": declared.is_recommended,
+        "confirms later": provider is fakes.ConfirmsLater,
         "confusable": "by_arguments" in declared or (has_equal_effects and has_evidence),
     }[name]
 

@@ -50,7 +50,7 @@ class Declaration:
     | `bare` | None: `undoable(f, undo=g)` |
     | `result` | Nothing more |
     | `by_key`, `by_arguments` | A lookup |
-    | `partial`, `complete` | The lookup reports partial work as such, or finds only complete work |
+    | `partial`, `complete` | The lookup reports partial or pending work as such, or finds only complete work |
     | `idempotent`, `not_idempotent` | `idempotent=True` or `False` |
     | `unsure` | `undo_if_unsure`, with a compensation that takes only the arguments |
     | `effect_id`, `system`, `delay` | That option; `delay` is `max_provider_delay` |
@@ -143,6 +143,12 @@ DECLARATIONS = [
     *_declare(fakes.RetryingClient, "by_arguments", recommended=("by_key not_idempotent",)),
     *_declare(fakes.ErrorValues, "by_key idempotent", recommended=("by_key idempotent raises",)),
     *_declare(
+        fakes.ConfirmsLater,
+        "idempotent",
+        "by_key partial not_idempotent",
+        recommended=("by_key partial idempotent", "tool"),
+    ),
+    *_declare(
         fakes.OtherAccount,
         "idempotent system",
         "by_key idempotent",
@@ -172,11 +178,15 @@ def _build_options(declared: Declaration) -> dict[str, Any]:
     return limits | {name: value for word in declared.words for name, value in by_word.get(word, {}).items()}
 
 
+def _is_unfinished(provider: Provider, found: list[fakes.Entry]) -> bool:
+    return len(found) < provider.parts or any(entry.is_pending for entry in found)
+
+
 def _build_lookup(declared: Declaration) -> Any:
     def find(order: str, key: str | None) -> Any:
         provider = PROVIDERS[order]
         found = provider.search(key)
-        is_partial = len(found) < provider.parts
+        is_partial = _is_unfinished(provider, found)
         if not found or (is_partial and "complete" in declared):
             return None
         result = provider.to_result(found[-1])
@@ -263,7 +273,7 @@ def build_tool(declared: Declaration) -> Tool[Order, Result]:
     async def find(call: Call[Order]) -> Applied[Result] | Absent | Unknown:
         provider = PROVIDERS[call.request.order]
         found = provider.search(call.key)
-        return Applied(result=Result(), partial=len(found) < provider.parts) if found else Absent()
+        return Applied(result=Result(), partial=_is_unfinished(provider, found)) if found else Absent()
 
     return Tool(
         name=f"providers.{declared.provider.__name__.lower()}",

@@ -15,7 +15,7 @@ from temporalio.exceptions import ApplicationError
 Party: TypeAlias = Literal["own", "neighbour", "outside"]
 Action: TypeAlias = Literal["write", "undo"]
 Mishap: TypeAlias = Literal[
-    "declined", "busy", "lost request", "lost response", "reset halfway", "broken halfway"
+    "declined", "busy", "lost request", "lost response", "reset halfway", "broken halfway", "pending"
 ]
 
 LAG_SECONDS = 2.5
@@ -36,6 +36,7 @@ class Entry:
     written_at: float
     removed_at: float | None = None
     removed_by: Party | None = None
+    is_pending: bool = False
 
 
 class Provider:
@@ -109,6 +110,9 @@ class Provider:
             if mishap == "lost request":
                 raise ConnectionResetError("no response")
             result = apply(max(1, self.parts - 1) if mishap and "halfway" in mishap else self.parts)
+            if mishap == "pending":
+                self.entries[-1].is_pending = True
+                raise ApplicationError("not confirmed yet", type="Pending")
             if mishap == "broken halfway":
                 raise ApplicationError("unexpected response", type="Broken", non_retryable=True)
             if mishap:
@@ -275,6 +279,15 @@ class ErrorValues(Keys):
 
     def _refuse(self, reason: Mishap) -> Any:
         return {"error": reason}
+
+
+class ConfirmsLater(Keys):
+    """Creates a payment and confirms it later. A call polls by repeating its request, and fails while it is pending."""
+
+    def store(self, party: Party, key: str | None, parts: int) -> Any:
+        if earlier := self._find_equal(key, 0):
+            earlier.is_pending = False
+        return super().store(party, key, parts)
 
 
 class OtherAccount(Keys):

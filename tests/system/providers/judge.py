@@ -61,7 +61,7 @@ def find_harms(provider: Provider, claims: Mapping[Party, Claim]) -> set[Harm]:
 def _find_gaps(provider: Provider, party: Party, entries: list[Entry]) -> Iterator[Harm]:
     for part in range(provider.parts):
         candidates = [entry for entry in entries if entry.part == part]
-        if all(entry.removed_by for entry in candidates):
+        if all(entry.removed_by or entry.is_pending for entry in candidates):
             remover = candidates[-1].removed_by if candidates else None
             yield Harm(Kind.LOST_WORK, remover) if remover and remover != party else Harm(Kind.MISSING, party)
 

@@ -1,0 +1,1 @@
+"""The recipes of docs/webhooks.md, against an HTTP provider that sends webhooks to their web routes."""
