@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Any, cast
+
+import nexusrpc
 
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
@@ -14,14 +17,36 @@ from rescind._temporal_compat import get_activity_name
 def find_declared_tools(step: object) -> list[AnyTool]:
     """Return the tools of a `Tool`, a database step, an activity, a Nexus operation, or the name of a declared one.
 
-    A remote call has one tool for each task queue or endpoint for which it is declared.
+    A remote call has one tool for each task queue or endpoint for which it is declared. An operation does not know its
+    service, so one whose name several services share has none.
     """
     if isinstance(tool := getattr(step, "tool", step), Tool):
         return [cast("Tool[Any, Any]", tool)]
     name = step if isinstance(step, str) else get_activity_name(step) or getattr(step, "name", None)
     stored = list_stored_names(step) if isinstance(step, str) else []
     declared = [*UNDOABLE_ACTIVITIES.values(), *REMOTE_DECLARATIONS.values()]
-    return [item.tool for item in declared if item.name == name or item.tool.name in stored]
+    found = [
+        (service, item.tool)
+        for item in declared
+        for service in [getattr(item, "service", None)]
+        if item.name == name or item.tool.name in stored
+        if isinstance(step, str) or isinstance(step, nexusrpc.Operation) is bool(service)
+    ]
+    return [tool for _, tool in found] if len(dict(found)) == 1 else []
+
+
+def is_call_to(name: str, tools: Collection[str]) -> bool:
+    """Return whether a call is to one of these declared tools, whatever its arguments, task queue or endpoint.
+
+    `name` is that of an activity, or `endpoint/service/operation`.
+    """
+    return bool(tools) and any(
+        name.endswith(f"/{service}/{item.name}")
+        if (service := getattr(item, "service", None))
+        else name == item.name
+        for item in (*UNDOABLE_ACTIVITIES.values(), *REMOTE_DECLARATIONS.values())
+        if item.tool.name in tools
+    )
 
 
 def is_retired(tool: AnyTool) -> bool:

@@ -42,7 +42,8 @@ $$;
 
 -- Request approval. An applied effect needs none. An identical request is reused if it is still unconsumed or belongs
 -- to this run. A request that changed, or that another run consumed, starts over. If `options` has `failed_at`, the
--- step at that position has failed after the pivot, and the request is whether to call it again.
+-- step at that position has failed after the pivot, and the request is whether to call it again. Such a request
+-- without `seconds` has expired, which is how a workflow withdraws it.
 create or replace function ask(
     saga_id text, caller_epoch int, effect_key text, asking_run text, asked_digest text, needed int,
     seconds float8, for_people jsonb, options jsonb
@@ -54,6 +55,7 @@ declare
     become gate;
     step effect := find_effect(saga_id, effect_key);
     failed_at int[] := json_texts(nullif(options -> 'failed_at', 'null'));
+    is_withdrawn boolean := failed_at is not null and seconds = 0;
     is_applied boolean := step.state = 'applied' and failed_at is null;
     recalled text := case when this.pivots is not null
         then recall_decision(this, effect_key, asking_run, asked_digest, failed_at is not null) end;
@@ -68,13 +70,15 @@ begin
         return case when is_sealed and was.digest = asked_digest and was.state in ('rejected', 'expired')
             and effect_key <> undo_approval_key(saga_id)
             then approval_status(was) else rejection('saga_not_open', 'saga', this.state) end;
+    elsif failed_at is not null and this.pivots is null then  -- a restore has lost the pivot, so no alert would be sent
+        return rejection('keys_differ', 'saga', this.state);
     elsif this.owner is null and has_predecessor_in_doubt(saga_id) then
         return rejection('sibling_in_doubt', 'saga', this.state);
     elsif is_applied then
         return jsonb_build_object('answer', 'gate', 'state', 'granted', 'given', '[]'::jsonb, 'refused', null,
             'people', needed, 'left', 0);
     end if;
-    if was.digest = asked_digest and not is_overdue(was)
+    if was.digest = asked_digest and not is_overdue(was) and not (is_withdrawn and was.state = 'waiting')
         and (was.state in ('waiting', 'granted') or was.run = asking_run) then
         return approval_status(was);
     end if;
@@ -82,7 +86,9 @@ begin
         in_seconds(seconds), '[]'::jsonb, null, 'waiting', was.past || decision_ids(was), options ->> 'tool');
     if failed_at is not null then
         -- A reset is the operator's decision to continue, so a call that only an earlier run made needs no other.
-        if step.state = 'absent' and origin_of(step) ->> 'run_id' <> asking_run then
+        if is_withdrawn then
+            become.state := 'expired';
+        elsif step.state = 'absent' and origin_of(step) ->> 'run_id' <> asking_run then
             become.state := 'granted';
         end if;
         delete from stall where saga = saga_id and kind = 'unfinished';

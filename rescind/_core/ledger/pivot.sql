@@ -139,10 +139,16 @@ declare
 begin
     if is_known and (entered.state <> 'open' or goes_forward(entered)) then  -- repeated after a reset
         return '{"answer": "sealed"}';
+    -- The call was made before the workflow had a pivot, and a reset repeats it. A rejection would undo the shipment.
+    elsif (find_effect(saga_id, effect_key)).state in ('intended', 'applied', 'in_doubt')
+        and entered.state in ('open', 'sealed', 'committed')
+    then
+        null;
+    else
+        obstacle := case entered.state when 'open' then find_seal_obstacle(entered, keys_digest)
+            else rejection('saga_not_open', 'saga', entered.state) end;
     end if;
-    obstacle := case entered.state when 'open' then find_seal_obstacle(entered, keys_digest)
-        else rejection('saga_not_open', 'saga', entered.state) end;
-    if obstacle is null then
+    if obstacle is null and entered.state <> 'committed' then
         perform add_pivot(entered, effect_key, 'pivot');
     end if;
     return coalesce(obstacle, '{"answer": "sealed"}');

@@ -28,6 +28,7 @@ from rescind._core.approvals._payloads import (
     POLL_APPROVAL_ACTIVITY,
     RECORD_DECISION_ACTIVITY,
     REQUEST_APPROVAL_ACTIVITY,
+    REQUEST_DECISION_ACTIVITY,
 )
 from rescind._core.contract._errors import SagaUndone, UndoIncomplete
 from rescind._core.contract._tool import Catalogue
@@ -61,6 +62,7 @@ LEDGER_ONLY_ACTIVITIES = frozenset(
     spec.name
     for spec in (
         REQUEST_APPROVAL_ACTIVITY,
+        REQUEST_DECISION_ACTIVITY,
         POLL_APPROVAL_ACTIVITY,
         RECORD_DECISION_ACTIVITY,
         MARK_STUCK_ACTIVITY,
