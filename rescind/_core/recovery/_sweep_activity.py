@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from temporalio import activity
 from temporalio.client import Client
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
 from rescind._core.ledger._errors import LedgerBehind, LedgerKeyUnavailable, LedgerUnavailable
@@ -26,6 +26,7 @@ from rescind._core.recovery._progress import ProgressCheck
 from rescind._core.recovery._restore_check import derive_expected_count
 from rescind._core.recovery._sweep_workflow import SweepInput, SweepResult
 from rescind._core.worker._failures import truncated_message
+from rescind._core.worker._outage_log import OUTAGE_STATUSES
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._start_recovery import RecoveryOutcome, SagaRecovery
 from rescind._core.worker._workflow_status import (
@@ -43,17 +44,10 @@ _MAX_LISTED_SAGAS = 50
 _SWEEP_TIME_BUDGET = timedelta(minutes=4)
 """A sweep starts no new page after this long, because its activity times out after five minutes."""
 
-_TRANSIENT_RPC_STATUSES = (
-    RPCStatusCode.UNAVAILABLE,
-    RPCStatusCode.DEADLINE_EXCEEDED,
-    RPCStatusCode.RESOURCE_EXHAUSTED,
-    RPCStatusCode.CANCELLED,
-)
-
 
 def _is_transient(error: Exception) -> bool:
     return (isinstance(error, LedgerUnavailable) and not isinstance(error, LedgerKeyUnavailable)) or (
-        isinstance(error, RPCError) and error.status in _TRANSIENT_RPC_STATUSES
+        isinstance(error, RPCError) and error.status in OUTAGE_STATUSES
     )
 
 
@@ -187,6 +181,11 @@ class Sweeper:
         failed = {saga: result for saga, result in by_saga if isinstance(result, Exception)}
         if len(failed) > 1 and len(failed) == len(sagas) and all(map(_is_transient, failed.values())):
             raise next(iter(failed.values()))
+        if waiting := [error for error in failed.values() if _is_transient(error)]:  # one line for an outage
+            cause = truncated_message(waiting[0])
+            activity.logger.warning(
+                f"the sweeper leaves {len(waiting)} of its sagas to the next sweep: {cause}"
+            )
         for saga, error in failed.items():
             self._record_failure(saga, error)
         return {saga: result for saga, result in by_saga if not isinstance(result, BaseException)}
@@ -194,8 +193,8 @@ class Sweeper:
     def _record_failure(self, saga: Unfinished, error: Exception) -> None:
         """Leave a saga to the next sweep, and add a finding unless the error is transient."""
         name = strip_namespace(saga.saga)
-        activity.logger.error(f"the sweeper could not process {name}: {truncated_message(error)}")
         if not _is_transient(error):
+            activity.logger.error(f"the sweeper could not process {name}: {truncated_message(error)}")
             self.tally.findings.append(_sweep_alerts.sweep_error_finding(name, truncated_message(error)))
 
     async def _record_finding(self, saga: Unfinished, finding: SweepFinding | None) -> None:

@@ -31,12 +31,11 @@ _MAX_GAP_SECONDS = 600
 
 _OUTAGE_ERRORS = (LedgerUnavailable, LedgerBehind, RPCError)
 
-_OUTAGE_STATUSES = (
+OUTAGE_STATUSES = (
     RPCStatusCode.UNAVAILABLE,
     RPCStatusCode.DEADLINE_EXCEEDED,
     RPCStatusCode.RESOURCE_EXHAUSTED,
-    RPCStatusCode.CANCELLED,  # a broken connection gives this status or the next
-    RPCStatusCode.UNKNOWN,
+    RPCStatusCode.CANCELLED,
 )
 
 
@@ -85,7 +84,7 @@ def log_temporal_outage() -> Generator[None]:
     try:
         yield
     except RPCError as error:
-        if error.status in _OUTAGE_STATUSES:
+        if error.status in (*OUTAGE_STATUSES, RPCStatusCode.UNKNOWN):  # a reset connection gives the last
             _TEMPORAL.record_failure(error, activity_type)
         raise
     _TEMPORAL.record_success(activity_type)
