@@ -75,7 +75,8 @@ def get_initial_client(worker: Worker) -> Client:
 def with_connection(client: Client, connection: ServiceClient, **overrides: Any) -> Client:
     """Return a copy of the client on another connection. It needs no plugins, because it has their changes."""
     config: dict[str, Any] = {**client.config(active_config=True), **overrides}
-    return Client(**{**config, "service_client": connection, "plugins": []})
+    config.update(service_client=connection, plugins=[])
+    return Client(**config)
 
 
 async def run_helper_worker(helper: Worker, get_connection: GetConnection) -> None:

@@ -17,6 +17,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core._timings import TIMINGS
+from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._errors import LedgerBehind, LedgerUnavailable
 from rescind._core.protocol._formatting import escape_control_characters
 from rescind._core.protocol._payloads import FailedAttempt
@@ -75,6 +76,11 @@ class OutageLog:
 
 
 _TEMPORAL = OutageLog("Temporal")
+
+
+def create_lookup_log(tool: str) -> OutageLog:
+    """Return a new log for the outages of a tool's lookup."""
+    return OutageLog(f"The lookup of {format_tool_name(tool)}")
 
 
 @contextmanager
