@@ -1,0 +1,1 @@
+"""Transfers between two banks, whose deposit is the pivot."""
