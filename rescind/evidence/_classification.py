@@ -134,7 +134,7 @@ def classify_error(error: BaseException, proves: Proves | None) -> Evidence:
         waits = [member.retry_after for member in classifications if member.retry_after is not None]
         try_again = all(member.try_again for member in classifications)
         return Evidence(nothing_happened=False, try_again=try_again, retry_after=max(waits, default=None))
-    evidence = _run_classifier(error, proves) if proves else None
+    evidence = run_classifier(error, proves) if proves else None
     if evidence is None and isinstance(error, ApplicationError):
         wait = error.next_retry_delay
         retry_after = None if wait is None else wait.total_seconds()
@@ -142,7 +142,7 @@ def classify_error(error: BaseException, proves: Proves | None) -> Evidence:
     return evidence or UNKNOWN
 
 
-def _run_classifier(error: BaseException, proves: Proves) -> Evidence | None:
+def run_classifier(error: BaseException, proves: Proves) -> Evidence | None:
     """Call the tool's classifier, logging its exceptions so that the attempt can still report an outcome."""
     try:
         return next(filter(None, map(proves, iter_wrapped(error))), None)

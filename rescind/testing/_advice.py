@@ -54,6 +54,14 @@ def explain_missed_effect(tool: AnyTool) -> str:
     )
 
 
+def explain_undeclared_failure() -> str:
+    """Advise on a step that is in doubt after a permanent failure."""
+    return (
+        "An ordinary failure, such as a declined card, alerts an operator. If the activity's non-retryable errors mean "
+        "that it had no effect, declare `rejected=NON_RETRYABLE`, or list their types in `rejected=[...]`"
+    )
+
+
 def explain_unverified_undo() -> str:
     """Advise on a step that is stuck although its compensation removed the effect."""
     return "The effect is gone. If the lookup shows an undo late, `verify_within` is too short"

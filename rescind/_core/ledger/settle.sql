@@ -38,6 +38,7 @@ begin
         'result', case when become.facts -> 'has_failed' is null then become.result end,
         'request', become.request, 'before', become.before,
         'origin', origin_of(become), 'version', become.version, 'unproven', become.unproven,
+        'errors', array(select become.facts -> ('error_' || n) from unnest(become.unproven) as n),
         'clock', extract(epoch from clock_timestamp()), 'unanswered_for', seconds_unanswered(become),
         'wait', case when become.unproven = '{}' then 0 else seconds_until(become.landing) end,
         'quiet', case when isfinite(become.landing) then extract(epoch from clock_timestamp() - become.landing) end);

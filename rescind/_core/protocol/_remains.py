@@ -9,6 +9,15 @@ from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._sensitive import find_secrets, mask_text
 from rescind._core.protocol._formatting import format_result, read_sensitive_names, summarize_stored_step
 
+ADVICE_PREFIX = ". To prevent this doubt, "
+"""Starts the last sentence of the error of a step in doubt. It names options and error types, but no values."""
+
+
+def read_advice(error: str | None) -> str:
+    """Return that sentence of a step's error, or nothing."""
+    _, prefix, advice = (error or "").rpartition(ADVICE_PREFIX)
+    return prefix and prefix + advice
+
 
 class Remains(FrozenModel):
     """What an operator needs to find a step's effect and remove it. Sensitive values are masked.

@@ -54,6 +54,7 @@ class FinishRemoteInput(SagaRef):
     `contradicts_lookup` means that the call reported a failure, so an effect that a lookup finds may be another's.
     `rejected_event_id` is the history event that started a rejected attempt. If that was the call's first attempt, the
     call had no effect. `failed_event_id` is the same for a non-retryable error, and then no request is on its way.
+    `own_error` is the type of an error that the declaration could list, and whether it was non-retryable.
     `begun_by` is the run for which the attempt was recorded, which a reset may have replaced. `cancelled_call` is
     the activity ID or Nexus key of a call that the workflow has cancelled, and `sent_after_event_id` precedes its
     events.
@@ -63,6 +64,7 @@ class FinishRemoteInput(SagaRef):
     contradicts_lookup: bool = False
     rejected_event_id: int = 0
     failed_event_id: int = 0
+    own_error: tuple[str, bool] | None = None
     attempt: int
     outcome: AttemptOutcome
     result: JsonValue = None

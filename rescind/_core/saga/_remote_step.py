@@ -31,6 +31,7 @@ from temporalio.workflow import NexusOperationHandle
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import FIRST_RUN_PREFIX
+from rescind._core.adapters._declines import OwnError, is_interruption
 from rescind._core.adapters._remote import RemoteDeclaration
 from rescind._core.adapters._signature import decode_value, encode_value
 from rescind._core.contract._errors import SagaRefused, StepFailed, get_failure_type, truncate_and_escape
@@ -249,11 +250,24 @@ class RemoteStep:
         types = self._declared.rejected | (
             frozenset[str]() if self._has_one_attempt else self._declared.refused
         )
+        own = self._own_error
+        is_decline = own and own.is_final and self._declared.rejected.has_non_retryable
         return (
             error.started_event_id
-            if isinstance(error, ActivityError) and get_failure_type(error) in types
+            if isinstance(error, ActivityError) and (is_decline or get_failure_type(error) in types)
             else 0
         )
+
+    @property
+    def _own_error(self) -> OwnError | None:
+        """The other service's own error, unless an earlier attempt may have failed in another way."""
+        error = self._error
+        cause = next((each for each in iter_causes(error) if isinstance(each, ApplicationError)), None)
+        if cause is None or is_interruption(error and error.__cause__):
+            return None
+        is_final = self._activity is not None and self._has_failed_definitely
+        can_be_listed = is_final or (self._has_one_attempt if self._activity else not self._declared.lookup)
+        return OwnError(cause.type or "ApplicationError", is_final) if can_be_listed else None
 
     @property
     def _failed_event_id(self) -> int:
@@ -345,6 +359,7 @@ class RemoteStep:
             contradicts_lookup=self._declared.needs_baseline and self._has_failed_definitely,
             rejected_event_id=self._rejected_event_id,
             failed_event_id=self._failed_event_id,
+            own_error=self._own_error,
             attempt=began.attempt,
             begun_by=began.run_id,
             cancelled_call=self._get_call_id(params) if is_cancelled else None,

@@ -107,9 +107,12 @@ class ApplicationCaller:
             target = cancellation.wrap(call.fn) if cancellation and is_forward else call.fn
             with sanitize_error_messages():  # an interceptor may log the error
                 if is_async(call.fn):
-                    return await target(*call.args)
-                value = await self.run_in_thread(target, call.args, call.executor)
-                return await value if inspect.isawaitable(value) else value
+                    value = await target(*call.args)
+                else:
+                    value = await self.run_in_thread(target, call.args, call.executor)
+                    value = await value if inspect.isawaitable(value) else value
+            self.attempt.has_returned |= is_forward
+            return value
 
         executor = None if is_async(function) else self.executor
         call = ExecuteActivityInput(function, args, executor, state.headers)

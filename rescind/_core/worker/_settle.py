@@ -10,6 +10,7 @@ from typing import Any
 from temporalio import activity
 
 from rescind._core._timings import TIMINGS
+from rescind._core.adapters._declines import format_advice
 from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.contract._models import Applied, Call, Unknown
@@ -211,7 +212,7 @@ async def _decide_outcome(
     if fenced.request is None:
         problem = "the ledger was restored from an older backup and lacks the data for a lookup"
         return _Verdict(RecordState.IN_DOUBT, reason=f"{problem}; look for the key {key}")
-    call = None
+    call, advice = None, ""
     try:
         stored = upgrade_step(tool, to_stored_step(params.key, fenced))
         call = read_call(tool, stored)
@@ -234,6 +235,7 @@ async def _decide_outcome(
             else f"{format_tool_name(tool.name)} has no lookup"
         )
         reason = f"{problem}; {_format_operator_hint(tool, params, call)}"
+        advice = format_advice(tool, [None])
     found = sighting.result if isinstance(sighting.result, Applied) else None
     result, origin = found.result if found else None, get_activity_state().origin
     wait = _compute_wait(tool, fenced)
@@ -254,7 +256,7 @@ async def _decide_outcome(
             result = result if found else tool.result_type()
             return _Verdict(RecordState.APPLIED, result, note, _fingerprint(tool, call, result))
         case _:
-            return _Verdict(RecordState.IN_DOUBT, reason=add_version_note(reason, origin))
+            return _Verdict(RecordState.IN_DOUBT, reason=f"{add_version_note(reason, origin)}{advice}")
 
 
 def _compute_wait(tool: AnyTool, fenced: Fenced) -> float:

@@ -17,6 +17,8 @@ from typing import Any, TypeAlias
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
+from rescind._core.adapters._declaration import BaseDeclaration
+from rescind._core.adapters._remote import find_remote_declaration
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool
 from rescind._core.protocol._keys import get_application_queue
@@ -73,7 +75,7 @@ class Fault(StrEnum):
 
     Leave out the two with a repeated input if the application never sees the same input twice. Injected errors pass
     through `rejected`, `refused`, the classifier and the retry policy. If an `undoable` activity lists no errors, its
-    permanent failure has an unknown outcome, as in production.
+    permanent failure has an unknown outcome, as in production. If that alerts an operator, the report says `WARN`.
     """
 
     FAILS = "fails for good"
@@ -383,11 +385,14 @@ def _make_permanent_error(tool: str | None) -> Exception:
     A `Tool` raises `Refused`. An activity's error proves nothing unless `undoable` lists its type.
     """
     message = f"{INJECTED_PREFIX}: permanent failure"
-    declared = next(
+    declared: BaseDeclaration | None = next(
         (entry.declared for entry in UNDOABLE_ACTIVITIES.values() if entry.tool.name == tool), None
     )
     if tool and declared is None:
         return Refused(message)
+    if tool is None:  # the activity may be the call of a remote step
+        info = activity.info()
+        declared = find_remote_declaration(None, info.activity_type, info.task_queue)
     error_type = min(declared.rejected or declared.refused, default="Planted") if declared else "Planted"
     return ApplicationError(message, type=error_type, non_retryable=True)
 

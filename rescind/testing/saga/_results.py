@@ -44,6 +44,7 @@ _VERDICT_LABELS = {
     RunVerdict.OTHER: "inconclusive, another step failed",
     RunVerdict.LOST_WORK: "committed work was undone",
 }
+_MARKDOWN_MARKS = {"ok": "", "WARN": "**warning**", "BAD": "**failed**"}
 _MAX_STATUS_CHARS = 100
 PASSING_VERDICTS = frozenset({RunVerdict.DONE, RunVerdict.CLEAN, RunVerdict.TOLD, RunVerdict.LISTED})
 
@@ -159,7 +160,7 @@ class SagaCheck:
         """Return the results as a Markdown table."""
         rows = [
             " | ".join(
-                ["", "" if point.is_right else "**failed**", *map(escape_markdown, point.in_words), ""]
+                ["", _MARKDOWN_MARKS[_choose_mark(point)], *map(escape_markdown, point.in_words), ""]
             ).strip()
             for point in self.points
         ]
@@ -172,17 +173,30 @@ class SagaCheck:
         summary = (
             f"{self.workflow}: {passed} of {len(self.points)} fault points passed in {self.seconds:.0f} s"
         )
-        limits = {"compared in part": self.varying, "no faults injected into": self.without_faults}
+        warned = [point.after or point.step for point in self.points if _choose_mark(point) == "WARN"]
+        limits = {
+            "an operator is alerted after a failure of": tuple(dict.fromkeys(warned)),
+            "compared in part": self.varying,
+            "no faults injected into": self.without_faults,
+        }
         return "; ".join(
             [summary, *(f"{label}: {', '.join(items)}" for label, items in limits.items() if items)]
         )
 
 
+def _choose_mark(point: Point) -> str:
+    """A run in which a business failure alerted an operator passes, because nothing was hidden, but it is not ok."""
+    if not point.is_right:
+        return "BAD"
+    return "WARN" if point.advice and (point.fault is Fault.FAILS or point.after) else "ok"
+
+
 def format_result_rows(points: Sequence[Point]) -> list[str]:
     """Format one line per run."""
     width = max((len(point.trouble) for point in points), default=0)
+    mark_width = max([3, *(len(_choose_mark(point)) for point in points)])
     return [
-        f"{'ok ' if point.is_right else 'BAD'} {fault:{width}} {point.seconds:5.1f} s  {state}  [{status}]"
+        f"{_choose_mark(point):{mark_width}} {fault:{width}} {point.seconds:5.1f} s  {state}  [{status}]"
         for point in points
         for fault, state, status in [point.in_words]
     ]

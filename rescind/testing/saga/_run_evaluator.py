@@ -69,6 +69,7 @@ class FaultRunEvaluator:
             last, saga_fault = None if result.undone_after_commit else next(reversed(plan)), Fault.REGRETTED
             verdict, details = self._find_inconclusive_verdict(result) or self._classify_run(result)
             advice = self._advise(result, last, verdict)
+        advice = advice or self._advise_on_doubt(result)
         point = Point(
             step=self._get_step_name(result, last) if last else "",
             fault=plan[last] if last else saga_fault,
@@ -107,6 +108,14 @@ class FaultRunEvaluator:
         unexpected = min((outcome.compare(result.changes) for outcome in self.outcomes), key=len).unexpected
         is_duplicate = any(self._is_caused_by(change, [step]) for change in unexpected)
         return f"{step}: {_advice.explain_duplicate(run.tools[step])}" if is_duplicate else ""
+
+    def _advise_on_doubt(self, result: RunResult) -> str:
+        """Name the declaration that would have kept a step from an operator. A permanent failure comes first."""
+        plan, doubts = result.injector.plan, dict(result.sagas.doubts)
+        for key, fault in plan.items():
+            if fault is Fault.FAILS and (step := self._get_step_name(result, key)) in doubts:
+                return f"{step}: {_advice.explain_undeclared_failure()}"
+        return next((f"{step}: {advice}" for step, advice in doubts.items() if advice), "")
 
     def _find_inconclusive_verdict(self, result: RunResult) -> tuple[RunVerdict, str] | None:
         run = result.injector

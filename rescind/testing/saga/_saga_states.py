@@ -13,6 +13,7 @@ from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
 from rescind._core.plugin._plugin import RescindPlugin
+from rescind._core.protocol._remains import read_advice
 from rescind._core.protocol._report import Outcome
 from rescind._core.protocol._states import CLEARED_STATES, RecordState, SagaState
 from rescind._core.worker._runtime import WorkerRuntime
@@ -34,6 +35,7 @@ class SagaStates:
         undone_steps: The steps that the ledger considers undone or absent.
         absent_steps: Those that it considers absent.
         unresolved: The steps that are stuck or in doubt. Only these raise an alert.
+        doubts: The steps that are in doubt, each with the advice that its alert gives, if any.
         error: Set if a recovery did not finish.
     """
 
@@ -43,6 +45,7 @@ class SagaStates:
     undone_steps: frozenset[str] = frozenset()
     absent_steps: frozenset[str] = frozenset()
     unresolved: frozenset[str] = frozenset()
+    doubts: tuple[tuple[str, str], ...] = ()
     error: str = ""
 
     @property
@@ -67,6 +70,12 @@ async def recover_sagas(client: Client, run: FaultInjector, seconds: float) -> S
         undone_steps=_select_steps(run, views, CLEARED_STATES),
         absent_steps=_select_steps(run, views, {RecordState.ABSENT}),
         unresolved=_select_steps(run, views, {RecordState.STUCK, RecordState.IN_DOUBT}),
+        doubts=tuple(
+            (run.steps_by_effect[effect.key], read_advice(effect.error).removeprefix(". "))
+            for view in views
+            for effect in view.effects
+            if effect.state is RecordState.IN_DOUBT and effect.key in run.steps_by_effect
+        ),
     )
 
 

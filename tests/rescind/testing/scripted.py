@@ -11,7 +11,7 @@ from temporalio import activity, workflow
 from temporalio.common import RawValue, RetryPolicy
 from temporalio.exceptions import ActivityError
 
-from rescind import Restoration, Saga, idempotency_key, undoable
+from rescind import NON_RETRYABLE, Restoration, Saga, idempotency_key, undoable
 
 ROWS = defaultdict(dict)
 """Each order's rows, by key."""
@@ -78,6 +78,7 @@ for row in ("stock", "payment", "parcel", "flight", "transfer", "train", "bus"):
     declare(row, put(row), drop(row), undo_if_unsure=True)
 declare("receipt", write_receipt, drop("receipt"), undo_if_unsure=True)
 declare("unclassified", put("payment"), drop("payment"), refused=())
+declare("declines", put("payment"), drop("payment"), refused=(), rejected=NON_RETRYABLE)
 declare("empty_undo", put("payment"), drop())
 declare("wrong_row", put("payment"), drop("stock"))
 declare("partial_undo", put("payment", "fee"), drop("payment"), lookup=find("payment"))

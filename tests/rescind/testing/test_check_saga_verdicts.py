@@ -90,6 +90,18 @@ async def test_leftover_with_an_alert(check):
     assert [point.found for point in report.require().points] == [RunVerdict.CLEAN, RunVerdict.TOLD]
 
 
+async def test_business_failure_that_alerts_is_not_ok(check):
+    """It still passes, and the report names the declaration with which the other step is ok."""
+    report = (await check("[declines unclassified]", faults=[Fault.FAILS, Fault.LOST])).require()
+    rows = dict(
+        zip(((point.step, point.fault) for point in report.points), str(report).split("\n"), strict=False)
+    )
+    assert [key for key, row in rows.items() if not row.startswith("ok")] == [("s_unclassified", Fault.FAILS)]
+    assert "rejected=NON_RETRYABLE" in rows["s_unclassified", Fault.FAILS]
+    assert "operator" not in rows["s_declines", Fault.FAILS]
+    assert "lookup=" in rows["s_declines", Fault.LOST]
+
+
 async def test_lookup_that_fails_slowly(check):
     """The step is escalated instead of being looked up forever."""
     report = await check("[slow_lookup]", faults=[Fault.LOST])

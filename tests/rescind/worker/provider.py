@@ -15,6 +15,7 @@ from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
 from rescind import (
+    NON_RETRYABLE,
     Absent,
     Applied,
     Call,
@@ -33,6 +34,12 @@ from rescind._core.adapters._activity_context import AttemptContext, get_current
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.evidence import Conflict, NothingHappened, Refused, Unproven
 
+
+def _raised_from(cause: Exception, error: Exception) -> Exception:
+    error.__cause__ = cause
+    return error
+
+
 ERRORS = {
     "lost": lambda: ConnectionResetError("the request or its response was lost"),
     "unretried": lambda: EOFError("listed in the retry policy"),
@@ -41,6 +48,10 @@ ERRORS = {
     "unproven": lambda: Unproven("cannot tell"),
     "conflict": lambda: Conflict("changed by another writer"),
     "final": lambda: ApplicationError("failed", type="Final", non_retryable=True),
+    "untyped": lambda: ApplicationError("failed", non_retryable=True),
+    "gave_up": lambda: _raised_from(TimeoutError(), ApplicationError("timed out", non_retryable=True)),
+    "timeout": lambda: TimeoutError("listed in the retry policy"),
+    "odd": lambda: ValueError("not declared"),
     "declined": lambda: PermissionError("listed in `rejected`"),
     "throttled": lambda: BlockingIOError("listed in `refused`"),
     "reserved": lambda: ApplicationError("has a failure type of Rescind's", type="ContractBroken"),
@@ -162,6 +173,7 @@ OPTIONS = {
     "effect_id": lambda request, result: request.order + getattr(result, "value", result),
     "refused": [BlockingIOError],
     "rejected": [PermissionError],
+    "failed_if": lambda _: {}["the activity has returned"],
     "stands_if": ("kind", "usual"),
     "system": lambda _: answer("system"),
     "upgrade": lambda _, stored: {"result": {"value": "upgraded"}},
@@ -178,6 +190,10 @@ def declare(kind: str, *, lookup: bool = True, by_order: bool = False, **words: 
         name: timedelta(hours=value) if name in DURATIONS else value and OPTIONS.get(name, value)
         for name, value in ({"timeout": 1, "undo_timeout": 1} | words).items()
     }
+    if options.pop("non_retryable", False):
+        options["rejected"] = (
+            [NON_RETRYABLE, *options["rejected"]] if "rejected" in options else NON_RETRYABLE
+        )
     if kind == "tool":
         functions = {"forward": pay, "compensate": repay, "lookup": find if lookup else None}
         return Tool(name="shop.pay", description="Pay.", is_reversible=True, **functions, **options)

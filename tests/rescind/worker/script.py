@@ -6,13 +6,15 @@
 - `forward`, `settle_step` and `compensate` run one attempt of an activity. Each lists every call that the provider must
   receive, in order and with its answer. Their options are fields of the activity's input.
 - The attempt has `returned`, will be `retried`, has `failed` permanently, or is `held` or `cancelled`. Its result also
-  matches the step's state in the ledger, and the grade or the failure type. `+twice` matches the note of a repeat.
+  matches the step's state in the ledger, and the grade or the failure type. `+twice` matches the note of a repeat,
+  and `advice=` the options that the note of a step in doubt names, joined by `+` and with `:` for `=`.
 - An attempt without `->` may end in any way, unless it ends the script, in which case it must return.
 - The answer `held` stops an attempt until `release` gives the answer. Time passes only in `wait`.
 """
 
 import asyncio
 import copy
+import re
 import time
 import uuid
 from collections import Counter
@@ -33,6 +35,7 @@ from rescind import Catalogue, Restoration
 from rescind._core._timings import TIMINGS
 from rescind._core.ledger._failover import RestoredStep
 from rescind._core.protocol._payloads import ForwardInput, SettleInput, UndoInput
+from rescind._core.protocol._remains import read_advice
 from rescind._core.recovery._failover import _describe_tool
 from rescind._core.worker._attempt import LOST_BEFORE_IMAGE, start_activity_state
 from rescind._core.worker._forward import create_forward_activity
@@ -206,7 +209,9 @@ class WorkerScript(Script):
             started_time=now,
             start_to_close_timeout=self.declared.start_to_close,
             schedule_to_close_timeout=timedelta(hours=total),
-            retry_policy=RetryPolicy(non_retryable_error_types=["EOFError"]),
+            retry_policy=RetryPolicy(
+                non_retryable_error_types=["EOFError", "KeyError", "RuntimeError", "TimeoutError"]
+            ),
         )
 
         async def run() -> Any:
@@ -256,4 +261,13 @@ def _describe_ending(task: asyncio.Task[Any]) -> dict[str, Any]:
             "reason": result.grade,
             "twice": "twice" in str(result.detail),
         }
-    return dict(result) | {"why": "returned", "note": result.why, "value": (result.result or {}).get("value")}
+    advice = "+".join(re.findall(r"\w+=(?:\w+|\[\S*\])?|evidence\.\w+", read_advice(result.why))).replace(
+        '"', ""
+    )
+    value = (result.result or {}).get("value")
+    return dict(result) | {
+        "why": "returned",
+        "note": result.why,
+        "value": value,
+        "advice": advice.replace("=", ":"),
+    }
