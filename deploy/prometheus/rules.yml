@@ -25,6 +25,14 @@ groups:
           summary: A saga makes no progress
           runbook: docs/monitoring.md#rescindsagastalled
 
+      - alert: RescindSagaWaitingPastPivot
+        expr: max by (namespace) (rescind_sagas_waiting_past_pivot) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A saga is past its point of no return, and an operator must finish it
+          runbook: docs/monitoring.md#rescindsagawaitingpastpivot
+
       - alert: RescindApprovalExpiring
         expr: max by (namespace) (rescind_approvals_expiring) > 0
         labels: {severity: warning}

@@ -50,6 +50,21 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: rescind_sagas_waiting_past_pivot{namespace="shop"}
+        values: 0x9 1x29 0x30
+    alert_rule_test:
+      - {alertname: RescindSagaWaitingPastPivot, eval_time: 14m}
+      - alertname: RescindSagaWaitingPastPivot
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: shop}
+            exp_annotations:
+              summary: A saga is past its point of no return, and an operator must finish it
+              runbook: docs/monitoring.md#rescindsagawaitingpastpivot
+      - {alertname: RescindSagaWaitingPastPivot, eval_time: 60m}
+
+  - interval: 1m
+    input_series:
       - series: rescind_approvals_expiring{namespace="shop"}
         values: 0x9 1x29 0x30
     alert_rule_test:

@@ -4,6 +4,8 @@ from collections.abc import Collection, Mapping
 
 from rescind._core.contract._models import Grade
 from rescind._core.ledger._locks import LockEntry
+from rescind._core.ledger._recovery import StalledSaga
+from rescind._core.protocol._pivot_advice import format_past_pivot
 from rescind._core.protocol._report import Outcome, SagaReport, StepReport
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.recovery._claim_activity import format_duration
@@ -26,7 +28,13 @@ def format_step_note(step: StepReport) -> str:
     if step.waits:
         received, required = len(step.waits.given), step.waits.people
         progress = f" ({received} of {required} approvers)" if required > 1 else ""
-        return f"waits for approval{progress} until {step.waits.until.astimezone():%Y-%m-%d %H:%M}"
+        # A step that has ended has failed past the pivot.
+        wait = (
+            "waits for approval"
+            if step.state is RecordState.INTENDED
+            else f"{step.error}; waits for an operator"
+        )
+        return f"{wait}{progress} until {step.waits.until.astimezone():%Y-%m-%d %H:%M}"
     if (
         step.state in (RecordState.UNDONE, RecordState.RESOLVED)
         and step.restoration
@@ -52,6 +60,9 @@ def format_headline(report: SagaReport) -> str:
 def _explain_status(report: SagaReport) -> str:
     states = {step.state for step in report.steps if step.changed}
     match report.status:
+        case _ if report.pivot:
+            is_unfinished = report.status is SagaStatus.STALLED and report.outcome is Outcome.INCOMPLETE
+            return f"{'UNFINISHED ' if is_unfinished else ''}{format_past_pivot(report.pivot)}"
         case SagaStatus.DONE if states & {RecordState.UNDONE, RecordState.ABSENT}:
             return "committed, without the steps that failed or were rolled back"
         case SagaStatus.BEING_UNDONE if any(state.is_unresolved for state in states):
@@ -79,6 +90,16 @@ def _explain_undone(report: SagaReport, states: Collection[RecordState]) -> str:
     )
     meaning = "; ".join(text for applies, text in findings if applies) or "all applied steps were rolled back"
     return f"cancelled; {meaning}" if report.outcome is Outcome.CANCELED else meaning
+
+
+def get_stall_label(stall: StalledSaga) -> str:
+    """Return the heading of a stall."""
+    return "Unfinished" if stall.kind == "unfinished" else "No progress"
+
+
+def format_stall(stall: StalledSaga) -> str:
+    """Return a stall's problem and action for the terminal."""
+    return f"{stall.problem}\n  next action: " + stall.action.replace("\n", "\n    ")
 
 
 def format_undo_heading(preview: SagaUndoPreview) -> str:

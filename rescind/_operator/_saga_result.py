@@ -106,6 +106,8 @@ async def _build_failure_result(
     )
     if report.outcome is not Outcome.INCOMPLETE or (report.status.is_alarming and not report.note):
         return FinishedSaga.from_report(report)
+    if report.pivot:
+        return FinishedSaga.from_report(report)
     remark = (
         f"NOT FULLY UNDONE: the workflow closed with steps applied ({type(cause).__name__}). The sweeper undoes "
         "them, except after a final commit."
@@ -123,6 +125,8 @@ def _as_failed(report: SagaReport) -> SagaReport:
     """Give the outcome of a failure to a saga whose workflow's failure the ledger has not recorded."""
     if report.outcome not in (Outcome.RUNNING, Outcome.COMPLETED):
         return report
+    if report.pivot:  # the sweeper has yet to report it as unfinished
+        return with_outcome(report, Outcome.INCOMPLETE, status=SagaStatus.STALLED)
     failed = report.model_copy(update={"steps": [with_undo_status(step) for step in report.steps]})
     failed.outcome = Outcome.INCOMPLETE if failed.left or report.note else Outcome.UNDONE
     return failed

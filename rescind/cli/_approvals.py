@@ -51,7 +51,9 @@ from rescind.cli._terminal import Text
 from rescind.identity import Statement
 from rescind.ledger import OpenGate
 
-StepOption = Annotated[str | None, typer.Option(help="Step name from `approvals`. Required if several wait.")]
+StepOption = Annotated[
+    str | None, typer.Option(help="Step name from `approvals` or `unresolved`. Required if several wait.")
+]
 ReasonOption = Annotated[str, typer.Option("--note", help="Reason for the rejection.")]
 
 _STEP_POLL_SECONDS = 0.1
@@ -97,8 +99,9 @@ def add_approval_commands(
         key: KeyOption = None,
         as_json: JsonOption = False,
     ) -> None:
-        """Approve a pending step.
+        """Approve a pending step, or repeat one that failed past a point of no return.
 
+        If you did a failed step's work manually, run `confirm` instead: this command would do it again.
         Exits with 2 if the approval is not accepted.
         """
         submit(Verdict.APPROVE, saga, step, who, note, key=key, as_json=as_json)
@@ -112,7 +115,11 @@ def add_approval_commands(
         key: KeyOption = None,
         as_json: JsonOption = False,
     ) -> None:
-        """Reject a pending step, which rolls back its saga."""
+        """Reject a pending step, which rolls back a saga before its point of no return.
+
+        Past that point, the step's error reaches the workflow. Unless the workflow handles it, the saga is left
+        unfinished.
+        """
         submit(Verdict.REJECT, saga, step, who, note, key=key, as_json=as_json)
 
     for handler in (approvals, approve, reject):
@@ -121,7 +128,13 @@ def add_approval_commands(
 
 async def _print_pending_approvals(dsn: str | None, limit: int, command: str, *, as_json: bool) -> None:
     async with open_ledger(dsn) as ledger:
-        pending = await ledger.gates(limit=limit)
+        requests = await ledger.gates(limit=limit)
+    pending = [request for request in requests if not request.has_failed]
+    if len(pending) < len(requests):
+        unresolved = format_command(command, "unresolved")
+        typer.echo(
+            f"Steps that failed past their saga's point of no return are listed by: {unresolved}", err=True
+        )
     if as_json:
         typer.echo(json.dumps([_approval_to_json(approval) for approval in pending], indent=2))
         return
@@ -256,7 +269,11 @@ def _select_approval(pending: list[OpenGate], saga: str, step: str | None) -> Op
         sagas = ", ".join(dict.fromkeys(map(_get_approval_target, matches)))
         raise Stopped(f"Several sagas match. Nothing was sent. Name one of: {sagas}", ExitCode.BAD_INPUT)
     names = ", ".join(get_pending_step_name(candidate) for candidate in in_saga) or "none"
-    problem = "Several steps match; choose with --step" if matches else f"{saga} has no such pending approval"
+    problem = (
+        "Several steps match; choose with --step"
+        if matches
+        else f"{saga} has no such pending approval or failed step"
+    )
     raise Stopped(f"{problem}. Nothing was sent. Waiting: {names}.", ExitCode.BAD_INPUT)
 
 
@@ -273,4 +290,5 @@ def _get_approval_target(approval: OpenGate) -> str:
 
 def _summarize_pending_step(approval: OpenGate) -> str:
     details = get_approval_details(approval)
-    return format_step_summary(str(details["tool"]), details["request"])
+    omitted = ["needs approval because"] if approval.has_failed else []  # only its digest needs that
+    return format_step_summary(str(details["tool"]), details["request"], omit=omitted)

@@ -14,7 +14,7 @@ from rescind.ledger import JournalLine, SagaView
 _DISPLAYED_FIELDS = (
     *("state", "tool", "request", "before", "result", "changed", "attempt", "undo_try", "restoration"),
     *("error", "epoch", "owner", "who", "identity", "verdict", "note", "until", "why", "outcome"),
-    *("locked", "blocked_by", "released", "quarantined", "draining", "forced"),
+    *("locked", "blocked_by", "released", "quarantined", "draining", "forced", "pivots", "has_failed"),
 )
 """Journal fields shown in the table. `--json` prints all fields."""
 
@@ -47,7 +47,9 @@ def _format_step_and_changes(entry: JournalLine, saga: str) -> tuple[str, str]:
         for name, value in (body | changed).items()
         if name in _DISPLAYED_FIELDS
     ]
-    return escape_control_characters(str(body.get("key", "")).removeprefix(f"{saga}/")), ", ".join(changes)
+    return escape_control_characters(
+        str(body.get("key") or body.get("gate") or "").removeprefix(f"{saga}/")
+    ), ", ".join(changes)
 
 
 def _dict_or_empty(value: JsonValue) -> Mapping[str, JsonValue]:

@@ -14,6 +14,7 @@ from temporalio.service import RPCError
 from rescind._core.contract._errors import format_validation_errors
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
 from rescind._core.protocol._formatting import escape_control_characters
+from rescind._core.protocol._pivot_advice import format_past_pivot
 from rescind._core.protocol._states import RecordState
 from rescind._core.recovery._keep import KeepSagaInput, KeepSagaResult
 from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
@@ -39,7 +40,7 @@ def add_keep_command(app: typer.Typer, connect: ServerConnector, ledger: Callabl
         key: KeyOption = None,
         as_json: JsonOption = False,
     ) -> None:
-        """Stop a running saga and keep its effects.
+        """Stop a running or unfinished saga and keep its effects.
 
         Every step is waived and the workflow is terminated. The saga closes as not clean, and cannot be resumed or
         undone. Exits with 2 if the decision is rejected. After exit code 4, repeat the command to complete it.
@@ -70,8 +71,12 @@ async def _keep(
 ) -> tuple[SagaView, KeepSagaResult]:
     server = await connect()
     view = await _find_own_saga(server, dsn, decision.saga)
+    name = get_short_name(view.id)
     question = escape_control_characters(
-        f"Terminate {get_short_name(view.id)} and keep its effects permanently?"
+        f"{name} is {format_past_pivot(view.pivot)}. Its remaining work will never run. Close it, and "
+        "keep its effects permanently?"
+        if view.pivot
+        else f"Terminate {name} and keep its effects permanently?"
     )
     if should_confirm and not await asyncio.to_thread(typer.confirm, question, err=True):
         raise Stopped("Nothing was changed.", ExitCode.BAD_INPUT)

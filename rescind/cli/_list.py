@@ -135,6 +135,7 @@ def _dump_saga(saga: LabeledSaga, namespace: str | None) -> dict[str, JsonValue]
         "grades": list(saga.grades),
         "has_possible_duplicate": saga.has_possible_duplicate,
         "has_undone_result": saga.has_undone_result,
+        "pivot": saga.pivot,
         "holders": list(saga.holders),
         "workflow_type": saga.workflow_type,
         "reference": saga.reference,

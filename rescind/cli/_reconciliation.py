@@ -16,14 +16,20 @@ from rescind._core.ledger._recovery import StalledSaga
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.protocol._formatting import format_command
+from rescind._core.protocol._pivot_advice import format_past_pivot
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import format_undo_reason
-from rescind._core.reconciliation import _payloads as messages
+from rescind._core.reconciliation._payloads import advise_on_step
 from rescind._operator._bulk_retry import DEFAULT_CONCURRENCY
 from rescind._operator._connection import ServerConnector
 from rescind._operator._errors import ExitCode
 from rescind._operator._find_saga import get_short_name, open_ledger
-from rescind._operator._unresolved import get_step_name, parse_result_option, suggest_commands
+from rescind._operator._formatting import format_stall, get_stall_label
+from rescind._operator._unresolved import (
+    get_step_name,
+    parse_result_option,
+    suggest_commands,
+)
 from rescind.cli._options import (
     HelpPanel,
     JsonOption,
@@ -36,6 +42,7 @@ from rescind.cli._options import (
 )
 from rescind.cli._retry_tool import RetryToolCommand
 from rescind.cli._step_decision import parse_decision, submit_decision
+from rescind.cli._tables import render_options
 from rescind.cli._terminal import Facts, Text
 from rescind.ledger import OpenSaga
 from rescind.reconciliation import Action
@@ -75,7 +82,7 @@ def add_reconciliation_commands(
         check: Annotated[bool, typer.Option("--check", help="Exit with 3 if anything is listed.")] = False,
         as_json: JsonOption = False,
     ) -> None:
-        """List the stuck and in-doubt steps that need an operator, and sagas that make no progress.
+        """List the steps that need an operator, and sagas that are unfinished or make no progress.
 
         A resolved step is listed as disputed if its lookup still found the effect.
         """
@@ -159,9 +166,11 @@ def add_reconciliation_commands(
         key: KeyOption = None,
         as_json: JsonOption = False,
     ) -> None:
-        """Record that an in-doubt step took effect, then undo it.
+        """Record that a step took effect, so that its saga can proceed.
 
-        Until the undo succeeds, you can repeat the command with another result.
+        In a rollback, the in-doubt step is then undone. Until that succeeds, you can repeat the command with another
+        result. Past the saga's point of no return, the saga goes forward with the result. There you can also confirm a
+        failed step whose work you did manually.
         """
         submit(
             Action.CONFIRM,
@@ -183,7 +192,10 @@ def add_reconciliation_commands(
         key: KeyOption = None,
         as_json: JsonOption = False,
     ) -> None:
-        """Record that an in-doubt step had no effect."""
+        """Record that an in-doubt step had no effect.
+
+        If it is the saga's pivot, the saga rolls back. A step after the pivot then counts as failed.
+        """
         submit(Action.ABSENT, saga, step, who, key, as_json=as_json, note=note)
 
     for handler in (unresolved, retry, resolve, waive, confirm, absent):
@@ -249,11 +261,12 @@ async def _print_unresolved_sagas(dsn: str | None, limit: int, command: str, *, 
     async with open_ledger(dsn) as ledger:
         sagas = await ledger.desk(limit=limit)
         stalls = await ledger.list_stalls(limit=limit)
+        unfinished = await SagaSearch(ledger).describe([stall.saga for stall in stalls]) if as_json else []
         tools = {
             format_tool_name(each.tool): each.sagas for each in await SagaSearch(ledger).count_unresolved()
         }
     if as_json:
-        print_json(_build_json_listing(sagas, stalls)[:limit])
+        print_json(_build_json_listing(sagas, stalls, {saga.id: saga.pivot for saga in unfinished})[:limit])
     elif sagas or stalls:
         _print_cases(sagas, stalls, tools, command)
     else:
@@ -269,10 +282,9 @@ def _print_cases(
         _print_unresolved_steps(console, saga, command)
     for stall in stalls:
         name, since = get_short_name(stall.saga), stall.since.astimezone()
-        console.print(
-            Text(f"{name}: no progress, reported since {since:%Y-%m-%d %H:%M}", "bold"), soft_wrap=True
-        )
-        console.print(Text(f"  {stall.problem}\n  next action: {stall.action}\n"), soft_wrap=True)
+        heading = f"{name}: {get_stall_label(stall).lower()}, reported since {since:%Y-%m-%d %H:%M}"
+        console.print(Text(heading, "bold"), soft_wrap=True)
+        console.print(Text(f"  {format_stall(stall)}\n"), soft_wrap=True)
     for name, count in tools.items():
         if count > 1:
             preview = format_command(command, "retry", options=(f"--tool={name}", "--dry-run"))
@@ -280,12 +292,21 @@ def _print_cases(
             console.print(Text(line), soft_wrap=True)
 
 
-def _build_json_listing(sagas: list[OpenSaga], stalls: list[StalledSaga]) -> list[dict[str, JsonValue]]:
+def _build_json_listing(
+    sagas: list[OpenSaga], stalls: list[StalledSaga], pivots: Mapping[str, str | None]
+) -> list[dict[str, JsonValue]]:
     by_saga = {saga.id: _unresolved_saga_to_json(saga) for saga in sagas}
     for stall in stalls:
         entry = by_saga.setdefault(
             stall.saga,
-            {"saga": strip_namespace(stall.saga), "failed_at": None, "error": None, "open": 0, "steps": []},
+            {
+                "saga": strip_namespace(stall.saga),
+                "failed_at": None,
+                "error": None,
+                "open": 0,
+                "steps": [],
+                "pivot": pivots.get(stall.saga),
+            },
         )
         since = stall.since.isoformat()
         entry["stall"] = {
@@ -299,15 +320,17 @@ def _build_json_listing(sagas: list[OpenSaga], stalls: list[StalledSaga]) -> lis
 
 def _print_unresolved_steps(console: Console, saga: OpenSaga, command: str) -> None:
     reason = f": {format_undo_reason(saga.failed_at, saga.error)}" if saga.error else ""
-    console.print(Text(f"{get_short_name(saga.id)}{reason}", "bold"), soft_wrap=True)
+    past = f", {format_past_pivot(saga.pivot)}" if saga.pivot else ""
+    console.print(Text(f"{get_short_name(saga.id)}{past}{reason}", "bold"), soft_wrap=True)
     for effect in saga.effects:
-        cause, since = messages.format_unresolved_cause(effect.how), effect.since.astimezone()
+        advice, since = advise_on_step(saga, effect), effect.since.astimezone()
         console.print(
-            Text(f"- {get_step_name(saga, effect)}: {cause}, since {since:%Y-%m-%d %H:%M %Z}", "red")
+            Text(f"- {get_step_name(saga, effect)}: {advice.cause}, since {since:%Y-%m-%d %H:%M %Z}", "red")
         )
         facts = [(label, truncate_text(text, _MAX_FACT_CHARS)) for label, text in effect.remains.list_facts()]
-        console.print(Facts([*facts, ("action", messages.format_next_action(effect))]), crop=False)
-        for line in suggest_commands(saga, effect, command):
+        console.print(Facts([*facts, ("action", advice.action)]), crop=False)
+        console.print(render_options(saga, effect, command), crop=False)
+        for line in () if effect.goes_forward else suggest_commands(saga, effect, command):
             console.print(Text(f"  {line}", "dim"), soft_wrap=True)
     if saga.total > len(saga.effects):
         console.print(f"  and {saga.total - len(saga.effects)} more")
@@ -320,6 +343,7 @@ def _unresolved_saga_to_json(saga: OpenSaga) -> dict[str, JsonValue]:
         "failed_at": saga.failed_at,
         "error": saga.error,
         "open": saga.total,
+        "pivot": saga.pivot,
         "steps": [
             {
                 "step": get_step_name(saga, effect),
@@ -328,7 +352,8 @@ def _unresolved_saga_to_json(saga: OpenSaga) -> dict[str, JsonValue]:
                 "how": effect.how.value,
                 "since": effect.since.isoformat(),
                 "known": effect.error,
-                "to_do": messages.format_next_action(effect),
+                "to_do": advise_on_step(saga, effect).text,
+                "has_failed": effect.has_failed,
                 "hold": effect.hold.model_dump(mode="json") if effect.hold else None,
             }
             for effect in saga.effects

@@ -21,6 +21,7 @@ from rescind._core.worker._workflow_status import describe_workflow
 from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import find_saga, get_short_name, open_ledger
+from rescind._operator._formatting import format_stall, get_stall_label
 from rescind._operator._saga_result import FinishedSaga, try_fetch_waits
 from rescind.cli._approvals import format_pending_approval
 from rescind.cli._journal_format import format_journal_json, render_journal
@@ -92,7 +93,11 @@ async def _load_details(connect: ServerConnector, dsn: str | None, saga: str) ->
         excerpt = await ledger.browse_saga(view.id, _MAX_STEPS_WITH_ACTION)
         return _SagaDetails(
             view,
-            approvals=[approval for approval in await ledger.gates(view.id) if approval.saga == view.id],
+            approvals=[
+                approval
+                for approval in await ledger.gates(view.id)
+                if approval.saga == view.id and not approval.has_failed
+            ],
             unresolved=excerpt.unresolved if excerpt else None,
             stall=next((stall for stall in await ledger.list_stalls(view.id) if stall.saga == view.id), None),
             waits=await try_fetch_waits(server, view) if server else None,
@@ -142,12 +147,14 @@ def _print_details(details: _SagaDetails, command: str) -> None:
     console.print(Text(get_short_name(view.id)), soft_wrap=True)
     explained = {wait.step for wait in details.waits or ()}
     remarks = {step: text for step, text in format_attempts_by_step(view).items() if step not in explained}
-    console.print(render_report(build_report_from_ledger(view), remarks, details.unresolved), crop=False)
+    console.print(
+        render_report(build_report_from_ledger(view), remarks, details.unresolved, command), crop=False
+    )
     notices = [format_pending_approval(approval, command) for approval in details.approvals]
     if details.waits:
         notices.append("\n".join(["Waiting for:", *(f"  {wait.text}" for wait in details.waits)]))
     if stall := details.stall:
-        notices.append(f"No progress: {stall.problem}\n  next action: {stall.action}")
+        notices.append(f"{get_stall_label(stall)}: {format_stall(stall)}")
     for notice in notices:
         console.print(Text(f"\n{notice}", "yellow"), soft_wrap=True)
     if details.others:

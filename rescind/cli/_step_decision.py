@@ -26,7 +26,7 @@ from rescind._operator._submit import (
     format_disagreement,
     send_resolution,
 )
-from rescind._operator._unresolved import is_decision_complete
+from rescind._operator._unresolved import get_step_name, is_decision_complete
 from rescind.cli._options import print_json
 from rescind.cli._signing import sign_if_required
 from rescind.cli._terminal import Text
@@ -136,10 +136,14 @@ async def _require_decidable_step(
             view = await find_saga(ledger, saga, await fetch_namespace_id(server.client))
         except RPCError as error:
             raise build_decision_rpc_error(server, error) from None
+        unresolved = await ledger.open_effects(view.id) if view and view.pivot else None
     if view is None:
         raise Stopped(f"The ledger has no saga {saga!r}. Nothing was sent.", ExitCode.BAD_INPUT)
     steps = build_report_from_ledger(view).steps
-    names = [report.step for report in steps if report.state.is_unresolved or report.is_disputed]
+    failed = [get_step_name(unresolved, effect) for effect in unresolved.effects] if unresolved else []
+    names = [
+        each.step for each in steps if each.state.is_unresolved or each.is_disputed or each.step in failed
+    ]
     problem, advice = f"The saga has no step {step!r}", ""
     if target := next((report for report in steps if report.step == step), None):
         key = f"{strip_namespace(view.id)}/{step}"

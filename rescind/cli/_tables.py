@@ -3,13 +3,15 @@
 from collections.abc import Mapping
 
 from rich.console import Group, RenderableType
+from rich.segment import Segment, Segments
 
 from rescind._core.contract._models import Grade
 from rescind._core.ledger._report import strip_namespace
+from rescind._core.protocol._formatting import escape_control_characters
 from rescind._core.protocol._report import Outcome, SagaReport, StepReport
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import format_undo_reason
-from rescind._core.reconciliation._payloads import format_next_action, format_unresolved_cause
+from rescind._core.reconciliation._payloads import advise_on_step
 from rescind._core.recovery._preview_workflow import SagaUndoPreview, StepUndoPreview
 from rescind._operator._formatting import (
     format_headline,
@@ -18,6 +20,7 @@ from rescind._operator._formatting import (
     format_undo_heading,
     format_undo_window,
 )
+from rescind._operator._unresolved import get_step_name
 from rescind.cli._terminal import DetailsTable, Facts, Text
 from rescind.ledger import OpenEffect, OpenSaga, SagaStatus, SagaView
 
@@ -45,6 +48,8 @@ def render_undo_preview(preview: SagaUndoPreview, *, is_partial: bool) -> Render
                 f"Untracked calls, which would not be undone: {', '.join(preview.untracked_calls)}.", "yellow"
             )
         )
+    if preview.warning:
+        parts.append(Text(f"Warning: {preview.warning}.", "bold red"))
     if preview.needs_approval:
         parts.append(Text("Undoing a critical step requires approval from a second operator.", "bold"))
     left = [step for step in preview.steps if step.left]
@@ -142,7 +147,10 @@ def format_attempts_by_step(view: SagaView) -> dict[str, str]:
 
 
 def render_report(
-    report: SagaReport, remarks: Mapping[str, str] | None = None, unresolved: OpenSaga | None = None
+    report: SagaReport,
+    remarks: Mapping[str, str] | None = None,
+    unresolved: OpenSaga | None = None,
+    command: str = "rescind",
 ) -> RenderableType:
     """Render the headline, the error, the steps and the remaining effects. Print it with `crop=False`.
 
@@ -152,29 +160,63 @@ def render_report(
     if report.error and report.outcome is not Outcome.CANCELED:
         parts.append(Text(format_undo_reason(report.failed_at, report.error)))
     left = [] if report.status is SagaStatus.BEING_UNDONE else report.left
-    left = [step for step in report.steps if step.state.is_unresolved or step.is_disputed or step in left]
+    effects = (
+        {get_step_name(unresolved, effect): effect for effect in unresolved.effects} if unresolved else {}
+    )
+    left = [
+        step
+        for step in report.steps
+        if step.state.is_unresolved or step.is_disputed or step in left or step.step in effects
+    ]
     parts += [Text(""), render_steps(report, {**(remarks or {}), **{step.step: "" for step in left}})]
     if left:
-        parts += [Text(""), Text("Still applied, or outcome unknown:", "bold red")]
-    effects = {effect.key: effect for effect in unresolved.effects} if unresolved else {}
+        parts += [
+            Text(""),
+            Text(
+                "Waiting for an operator:" if report.pivot else "Still applied, or outcome unknown:",
+                "bold red",
+            ),
+        ]
     for step in left:
-        effect = effects.get(f"{report.saga}/{step.step}")
-        cause = format_unresolved_cause(effect.how) if effect else format_step_state(step)
-        parts += [Text(f"- {step.step}: {cause}", "bold"), Facts(_list_remains(step, effect))]
+        effect = effects.get(step.step)
+        advice = advise_on_step(unresolved, effect) if unresolved and effect else None
+        cause = advice.cause if advice else format_step_state(step)
+        parts += [
+            Text(f"- {step.step}: {cause}", "bold"),
+            Facts(_list_remains(step, effect, advice.action if advice else None)),
+        ]
+        if unresolved and effect:
+            parts.append(render_options(unresolved, effect, command))
     if report.beside and report.outcome in _ROLLBACK_OUTCOMES:
-        untracked_heading = Text("Untracked calls (not undone):", "yellow")
+        untracked_heading = Text(
+            "Calls without an undo:" if report.pivot else "Untracked calls (not undone):", "yellow"
+        )
         parts += [Text(""), untracked_heading, Text(f"  {', '.join(report.beside)}")]
     return Group(*parts)
 
 
-def _list_remains(step: StepReport, unresolved: OpenEffect | None) -> list[tuple[str, str]]:
+def render_options(saga: OpenSaga, effect: OpenEffect, command: str) -> RenderableType:
+    """Render the ways to proceed with a step past the pivot. Print them with `crop=False`."""
+    parts: list[RenderableType] = []
+    for option in advise_on_step(saga, effect, command).options:
+        parts += [
+            Facts([(option.verb, f"{option.text}:")]),
+            Segments([Segment(escape_control_characters(f"      {option.command}\n"))]),
+        ]
+    return Group(*parts)
+
+
+def _list_remains(
+    step: StepReport, unresolved: OpenEffect | None, action: str | None
+) -> list[tuple[str, str]]:
     """A report from a workflow lacks `remains`, and does not say which of its results' fields are sensitive."""
-    facts = dict(step.remains.list_facts() if step.remains else ()) | {"call": step.summary}
+    remains = step.remains or (unresolved.remains if unresolved else None)  # a failed step has left nothing
+    facts = dict(remains.list_facts() if remains else ()) | {"call": step.summary}
     if "error" not in facts or step.state is RecordState.RESOLVED:
         facts.pop("error", None)
         facts["error" if step.error and not step.restoration else "note"] = format_step_note(step)
-    if unresolved:
-        facts["action"] = format_next_action(unresolved)  # it names the holder
+    if action:
+        facts["action"] = action  # it names the holder
     elif step.hold:
         facts["hold"] = step.hold.text
     return [(label, text) for label, text in facts.items() if text]

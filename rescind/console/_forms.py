@@ -11,7 +11,7 @@ from pydantic_core import to_json
 from rescind._core.ledger._locks import LockEntry
 from rescind._core.protocol._operator_input import OperatorName, OperatorNote
 from rescind._core.protocol._states import RecordState
-from rescind._core.reconciliation._payloads import format_next_action, format_unresolved_cause
+from rescind._core.reconciliation._payloads import advise_on_step
 from rescind._core.recovery._preview_workflow import SagaUndoPreview
 from rescind._operator._unresolved import (
     get_step_name,
@@ -73,6 +73,8 @@ class DecisionForm(BaseModel):
         """Return the result that the operator entered, or None. Raise `Stopped` if it is not valid JSON."""
         values: dict[str, JsonValue] = {}
         for position, field in enumerate(effect.result_fields):
+            if field.type == "null" and self.action is Action.CONFIRM:
+                return {}
             if text := self.result_fields.get(position):
                 label = f"result field {field.name}".strip()
                 values[field.name] = text if field.type == "string" else parse_result_option(text, label)
@@ -119,22 +121,26 @@ class UnresolvedCase:
     @property
     def cause(self) -> str:
         """Why the step is unresolved."""
-        return format_unresolved_cause(self.effect.how)
+        return advise_on_step(self.saga, self.effect).cause
 
     @property
     def advice(self) -> str:
         """The suggested next action."""
-        return format_next_action(self.effect)
+        return advise_on_step(self.saga, self.effect).action.rstrip(".")
 
     @property
-    def actions(self) -> list[tuple[Action, str]]:
+    def actions(self) -> list[tuple[str, str]]:
         """The possible decisions with their explanations. The worker rejects one that the tool does not support."""
+        if options := advise_on_step(self.saga, self.effect).options:
+            return [(option.verb, f"{option.text}.") for option in options]
         is_in_doubt = self.effect.state is RecordState.IN_DOUBT and not self.effect.hold
         verbs = list_suggested_verbs(self.effect)
         return [(action, text) for action, text in _EXPLANATIONS.items() if is_in_doubt or action in verbs]
 
     def list_commands(self, command: str) -> list[str]:
         """Return the commands that make the suggested decisions."""
+        if self.effect.goes_forward:
+            return advise_on_step(self.saga, self.effect, command).text.split("\n")[1:]
         return suggest_commands(self.saga, self.effect, command)
 
 

@@ -49,7 +49,7 @@ async def show_open_cases(visit: Visit) -> Response:
     ids = {case.id if isinstance(case, OpenSaga) else case.saga for case in cases}
     return visit.render(
         "cases.html",
-        approvals=[case for case in cases if isinstance(case, OpenGate)],
+        approvals=[case for case in cases if isinstance(case, OpenGate) and not case.has_failed],
         unresolved=[(case, describe_unresolved_steps(case)) for case in cases if isinstance(case, OpenSaga)],
         stalls=[case for case in cases if isinstance(case, StalledSaga)],
         unreadable={case.saga: case.problem for case in cases if isinstance(case, UnreadableCase)},

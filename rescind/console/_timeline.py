@@ -18,6 +18,7 @@ _EVENT_LABELS = {
     "reject": "rejected",
     "expire": "approval expired",
     "claim": "undo requested",
+    "pivot": "point of no return: the next call decides the saga's direction",
     "seal": "all steps finished",
     "promote": "committed",
     "lock": "locks acquired",
@@ -25,6 +26,12 @@ _EVENT_LABELS = {
     "force_release": "lock released by force",
     "mistrust": "marked in doubt after a restore",
     "repair": "repaired after a failover",
+}
+_FAILED_STEP_LABELS = {
+    "ask": "failed, and waits for an operator",
+    "approve": "another call requested",
+    "reject": "given up",
+    "expire": "no longer waits",
 }
 _VERDICT_LABELS = {
     "retry": "retry requested",
@@ -68,6 +75,8 @@ def _describe_line(line: JournalLine, body: dict[str, Any], saga: str) -> Timeli
     effect: dict[str, Any] = body.get("effect", {})
     state: str = effect.get("state", "")
     label = _VERDICT_LABELS.get(body.get("verdict", "")) or _EVENT_LABELS.get(line.event)
+    if body.get("has_failed"):
+        label = _FAILED_STEP_LABELS.get(line.event)
     if line.event == "undo_begin" and state == "undone":  # a step that changed nothing
         label = None
     if body.get("verdict") == "hold" and "until" in body:

@@ -1,7 +1,12 @@
 """Ledger calls about a saga's point of no return. `pivot.sql` has the rules."""
 
+from collections.abc import Sequence
+
 from rescind._core.ledger._connection import LedgerConnection, ResultDecoder, tagged_union_decoder
 from rescind._core.ledger._results import EffectAddress, LedgerRefusal, Sealed
+from rescind._core.ledger._values import JsonDocument, truncate_message
+from rescind._core.protocol._operator_input import ResultField
+from rescind._core.protocol._states import RecordState
 
 _DECODE_DECLARATION: ResultDecoder[Sealed | LedgerRefusal] = tagged_union_decoder(
     sealed=Sealed, refused=LedgerRefusal
@@ -24,6 +29,15 @@ class PivotCalls(LedgerConnection):
     async def stop_saga(self, saga: str) -> bool:
         """Record that no workflow will commit a saga past its pivot. Return whether its reconciliation has work."""
         return await self._call_for_value(bool, "stop_saga", saga)
+
+    async def describe_stop(self, saga: str, problem: str, action: str) -> None:
+        """Reword the stall of an unfinished saga, if it still has one."""
+        await self._call_for_value(int, "describe_stop", saga, truncate_message(problem), action)
+
+    async def record_result_fields(self, saga: str, key: str, fields: Sequence[ResultField]) -> None:
+        """Record the fields of the result with which an operator can confirm a failed step."""
+        value = JsonDocument([field.model_dump() for field in fields])
+        await self._call_for_value(RecordState, "record_facts", saga, key, "result_fields", value)
 
     async def is_undecided(self, at: EffectAddress) -> bool:
         """Return whether a step is in doubt, or has failed and waits for an operator's decision."""

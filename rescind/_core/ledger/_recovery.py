@@ -135,6 +135,7 @@ class SagaOutline:
         untracked_calls: The calls without an undo that the stored report names.
         undo_kind: The `UndoReason.kind` of the saga's undo, if one has begun.
         pivot: The step that the saga has to go forward from, if it is past its point of no return.
+        pivots: The keys of all calls to its pivot, even after a commit.
     """
 
     state: SagaState
@@ -147,6 +148,7 @@ class SagaOutline:
     untracked_calls: tuple[str, ...] = ()
     undo_kind: str | None = None
     pivot: str | None = None
+    pivots: tuple[str, ...] = ()
 
 
 class EffectFilter(TypedDict, total=False):

@@ -359,7 +359,7 @@ class OpenGate:
     """A pending approval request.
 
     `shown` holds the step, the waiting workflow, the tool and the request. `blocked` lists the sagas that wait for this
-    saga's locks.
+    saga's locks. If the step `has_failed` past its saga's pivot, approving calls it again.
     """
 
     saga: str
@@ -371,3 +371,4 @@ class OpenGate:
     until: datetime
     given: tuple[ApproverVote, ...]
     blocked: tuple[str, ...] = ()
+    has_failed: bool = False

@@ -13,6 +13,7 @@ from rescind._core.ledger._errors import LedgerKeyUnavailable
 from rescind._core.ledger._labels import list_reference_keys
 from rescind._core.ledger._values import decrypt_result
 from rescind._core.ledger._views import SagaSummary
+from rescind._core.protocol._pivot_advice import PAST_PIVOT
 from rescind._core.protocol._status import SagaStatus
 
 _UNREADABLE_REFERENCE = "(encrypted)"
@@ -45,7 +46,7 @@ class LabeledSaga(SagaSummary):
 
     `has_possible_duplicate` means that an applied step, which is not known to be idempotent, was retried after an
     attempt with an unknown outcome. `has_undone_result` means that an applied step returned the ID of an effect that
-    a saga had undone. `holders` are the operators who hold any of its steps.
+    a saga had undone. `holders` are the operators who hold any of its steps. `pivot` is as in `SagaView`.
     """
 
     workflow_type: str | None = None
@@ -53,11 +54,13 @@ class LabeledSaga(SagaSummary):
     has_possible_duplicate: bool = False
     holders: tuple[str, ...] = ()
     has_undone_result: bool = False
+    pivot: str | None = None
 
     @property
     def status_text(self) -> str:
         """The status as lists print it."""
         doubts = {
+            PAST_PIVOT: self.pivot is not None,
             "possible duplicate": self.has_possible_duplicate,
             "an effect may be missing": self.has_undone_result,
         }

@@ -194,9 +194,9 @@ begin
     return was.given;
 end $$;
 
--- Pending approval requests, oldest first.
+-- Pending approval requests, oldest first. Those about failed steps follow, so that they crowd out no approval.
 create or replace function gates(prefix text, row_limit int) returns jsonb language sql stable as $$
-    select jsonb_build_object('gates', coalesce(jsonb_agg(found order by asked), '[]'))
+    select jsonb_build_object('gates', coalesce(jsonb_agg(found order by has_failed, asked), '[]'))
     from (
         select g.saga, g.key, g.digest, g.shown, g.people, g.asked, g.until, g.given,
             (waiting_for(g.saga, false))[:20] as blocked,
@@ -204,7 +204,7 @@ create or replace function gates(prefix text, row_limit int) returns jsonb langu
         from gate as g join saga as s on s.id = g.saga
         where starts_with(g.saga, prefix) and g.state = 'waiting' and g.until > clock_timestamp()
           and can_request_approval(s, g.key)
-        order by g.asked
+        order by has_failed, g.asked
         limit row_limit
     ) as found
 $$;

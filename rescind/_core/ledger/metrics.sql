@@ -14,8 +14,11 @@ create or replace function read_gauges(namespace_id text) returns jsonb language
     from (
         select count(*) filter (where state = 'open') as sagas_open,
             count(*) filter (where state = 'sealed') as sagas_sealed,
-            count(*) filter (where state = 'unwinding') as sagas_unwinding
-        from saga where state in ('open', 'sealed', 'unwinding') and in_namespace(id, namespace_id)
+            count(*) filter (where state = 'unwinding') as sagas_unwinding,
+            count(*) filter (where case when pivots is null then false else goes_forward(s) and (has_stopped(s) or exists (
+                select from effect as e where e.saga = s.id and (e.state = 'in_doubt' or waits_after_failure(e)))) end
+            ) as sagas_waiting_past_pivot
+        from saga as s where state in ('open', 'sealed', 'unwinding') and in_namespace(id, namespace_id)
     ) as unfinished, (
         select count(*) filter (where state = 'stuck') as steps_stuck,
             count(*) filter (where state = 'in_doubt') as steps_in_doubt

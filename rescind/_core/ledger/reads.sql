@@ -61,13 +61,22 @@ create or replace function journaled_columns(e effect) returns jsonb language sq
     select to_jsonb(e) - 'stage'
 $$;
 
+-- A request about a step that had failed past the pivot is journaled like an approval, but must not be shown as one.
+create or replace function mark_failed_request(j journal) returns jsonb language sql stable as $$
+    select case when not j.body ? 'gate' or (select pivots from saga where id = j.saga) is null then '{}'::jsonb
+        when exists (
+            select from journal
+            where saga = j.saga and n < j.n and body ->> 'key' = j.body ->> 'gate' and body #> '{effect,facts}' ? 'has_failed')
+        then '{"has_failed": true}' else '{}' end
+$$;
+
 -- The body of a journal entry, with what an effect's first entry leaves out.
-create or replace function describe_entry(j journal) returns jsonb language sql immutable as $$
+create or replace function describe_entry(j journal) returns jsonb language sql stable as $$
     select case when j.body -> 'effect' ?| '{key,origin}' then jsonb_set(j.body, '{effect}', (j.body -> 'effect')
         || case when j.body -> 'effect' ? 'key' then jsonb_build_object('saga', j.saga) else '{}' end
         || case when j.body #> '{effect,origin}' ? 'packed' then jsonb_build_object(
             'origin', unpack_origin(j.body #> '{effect,origin}', j.saga, j.body ->> 'key')) else '{}' end)
-        else j.body end
+        else j.body || mark_failed_request(j) end
 $$;
 
 -- An effect's row, and what operators have decided about it.
@@ -257,7 +266,7 @@ language sql stable as $$
         union select min(key) from effect where saga = saga_id group by state, changed, restoration ->> 'grade'
     ), entries as (
         select n, at, event,
-            body #- '{effect,request}' #- '{effect,before}' #- '{effect,result}' #- '{effect,origin}'
+            (body || mark_failed_request(journal)) #- '{effect,request}' #- '{effect,before}' #- '{effect,result}' #- '{effect,origin}'
                 #- '{saga,report}' #- '{proof}' #- case event when 'ask' then '{approval}'::text[] else '{}' end as body
         from journal where saga = saga_id and n <= coalesce(last_entry, 9223372036854775807)
         order by n desc limit row_limit

@@ -128,7 +128,7 @@ create or replace function outline(saga_id text, options jsonb) returns jsonb la
         'state', s.state, 'epoch', s.epoch, 'owner', s.owner, 'part', s.part,
         'since_seal', case when s.state <> 'open' and not options ? 'limit' then since_seal(s.id) end,
         'min_version', coalesce(s.min_version, 0), 'untracked_calls', coalesce(s.report -> 'beside', '[]'),
-        'undo_kind', s.undo_reason -> 'kind', 'pivot', pivot_step(s),
+        'undo_kind', s.undo_reason -> 'kind', 'pivot', pivot_step(s), 'pivots', coalesce(s.pivots, '{}'),
         'effects', (
             select coalesce(jsonb_agg(jsonb_build_object(
                 'key', key, 'seq', seq, 'tool', tool, 'version', version, 'state', state, 'changed', changed,
@@ -230,6 +230,12 @@ returns jsonb language sql as $$
     on conflict (saga) do update set kind = new_kind, problem = new_problem, action = new_action,
         since = case when stall.since < last_progress(saga_id) then excluded.since else stall.since end
     where stall.kind <> 'unfinished' or not has_stopped((select s from saga as s where s.id = saga_id));
+    select jsonb_build_object('rows', 1)
+$$;
+
+-- Add what only Temporal knows to an unfinished saga's stall. A reset may just have removed it, so this inserts nothing.
+create or replace function describe_stop(saga_id text, new_problem text, new_action text) returns jsonb language sql as $$
+    update stall set problem = new_problem, action = new_action where saga = saga_id and kind = 'unfinished';
     select jsonb_build_object('rows', 1)
 $$;
 

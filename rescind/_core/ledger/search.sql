@@ -92,7 +92,7 @@ begin
             'holders', array(
                 select distinct current_hold(e) ->> 'who' from effect as e
                 where e.saga = s.id and e.facts ? 'hold' and current_hold(e) is not null order by 1),
-            'workflow_type', workflow_type_of(s),
+            'workflow_type', workflow_type_of(s), 'pivot', pivot_step(s),
             'reference', encode(convert_to((s.labels -> 'reference')::text, 'utf8'), 'base64'))
         from unnest(ids) with ordinality as wanted (id, place) join saga as s using (id) join sagas using (id)
         order by place));

@@ -231,7 +231,7 @@ declare
         when 'unknown_undo' then with_unknown_undo(was, clock_timestamp(), fact_value)
         else with_facts(was, jsonb_build_object(fact, fact_value)) end;
 begin
-    if was.state in ('undoing', 'stuck') and become is distinct from was then
+    if (was.state in ('undoing', 'stuck') or fact = 'result_fields') and become is distinct from was then
         perform store('record_facts', entered, entered, was, become);
     end if;
     return jsonb_build_object('state', was.state);

@@ -124,7 +124,8 @@ def format_result_template(fields: Sequence[ResultField]) -> str:
 
     def format_placeholder(field: ResultField) -> str:
         placeholder = field.name.upper() or "RESULT"
-        return json.dumps(placeholder) if field.type == "string" else placeholder
+        # A step that returns nothing takes an empty object, because null means that no result was given.
+        return {"string": json.dumps(placeholder), "null": "{}"}.get(field.type, placeholder)
 
     if len(fields) == 1 and not fields[0].name:
         return format_placeholder(fields[0])

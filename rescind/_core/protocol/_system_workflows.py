@@ -142,8 +142,9 @@ def format_static_reconciliation_details(saga: str) -> str:
     """Return the static details, which the Web UI shows even without a running worker."""
     workflow_id, run = split_saga_id(saga)
     return (
-        f"The saga of workflow {escape_markdown(workflow_id)}, run `{run}`, could not be undone completely. The "
-        "current details list the unresolved steps. Send the Update retry, resolve, waive, confirm or absent with "
+        f"The saga of workflow {escape_markdown(workflow_id)}, run `{run}`, needs an operator. The "
+        "current details say why. To decide about a step, send the Update retry, resolve, waive, confirm or "
+        "absent with "
         '`{"step": "...", "who": "...", "note": "..."}`.'
     )
 

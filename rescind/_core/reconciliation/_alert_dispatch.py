@@ -14,13 +14,13 @@ from rescind._core.contract._errors import get_cause_message
 from rescind._core.contract._models import FrozenModel
 from rescind._core.protocol._keys import parse_saga_id, provider_key
 from rescind._core.protocol._payloads import ActivitySpec
+from rescind._core.protocol._pivot_advice import format_options, list_step_options
 from rescind._core.protocol._system_workflows import ReconcileInput, ReconciliationProgress
 from rescind._core.reconciliation._alerts import (
     MAX_ALERT_ITEMS,
     Alert,
     OpenLine,
     Severity,
-    SweepFinding,
     redact_alert,
 )
 from rescind._core.reconciliation._payloads import (
@@ -122,9 +122,13 @@ class AlertDispatcher:
             saga=params.saga,
             error=status.error,
             failed_at=status.failed_at,
+            pivot=status.pivot,
             total=status.total + len(status.disputed) + status.has_stopped,
-            questions=[_describe_unfinished_saga(params.saga, status)] if status.has_stopped else [],
-            effects=[_to_alert_line(step) for step in [*status.steps, *status.disputed][:MAX_ALERT_ITEMS]],
+            questions=[status.unfinished] if status.unfinished else [],
+            effects=[
+                _to_alert_line(params.saga, status, step)
+                for step in [*status.steps, *status.disputed][:MAX_ALERT_ITEMS]
+            ],
             closed=[
                 f"{step}: {message}"
                 for step, message in self._progress.closed.items()
@@ -139,23 +143,14 @@ def get_alert_severity(status: ReconciliationStatus) -> Severity:
     return Severity.CRITICAL if any(step.is_irreversible for step in status.steps) else Severity.HIGH
 
 
-def _describe_unfinished_saga(saga: str, status: ReconciliationStatus) -> SweepFinding:
-    return SweepFinding(
-        key=f"unfinished/{saga}",
-        what=f"past its point of no return, {status.pivot}, and its workflow has stopped without a commit",
-        world="its steps stay applied, and the rest of its block has not run",
-        to_do="reset the workflow to let it continue, or finish the work manually and run `rescind keep`",
-    )
-
-
-def _to_alert_line(step: UnresolvedStep) -> OpenLine:
+def _to_alert_line(saga: str, status: ReconciliationStatus, step: UnresolvedStep) -> OpenLine:
     return OpenLine(
         step=step.step,
         summary=step.summary,
-        how=format_unresolved_cause(step.how),
+        how=format_unresolved_cause(step),
         since=step.since,
         known=step.known,
         result=step.result,
         compensation=step.compensation,
-        to_do=format_next_action(step),
+        to_do=format_options(format_next_action(step), list_step_options(saga, status, step.step, step)),
     )

@@ -14,6 +14,7 @@ from pydantic import Field
 
 from rescind._core.contract._models import FrozenModel, Grade
 from rescind._core.protocol._formatting import escape_control_characters
+from rescind._core.protocol._pivot_advice import format_past_pivot
 from rescind._core.protocol._remains import Remains
 from rescind._core.protocol._status import SagaStatus
 from rescind._core.protocol._system_workflows import format_undo_reason
@@ -108,12 +109,14 @@ class Alert(FrozenModel):
         failed_at: The step that failed.
         total: The number of unresolved steps or open findings.
         effects: The newest unresolved steps.
-        questions: The sweep findings, oldest first. With a `saga`, a finding that is sent once and has no all-clear.
+        questions: The sweep findings, oldest first. With a `saga`, a finding that is sent once and has no all-clear,
+            unless it says that the saga is unfinished past its `pivot`.
         closed: One line for each step that has been resolved.
         url: The saga's page in the console, or its start page for sweep findings. None without a console URL.
         status: The saga's status at the delivery. None for sweep findings, or if the ledger did not respond.
         grades: The distinct grades of the saga's compensations.
         is_redacted: Whether requests, results, errors and notes were omitted, because the ledger encrypts them.
+        pivot: The step that is the saga's point of no return, if the saga is past it and has yet to commit.
     """
 
     key: str
@@ -131,6 +134,7 @@ class Alert(FrozenModel):
     status: SagaStatus | None = None
     grades: list[Grade] = Field(default=[])
     is_redacted: bool = False
+    pivot: str | None = None
 
     @property
     def headline(self) -> str:
@@ -141,12 +145,15 @@ class Alert(FrozenModel):
         if not self.number and self.effects:
             return f"{self.reference}: marked as resolved, but the lookup still finds an effect"
         if not self.number:
-            return f"{self.reference}: all resolved"
+            return f"{self.reference}: all resolved" + (
+                " for now; the saga has yet to commit" if self.pivot else ""
+            )
         if self.saga and self.questions:
             return f"{self.severity.value.upper()}: {self.reference}: {self.questions[0].what}"
         noun = "finding" if self.questions else "step"
         count = f"1 {noun}" if self.total == 1 else f"{self.total} {noun}s"
-        return f"{self.severity.value.upper()}: {self.reference} needs an operator: {count} unresolved"
+        past = f" {format_past_pivot(self.pivot)}" if self.pivot else ""
+        return f"{self.severity.value.upper()}: {self.reference} needs an operator: {count} unresolved{past}"
 
     @property
     def text(self) -> str:

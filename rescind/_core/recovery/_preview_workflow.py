@@ -104,6 +104,7 @@ class SagaUndoPreview(FrozenModel):
         already: The saga's report, if none of the requested steps is outstanding.
         checks: The checks that the workflow has yet to run.
         untracked_calls: The saga's calls without an undo, whose effects would remain.
+        warning: Set if steps before the saga's pivot would be undone while the pivot stays.
     """
 
     state: SagaState
@@ -113,6 +114,7 @@ class SagaUndoPreview(FrozenModel):
     already: SagaReport | None = None
     checks: list[StepCheck] = Field(default=[])
     untracked_calls: list[str] = Field(default=[])
+    warning: str | None = None
 
     @property
     def needs_approval(self) -> bool:

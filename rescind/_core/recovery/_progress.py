@@ -59,13 +59,9 @@ class ProgressCheck:
         is_recovery = self._is_undoing or any(each.task_queue in OPERATIONS_QUEUES for each in runs)
         for wait in waits:
             if self._is_failing_task(wait):
-                is_system = wait.task_queue in OPERATIONS_QUEUES
-                report = (
-                    _sweep_alerts.failing_recovery_finding
-                    if is_system
-                    else _sweep_alerts.stalled_workflow_finding
-                )
-                return report(self._name, wait)
+                if wait.task_queue in OPERATIONS_QUEUES:
+                    return _sweep_alerts.failing_recovery_finding(self._name, wait)
+                return _sweep_alerts.stalled_workflow_finding(self._name, wait, self.saga.pivot)
             if await self._lacks_worker(wait, is_recovery=is_recovery):
                 return _sweep_alerts.unserved_queue_finding(self._name, wait)
         if self._is_waiting_for_lookup:
@@ -82,7 +78,9 @@ class ProgressCheck:
             cause = overdue or next(iter(waits), None)
             return _sweep_alerts.stalled_undo_finding(self._name, undo_seconds, cause)
         if overdue:
-            return _sweep_alerts.stalled_step_finding(self._name, self._measure(overdue), overdue)
+            return _sweep_alerts.stalled_step_finding(
+                self._name, self._measure(overdue), overdue, self.saga.pivot
+            )
         return self._check_unresolved() or self._check_locks()
 
     @property
@@ -160,7 +158,11 @@ class ProgressCheck:
     def _check_locks(self) -> SweepFinding | None:
         """Report an old lock after half the limit, because by default its waiters give up at the full limit."""
         age = self.saga.contended_lock_age
-        return _sweep_alerts.old_lock_finding(self._name, age) if age >= self._limit / 2 else None
+        return (
+            _sweep_alerts.old_lock_finding(self._name, age, self.saga.pivot)
+            if age >= self._limit / 2
+            else None
+        )
 
     async def _list_runs(
         self, run: WorkflowExecutionDescription | None

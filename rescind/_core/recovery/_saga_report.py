@@ -25,6 +25,7 @@ from rescind._core.protocol._checkpoint import SAGA_HEADER
 from rescind._core.protocol._keys import SagaId, escape_saga_key, parse_saga_id, prefix_with_saga_key
 from rescind._core.protocol._locks import CHECK_ONCE_ACTIVITY
 from rescind._core.protocol._report import Outcome, SagaReport, list_grades, with_outcome, with_undo_status
+from rescind._core.protocol._states import CLEARED_STATES
 from rescind._core.protocol._status import SagaStatus
 from rescind._core.protocol._system_workflows import (
     KEEP_TERMINATION_REASON,
@@ -99,8 +100,8 @@ async def get_saga_report(handle: WorkflowHandle[Any, Any], *, key: str | None =
 
     The report comes from Temporal's history, so the caller needs neither the ledger nor a running worker. Unless the
     history proves that the saga was undone or finally committed, the outcome is `INCOMPLETE`: after a termination, a
-    timeout or a failure after the block, for example, which the sweeper has yet to undo. `rescind show` has what
-    happened later.
+    timeout or a failure after the block, for example, which the sweeper has yet to undo. If the report has a `pivot`,
+    an operator must finish the saga instead. `rescind show` has what happened later.
 
     Several sagas, including those of earlier runs and of child workflows, are `UNDONE` or `CANCELED` only if all were
     undone, and `COMPLETED` only if all committed. If one is `INCOMPLETE` or `RUNNING`, the report is of that one. If
@@ -274,12 +275,13 @@ class _SagaTrace:
     is_final: bool = False
     is_unwinding: bool = False
     report: SagaReport | None = None
+    pivot: str | None = None
     grades: set[Grade] = field(default_factory=set[Grade])
 
     @property
     def status(self) -> SagaStatus:
         """The last status of a saga whose end is not in the history."""
-        return SagaStatus.BEING_UNDONE if self.is_unwinding else SagaStatus.RUNNING
+        return SagaStatus.BEING_UNDONE if self.is_unwinding and not self.pivot else SagaStatus.RUNNING
 
 
 class _Execution:
@@ -316,7 +318,11 @@ class _Execution:
             return
         trace.time = activity.event.event_time.ToNanoseconds()
         trace.is_unwinding |= name in _UNWIND_ACTIVITIES
-        if activity.has_succeeded and is_seal:
+        if activity.has_succeeded and name == activities.DECLARE_PIVOT_ACTIVITY.name:
+            trace.pivot = activity.params["step"]
+        elif activity.has_succeeded and name in _UNWIND_ACTIVITIES and activity.result:
+            trace.pivot = activity.result.get("pivot")  # only if the ledger has rejected the unwind
+        elif activity.has_succeeded and is_seal:
             trace.is_sealed, trace.is_final = True, bool(activity.params.get("final"))
             trace.grades.update(read_grades(activity.result))
         elif activity.has_succeeded and name in _REPORT_ACTIVITIES:
@@ -347,6 +353,10 @@ class _Execution:
         sagas = {trace.saga for key, trace in discarded.traces.items() if key not in self.traces}
         for saga in sagas:
             self._trace_saga(saga)
+        if (
+            "" in discarded.traces and not self.traces[""].is_unwinding
+        ):  # a reset does not take back the pivot
+            self.traces[""].pivot = self.traces[""].pivot or discarded.traces[""].pivot
         self._steps += [step for step in await list_steps(discarded._activities) if step.saga in sagas]
         self.children |= discarded.children
         self._was_kept |= discarded._was_kept
@@ -398,9 +408,18 @@ class _Execution:
     async def _build_unfinished_report(self, trace: _SagaTrace) -> SagaReport:
         is_kept = self._is_kept(trace)
         end = KEEP_TERMINATION_REASON if is_kept else _ENDS.get(self._end)
-        if end is None or (self._is_child_saga and self._has_completed):
-            return self._build_step_list(trace, Outcome.RUNNING).model_copy(update={"status": trace.status})
         report = self._build_step_list(trace, Outcome.INCOMPLETE)
+        if is_kept or any(step.step == trace.pivot and step.state in CLEARED_STATES for step in report.steps):
+            trace.pivot = None
+        report.pivot = trace.pivot
+        if end is None or (self._is_child_saga and self._has_completed):
+            awaits = (
+                each for each in self._activities if each.name == activities.AWAIT_DECISION_ACTIVITY.name
+            )
+            is_waiting = any(each.closed_at is None for each in list(awaits)[-1:])
+            return with_outcome(
+                report, Outcome.RUNNING, status=SagaStatus.NEEDS_A_PERSON if is_waiting else trace.status
+            )
         history = SagaHistory(self._client, trace.saga, TIMINGS.caller_query_timeout)
         await history.read(() if self._is_child_saga else [self._last_run.run_id])
         report.beside = history.untracked_calls
@@ -408,7 +427,11 @@ class _Execution:
         report.status = SagaStatus.NOT_CLEAN if is_kept else trace.status
         await decode_failure_messages(self._failure, get_workflow_converter(self._client, self._handle.id))
         report.error = root_failure_message(self._failure) or end
-        report.steps = [with_undo_status(step) for step in report.steps]
+        if report.pivot:
+            is_in_doubt = any(step.state.is_unresolved for step in report.steps)
+            report.status = SagaStatus.NEEDS_A_PERSON if is_in_doubt else SagaStatus.STALLED
+        else:
+            report.steps = [with_undo_status(step) for step in report.steps]
         return report
 
     async def _read_failure_report(self, trace: _SagaTrace) -> SagaReport | None:

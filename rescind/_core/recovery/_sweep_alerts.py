@@ -23,6 +23,7 @@ from rescind._core.ledger._errors import LedgerBehind
 from rescind._core.protocol._formatting import escape_markdown, format_command
 from rescind._core.protocol._keys import provider_key
 from rescind._core.protocol._payloads import truncate_summary
+from rescind._core.protocol._pivot_advice import format_past_pivot
 from rescind._core.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
 from rescind._core.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY, SendAlertInput
 from rescind._core.reconciliation._alerts import (
@@ -220,13 +221,22 @@ def sealed_orphan_finding(saga: str) -> SweepFinding:
     )
 
 
-def stalled_workflow_finding(saga: str, task: Wait) -> SweepFinding:
+def _advise(fix: str, stop: str, pivot: str | None) -> str:
+    """Offer to stop the workflow as an alternative to the fix, unless that would only leave the saga unfinished."""
+    return (
+        f"{fix}. The saga is {format_past_pivot(pivot)}, so stopping its workflow would leave it unfinished"
+        if pivot
+        else f"{fix}, or {stop}"
+    )
+
+
+def stalled_workflow_finding(saga: str, task: Wait, pivot: str | None = None) -> SweepFinding:
     """Report a running workflow whose workflow task keeps failing."""
     return SweepFinding(
         key=f"stalled/{saga}",
         what=f"{saga} is stalled: its workflow task has failed {task.attempts} times{_format_error(task)}",
         world="nothing is being undone, and the workflow cannot process a cancellation",
-        to_do="deploy a fix to let the workflow continue, or terminate it to undo the saga",
+        to_do=_advise("deploy a fix to let the workflow continue", "terminate it to undo the saga", pivot),
     )
 
 
@@ -240,15 +250,15 @@ def failing_recovery_finding(saga: str, task: Wait) -> SweepFinding:
     )
 
 
-def stalled_step_finding(saga: str, seconds: float, cause: Wait) -> SweepFinding:
+def stalled_step_finding(saga: str, seconds: float, cause: Wait, pivot: str | None = None) -> SweepFinding:
     """Report a saga that has long waited for one piece of work."""
     return SweepFinding(
         key=f"held-up/{saga}",
         what=f"{saga} has made no progress for {format_duration(seconds)}: {_format_cause(cause)}",
         world="nothing is being undone, and the saga keeps any locks that it holds",
-        to_do="unpause it with Temporal's CLI, or terminate the workflow to undo the saga"
+        to_do=_advise("unpause it with Temporal's CLI", "terminate the workflow to undo the saga", pivot)
         if cause.state is WaitState.PAUSED
-        else "fix the cause to let the saga continue, or cancel the workflow to undo the saga",
+        else _advise("fix the cause to let the saga continue", "cancel the workflow to undo the saga", pivot),
     )
 
 
@@ -270,10 +280,10 @@ def running_call_finding(saga: str, cause: Wait) -> SweepFinding:
         key=f"held-up/{saga}",
         what=f"{saga} is held up: {_format_cause(cause)}",
         world="the step and those before it remain applied, and the saga keeps any locks that it holds",
-        to_do="wait, because the undo continues when the call ends. To end it now, stop its work at the provider, then "
+        to_do="wait, because the saga continues when the call ends. To end it now, stop its work at the provider, then "
         "fail its activity with `temporal activity fail` or cancel its Nexus handler. Do not terminate the workflow"
         if cause.activity == FINISH_REMOTE_ACTIVITY.name
-        else "wait, because the undo continues after that time. To shorten such waits, lower the call's timeouts",
+        else "wait, because the saga continues after that time. To shorten such waits, lower the call's timeouts",
     )
 
 
@@ -292,7 +302,7 @@ def stopped_during_call_finding(saga: str, pivot: str, seconds: float) -> SweepF
     return SweepFinding(
         key=f"held-up/{saga}",
         what=(
-            f"{saga} has reached its point of no return, {pivot}. Its workflow has stopped, but a call may be running "
+            f"{saga} is {format_past_pivot(pivot)}. Its workflow has stopped, but a call may be running "
             f"for another {format_duration(seconds)}"
         ),
         world="its steps stay applied, and it keeps any locks that it holds",
@@ -318,13 +328,15 @@ def _format_error(wait: Wait) -> str:
     return LAST_ERROR_PREFIX + truncate_text(wait.last_error, _MAX_CAUSE_CHARS) if wait.last_error else ""
 
 
-def old_lock_finding(saga: str, seconds: float) -> SweepFinding:
+def old_lock_finding(saga: str, seconds: float, pivot: str | None = None) -> SweepFinding:
     """Report a saga that has long held a lock for which others wait."""
     return SweepFinding(
         key=f"old-lock/{saga}",
         what=f"{saga} has held a lock for {format_duration(seconds)}, and other sagas are waiting for it",
         world="the waiting sagas fail when their lock_timeout passes",
-        to_do="run `rescind locks`, then let the holder finish (it may need an approval) or cancel it",
+        to_do=_advise(
+            "run `rescind locks`, then let the holder finish (it may need a decision)", "cancel it", pivot
+        ),
     )
 
 

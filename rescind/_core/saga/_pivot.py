@@ -62,10 +62,13 @@ def read_pivot(context: SagaContext, pivot: object) -> frozenset[str]:
     elif not tools or any(map(is_retired, tools)):
         problem = (
             "the pivot is not a declared step. Pass a `Tool`, or an activity that is declared with `undoable` (if "
-            "necessary with undo=None), `undoable_remote` or `undoable_transaction` before the workflow runs"
+            "necessary with undo=None), `undoable_remote` or `undoable_transaction` before the workflow runs. If "
+            "several Nexus services have an operation of this name, pass 'service.operation'"
         )
     elif any(tool.read_only or tool.undo_if_unsure for tool in tools):
-        problem = "the pivot must write, and can't set undo_if_unsure, because its outcome decides what follows"
+        problem = (
+            "the pivot must write, and can't set undo_if_unsure, because its outcome decides what follows"
+        )
     if problem:
         raise SagaRefused(f"the saga was rejected, and nothing was done: {problem}")
     return frozenset(tool.name for tool in tools)
@@ -161,6 +164,9 @@ async def run_step(
                 return
             message = f"{record.step} failed, and was then found to be {record.state.describe()}"
             error = _with_cause(StepFailed(message, step=record.step, absent=not record.stands), error)
+        elif record is context.declared_pivot:  # the usual message says that the effect is undone
+            message = f"{record.step} failed: {record.error} (it may have taken effect in part, which stays)"
+            error = _with_cause(StepFailed(message, step=record.step, absent=False), error)
         # In a savepoint, the author has said what happens instead.
         is_optional = get_savepoint_scope(context.saga) is not None
         if (
@@ -176,7 +182,8 @@ async def run_step(
             given = "; ".join(status.given)
             raise CallAgain(f"called again after {record.step} by {given}" if given else None) from None
         if not (status.state is GateState.USED and await _has_succeeded(context, record)):
-            record.error = "; ".join(filter(None, (record.error, status.why)))
+            why = "no operator decided in time" if status.state is GateState.EXPIRED else status.why
+            record.error = "; ".join(filter(None, (record.error, why)))
             raise error from error.__cause__
 
 

@@ -159,8 +159,8 @@ async def undo_abandoned_steps(context: SagaContext, *, patch: Patch) -> None:
     if unresolved := await run_shielded(_roll_back_steps(context, abandoned, cause)):
         steps = "; ".join(f"{record.step} {_format_unresolved_state(record)}" for record in unresolved)
         context.stop_reason = (
-            f"a failed or cancelled step took effect and could not be undone: {steps}. An operator must resolve it; "
-            "the other steps are undone when the saga block exits"
+            f"a failed or cancelled step took effect and could not be undone: {steps}. An operator must resolve it"
+            + ("" if context.standing_pivot else "; the other steps are undone when the saga block exits")
         )
     raise_if_cancelled()
 

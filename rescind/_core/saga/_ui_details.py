@@ -17,10 +17,12 @@ from rescind._core.protocol._formatting import (
     fits_in_table_cell,
     format_approver_count,
     format_code_block,
+    format_command,
     format_untracked_calls,
     table_row,
 )
 from rescind._core.protocol._keys import parse_saga_id
+from rescind._core.protocol._pivot_advice import format_past_pivot
 from rescind._core.protocol._report import (
     PendingApproval,
     Record,
@@ -52,6 +54,11 @@ _STATE_SYMBOLS = {
 }
 
 
+def needs_operator(record: Record) -> bool:
+    """Return whether a step past the pivot is unresolved, or has failed and waits for a decision."""
+    return record.state.is_unresolved or (record.waits is not None and record.settled)
+
+
 def render_step_table(
     headline: str,
     records: Sequence[Record],
@@ -59,17 +66,23 @@ def render_step_table(
     *,
     key: str = "",
     grades: Collection[Grade] = (),
+    pivot: str | None = None,
+    saga: str = "",
 ) -> list[str]:
     """Render a headline and the newest steps as Markdown lines. Other steps are only counted.
 
     A headline that is a status gets the grades that limit it.
     """
     shown = records[-_MAX_TABLE_ROWS:]
-    waiting = [record.step for record in shown if record.waits]
-    if waiting:
+    waiting = [record.step for record in shown if record.waits and not record.settled]
+    undecided = [record for record in shown if pivot and needs_operator(record)]
+    if undecided:
+        headline = f"{SagaStatus.NEEDS_A_PERSON.label}: {', '.join(record.step for record in undecided)}"
+    elif waiting:
         headline = f"{SagaStatus.WAITS_FOR_APPROVAL.describe(grades)}: {', '.join(waiting)}"
     elif status := _STATUSES_BY_LABEL.get(headline):
         headline = status.describe(grades)
+    headline += f", {format_past_pivot(pivot)}" if pivot else ""
     if key:
         headline = f"saga {key}: {headline}"
     lines = [f"**{escape_markdown(headline)}**", ""]
@@ -80,10 +93,13 @@ def render_step_table(
     lines += ["| step | state | details |", "|---|---|---|"]
     lines += [_render_step_row(record) for record in shown]
     for record in shown:
-        if record.waits:
+        if record.waits and not record.settled:
             lines += _render_approval_request(
                 record, record.waits, f"{key}~{record.step}" if key else record.step
             )
+    if pivot and (undecided or headline.startswith(SagaStatus.STALLED.label)):
+        lines += ["", "Nothing is undone automatically. This command lists each way to proceed:"]
+        lines += format_code_block(format_command("rescind", "show", saga))
     return lines
 
 
@@ -163,7 +179,7 @@ def _render_step_row(record: Record) -> str:
 
 def _format_step_note(record: Record) -> str:
     if record.waits:
-        return "waits for approval"
+        return f"waits for an operator: {record.error}" if record.settled else "waits for approval"
     step = to_step_report(record, unwound=False)
     detail = record.restoration and record.restoration.detail
     has_failed = record.state is not RecordState.APPLIED and not (detail and record.settled)

@@ -68,6 +68,8 @@ class SagaHistory:
         untracked_calls: The calls without an undo, including those of child sagas and of runs that a reset discarded.
         has_completed: Whether a run of the workflow has completed, even if it was reset afterwards.
         pivots: The calls to the pivot whose announcement the ledger has accepted.
+        reset_options: The options with which Temporal's CLI resets the first run read to its last announcement. Nothing
+            before that is repeated, and no cancellation or failure after it is kept.
     """
 
     def __init__(self, client: Client, saga: str, query_timeout: timedelta | None) -> None:
@@ -78,6 +80,7 @@ class SagaHistory:
         self.untracked_calls: list[str] = []
         self.has_completed = False
         self.pivots: list[StepRef] = []
+        self.reset_options: tuple[str, ...] = ()
         self._announcements: dict[tuple[str, int], StepRef] = {}
 
     @property
@@ -191,6 +194,11 @@ class SagaHistory:
         self._add_marked_calls(scheduled.header.fields)
         _note_activity(run, name, scheduled.activity_id)
         is_pivot = name == DECLARE_PIVOT_ACTIVITY.name and not self._id.key
+        if is_pivot and self._is_root(run) and (not self.reset_options or run.run_id in self.reset_options):
+            self.reset_options = (
+                *("--namespace", self._client.namespace, "--workflow-id", run.workflow_id),
+                *("--run-id", run.run_id, "--event-id", str(scheduled.workflow_task_completed_event_id)),
+            )
         if not is_pivot and (
             name != SEAL_ACTIVITY_NAME or scheduled.activity_id.rpartition("~")[0] != self._id.key
         ):

@@ -38,5 +38,9 @@ async def test_gauges_count_only_their_own_namespace(ledger: Ledger, admin_dsn: 
 
     gauges = await read_gauges(ledger, namespace)
     assert all(0 < gauges.pop(name) < 600 for name in GAUGES if name.endswith("_seconds"))
-    assert gauges == dict.fromkeys(gauges, 1) | {"sagas_open": 3, "approvals_pending": 2}
+    assert gauges == dict.fromkeys(gauges, 1) | {
+        "sagas_open": 3,
+        "approvals_pending": 2,
+        "sagas_waiting_past_pivot": 0,
+    }
     assert await read_gauges(ledger, namespace[:-1]) == dict.fromkeys(GAUGES.keys() - {"ledger_up"}, 0)

@@ -1,0 +1,127 @@
+"""What every view tells an operator about a saga that is past its point of no return, and each way to proceed."""
+
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple, Protocol
+
+from rescind._core.protocol._formatting import format_command
+from rescind._core.protocol._operator_input import ResultField, format_result_template
+from rescind._core.protocol._states import RecordState
+
+PAST_PIVOT = "past its point of no return"
+
+_NOTE = ("--note", "REASON")
+
+
+class Option(NamedTuple):
+    """One way to proceed. `verb` names the decision, and the operator replaces the command's words in capitals."""
+
+    verb: str
+    text: str
+    command: str
+
+
+class ForwardSaga(Protocol):
+    """A saga as its reconciliation or the ledger describes it."""
+
+    @property
+    def pivot(self) -> str | None: ...
+    @property
+    def has_stopped(self) -> bool: ...
+
+
+class ForwardStep(Protocol):
+    """A step that needs an operator, as its reconciliation or the ledger describes it."""
+
+    @property
+    def state(self) -> RecordState: ...
+    @property
+    def goes_forward(self) -> bool: ...
+    @property
+    def has_failed(self) -> bool: ...
+    @property
+    def result_fields(self) -> Sequence[ResultField]: ...
+
+
+def format_past_pivot(pivot: str) -> str:
+    """Return the phrase with which every view names the pivot."""
+    return f"{PAST_PIVOT} ({pivot})"
+
+
+def format_what_follows(saga: ForwardSaga, name: str, state: RecordState) -> str:
+    """Say what happens once a step is known to be applied or absent."""
+    if state is RecordState.ABSENT and name == saga.pivot:
+        return "The earlier steps are then rolled back, unless the workflow handles the failure"
+    if saga.has_stopped:
+        return "The saga then still has to be finished"
+    if state is RecordState.ABSENT:
+        return "Its work is then missing. Unless the step is optional, another alert says how to get it done"
+    return "The workflow then continues"
+
+
+def list_step_options(
+    saga_id: str, saga: ForwardSaga, name: str, step: ForwardStep, program: str = "rescind"
+) -> list[Option]:
+    """Return the decisions about a step of a saga that goes forward, and none for any other step."""
+    result = format_result_template(step.result_fields)
+    confirm = format_command(program, "confirm", saga_id, name, options=("--result", result))
+    if not step.goes_forward:
+        return []
+    if not step.has_failed:
+        goes_on, fails = (
+            format_what_follows(saga, name, state) for state in (RecordState.APPLIED, RecordState.ABSENT)
+        )
+        return [
+            Option("confirm", f"If it took effect, record its result. {goes_on}", confirm),
+            Option(
+                "absent",
+                f"If it had no effect, record that. {fails}",
+                format_command(program, "absent", saga_id, name),
+            ),
+        ]
+    manually = "If its work was done manually, record the result"
+    if saga.has_stopped:
+        return [Option("confirm", f"{manually} before a reset, which would otherwise do it again", confirm)]
+    part = " Its part that took effect is compensated first." if step.state is RecordState.APPLIED else ""
+    return [
+        Option(
+            "approve",
+            f"Once the cause is fixed, call the step again.{part} Do NOT if its work was done manually: it would be "
+            "done twice",
+            format_command(program, "approve", saga_id, options=("--step", name)),
+        ),
+        Option("confirm", f"{manually}. {format_what_follows(saga, name, RecordState.APPLIED)}", confirm),
+        Option(
+            "reject",
+            "Or give up, as happens when the wait expires. Unless the workflow handles the step's error, the saga is "
+            "left unfinished",
+            format_command(program, "reject", saga_id, options=("--step", name, *_NOTE)),
+        ),
+    ]
+
+
+def list_saga_options(saga_id: str, reset: Sequence[str]) -> list[Option]:
+    """Return the ways to end an unfinished saga. `reset` has the options for Temporal's command, if it has the run."""
+    options = [
+        Option(
+            "reset",
+            "Once the cause is fixed, reset the workflow to let it continue. Applied steps are not repeated, but any "
+            "call without an undo after the pivot is",
+            format_command("temporal workflow", "reset", options=(*reset, "--reason", "REASON")),
+        ),
+        Option(
+            "keep",
+            "Or do the remaining work manually, and close the saga with its effects",
+            format_command("rescind", "keep", saga_id, options=_NOTE),
+        ),
+        Option(
+            "undo",
+            "Or reverse the whole saga. A step without a compensation stays, so read the preview first",
+            format_command("rescind", "undo", saga_id, options=("--dry-run",)),
+        ),
+    ]
+    return options if reset else options[1:]
+
+
+def format_options(lead: str, options: Iterable[Option]) -> str:
+    """Follow an instruction with each option's explanation and, on a line of its own, its command."""
+    return "".join([lead, *(f"\n{option.text}:\n  {option.command}" for option in options)])
