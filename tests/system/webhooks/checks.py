@@ -42,7 +42,6 @@ async def main(subject: str, *faults: str) -> int:
             results = [
                 (each.fault.name, each.is_right, f"{each.found} {each.why} {each.advice}")
                 for each in check.points
-                if each.step != "ship"
             ]
     sys.stdout.write(json.dumps(results))
     return 0

@@ -192,7 +192,7 @@ class Order:
         await self.provider.confirm(await self.start(voided=self.wait_for_crash), "declined")
 
     async def play(self):
-        """Return the workflow's result, the step's state, and the status and refunds of each payment."""
+        """Return whether the order shipped, the states of its steps, and the status and refunds of each payment."""
         await getattr(self, self.case)()
         _, result = await wait_for_outcome(self.handle)
         states = []
@@ -256,7 +256,7 @@ def test_order_ships_only_if_paid_and_a_payment_stays_only_with_an_alert(cell, r
     assert (
         result
         == {
-            "paid": (True, ["applied"], [("paid", 0)]),
+            "paid": (True, ["applied", "applied"], [("paid", 0)]),
             "voided": (False, ["undone"], [("voided", 0)]),
             "refunded": (False, ["undone"], [("refunded", 1)]),
             "alerted": (False, ["stuck"], [("paid", 0)]),

@@ -230,6 +230,15 @@ async def test_cancellation_during_call_undoes_payment(shop, via):
 
 
 @pytest.mark.release
+async def test_cancelled_operation_is_undone_once_it_has_ended(shop):
+    handle = await shop.order("nexus.pay_later", "defer", seconds=86_400)
+    await eventually(lambda: shop.payments, within=60)
+    await handle.cancel()
+    await shop.cancelled(handle)
+    assert (shop.payments, await shop.states(handle)) == ([], ["undone"])
+
+
+@pytest.mark.release
 async def test_undo_after_completion_and_its_dry_run(shop):
     handle = await shop.order("nexus.pay_later", then="commit")
     assert await handle.result() == "receipt"
