@@ -25,6 +25,7 @@ from tests.support.postgres_cluster import ReplicatedLedger, run_replicated_ledg
 from tests.system.harness import fetch_namespace_id
 from tests.system.model.driver import STALL_SECONDS, Driver
 from tests.system.model.oracle import Rule
+from tests.system.model.pivots.driver import PivotDriver
 from tests.system.model.provider import serve_providers
 from tests.system.model.scenarios import Outage, Scenario
 from tests.system.model.service import Service
@@ -118,7 +119,10 @@ class _Deployment:
 
     async def run(self, scenarios: Sequence[Scenario], processes: int) -> list[Driver]:
         self._namespace_id = await fetch_namespace_id(self._client)
-        drivers = {each.name: Driver(self._client, each, self) for each in scenarios}
+        drivers = {
+            each.name: (PivotDriver if each.first.sagas[0].pivot else Driver)(self._client, each, self)
+            for each in scenarios
+        }
         providers = {name: driver.provider for name, driver in drivers.items()}
         async with (
             serve_providers(providers) as port,

@@ -367,7 +367,7 @@ class Driver:
             return
         steps = self.scenario.steps.values()
         if isinstance(error, ActivityError) and any(
-            step.kind == "undoable" and "error" in step.faults for step in steps
+            step.kind == "undoable" and ("error" in step.faults or step.can_stay_pending) for step in steps
         ):
             return  # as in Temporal, the activity's own error fails the workflow
         kind = getattr(error, "type", None)

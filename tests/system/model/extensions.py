@@ -10,6 +10,8 @@ from typing import get_args
 from tests.system.model.scenarios import (
     BUSINESS_KEY_PROVIDERS,
     KEYLESS_UNDO_PROVIDERS,
+    NEVER_CONFIRMED,
+    PENDING_PROVIDERS,
     Group,
     Interruption,
     LateReset,
@@ -22,7 +24,7 @@ from tests.system.model.scenarios import (
     WorkKind,
 )
 
-_VARIATION = 9
+_VARIATION, _PENDING_VARIATION = 9, 4
 """Chosen so that the short run draws every value."""
 
 _CALLS: list[WorkKind] = ["activity", "activity", "child", "read-only activity"]
@@ -35,6 +37,12 @@ def extend_scenario(scenario: Scenario) -> Scenario:
     if scenario.first.shape != "plan":
         _Extender(scenario).extend()
     return scenario
+
+
+def make_pending(step: Step, numbers: random.Random) -> None:
+    """Give the step a provider that confirms its effect during the retries, after them, or never."""
+    step.kind, step.provider = "undoable", numbers.choice(PENDING_PROVIDERS)
+    step.pending_reads = numbers.choice([1, 1, 2, 3, 4, 5, 6, NEVER_CONFIRMED, NEVER_CONFIRMED])
 
 
 class _Extender:
@@ -65,6 +73,14 @@ class _Extender:
         if scenario.second and scenario.neighbour == "restart":
             self._vary_restart(scenario.second)
         self._vary_late_reset()
+        self._add_pending_steps()
+
+    def _add_pending_steps(self) -> None:
+        numbers = random.Random(f"{self._scenario.name}/pending/{_PENDING_VARIATION}")
+        for step in self._list_steps(self._program):
+            is_plain = step.kind in ("tool", "quick", "undoable") and not step.provider
+            if is_plain and numbers.random() < 0.15:
+                make_pending(step, numbers)
 
     def _vary_late_reset(self) -> None:
         scenario = self._scenario

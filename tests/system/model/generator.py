@@ -10,11 +10,13 @@ from collections.abc import Iterator, Sequence
 from typing import Any, get_args
 
 from tests.system.model.extensions import extend_scenario
+from tests.system.model.pivots.generator import draw_pivot_scenario
 from tests.system.model.scenarios import (
     BUSINESS_KEY_PROVIDERS,
     ID_SUFFIXES,
     KEYLESS_UNDO_PROVIDERS,
     OTHER_REGION_QUEUE,
+    PENDING_PROVIDERS,
     BasicInterruption,
     CallFault,
     Ending,
@@ -49,9 +51,10 @@ DEFAULT_SEED = 375
 _VARIATION = 246
 """Both are chosen so that the short run draws every value."""
 
-SHORT_RUN_SAGAS = 38
+SHORT_RUN_SAGAS = 46
 SOAK_SAGAS = 4000
 MAX_STEPS = 12
+_SEEDS_PER_PIVOT = 3
 
 _COMMON_FAULTS: list[CallFault] = ["rejected", "busy", "lost response", "invalid result", "slow"]
 _CALL_FAULTS: dict[StepKind, list[CallFault]] = {
@@ -65,7 +68,9 @@ _CALL_FAULTS: dict[StepKind, list[CallFault]] = {
 }
 _SPECIAL_UNDO_FAULTS: list[UndoFault] = ["lost request", "lost response", *get_args(SpecialUndoFault)]
 _ORDINARY_PROVIDERS = [
-    kind for kind in get_args(ProviderKind) if kind not in (*KEYLESS_UNDO_PROVIDERS, *BUSINESS_KEY_PROVIDERS)
+    kind
+    for kind in get_args(ProviderKind)
+    if kind not in (*KEYLESS_UNDO_PROVIDERS, *BUSINESS_KEY_PROVIDERS, *PENDING_PROVIDERS)
 ]
 
 
@@ -75,14 +80,20 @@ def draw_scenarios(seed: int) -> Iterator[Scenario]:
 
 
 def draw_run(seed: int, sagas: int) -> list[Scenario]:
-    """Draw at least this many sagas. Each outage happens once, and affects all scenarios that are then running."""
+    """Draw at least this many sagas. Each outage happens once, and affects all scenarios that are then running.
+
+    Some seeds also draw a saga with a pivot. Its name has a leading zero: `n0123` comes with `n123`.
+    """
     drawn: list[Scenario] = []
-    source = draw_scenarios(seed)
+    source = enumerate(draw_scenarios(seed), seed)
     while sum(len(scenario.sagas) for scenario in drawn) < sagas:
-        drawn.append(extend_scenario(_vary(next(source))))
-    outages = get_args(Outage)
-    if len(drawn) >= len(outages):
-        for scenario, outage in zip(random.Random(seed).sample(drawn, len(outages)), outages, strict=True):
+        number, scenario = next(source)
+        drawn.append(extend_scenario(_vary(scenario)))
+        if number % _SEEDS_PER_PIVOT == 0:
+            drawn.append(draw_pivot_scenario(number))
+    outages, hosts = get_args(Outage), [each for each in drawn if not each.first.sagas[0].pivot]
+    if len(hosts) >= len(outages):
+        for scenario, outage in zip(random.Random(seed).sample(hosts, len(outages)), outages, strict=True):
             scenario.outage, scenario.at_call, scenario.at_work = outage, 1, None
     return drawn
 

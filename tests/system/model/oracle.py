@@ -36,6 +36,8 @@ class Rule(Enum):
     WRONGFUL_UNDO = auto()
     UNDONE_TWICE = auto()
     WRONG_ALERT = auto()
+    UNCONFIRMED = auto()
+    """A saga has committed, or made its next step, while an effect was pending."""
     UNREPORTED = auto()
     """An alert is missing, but a later sweep can still send it."""
     STALL = auto()
@@ -79,6 +81,19 @@ def list_passed_calls(provider: Provider, saga: SagaProgram) -> set[str]:
     }
 
 
+def check_confirmations(provider: Provider, saga: SagaProgram, *, is_committed: bool) -> Iterator[Violation]:
+    """A saga goes on from a step that it must keep only once the provider has confirmed that step's effect."""
+    groups = {step.name: n for n, group in enumerate(saga.groups) for step in group.steps}
+    effects = [effect for effect in provider.effects if effect.call.step in groups]
+    for step, effect in {each.call.step: each for each in effects}.items():  # the last effect of each step
+        if is_committed and effect.pending_reads and not effect.removed_at:
+            yield Violation(Rule.UNCONFIRMED, f"{step} was committed while it was pending")
+        confirmed_at = math.inf if effect.pending_reads else effect.confirmed_at
+        for later in effects if step in saga.kept_steps else ():
+            if groups[later.call.step] > groups[step] and effect.applied_at < later.applied_at < confirmed_at:
+                yield Violation(Rule.UNCONFIRMED, f"{later.call.step} ran while {step} was pending")
+
+
 class _Oracle:
     def __init__(self, provider: Provider, observations: Mapping[str, Observation]) -> None:
         self._provider, self._scenario, self._observations = provider, provider.scenario, observations
@@ -101,6 +116,7 @@ class _Oracle:
         for saga in self._scenario.sagas:
             yield from self._check_outcome(saga)
             yield from self._check_undo_order(saga)
+            yield from check_confirmations(self._provider, saga, is_committed=self._is_committed(saga))
             yield from self._check_final_commit(saga)
             yield from self._check_reset(saga)
             yield from self._check_notices(saga)
@@ -269,7 +285,10 @@ class _Oracle:
         is_refused = any(step.has_lookup and step.name in self._provider.borrowed for step in saga.steps)
         # A remote call has a total deadline, which an outage or a busy machine can exceed.
         can_fail = any(
-            "error" in step.faults or step.changes_account or step.kind in ("remote", *get_args(SpecialKind))
+            "error" in step.faults
+            or step.changes_account
+            or step.can_stay_pending
+            or step.kind in ("remote", *get_args(SpecialKind))
             for step in saga.steps
         )
         return not saga.can_commit or is_contended or can_block or can_fail or is_refused

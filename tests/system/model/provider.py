@@ -49,7 +49,8 @@ class ProviderCall(BaseModel):
 class Effect:
     """An item or a write. Times are positions in the provider's log, except those of a lookup's lag.
 
-    `refunds` counts the compensations that a provider without keys has carried out for it.
+    `refunds` counts the compensations that a provider without keys has carried out for it. It is pending while
+    `pending_reads` are left, and `confirmed_at` is 0 if it has never been pending.
     """
 
     call: ProviderCall
@@ -58,8 +59,20 @@ class Effect:
     removed_by_release: int = 0
     refunds: int = 0
     is_partial: bool = False
+    pending_reads: int = 0
+    confirmed_at: int = 0
     hidden_until: float = 0
     listed_until: float = 0
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the effect has all of its writes, and is not pending."""
+        return not (self.is_partial or self.pending_reads)
+
+
+def is_about_unfinished_saga(alert: Alert) -> bool:
+    """Return whether the alert says that a workflow has stopped past its pivot."""
+    return any(finding.key.startswith("unfinished/") for finding in alert.questions)
 
 
 @dataclass
@@ -69,6 +82,7 @@ class Provider:
     Attributes:
         no_ops: For each step, when it last found that the record already had its value.
         alerts: For each saga ID, the steps named in alerts since its last all-clear.
+        received: Each alert and all-clear, with the length of the log at its arrival.
         notices: For each saga ID, the alerts that need no resolving, by their keys.
         saga_ids: The ID of each saga that may have begun, by its name.
         work: For each piece of work, when the workflow was first seen to do it.
@@ -83,6 +97,7 @@ class Provider:
         stolen: The steps whose items another party took over.
         had_stuck_step: The journal shows an escalation. A termination can prevent its alert.
         repaired: The steps whose undo faults an operator has removed.
+        unblocked: The steps whose calls no longer fail for ever or stay pending, because an operator has seen to it.
         waived: The steps whose effects an operator has agreed to leave.
         undo_keys: For each step, the keys under which a provider has added an opposite entry.
         injected: The faults that a call really met, as pairs of action and fault.
@@ -95,6 +110,8 @@ class Provider:
     effects: list[Effect] = field(default_factory=list[Effect])
     no_ops: dict[str, int] = field(default_factory=dict[str, int])
     alerts: dict[str, set[str]] = field(default_factory=dict[str, set[str]])
+    received: list[tuple[int, Alert]] = field(default_factory=list[tuple[int, Alert]])
+    unblocked: set[str] = field(default_factory=set[str])
     notices: dict[str, dict[str, Alert]] = field(default_factory=dict[str, dict[str, Alert]])
     saga_ids: dict[str, str] = field(default_factory=dict[str, str])
     work: dict[str, int] = field(default_factory=dict[str, int])
@@ -140,7 +157,11 @@ class Provider:
 
     def receive_alert(self, alert: Alert) -> None:
         """Record an alert or an all-clear."""
-        if alert.questions:
+        self.received.append((len(self.log), alert))
+        if is_about_unfinished_saga(alert):
+            if alert.number not in (earlier.number for _, earlier in self.received[:-1]) and alert.number < 5:
+                self.append_log(f"alert {alert.number}: the saga is unfinished")
+        elif alert.questions:
             self.notices.setdefault(str(alert.saga), {})[alert.key] = alert
             self.append_log(f"notice: {alert.text!r}")
             return
@@ -153,6 +174,11 @@ class Provider:
         if not alert.number or named - steps:
             self.append_log(f"alert {alert.number} for {alert.saga}: {lines}")
         steps |= named
+
+    @property
+    def has_late_calls(self) -> bool:
+        """Whether a request is still on its way."""
+        return bool(self._late_calls)
 
     def apply_late_calls(self) -> None:
         """Apply the delayed calls that are due. Unlike a timer, this cannot be overtaken on a busy machine."""
@@ -170,6 +196,9 @@ class Provider:
             return self.foreign.get(call.step, "free")
         if call.action == "account":
             return "second" if self._is_in_other_account(call) else "first"
+        if call.action == "poll":
+            effect = self._find(call)
+            return "ok" if effect and self._read_confirmation(effect) else "pending"
         if call.action == "read":
             if call.value == self.record:
                 self.no_ops[call.step] = self.append_log(f"{call.step} finds {call.value}")
@@ -202,6 +231,8 @@ class Provider:
         step, number = self.scenario.steps[call.step], self._served[call.action, call.step]
         undo_faults = [] if call.step in self.repaired else step.undo_faults
         faults = {"apply": step.faults, "remove": undo_faults, "find": step.lookup_faults}[call.action]
+        if call.action == "apply" and call.step in self.unblocked:
+            faults = [each for each in faults if each not in PERMANENT_FAULTS]
         if not faults or (number > len(faults) and faults[-1] not in PERMANENT_FAULTS):
             return None
         fault = faults[min(number, len(faults)) - 1]
@@ -219,9 +250,18 @@ class Provider:
             return "absent"
         effect, now = self._find(call), time.time()
         if effect and effect.hidden_until <= now:
-            return "partial" if effect.is_partial else "found"
+            return "found" if self._read_confirmation(effect) and not effect.is_partial else "partial"
         is_still_listed = any(each.call.key == call.key and each.listed_until > now for each in self.effects)
         return "found" if is_stale or is_still_listed or self._is_shared_with_outside(call) else "absent"
+
+    def _read_confirmation(self, effect: Effect) -> bool:
+        """Count reads instead of seconds, so that a confirmation can fall between any two of them."""
+        if not effect.pending_reads:
+            return True
+        effect.pending_reads -= 1
+        if not effect.pending_reads:
+            effect.confirmed_at = self.append_log(f"confirmed {effect.call.step}")
+        return False
 
     def _is_in_other_account(self, call: ProviderCall) -> bool:
         has_changed = self.scenario.steps[call.step].changes_account and call.step not in self.repaired
@@ -273,6 +313,7 @@ class Provider:
         entry = f"applied {call.step} {call.value} in {call.store} as {call.key}"
         effect = Effect(call, self.append_log(entry), is_partial=bool(step and step.fails_halfway))
         effect.hidden_until = (at or time.time()) + LATE_SECONDS if kind == "lagging reads" else 0
+        effect.pending_reads = step.pending_reads if step and call.step not in self.unblocked else 0
         self.effects.append(effect)
         is_first_write = call.value and sum(bool(effect.call.value) for effect in self.effects) == 1
         if is_first_write and self.scenario.neighbour == "outside writer":

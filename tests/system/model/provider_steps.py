@@ -12,6 +12,7 @@ from tests.system.model.provider import LATE_SECONDS
 from tests.system.model.scenarios import (
     BUSINESS_KEY_PROVIDERS,
     KEYLESS_UNDO_PROVIDERS,
+    PENDING_PROVIDERS,
     SHARING_PROVIDERS,
     ProviderKind,
     find_step_names,
@@ -32,6 +33,7 @@ _STATEMENTS: dict[ProviderKind, dict[str, Any]] = {
     "retrying client": {"idempotent": False},
     "other account": {"system": _fetch_account},
     "keyless undo": {"idempotent": False},
+    "pending, no keys": {"idempotent": False},
 }
 
 
@@ -39,6 +41,11 @@ def _get_key(kind: ProviderKind, step: str) -> str:
     if kind in BUSINESS_KEY_PROVIDERS:
         return f"pay_{hashlib.sha256(get_scenario_name(step).encode()).hexdigest()[:24]}"
     return step if kind in SHARING_PROVIDERS else idempotency_key()
+
+
+async def _poll(kind: ProviderKind, step: str, key: str) -> None:
+    if kind in PENDING_PROVIDERS and await send("poll", step, key) == "pending":
+        raise TimeoutError("the item has not been confirmed")
 
 
 def _declare(kind: ProviderKind) -> list[Any]:
@@ -62,6 +69,7 @@ def _declare(kind: ProviderKind) -> list[Any]:
             if kind != "error values":
                 raise
             return None
+        await _poll(kind, step, key)
         return key
 
     @activity.defn(name=f"delete with {kind}")

@@ -35,6 +35,8 @@ ProviderKind: TypeAlias = Literal[
     "keyless undo, no lookup",
     "business key",
     "business key, no lookup",
+    "pending",
+    "pending, no keys",
 ]
 """The provider of an `undoable` step, as in tests/system/providers. By default it has no keys."""
 
@@ -46,6 +48,11 @@ KEYLESS_UNDO_PROVIDERS: tuple[ProviderKind, ...] = ("keyless undo", "keyless und
 
 BUSINESS_KEY_PROVIDERS: tuple[ProviderKind, ...] = ("business key", "business key, no lookup")
 """These take one payment for each scenario, and return it to every later call, even after its refund."""
+
+PENDING_PROVIDERS: tuple[ProviderKind, ...] = ("pending", "pending, no keys")
+"""These create an item as pending. A call polls once, and fails if the item is not confirmed yet."""
+
+NEVER_CONFIRMED = 1000
 
 NetworkFault: TypeAlias = Literal["error", "lost request", "lost response", "late call"]
 Bug: TypeAlias = Literal["exit", "cancelled", "circular cause", "stop iteration"]
@@ -140,6 +147,7 @@ class Step(BaseModel):
         timeout: Seconds after which the workflow continues without the step.
         can_be_quick: If False, the step is an ordinary activity even if its tool is quick.
         fails_halfway: Whether the first call stops after some of its writes.
+        pending_reads: How many polls and lookups find the effect pending before the provider confirms it.
         repeats: The step of an earlier saga whose name this call passes instead of its own, so that both are equal.
         is_reopened: Whether an operator who resolves or waives the step withdraws that decision once.
         changes_account: Whether the workers reach another account after the call, until an operator corrects that.
@@ -162,6 +170,17 @@ class Step(BaseModel):
     changes_account: bool = False
     is_reopened: bool = False
     repeats: str | None = None
+    pending_reads: int = 0
+
+    @property
+    def has_few_attempts(self) -> bool:
+        """Whether the call gives up early, so that its confirmation can come too late."""
+        return self.pending_reads > 2
+
+    @property
+    def can_stay_pending(self) -> bool:
+        """Whether the step can fail because its effect is not confirmed."""
+        return self.has_few_attempts or self.provider == "pending, no keys"
 
     @property
     def has_lookup(self) -> bool:
@@ -178,7 +197,9 @@ class Step(BaseModel):
     def has_faults(self) -> bool:
         """Whether the provider does anything but serve the step's calls."""
         is_disturbed = self.existing or self.is_stolen or self.fails_halfway or self.changes_account
-        return bool(self.faults or self.undo_faults or self.lookup_faults or is_disturbed)
+        return bool(
+            self.faults or self.undo_faults or self.lookup_faults or self.pending_reads or is_disturbed
+        )
 
 
 class Work(BaseModel):
@@ -192,7 +213,8 @@ class Group(BaseModel):
     """Steps and child sagas that run together.
 
     A `savepoint` is always rolled back. An `alternative` is a savepoint that is rolled back if it fails or is
-    rejected, and then its `fallback` runs. With `own_undo`, the workflow undoes a savepoint's only step itself.
+    rejected, and then its `fallback` runs. Only if it `catches_activity_errors` does that include an activity's failure.
+    With `own_undo`, the workflow undoes a savepoint's only step itself.
     The `work` follows the group, except that a child saga with a block does it before its own commit.
     """
 
@@ -202,6 +224,7 @@ class Group(BaseModel):
     queue: str | None = None
     continues_as_new: bool = False
     own_undo: OwnUndo | None = None
+    catches_activity_errors: bool = False
     work: list[Work] = []
 
     @property
@@ -224,7 +247,10 @@ class Group(BaseModel):
 
 
 class SagaProgram(BaseModel):
-    """One saga block, and the work that follows its commit inside the block and after it."""
+    """One saga block, and the work that follows its commit inside the block and after it.
+
+    `pivot` is the only step of one of its groups. No earlier step has the same tool.
+    """
 
     name: str
     groups: list[Group]
@@ -236,6 +262,7 @@ class SagaProgram(BaseModel):
     parallel_undo: bool = False
     after_commit: list[Work] = []
     after_block: list[Work] = []
+    pivot: Step | None = None
 
     @property
     def later_work(self) -> list[Work]:

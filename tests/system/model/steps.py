@@ -54,10 +54,10 @@ OPTIONS: dict[str, Any] = {
     "undo_retries": Retries(maximum_attempts=5, initial_interval=timedelta(milliseconds=100)),
 }
 _SHELF = f"shelf{RELEASE}"
-_FEW_RETRIES: dict[str, Any] = dict.fromkeys(
-    ("retries", "undo_retries"), Retries(maximum_attempts=3, initial_interval=timedelta(milliseconds=50))
-)
+FEW_RETRIES = Retries(maximum_attempts=3, initial_interval=timedelta(milliseconds=50))
 """A step's faults can exhaust these."""
+
+_FEW_RETRIES: dict[str, Any] = dict.fromkeys(("retries", "undo_retries"), FEW_RETRIES)
 
 _SLOW_SECONDS = {"apply": 2, "remove": 1}
 _ERRORS = {

@@ -80,6 +80,7 @@ DIMENSIONS: dict[str, tuple[tuple[object, ...], Callable[[Scenario], Iterable[ob
     "operator": ((False, True), lambda s: [bool(s.decisions)]),
     "operator undo": ((False, True), lambda s: [s.has_operator_undo]),
     "outage": ((None, *get_args(scenarios.Outage)), lambda s: [s.outage]),
+    "pivot": ((False, True), lambda s: [bool(s.sagas[0].pivot)]),
     "reopened step": ((False, True), _read_steps("is_reopened")),
 }
 
@@ -170,6 +171,6 @@ def test_long_run_repeats_each_business_key_by_restart_and_by_retry(long_run: li
 
 def test_scenario_drawn_alone_is_the_same() -> None:
     """A scenario's name gives its seed."""
-    scenario = draw_run(DEFAULT_SEED, SHORT_RUN_SAGAS)[-1]
-    [alone] = draw_run(int(scenario.name[1:]), 1)
-    assert (alone.sagas, alone.interruption) == (scenario.sagas, scenario.interruption)
+    for scenario in draw_run(DEFAULT_SEED, SHORT_RUN_SAGAS)[-4:]:
+        [alone] = (each for each in draw_run(int(scenario.name[1:]), 1) if each.name == scenario.name)
+        assert (alone.sagas, alone.interruption) == (scenario.sagas, scenario.interruption)

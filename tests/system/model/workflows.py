@@ -7,24 +7,27 @@ from datetime import timedelta
 from typing import Any
 
 from temporalio import workflow
-from temporalio.exceptions import ActivityError, ApplicationError, FailureError
+from temporalio.exceptions import ActivityError, ApplicationError, FailureError, is_cancelled_exception
 
 from rescind import RollbackIncomplete, Saga, SagaRefused, StepFailed, saga_part
-from tests.system.model.scenarios import (
-    READ_ONLY_CALL,
-    SERVICE_QUEUE,
-    UNDECLARED_CALLS,
-    Group,
-    Outcome,
-    OwnUndo,
-    Program,
-    SagaProgram,
-    Step,
-    Work,
-    build_request,
-    classify_failure,
-)
-from tests.system.model.steps import RETRIES, TIMEOUT, TOOLS, reserve
+
+# The sandbox would otherwise build every model and tool again for each run and replay.
+with workflow.unsafe.imports_passed_through():
+    from tests.system.model.scenarios import (
+        READ_ONLY_CALL,
+        SERVICE_QUEUE,
+        UNDECLARED_CALLS,
+        Group,
+        Outcome,
+        OwnUndo,
+        Program,
+        SagaProgram,
+        Step,
+        Work,
+        build_request,
+        classify_failure,
+    )
+    from tests.system.model.steps import FEW_RETRIES, RETRIES, TIMEOUT, TOOLS, reserve
 
 _APPROVED = ["model.irreversible"]
 _READ_ONLY_CALLS = [READ_ONLY_CALL, "run_neighbour", "wait_for_undo"]
@@ -81,6 +84,7 @@ class RunSagas:
             locks=program.locks,
             approved=_APPROVED,
             parallel_undo=program.parallel_undo,
+            pivot=program.pivot and (TOOLS.get(program.pivot.kind) or _get_activity(program.pivot)),
             read_only_calls=_READ_ONLY_CALLS,
         ) as saga:
             self.entered[program.name] = saga
@@ -265,6 +269,10 @@ async def _run_alternative(saga: Saga, group: Group) -> None:
         raise
     except ApplicationError:
         await _run_members(saga, group.fallback)
+    except ActivityError as error:
+        if is_cancelled_exception(error) or not group.catches_activity_errors:
+            raise
+        await _run_members(saga, group.fallback)
 
 
 async def _run_members(saga: Saga, members: Sequence[Step | Group]) -> None:
@@ -311,11 +319,17 @@ def _check_result(result: str | None) -> str:
     return result
 
 
+def _get_activity(step: Step) -> Any:
+    if step.kind == "remote":
+        return "book"
+    return f"create with {step.provider}" if step.provider else reserve
+
+
 def _start_activity(step: Step) -> workflow.ActivityHandle[Any]:
     if step.kind == "undoable":
-        return _start_undoable_call(f"create with {step.provider}" if step.provider else reserve, step)
+        return _start_undoable_call(_get_activity(step), step)
     return workflow.start_activity(
-        "book",
+        _get_activity(step),
         step.name,
         task_queue=SERVICE_QUEUE,
         schedule_to_close_timeout=2 * TIMEOUT,
@@ -330,7 +344,7 @@ def _start_undoable_call(activity: Any, step: Step, *arguments: str) -> workflow
         activity_id=step.name if step.repeats else None,
         task_queue=step.queue,
         start_to_close_timeout=TIMEOUT,
-        retry_policy=RETRIES.policy(),
+        retry_policy=(FEW_RETRIES if step.has_few_attempts else RETRIES).policy(),
     )
 
 

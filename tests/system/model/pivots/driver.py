@@ -1,0 +1,156 @@
+"""Plays a scenario with a pivot, until its saga is committed, undone or kept."""
+
+import asyncio
+
+from temporalio.client import Client
+
+from rescind import RecordState, SagaState
+from rescind.ledger import SagaView
+from tests.system.model.driver import Driver, Servers
+from tests.system.model.oracle import PENDING_RULES, Observation, Rule, Violation
+from tests.system.model.pivots.oracle import End, can_fail_in_part, find_pivot_violations
+from tests.system.model.pivots.simulated_operator import PivotOperator
+from tests.system.model.reference_model import FINAL_STATES, has_unresolved_step
+from tests.system.model.scenarios import Outcome, Scenario, find_step_names
+
+_POLL_SECONDS = 0.5
+
+
+class PivotDriver(Driver):
+    """The operator also attends to a running workflow. Without an alert they do nothing, and the scenario stalls."""
+
+    operator: PivotOperator
+
+    def __init__(self, client: Client, scenario: Scenario, servers: Servers) -> None:
+        super().__init__(client, scenario, servers)
+        self.operator = PivotOperator(client, self.provider)
+        [self._saga] = scenario.sagas
+        self._end: End | None = None
+        self._excused_interruptions = 0
+
+    def judge(self) -> list[Violation]:
+        """Return the current violations."""
+        found = self._contradictions + find_pivot_violations(self.provider, self._end)
+        if not self._have_all_closed:
+            found += [
+                Violation(Rule.UNREPORTED, f"no alert reports {each}") for each in self.operator.unreported
+            ]
+            found.append(Violation(Rule.STALL, "the saga has not ended"))
+        return found
+
+    async def wait_for_recovery(self) -> None:
+        """Return at once, because `run` has already waited for the saga's end."""
+
+    async def audit_ledger(self) -> None:
+        """Compare the ledger with the provider and with its journal."""
+        view = await self._fetch_saga()
+        if self._have_all_closed and self._get_end(view) != self._end:
+            self._contradict(Rule.LEDGER_DISAGREES, f"the saga was {self._end}, and has changed since")
+        for step in self.scenario.steps if self._have_all_closed else ():
+            states = [
+                row.state for row in (view.effects if view else ()) if step in find_step_names(row.request)
+            ]
+            applied, is_live = states.count(RecordState.APPLIED), bool(self.provider.get_live_effect(step))
+            if applied > is_live or (is_live and not applied and RecordState.RESOLVED not in states):
+                self._contradict(
+                    Rule.LEDGER_DISAGREES, f"{step} has the rows {states}, and is live: {is_live}"
+                )
+        for difference in await self._servers.verify_journals(f"{self.scenario.name}-"):
+            self._contradict(Rule.LEDGER_DISAGREES, f"journal: {difference}")
+
+    def _contradict(self, rule: Rule, message: str) -> None:
+        self._contradictions.append(Violation(rule, message))
+
+    async def _fetch_saga(self) -> SagaView | None:
+        return await self._servers.fetch_saga(self._saga_ids[self._saga.name])
+
+    def _get_end(self, view: SagaView | None) -> End | None:
+        if view and (view.state not in FINAL_STATES or has_unresolved_step(view)):
+            return None
+        if view and view.state is SagaState.COMMITTED:
+            return "committed"
+        return "kept" if self.operator.has_kept else "undone"
+
+    async def _play(self) -> None:
+        async with self._interrupting:
+            handle = await self._start(self._first.id, self.scenario.first)
+            self._runs.append(
+                self._client.get_workflow_handle(handle.id, run_id=handle.first_execution_run_id)
+            )
+        await self._wait_until_closed()
+        while not self._end:
+            if any(violation.rule not in PENDING_RULES for violation in self.judge()):
+                return
+            await self._attend_to_closed_workflow()
+        self._note_disruption(f"{self._end} with a pivot")
+        if self.scenario.late_reset and self._end == "committed":
+            await self._reset_and_wait()
+            if self._saga.is_repeatable and self.observations[self._saga.name].outcome != "committed":
+                self._contradict(Rule.WRONG_OUTCOME, "the saga was committed, but its reset has failed")
+        self.provider.interrupt = None
+        await (self._interruption or self._cause_outage())
+        self._have_all_closed = True
+
+    async def _wait_until_closed(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            closing = tasks.create_task(self._finish_first())
+            while (await asyncio.wait([closing], timeout=2 * _POLL_SECONDS))[1]:
+                if (view := await self._fetch_saga()) and view.pivot:
+                    await self.operator.decide_forward(view, is_closed=False)
+
+    async def _attend_to_closed_workflow(self) -> None:
+        view = await self._fetch_saga()
+        self._end = self._get_end(view)
+        if self._end:
+            self._check_outcome()
+        if self._end or not view:
+            return
+        if not view.pivot:
+            await self.operator.decide(view)
+        elif view.has_stopped and not self._has_cause_to_stop():
+            self._contradict(
+                Rule.WRONG_OUTCOME, "the saga is unfinished, although nothing has stopped its block"
+            )
+        elif await self.operator.decide_forward(view, is_closed=True):
+            await self._reset_and_wait()
+            return
+        await asyncio.sleep(_POLL_SECONDS)
+
+    def _has_cause_to_stop(self) -> bool:
+        """A reset must continue the saga. It does not repeat an interruption, but can repeat a failure."""
+        assert self._saga.pivot
+        is_interrupted = self._count_interruptions() > self._excused_interruptions
+        has_failed = not self._saga.can_commit or can_fail_in_part(self._saga.pivot)
+        return is_interrupted or has_failed or self.operator.has_rejected
+
+    def _count_interruptions(self) -> int:
+        return self.disruptions["cancel"] + self.disruptions["terminate"]
+
+    async def _reset_and_wait(self) -> None:
+        async with self._interrupting:
+            self._excused_interruptions, self.operator.has_rejected = self._count_interruptions(), False
+            self._has_first_closed = False
+            await self._reset()
+        self._note_disruption("reset after the pivot")
+        await self._wait_until_closed()
+
+    def _observe(self, outcomes: dict[str, Outcome]) -> None:
+        position = self.provider.append_log(f"outcomes: {outcomes}")
+        self.observations[self._saga.name] = Observation(outcomes[self._saga.name], position)
+
+    def _check_failure(self, error: BaseException | None) -> None:
+        """`_check_outcome` compares the failure with the saga's end."""
+
+    def _check_outcome(self) -> None:
+        """A reset that overtakes the commit can fail although the saga stays committed."""
+        seen = self.observations[self._saga.name]
+        if seen.outcome == "committed" != self._end:
+            self._contradict(Rule.WRONG_OUTCOME, f"the workflow has committed, but the saga is {self._end}")
+        if seen.outcome == "undone" and not (self._was_reset and self._end == "committed"):
+            for effect in self.provider.effects:
+                if (
+                    effect.removed_at or seen.at + 1
+                ) > seen.at and effect.call.step not in self.provider.waived:
+                    self._contradict(
+                        Rule.FALSE_CLEAN, f"{effect.call.step} remained after the outcome undone"
+                    )

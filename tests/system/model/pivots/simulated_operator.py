@@ -1,0 +1,170 @@
+"""An operator who finishes a saga that goes forward. They act only on what an alert has told them."""
+
+import asyncio
+import uuid
+from contextlib import suppress
+from typing import Any
+
+from temporalio.client import (
+    Client,
+    WorkflowFailureError,
+    WorkflowUpdateFailedError,
+    WorkflowUpdateRPCTimeoutOrCancelledError,
+)
+from temporalio.service import RPCError, RPCStatusCode
+
+from rescind import RecordState
+from rescind._core.protocol._system_workflows import choose_operations_queue
+from rescind._core.recovery._keep import KEEP_SAGA_WORKFLOW, KeepSagaInput
+from rescind.ledger import EffectView, SagaView
+from rescind.reconciliation import reconciliation_id
+from rescind.recovery import UndoSagaInput, start_undo
+from tests.system.model.pivots.oracle import list_open_alerts
+from tests.system.model.provider import Effect, Provider, ProviderCall, is_about_unfinished_saga
+from tests.system.model.scenarios import Step, find_step_names
+from tests.system.model.simulated_operator import Operator
+
+_FREE_DECISIONS = 6
+"""After this many, the operator takes the first choice, which brings the saga closer to its end."""
+
+
+class PivotOperator(Operator):
+    """In a rollback, they decide like any operator.
+
+    Attributes:
+        unreported: What needs a decision, although no open alert says so.
+        has_rejected: Whether they have given up a failed step since their last reset.
+        has_kept: Whether they have ended the saga with `keep`.
+    """
+
+    def __init__(self, client: Client, provider: Provider) -> None:
+        super().__init__(client, provider)
+        self.unreported: list[str] = []
+        self.has_rejected = self.has_kept = False
+        [self._program] = provider.scenario.sagas
+
+    async def decide_forward(self, view: SagaView, *, is_closed: bool) -> bool:
+        """Make at most one decision. Return True if that is to reset the closed workflow."""
+        saga, alerts = view.id.partition("/")[2], list_open_alerts(self._provider)
+        alerted = {line.step for alert in alerts for line in alert.effects}
+        rows = {row.key.removeprefix(f"{saga}/"): row for row in view.effects}
+        in_doubt = [step for step, row in rows.items() if row.state is RecordState.IN_DOUBT]
+        self.unreported = [step for step in in_doubt if step not in alerted]
+        if view.has_stopped and is_closed and not any(map(is_about_unfinished_saga, alerts)):
+            self.unreported.append("the unfinished saga")
+        if view.status == "needs_a_person" and not alerts:
+            self.unreported.append("the waiting saga")
+        self._provider.apply_late_calls()
+        if self.unreported or not alerts or self._provider.has_late_calls:
+            return False
+        if in_doubt:
+            if is_closed and self._choose_from("settle", "settle", "settle", "reset") == "reset":
+                return self._note("reset")
+            await self._settle(saga, in_doubt[0], rows[in_doubt[0]])
+            return False
+        failed = [step for step in await self._list_failed_steps(saga) if step in alerted and step in rows]
+        if view.has_stopped and is_closed:
+            return await self._finish(saga, {step: rows[step] for step in failed})
+        if failed and not is_closed:
+            await self._decide_failed_step(saga, failed[0], rows[failed[0]])
+        return False
+
+    def _choose_from(self, *actions: str) -> str:
+        decisions, number = self._provider.scenario.decisions, self.accepted.total()
+        return actions[decisions[number % len(decisions)] % len(actions) if number < _FREE_DECISIONS else 0]
+
+    def _note(self, action: str, step: str = "the saga") -> bool:
+        self._provider.append_log(f"the operator's decision about {step}: {action}")
+        self.accepted[f"{action} past a pivot"] += 1
+        return True
+
+    def _get_step(self, row: EffectView) -> Step | None:
+        """A step that failed before its first attempt has no stored request."""
+        return next((self._provider.scenario.steps[name] for name in find_step_names(row.request)), None)
+
+    async def _list_failed_steps(self, saga: str) -> list[str]:
+        with suppress(RPCError):
+            status = await self._client.get_workflow_handle(reconciliation_id(saga)).query("rescind_open")
+            return [step["step"] for step in (status or {"steps": []})["steps"] if step["has_failed"]]
+        return []
+
+    async def _submit(self, workflow_id: str, action: str, step: str, **fields: Any) -> bool:
+        """Return whether the decision was accepted. It is resent until that is known."""
+        handle, update_id = self._client.get_workflow_handle(workflow_id), str(uuid.uuid4())
+        while True:
+            try:
+                await handle.execute_update(action, {"step": step, "who": "anna"} | fields, id=update_id)
+            except WorkflowUpdateFailedError:
+                return False
+            except WorkflowUpdateRPCTimeoutOrCancelledError as error:
+                if isinstance(error.__cause__, asyncio.CancelledError):
+                    raise asyncio.CancelledError from error
+            except RPCError as error:
+                if error.status is not RPCStatusCode.UNAVAILABLE:
+                    return False
+            else:
+                return self._note(action, step)
+
+    async def _settle(self, saga: str, step_id: str, row: EffectView) -> None:
+        step = self._get_step(row)
+        effect = step and self._provider.get_live_effect(step.name)
+        if step and step.has_lookup and self._choose_from("inspect", "retry") == "retry":
+            await self._submit(reconciliation_id(saga), "retry", step_id)
+        elif step and effect:
+            await self._confirm(saga, step_id, step, effect)
+        else:
+            await self._submit(reconciliation_id(saga), "absent", step_id)
+
+    async def _confirm(self, saga: str, step_id: str, step: Step, effect: Effect | None) -> None:
+        """Complete the step's effect, or make one. A new one appears only if the decision is accepted."""
+        provider, key = self._provider, effect.call.key if effect else f"manual-{len(self._provider.log)}"
+        if effect and not effect.is_complete:
+            effect.is_partial, effect.pending_reads = False, 0
+            effect.confirmed_at = provider.append_log(f"the operator completes {step.name}")
+        position = len(provider.log)
+        result = (
+            key if step.kind == "undoable" else "ok" if step.kind == "remote" else {"address": f"1:{key}"}
+        )
+        if await self._submit(reconciliation_id(saga), "confirm", step_id, result=result) and not effect:
+            call = ProviderCall(action="apply", step=step.name, key=key, store=provider.scenario.first.layout)
+            provider.effects.append(Effect(call, position))
+            self._note("manual work", step.name)
+
+    def _can_do_manually(self, step: Step) -> bool:
+        """The compensation must find the effect by its result, whose format a deploy must not change."""
+        is_addressed = step.kind not in ("tool", "quick", "remote") and step.provider != "several writes"
+        return is_addressed and step.name in self._program.kept_steps
+
+    async def _decide_failed_step(self, saga: str, step_id: str, row: EffectView) -> None:
+        step, workflow_id = self._get_step(row), saga.rpartition("/")[0]
+        action = self._choose_from("approve", "reject", "confirm", "approve")
+        if step and action == "confirm" and self._can_do_manually(step):
+            await self._confirm(saga, step_id, step, self._provider.get_live_effect(step.name))
+        elif action == "reject":
+            self.has_rejected |= await self._submit(workflow_id, "reject", step_id, note="it cannot succeed")
+        else:
+            self._provider.unblocked |= {step.name} if step else set()
+            await self._submit(workflow_id, "approve", step_id)
+
+    async def _finish(self, saga: str, failed: dict[str, EffectView]) -> bool:
+        provider, layout = self._provider, self._provider.scenario.first.layout
+        action = self._choose_from("keep", "undo", "reset", "reset", "reset", "confirm")
+        for step_id, row in failed.items() if action == "confirm" else ():
+            if (step := self._get_step(row)) and self._can_do_manually(step):
+                await self._confirm(saga, step_id, step, provider.get_live_effect(step.name))
+                return False
+        if action in ("reset", "confirm"):
+            return self._note("reset")
+        if action == "keep":
+            params = KeepSagaInput(saga=saga, who="anna", note="finished manually", task_queue=layout)
+            await self._client.execute_workflow(
+                KEEP_SAGA_WORKFLOW, params, id=f"keep-{uuid.uuid4()}", task_queue=choose_operations_queue(0)
+            )
+            self.has_kept = self._note("keep")
+            return False
+        self._note("undo")
+        provider.operator_undos.setdefault(self._program.name, len(provider.log))
+        undo = UndoSagaInput(saga=saga, who="anna", why="returned", task_queue=layout)
+        with suppress(WorkflowFailureError):  # a step may be left for its reconciliation
+            await (await start_undo(self._client, undo, join=True)).result()
+        return False
