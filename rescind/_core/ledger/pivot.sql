@@ -57,6 +57,13 @@ create or replace function was_overtaken(saga_id text, effect_key text) returns 
         order by n desc limit 1), false)
 $$;
 
+-- Whether a run that was reset must not call this step. Once an earlier run was told to call `bill#1` again, a worker may
+-- be about to begin `bill#2`, whose activity outlives the reset. So the new run goes on to `bill#2` too.
+create or replace function was_replaced(e effect, caller_run text) returns boolean language sql stable as $$
+    select was_overtaken(e.saga, e.key) or (coalesce(e.facts ? 'has_failed', false)
+        and exists (select from gate where key = e.key and state = 'granted' and run <> caller_run))
+$$;
+
 -- Whether a workflow waits for an operator's decision about this step, which has failed after the pivot. The request is
 -- stored like an approval: granted means "call it again", and used means that the step has succeeded after all.
 create or replace function waits_after_failure(e effect) returns boolean language sql stable as $$
@@ -69,7 +76,7 @@ create or replace function is_missing_step(this saga, e effect) returns boolean 
     select case when this.pivots is null then false
         when waits_after_failure(e) then goes_forward(this)
         when (e.state = 'applied' and e.facts ? 'has_failed') or (e.state = 'absent' and e.seq > (standing_pivot(this)).seq)
-        then has_stopped(this) and not was_overtaken(this.id, e.key)
+        then has_stopped(this) and not was_replaced(e, '')  -- a reset may go straight to the call that replaces it
         else false end
 $$;
 
@@ -96,7 +103,7 @@ begin
         return jsonb_build_object('answer', 'replay', 'result', was.result);
     elsif was.state <> 'absent' or origin_of(was) ->> 'run_id' = run then
         return null;
-    elsif was_overtaken(this.id, was.key) then
+    elsif was_replaced(was, run) then
         return rejection(case when same_request then 'decided' else 'key_reused' end, 'effect', was.state);
     -- After a reset, concurrent calls can get each other's numbers.
     elsif not same_request and exists (
@@ -119,7 +126,10 @@ begin
         return null;
     elsif has_failed and e.state = 'applied' and (e.facts ? 'has_failed') is not true then
         return 'used';
-    elsif not was_overtaken(this.id, effect_key) then
+    -- An activity of an earlier run has begun the step again, so an approval could make it take effect twice.
+    elsif has_failed and e.state in ('intended', 'in_doubt') and e.unproven <> '{}' then
+        return 'expired';
+    elsif not (was_overtaken(this.id, effect_key) or was_replaced(e, run)) then
         return null;
     elsif was.digest = asked_digest and (was.state in ('rejected', 'expired') or (has_failed and was.state = 'granted')) then
         return was.state;
