@@ -1,14 +1,17 @@
 """Plays one scenario as the application's caller and operator."""
 
 import asyncio
+import itertools
 import time
 import uuid
 from collections import Counter
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
 from typing import Protocol
 
 from temporalio.api.common.v1 import WorkflowExecution
+from temporalio.api.history.v1 import HistoryEvent
 from temporalio.api.workflowservice.v1 import ResetWorkflowExecutionRequest
 from temporalio.client import (
     Client,
@@ -473,10 +476,11 @@ class Driver:
             case _:
                 await self._reset()
 
-    async def _reset(self) -> None:
+    async def _reset(self, *, before: Callable[[HistoryEvent], bool] = lambda _: False) -> None:
         run_id = (await self._first.describe()).run_id
         events = self._client.get_workflow_handle(self._first.id, run_id=run_id).fetch_history_events()
-        tasks = [event.event_id async for event in events if event_name(event) == "workflow_task_completed"]
+        eligible = itertools.takewhile(lambda event: not before(event), [event async for event in events])
+        tasks = [event.event_id for event in eligible if event_name(event) == "workflow_task_completed"]
         if not tasks:
             return
         request = ResetWorkflowExecutionRequest(

@@ -213,7 +213,7 @@ class Group(BaseModel):
     """Steps and child sagas that run together.
 
     A `savepoint` is always rolled back. An `alternative` is a savepoint that is rolled back if it fails or is
-    rejected, and then its `fallback` runs. Only if it `catches_activity_errors` does that include an activity's failure.
+    rejected, and then its `fallback` runs. An activity's failure counts only with `catches_activity_errors`.
     With `own_undo`, the workflow undoes a savepoint's only step itself.
     The `work` follows the group, except that a child saga with a block does it before its own commit.
     """

@@ -2,9 +2,11 @@
 
 import asyncio
 
+from temporalio.api.history.v1 import HistoryEvent
 from temporalio.client import Client
 
 from rescind import RecordState, SagaState
+from rescind._core.approvals._payloads import REQUEST_APPROVAL_ACTIVITY
 from rescind.ledger import SagaView
 from tests.system.model.driver import Driver, Servers
 from tests.system.model.oracle import PENDING_RULES, Observation, Rule, Violation
@@ -14,6 +16,13 @@ from tests.system.model.reference_model import FINAL_STATES, has_unresolved_step
 from tests.system.model.scenarios import Outcome, Scenario, find_step_names
 
 _POLL_SECONDS = 0.5
+
+
+def _may_stop_saga(event: HistoryEvent) -> bool:
+    """A reset to after a cancellation, or after the request that an operator rejected, would replay that too."""
+    activity = event.activity_task_scheduled_event_attributes.activity_type.name
+    is_cancellation = event.HasField("workflow_execution_cancel_requested_event_attributes")
+    return is_cancellation or activity == REQUEST_APPROVAL_ACTIVITY.name
 
 
 class PivotDriver(Driver):
@@ -130,7 +139,7 @@ class PivotDriver(Driver):
         async with self._interrupting:
             self._excused_interruptions, self.operator.has_rejected = self._count_interruptions(), False
             self._has_first_closed = False
-            await self._reset()
+            await self._reset(before=_may_stop_saga)
         self._note_disruption("reset after the pivot")
         await self._wait_until_closed()
 

@@ -1,0 +1,140 @@
+"""The model finds a violation if a safeguard of pivots or of pending effects is reverted.
+
+Each mutation concerns only the saga of its own case, so one deployment can have all of them.
+"""
+
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from embedded import Description
+from tests.system.model import driver as driver_module
+from tests.system.model.deployment import Mutation, run_scenarios
+from tests.system.model.driver import Driver
+from tests.system.model.oracle import Rule
+from tests.system.model.scenarios import NEVER_CONFIRMED, Ending, Group, Program, SagaProgram, Scenario, Step
+
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
+
+_REPLACE = """
+set search_path = rescind;
+do $$
+declare
+    original text := (select pg_get_functiondef(oid) from pg_proc
+        where pronamespace = 'rescind'::regnamespace and proname = '{function}' and strpos(prosrc, $r${rule}$r$) > 0);
+begin
+    execute replace(original, $r${rule}$r$, $r${replacement}$r$);
+end $$"""
+
+
+@dataclass(frozen=True)
+class Case:
+    """A replacement in a function's text, in which `%s` stands for a pattern that matches only this case's saga.
+
+    The saga has an earlier step, a pivot, and the step `last`. With `decisions=[0]`, the operator approves and keeps.
+    """
+
+    function: str
+    text: str
+    replacement: str
+    rule: Rule
+    last: dict[str, Any] = field(default_factory=dict)
+    ending: Ending = "commit"
+    scenario: dict[str, Any] = field(default_factory=dict)
+
+    def build_mutation(self, name: str) -> Mutation:
+        """Return the mutation for the scenario with this name."""
+        replacement = self.replacement.replace("%s", f"'/{name}-a/'")
+        return Mutation(sql=_REPLACE.format(function=self.function, rule=self.text, replacement=replacement))
+
+    def build_scenario(self, name: str) -> Scenario:
+        """Return the scenario that depends on the safeguard."""
+        fields = [{"kind": "tool"}, {"kind": "residue"}, {"kind": "tool"} | self.last]
+        steps = [Step(name=f"{name}-a-0-{number}", **each) for number, each in enumerate(fields)]
+        groups = [Group(kind="sequence", members=[step]) for step in steps]
+
+        saga = SagaProgram(name=f"{name}-a-0", groups=groups, ending=self.ending, pivot=steps[1])
+        program = Program(shape="one saga", layout="single", sagas=[saga])
+        return Scenario(name=name, first=program, decisions=[0], **self.scenario)
+
+
+_PENDING = {"kind": "undoable", "provider": "pending", "pending_reads": NEVER_CONFIRMED}
+CASES = {
+    "the sweeper undoes a saga past its pivot": Case(
+        "standing_pivot",
+        "key = any (this.pivots)",
+        "key = any (this.pivots) and this.id !~ %s",
+        Rule.WRONGFUL_UNDO,
+        scenario={"interruption": "terminate", "at_call": 3},
+    ),
+    "a reset repeats a later step": Case(
+        "begin",
+        "    if old_saga.state <> 'open' then",
+        """if saga_id ~ %s and place = '{3}' and old_step.state = 'applied' then
+            return '{"answer": "go", "attempt": 1, "tries": 1, "ask": false, "proven": true, "before": null}';
+        elsif old_saga.state <> 'open' then""",
+        Rule.DUPLICATE,
+        scenario={"late_reset": "after recovery"},
+    ),
+    "an unfinished saga has no alert": Case(
+        "list_open_effects",
+        "'has_stopped', has_stopped(s)",
+        "'has_stopped', has_stopped(s) and s.id !~ %s",
+        Rule.UNREPORTED,
+        ending="failure",
+    ),
+    "a waiting saga has no alert": Case(
+        "is_missing_step",
+        "when this.pivots is null",
+        "when this.pivots is null or this.id ~ %s",
+        Rule.UNREPORTED,
+        last={"faults": ["error"]},
+    ),
+    "an alert names a step that has succeeded": Case(
+        "is_missing_step",
+        "when waits_after_failure(e)",
+        "when this.id ~ %s and e.seq = '{3}' then has_stopped(this) when waits_after_failure(e)",
+        Rule.WRONG_ALERT,
+        ending="failure",
+    ),
+    "a pending effect counts as a success": Case(
+        "settle",
+        "with_facts(become, options -> 'facts')",
+        "with_facts(become, case when saga_id !~ %s then options -> 'facts' end)",
+        Rule.UNCONFIRMED,
+        last=_PENDING,
+    ),
+}
+
+
+def _build_scenarios() -> list[Scenario]:
+    return [case.build_scenario(f"n{number}") for number, case in enumerate(CASES.values())]
+
+
+@pytest.fixture(scope="module")
+async def mutated(stack: Description, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Driver]:
+    """The drivers by case, after a run with the mutations."""
+    mutations = [case.build_mutation(f"n{number}") for number, case in enumerate(CASES.values())]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(
+            driver_module, "STALL_SECONDS", 45
+        )  # without an alert, a scenario ends only by stalling
+        drivers = await run_scenarios(
+            _build_scenarios(), stack, tmp_path_factory.mktemp("mutated"), mutations
+        )
+    return dict(zip(CASES, drivers, strict=True))
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_model_with_mutation_finds_violation(name: str, mutated: dict[str, Driver]) -> None:
+    """The oracle reports the damage that the mutation causes."""
+    driver = mutated[name]
+    assert CASES[name].rule in {violation.rule for violation in driver.judge()}, driver.describe()
+
+
+async def test_same_scenarios_without_mutation_pass(stack: Description, tmp_path: Path) -> None:
+    """The violations are caused by the mutations."""
+    drivers = await run_scenarios(_build_scenarios(), stack, tmp_path)
+    assert [driver.describe() for driver in drivers if driver.judge()] == []

@@ -1,0 +1,71 @@
+"""The oracle for pivots rejects each kind of wrong history, and accepts the nearest correct one."""
+
+from datetime import UTC, datetime
+
+import pytest
+
+from rescind.reconciliation import Alert, OpenLine, Question, Severity
+from tests.system.model.oracle import Rule
+from tests.system.model.pivots.oracle import End, find_pivot_violations
+from tests.system.model.provider import Provider, ProviderCall
+from tests.system.model.scenarios import Group, Program, SagaProgram, Scenario, Step
+
+_STEPS = {
+    "hold": Step(name="n1-a-0-0", kind="tool"),
+    "ship": Step(name="n1-a-0-1", kind="checked"),
+    "bill": Step(name="n1-a-0-2", kind="undoable", provider="pending", pending_reads=1),
+    "mail": Step(name="n1-a-0-3", kind="tool"),
+}
+_SHIPPED = "apply hold, apply ship"
+_DONE = f"{_SHIPPED}, apply bill, poll bill, apply mail"
+
+
+def _build_alert(subject: str) -> Alert:
+    alert = Alert(key=subject, number=subject != "clear", severity=Severity.HIGH, reference="n1", saga="n1")
+    if subject == "unfinished":
+        return alert.model_copy(
+            update={"questions": [Question(key="unfinished/n1", what="", world="", to_do="")]}
+        )
+    names = [_STEPS[subject].name] if subject in _STEPS else []
+    lines = [
+        OpenLine(step=name, summary=name, how="", since=datetime.now(UTC), known="", to_do="")
+        for name in names
+    ]
+    return alert.model_copy(update={"effects": lines})
+
+
+@pytest.mark.parametrize(
+    ("events", "end", "rule"),
+    [
+        (_DONE, "committed", None),
+        ("apply hold, remove hold", "undone", None),
+        ("apply hold, remove hold, apply ship", "kept", {Rule.WRONGFUL_UNDO, Rule.WRONG_ORDER}),
+        (f"{_SHIPPED}, remove ship, remove hold", "undone", {Rule.WRONGFUL_UNDO}),
+        (f"{_SHIPPED}, request undo, remove ship, remove hold", "undone", None),
+        (f"{_SHIPPED}, request undo, remove hold, remove ship", "undone", {Rule.WRONG_ORDER}),
+        (f"{_SHIPPED}, request undo, remove ship", "undone", {Rule.FALSE_CLEAN}),
+        (f"{_DONE}, remove mail", "kept", {Rule.WRONGFUL_UNDO}),
+        (f"{_DONE}, apply mail", "committed", {Rule.DUPLICATE}),
+        (f"{_SHIPPED}, apply bill, remove bill, apply bill, poll bill, apply mail", "committed", None),
+        (f"{_SHIPPED}, apply bill, apply mail, poll bill", "committed", {Rule.UNCONFIRMED}),
+        (f"{_SHIPPED}, apply bill", "committed", {Rule.UNCONFIRMED, Rule.LOST_WORK}),
+        ("apply hold, apply mail", "kept", {Rule.WRONG_OUTCOME}),
+        (f"{_SHIPPED}, alert mail, alert unfinished, alert clear", "kept", None),
+        (f"{_SHIPPED}, alert unfinished", "kept", {Rule.UNREPORTED}),
+        ("apply hold, alert unfinished", None, {Rule.WRONG_ALERT}),
+        (f"{_DONE}, alert mail", None, {Rule.WRONG_ALERT}),
+    ],
+)
+async def test_oracle_names_the_broken_rules(events: str, end: End | None, rule: set[Rule] | None) -> None:
+    """Each event has the form `ACTION SUBJECT`."""
+    groups = [Group(kind="sequence", members=[step]) for step in _STEPS.values()]
+    saga = SagaProgram(name="n1-a-0", groups=groups, ending="commit", pivot=_STEPS["ship"])
+    provider = Provider(Scenario(name="n1", first=Program(shape="one saga", layout="single", sagas=[saga])))
+    for action, subject in map(str.split, events.split(", ")):
+        if action == "alert":
+            provider.receive_alert(_build_alert(subject))
+        elif action == "request":
+            provider.operator_undos[saga.name] = provider.append_log("an operator starts an undo")
+        else:
+            await provider.handle(ProviderCall(action=action, step=_STEPS[subject].name, key=subject))
+    assert {violation.rule for violation in find_pivot_violations(provider, end)} == (rule or set())
