@@ -219,6 +219,7 @@ class Fenced:
     `quiet` is the number of seconds since that deadline, or None if no attempt has an unknown outcome.
     `unanswered_for` is the same for the attempts whose requests may still arrive.
     `clock` is the ledger's time in seconds since the epoch.
+    `errors` has, for each unproven attempt, the type of the step's own error and whether it was final, or None.
     """
 
     state: RecordState
@@ -231,6 +232,7 @@ class Fenced:
     version: int = field(default=0, compare=False)
     unproven: tuple[int, ...] = field(default=(), compare=False)
     clock: float | None = field(default=None, compare=False)
+    errors: tuple[tuple[str, bool] | None, ...] = field(default=(), compare=False)
     unanswered_for: float | None = field(default=None, compare=False)
 
 

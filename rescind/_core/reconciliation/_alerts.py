@@ -15,7 +15,7 @@ from pydantic import Field
 from rescind._core.contract._models import FrozenModel, Grade
 from rescind._core.protocol._formatting import escape_control_characters
 from rescind._core.protocol._pivot_advice import format_past_pivot
-from rescind._core.protocol._remains import Remains
+from rescind._core.protocol._remains import Remains, read_advice
 from rescind._core.protocol._status import SagaStatus
 from rescind._core.protocol._system_workflows import format_undo_reason
 
@@ -183,7 +183,13 @@ def _join_lines(*lines: str) -> str:
 def redact_alert(alert: Alert) -> Alert:
     """Return the alert without the values that encryption protects. The author gave the reference for alerts."""
     effects = [
-        line.model_copy(update={"summary": line.summary.partition(" ")[0], "known": "", "result": None})
+        line.model_copy(
+            update={
+                "summary": line.summary.partition(" ")[0],
+                "known": read_advice(line.known).removeprefix(". "),
+                "result": None,
+            }
+        )
         for line in alert.effects
     ]
     findings = [

@@ -10,7 +10,7 @@ from typing import Any
 from temporalio import activity
 
 from rescind._core._timings import TIMINGS
-from rescind._core.adapters._declines import format_advice
+from rescind._core.adapters._declines import OwnError, format_advice
 from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.contract._models import Applied, Call, Unknown
@@ -235,7 +235,7 @@ async def _decide_outcome(
             else f"{format_tool_name(tool.name)} has no lookup"
         )
         reason = f"{problem}; {_format_operator_hint(tool, params, call)}"
-        advice = format_advice(tool, [None])
+        advice = format_advice(tool, [error and OwnError(*error) for error in fenced.errors])
     found = sighting.result if isinstance(sighting.result, Applied) else None
     result, origin = found.result if found else None, get_activity_state().origin
     wait = _compute_wait(tool, fenced)
