@@ -5,7 +5,7 @@ import pytest
 from tests.system.providers import fakes
 from tests.system.providers.cells import FAULTS, Cell, draw_sample, list_cells
 from tests.system.providers.declarations import DECLARATIONS, Declaration
-from tests.system.providers.judge import Claim, Kind, find_violations
+from tests.system.providers.judge import Claim, Harm, Kind, find_harms, find_violations
 
 UNDONE = Claim()
 COMMITTED = Claim(is_committed=True)
@@ -112,7 +112,7 @@ async def test_unknown_outcome_needs_an_operator_only_if_no_lookup_can_settle_it
 
 def test_every_provider_has_a_bare_and_a_recommended_declaration() -> None:
     bare = {each.provider for each in DECLARATIONS if "bare" in each}
-    assert len(bare) == 12
+    assert len(bare) == 13
     assert {each.provider for each in DECLARATIONS if each.is_recommended} == bare
 
 
@@ -121,3 +121,11 @@ def test_sample_has_every_declaration_neighbour_and_fault() -> None:
     assert {cell.declared for cell in sample} == {*DECLARATIONS}
     assert {cell.neighbour for cell in sample} == {cell.neighbour for cell in list_cells()}
     assert {cell.fault_name for cell in sample} == {*FAULTS}
+
+
+def test_commit_on_a_pending_effect_is_a_missing_effect() -> None:
+    provider, claims = fakes.ConfirmsLater(), {"own": Claim(is_committed=True)}
+    provider.store("own", "key", 1)
+    assert find_harms(provider, claims) == set()
+    provider.entries[0].is_pending = True
+    assert find_harms(provider, claims) == {Harm(Kind.MISSING, "own")}
