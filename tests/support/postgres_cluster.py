@@ -60,7 +60,7 @@ class DurablePostgres(TemporaryPostgres):
         """Run statements as the superuser and return the rows of the last one."""
         with psycopg.connect(self.dsn(), autocommit=True) as connection:
             *_, cursor = [connection.execute(statement.encode()) for statement in statements]
-            return cursor.fetchall() if cursor.description else []
+            return [] if cursor.description is None else cursor.fetchall()
 
     def install_ledger(self) -> str:
         """Install the ledger and return a worker's DSN."""
