@@ -85,9 +85,9 @@ def check_books(deployment: Deployment, statuses: Statuses) -> None:
 
 
 def check_alerts(deployment: Deployment, unfinished: set[str]) -> None:
-    """Assert that each unfinished saga has an alert which says so, and that nothing else has one."""
+    """Assert that each unfinished saga has an alert which says so, and that no other saga has one."""
     alerts = deployment.alerts
-    needless = [alert.text for name in alerts for alert in alerts[name] if name not in unfinished]
+    needless = [alert.text for name in alerts.keys() - unfinished - {None} for alert in alerts[name]]
     assert not needless, "\n\n".join(needless)
     assert {name for name in unfinished if has_alert(deployment, name)} == unfinished
 
@@ -140,3 +140,5 @@ async def test_books_balance_and_only_a_transfer_stopped_past_its_deposit_needs_
             check_alerts(deployment, unfinished)
         async with ledger:
             assert (await ledger.verify()).differences == []
+    # This comes last, because an overloaded machine makes the repair slow enough for an alert.
+    assert [alert.text for alert in deployment.alerts[None]] == []
