@@ -26,7 +26,7 @@ from rescind._core.ledger._values import (
 )
 from rescind._core.protocol._labels import SagaLabels
 from rescind._core.protocol._operator_input import Identity
-from rescind._core.protocol._states import RecordState, SagaState
+from rescind._core.protocol._states import GateState, RecordState, SagaState
 
 REPAIR_EPOCH = -1
 """A write with this epoch is accepted while sagas are paused, whichever workflow owns the saga."""
@@ -78,6 +78,7 @@ class RestoredStep(BaseModel):
         attempt: The attempt's number in the ledger, or 0 if unknown.
         activity_attempts: How many attempts of the forward activity Temporal has started.
         in_flight: Seconds in which a lost attempt may still take effect.
+        has_failed: The step has an effect, but did not succeed.
         undo_outcome: Why the step is stuck.
         undo_reason: Why the step was undone apart from its saga, as `undo_begin` takes it.
         only_start: Restore the start of the call, but not yet its outcome.
@@ -96,6 +97,7 @@ class RestoredStep(BaseModel):
     in_flight: float = 0
     result: JsonValue = None
     changed: bool = True
+    has_failed: bool = False
     error: str | None = None
     restoration: JsonValue = None
     undo_outcome: str | None = None
@@ -258,6 +260,10 @@ class RestoreCalls(LedgerConnection):
         return await self._call_for_value(
             bool, "restore_step", *_encode_step(at, step, self._encryption), result
         )
+
+    async def restore_request_end(self, at: EffectAddress, state: GateState) -> bool:
+        """End an approval request that still waits, although a history shows that it expired or a reset granted it."""
+        return await self._call_for_value(bool, "restore_request_end", at.saga, at.key, state.value)
 
     async def restore_saga(
         self,

@@ -289,6 +289,7 @@ begin
     end if;
     if was.unproven = '{}' then  -- `begin` discarded the image of the earlier attempts
         become.before := lost_before_image();
+        become.facts := become.facts - 'has_failed';
     end if;
     become.state := 'intended';
     become.attempt := greatest(was.attempt + 1, (step ->> 'attempt')::int);
@@ -299,6 +300,10 @@ begin
     this.min_version := greatest(this.min_version, 5);  -- older workers would take the marker for a before-image
     perform store('repair', entered, this, was, become);
     insert into incomplete_effect select effect_key where was.key is null;
+    if this.pivots is not null then  -- as in `begin`, a reset may have continued the saga
+        delete from stall where saga = saga_id and kind = 'unfinished';
+        perform close_request(saga_id, effect_key, 'expired');
+    end if;
     return find_effect(saga_id, effect_key);
 end $$;
 
@@ -342,6 +347,7 @@ begin
         e.state := 'applied';
         e.result := result_body;
         e.changed := step ->> 'changed';
+        e := with_facts(e, case when step ->> 'has_failed' = 'true' then '{"has_failed": true}'::jsonb end);
         e.last_turn := nextval('turn');  -- its resources may be added later, in any order
         update gate set state = 'used' where key = e.key and state = 'granted';
     end if;
@@ -386,7 +392,13 @@ begin
     end if;
     -- Past a pivot, a reset must not repeat a failed call that a later one has replaced.
     if e.key is null and step ->> 'state' = 'absent' and (select pivots from saga where id = saga_id) is not null then
-        e := store_repair(tombstone(saga_id, effect_key, place));
+        e := tombstone(saga_id, effect_key, place);
+        e.tool := step ->> 'tool';  -- an operator may still have to decide about it
+        e.origin := step -> 'origin';
+        e.request := request_body;
+        e.error := step ->> 'error';
+        e := store_repair(e);
+        insert into incomplete_effect values (effect_key);
     end if;
     if accepts_attempt(e) and (case step ->> 'state'
         when 'absent' then false
@@ -410,6 +422,16 @@ begin
         e := restore_undo(e, step);
     end if;
     return note_loss(split_part(saga_id, '/', 1), (e.state, e.attempt) is distinct from (was.state, was.attempt));
+end $$;
+
+-- Restore the end of an approval request that no operator's vote has caused.
+create or replace function restore_request_end(saga_id text, effect_key text, new_state text) returns jsonb
+language plpgsql as $$
+declare
+    is_lost boolean := exists (select from gate where key = effect_key and saga = saga_id and state = 'waiting');
+begin
+    perform close_request((enter(saga_id, -1)).id, effect_key, new_state) where is_lost;
+    return note_loss(split_part(saga_id, '/', 1), is_lost);
 end $$;
 
 -- Restore a seal, a commit or the start of an unwind (`wanted`), or a claim with a higher epoch and its `author`.

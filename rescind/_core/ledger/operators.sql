@@ -180,6 +180,9 @@ begin
     become := was;
     become.state := case
         when verdict = 'confirm' and is_missing_step(entered, was) then 'applied'
+        -- A repair restores the confirmation, but not the sweep that had found the saga unfinished.
+        when verdict = 'confirm' and caller_epoch = -1 and goes_forward(entered)
+            and (was.state = 'absent' or (was.state = 'applied' and was.facts ? 'has_failed')) then 'applied'
         -- The saga's direction depends on what has happened, so only `confirm` and `absent` can close such a step.
         when verdict in ('done', 'waive') and was.state = 'in_doubt' and goes_forward(entered) then null
         else decided_state(was, verdict) end;

@@ -5,9 +5,11 @@ The ledger writes of recent activities are repeated. Writes that were not lost c
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from functools import partial
 
 from pydantic import JsonValue
 from temporalio.client import Client
@@ -36,7 +38,7 @@ from rescind._core.protocol._payloads import (
     UsedResources,
 )
 from rescind._core.protocol._saga_activities import SEAL_ACTIVITY_NAME
-from rescind._core.protocol._states import CLEARED_STATES, RecordState, SagaState
+from rescind._core.protocol._states import CLEARED_STATES, GateState, RecordState, SagaState
 from rescind._core.protocol._system_workflows import undo_id
 from rescind._core.reconciliation._activities import VERDICT_BY_ACTION
 from rescind._core.reconciliation._payloads import (
@@ -52,6 +54,7 @@ from rescind._core.recovery._history import (
 )
 from rescind._core.recovery._history_scan import HistoryScan
 from rescind._core.recovery._keep import KEEP_EFFECTS_ACTIVITY, KeepSagaResult
+from rescind._core.recovery._lost_decisions import get_request_state, is_confirmation, select_decisions
 from rescind._core.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult
 from rescind._core.worker._approvals import record_approval_request
 
@@ -135,7 +138,16 @@ class LedgerRebuilder:
         return steps
 
     async def _restore_steps(self, activities: Sequence[SagaActivity], check: _Check | None) -> None:
-        steps = self.collect_steps(activities)
+        """Restore the steps and, between them, the decisions that chose the workflow's path."""
+        # A confirmed step is restored as its operator found it, so that the confirmation fits again.
+        confirmed = {self._address(item): item for item in reversed(activities) if is_confirmation(item)}
+        by_step: dict[EffectAddress, list[SagaActivity]] = defaultdict(list)
+        earlier: list[SagaActivity] = []
+        for activity in activities:
+            by_step[address := self._address(activity)].append(activity)
+            if activity.last_active <= _get_start(confirmed.get(address)):
+                earlier.append(activity)
+        steps = self.collect_steps(earlier)
         recorded = await self._ledger.effect_states(address.key for address in steps)
         lost = {
             address: step
@@ -143,32 +155,62 @@ class LedgerRebuilder:
             if step.state is RecordState.INTENDED or step.state is not recorded.get(address.key)
         }
         await self._restore_used_approvals(activities, lost, check)
-        for address, step, result in self._order_writes(activities, lost):
+        writes = self._order_writes(earlier, lost)
+        starts = {address: at for at, (address, _, _) in reversed(writes)}
+        timeline = [(at, partial(self._restore_step, *write)) for at, write in writes]
+        for address, own in by_step.items():
+            step = steps.get(address)
+            has_failed = step is None or step.has_failed or step.state is RecordState.ABSENT
+            for item in select_decisions(own, has_failed=has_failed):
+                at = _get_start(item) if is_confirmation(item) else item.last_active
+                # A request that came before its step would leave a tombstone, which rejects the step.
+                timeline.append(
+                    (max(at, starts.get(address, at)), partial(self._restore_choice, item, check))
+                )
+            if address in confirmed and (last := self.collect_steps(own).get(address)):
+                timeline.append((own[-1].last_active, partial(self._restore_step, address, last, None)))
+        for _, restore in sorted(timeline, key=lambda item: item[0]):
             with suppress(IllegalTransition):
-                if await self._ledger.restore_step(address, step):
-                    self.restored.add(address.saga.removeprefix(f"{self._namespace_id}/"))
-                    if step.only_start and isinstance(result, dict) and result.get("used"):
-                        used = UsedResources.model_validate(result["used"])
-                        isolation = StepIsolation(used.resources, used.lock, used.detects_conflicts)
-                        await self._ledger.restore_locks(address, isolation)
+                await restore()
+
+    async def _restore_step(self, address: EffectAddress, step: RestoredStep, result: JsonValue) -> None:
+        if await self._ledger.restore_step(address, step):
+            self.restored.add(address.saga.removeprefix(f"{self._namespace_id}/"))
+            if step.only_start and isinstance(result, dict) and result.get("used"):
+                used = UsedResources.model_validate(result["used"])
+                isolation = StepIsolation(used.resources, used.lock, used.detects_conflicts)
+                await self._ledger.restore_locks(address, isolation)
+
+    async def _restore_choice(self, activity: SagaActivity, check: _Check | None) -> None:
+        """Restore a request that has since ended, or what ended it: a vote, its expiry, a reset or an action."""
+        if check:
+            await check()
+        if (state := get_request_state(activity)) is None:
+            await self._restore_operator_action(activity)
+            return
+        await self._restore_approval(activity, elapsed_seconds=0)
+        if state in (GateState.GRANTED, GateState.EXPIRED):
+            await self._ledger.restore_request_end(self._address(activity), state)
 
     def _order_writes(
         self, activities: Sequence[SagaActivity], steps: Mapping[EffectAddress, RestoredStep]
-    ) -> list[_StepWrite]:
-        """Return the starts and ends of the calls by time, because conflict detection compares their order."""
+    ) -> list[tuple[datetime, _StepWrite]]:
+        """Return the starts and ends of the calls with their times, because conflict detection compares their order."""
         calls: dict[EffectAddress, SagaActivity] = {}
         for activity in filter(_is_step_activity, activities):
             known = calls.get(address := self._address(activity))
-            if known is None or (activity.role is Role.FORWARD and not known.has_succeeded):
+            # A reset repeats a failed call's activity, but the step keeps its place.
+            is_absent = address in steps and steps[address].state is RecordState.ABSENT
+            if known is None or (activity.role is Role.FORWARD and not (known.has_succeeded or is_absent)):
                 calls[address] = activity
         writes: list[tuple[datetime, _StepWrite]] = []
         for address, step in steps.items():
             call, has_ended = calls[address], step.state is not RecordState.INTENDED
             start = step.model_copy(update={"only_start": has_ended})
-            writes.append((call.scheduled_at or call.last_active, (address, start, call.result)))
+            writes.append((_get_start(call), (address, start, call.result)))
             if has_ended:
                 writes.append((call.last_active, (address, step, call.result)))
-        return [write for _, write in sorted(writes, key=lambda item: item[0])]
+        return writes
 
     async def _restore_used_approvals(
         self,
@@ -308,6 +350,11 @@ def _find_step_reason(undo: SagaActivity, reasons: Mapping[str, JsonValue]) -> J
     return why if undo.params.get("arguments") is None else {"kind": "rolled_back"}
 
 
+def _get_start(activity: SagaActivity | None) -> datetime:
+    """Return when an activity was scheduled. Without one, that moment never comes."""
+    return (activity.scheduled_at or activity.last_active) if activity else datetime.max.replace(tzinfo=UTC)
+
+
 def _seconds_since(moment: datetime) -> float:
     return (datetime.now(UTC) - moment).total_seconds()
 
@@ -372,6 +419,10 @@ def _advance_step(step: RestoredStep, activity: SagaActivity) -> None:
                 state,
                 activity.result["result"],
                 activity.result["changed"],
+            )
+            # For example, a shipment that was made only in part. A reset must not take it for a success.
+            step.has_failed = step.result is None and bool(
+                step.has_failed or activity.result.get("why") or activity.params.get("failed")
             )
         case RecordState.INTENDED if role is Role.FORWARD and not failure:
             # The number that a remote outcome will name.

@@ -1,0 +1,67 @@
+"""Selects the operators' decisions that chose a workflow's path, which a repair must restore in their original order.
+
+For example, `bill#1` was declined past the pivot, an operator approved another call, and `bill#2` succeeded. A reset
+takes the same path only if the journal has that decision, and has it before `bill#2`. Otherwise it would bill again. A
+closed workflow's decisions count too, because a reset is how an operator finishes it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from rescind._core.approvals._payloads import (
+    POLL_APPROVAL_ACTIVITY,
+    RECORD_DECISION_ACTIVITY,
+    REQUEST_APPROVAL_ACTIVITY,
+)
+from rescind._core.protocol._states import GateState
+from rescind._core.reconciliation._payloads import OPERATOR_ACTION_ACTIVITY, Action
+from rescind._core.recovery._history import SagaActivity
+
+_APPROVAL_ACTIVITIES = (
+    REQUEST_APPROVAL_ACTIVITY.name,
+    POLL_APPROVAL_ACTIVITY.name,
+    RECORD_DECISION_ACTIVITY.name,
+)
+
+
+def get_request_state(activity: SagaActivity) -> GateState | None:
+    """Return the state in which an activity found or left an approval request, or None if it says nothing about one."""
+    is_answer = activity.has_succeeded and activity.name in _APPROVAL_ACTIVITIES
+    return GateState(activity.result["state"]) if is_answer and not activity.result.get("refused") else None
+
+
+def is_confirmation(activity: SagaActivity) -> bool:
+    """Return whether an operator has confirmed a step of a saga that goes forward."""
+    return _is_action(activity) and activity.result.get("confirmed") is not None
+
+
+def select_decisions(activities: Sequence[SagaActivity], *, has_failed: bool) -> list[SagaActivity]:
+    """Return the decisions among one step's activities, with the request that they answer.
+
+    Args:
+        activities: The step's activities, in the order in which they ended.
+        has_failed: Whether the step still counted as failed. If not, a reset has called it again after any request.
+    """
+    asked: list[SagaActivity] = []
+    for activity in filter(get_request_state, activities):
+        is_request = activity.name == REQUEST_APPROVAL_ACTIVITY.name
+        if is_request and get_request_state(activity) is GateState.WAITING:
+            asked.clear()  # it has replaced the earlier requests
+        if is_request or asked:
+            asked.append(activity)
+    states = set(map(get_request_state, asked))
+    if asked and asked[0].params.get("has_failed"):
+        is_decided = has_failed and (states != {GateState.WAITING} or any(map(is_confirmation, activities)))
+    else:  # an approval that was granted is restored with its step
+        is_decided = bool(states & {GateState.REJECTED, GateState.EXPIRED})
+    actions = [
+        item
+        for item in activities
+        if is_confirmation(item) or (asked and _is_action(item) and item.params["verb"] == Action.ABSENT)
+    ]
+    return [*(asked if is_decided else ()), *actions]
+
+
+def _is_action(activity: SagaActivity) -> bool:
+    return activity.has_succeeded and activity.name == OPERATOR_ACTION_ACTIVITY.name
