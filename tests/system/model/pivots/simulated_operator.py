@@ -157,10 +157,14 @@ class PivotOperator(Operator):
             return self._note("reset")
         if action == "keep":
             params = KeepSagaInput(saga=saga, who="anna", note="finished manually", task_queue=layout)
-            await self._client.execute_workflow(
-                KEEP_SAGA_WORKFLOW, params, id=f"keep-{uuid.uuid4()}", task_queue=choose_operations_queue(0)
-            )
-            self.has_kept = self._note("keep")
+            with suppress(WorkflowFailureError):  # if it keeps failing, the scenario stalls
+                await self._client.execute_workflow(
+                    KEEP_SAGA_WORKFLOW,
+                    params,
+                    id=f"keep-{uuid.uuid4()}",
+                    task_queue=choose_operations_queue(0),
+                )
+                self.has_kept = self._note("keep")
             return False
         self._note("undo")
         provider.operator_undos.setdefault(self._program.name, len(provider.log))
