@@ -26,7 +26,8 @@ _UNDO_OPTIONS = ("undo_args", "undo_if_unsure", "undo_failed_if", "state")
 _NO_UNDO_MESSAGE = (
     "undo is missing; pass undo=... with the compensating activity. If the effect cannot be undone, like an email, "
     "call the activity without a declaration after the commit, outside the saga block, or make it an irreversible "
-    "step that waits for approval: undo=None, risk=Risk.HIGH"
+    "step that waits for approval: undo=None, risk=Risk.HIGH. If the saga must go forward once it has happened, also "
+    "name it in Saga(pivot=...)"
 )
 
 
