@@ -54,7 +54,8 @@ async def list_retry_targets(ledger: Ledger, namespace_id: str, tool: str) -> li
     search, targets = SagaSearch(ledger), list[RetryTarget]()
     for saga in await search.describe(await search.list_unresolved_ids(f"{namespace_id}/", tool)):
         unresolved = await ledger.open_effects(saga.id, _MAX_STEPS_PER_SAGA)
-        effects = unresolved.effects if unresolved else ()
+        # A step that has failed past the pivot has no undo or lookup to repeat.
+        effects = [effect for effect in unresolved.effects if not effect.has_failed] if unresolved else []
         targets += [RetryTarget(saga.id, saga.reference, effect) for effect in effects if effect.tool == tool]
     return targets
 

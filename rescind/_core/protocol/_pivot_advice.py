@@ -85,8 +85,8 @@ def list_step_options(
     return [
         Option(
             "approve",
-            f"Once the cause is fixed, call the step again.{part} Do NOT if its work was done manually: it would be "
-            "done twice",
+            f"Once the cause is fixed, call the step again.{part} WARNING: if its work was done manually, this does it "
+            "a second time",
             format_command(program, "approve", saga_id, options=("--step", name)),
         ),
         Option("confirm", f"{manually}. {format_what_follows(saga, name, RecordState.APPLIED)}", confirm),
@@ -104,8 +104,8 @@ def list_saga_options(saga_id: str, reset: Sequence[str]) -> list[Option]:
     options = [
         Option(
             "reset",
-            "Once the cause is fixed, reset the workflow to let it continue. Applied steps are not repeated, but any "
-            "call without an undo after the pivot is",
+            "Once the cause is fixed, reset the workflow to let it continue. This repeats no applied step, but it "
+            "does repeat each call without an undo that followed the pivot",
             format_command("temporal workflow", "reset", options=(*reset, "--reason", "REASON")),
         ),
         Option(
@@ -115,7 +115,8 @@ def list_saga_options(saga_id: str, reset: Sequence[str]) -> list[Option]:
         ),
         Option(
             "undo",
-            "Or reverse the whole saga. A step without a compensation stays, so read the preview first",
+            "Or reverse the whole saga. A step without a compensation stays, so read this preview, and then "
+            "repeat the command without --dry-run",
             format_command("rescind", "undo", saga_id, options=("--dry-run",)),
         ),
     ]

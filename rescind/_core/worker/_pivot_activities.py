@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import timedelta
 from typing import Any
 
 from temporalio import activity
+from temporalio.exceptions import ApplicationError, ApplicationErrorCategory
 
 from rescind._core._timings import TIMINGS
 from rescind._core.ledger._errors import IllegalTransition
@@ -16,7 +18,7 @@ from rescind._core.protocol._saga_activities import (
     DECLARE_PIVOT_ACTIVITY,
     DeclarePivotInput,
 )
-from rescind._core.worker._failures import attempt_in_flight_error, fail_on_takeover, seal_rejected_error
+from rescind._core.worker._failures import compute_poll_delay, fail_on_takeover, seal_rejected_error
 from rescind._core.worker._runtime import WorkerRuntime
 
 _ASSUMED_WAIT_POLLS = 180
@@ -38,7 +40,14 @@ def create_pivot_activities(runtime: WorkerRuntime) -> Sequence[Any]:
         with fail_on_takeover(IllegalTransition):
             is_undecided = await runtime.ledger.is_undecided(runtime.effect_address(params))
         if is_undecided:
-            message = f"{params.step} waits for an operator; see `rescind unresolved`"
-            raise attempt_in_flight_error(_ASSUMED_WAIT_POLLS * TIMINGS.in_flight_poll_seconds, message)
+            # The wait can last for days, and has its own alerts. The SDK neither warns of a benign error nor counts it.
+            raise ApplicationError(
+                f"{params.step} waits for an operator; see `rescind unresolved`",
+                type="InFlight",
+                next_retry_delay=timedelta(
+                    seconds=compute_poll_delay(_ASSUMED_WAIT_POLLS * TIMINGS.in_flight_poll_seconds)
+                ),
+                category=ApplicationErrorCategory.BENIGN,
+            )
 
     return (declare_pivot, await_decision)

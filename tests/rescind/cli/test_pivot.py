@@ -199,7 +199,9 @@ def list_commands(text: str) -> dict[str, str]:
     }
 
 
-async def test_declined_capture_is_called_again_and_never_presented_as_an_approval(views: Views) -> None:
+async def test_declined_capture_is_called_again_and_never_presented_as_an_approval(
+    views: Views, caplog: pytest.LogCaptureFixture
+) -> None:
     order = await Order.start(views, "order-1", capture=DeclinedError("card 4711 has expired"))
     alert, texts = await order.wait_for_alert("approve"), await order.read_views()
     assert (PAST in alert.headline, "4711" in alert.text, "order-1" in alert.text) == (True, False, False)
@@ -213,6 +215,7 @@ async def test_declined_capture_is_called_again_and_never_presented_as_an_approv
     assert (await read_gauges(views.ledger, saga.id.partition("/")[0]))["sagas_waiting_past_pivot"] == 1
     report = await get_saga_report(order.handle)
     assert (report.pivot, report.steps[-1].state) == ("ship_parcel#1", "absent")
+    assert not [line for line in caplog.messages if "await_decision" in line]
 
     await order.follow("approve")
     assert (await get_outcome(order.handle), order.effects) == (None, ["reserve", "label", "ship", "capture"])
