@@ -47,11 +47,14 @@ end $$;
 
 -- Whether the workflow went on after the step, or the request about it, last changed its state. For example, `bill#1`
 -- was declined, and `bill#2` then began. A reset must take the same path, because no rollback would remove a second bill.
+-- Only a step's first attempt counts. If `bill#1` and `mail#1` failed concurrently, a reset calls both again.
 create or replace function was_overtaken(saga_id text, effect_key text) returns boolean language sql stable as $$
     select coalesce((
-        select effect_key is distinct from coalesce(body ->> 'key', body ->> 'gate') from journal
+        select effect_key is distinct from coalesce(body ->> 'key', body ->> 'gate') from journal as entry
         where saga = saga_id and (
-            event = 'seal' or body #>> '{effect,state}' = 'intended'
+            event = 'seal' or (body #>> '{effect,state}' = 'intended' and not exists (
+                select from journal where saga = saga_id and n < entry.n and body ->> 'key' = entry.body ->> 'key'
+                    and body #>> '{effect,state}' = 'intended'))
             or (body ->> 'key' = effect_key and body -> 'effect' ? 'state')
             or (body ->> 'gate' = effect_key and body -> 'approval' ? 'state'))
         order by n desc limit 1), false)
