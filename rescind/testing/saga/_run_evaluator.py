@@ -10,6 +10,7 @@ from temporalio.client import WorkflowExecutionStatus
 from rescind.testing import _advice
 from rescind.testing.saga._expected_state import ExpectedState, StateDifference
 from rescind.testing.saga._faults import UNDO_PREFIX, ActivityKey, Fault
+from rescind.testing.saga._pivot import list_pivot_steps, list_steps_before
 from rescind.testing.saga._repetition import judge_repetition
 from rescind.testing.saga._results import Point, RemainingChange, RunVerdict
 from rescind.testing.saga._runner import RunResult
@@ -133,7 +134,9 @@ class FaultRunEvaluator:
     def _classify_run(self, result: RunResult) -> tuple[RunVerdict, str]:
         sagas = result.sagas
         if not result.changes and not sagas.committed_steps:
-            return RunVerdict.CLEAN, sagas.alerts
+            return (RunVerdict.TOLD if sagas.pivot else RunVerdict.CLEAN), sagas.alerts
+        if undone := self._describe_undo_past_pivot(result):
+            return RunVerdict.LOST_WORK, undone
         completed = result.outcome.status is WorkflowExecutionStatus.COMPLETED
         if completed and not sagas.is_any_undone and not result.undone_after_commit:
             return self._judge_success(result)
@@ -144,8 +147,23 @@ class FaultRunEvaluator:
         kept = set(sagas.committed_steps)
         if result.undone_after_commit or (kept and (completed or not sagas.is_any_undone)):
             kept |= result.injector.steps_after_commit
+        kept |= sagas.unfinished_steps
         remaining = [change for change in result.changes if not self._is_caused_by(change, kept)]
+        if sagas.pivot and not remaining:
+            return RunVerdict.TOLD, sagas.alerts
         return self._judge_leftovers(result, remaining) or (RunVerdict.SILENT, "")
+
+    def _describe_undo_past_pivot(self, result: RunResult) -> str:
+        """Name the effects that are gone although the pivot's remains, whatever the ledger believes."""
+        for pivot in () if result.undone_after_commit else sorted(list_pivot_steps(result.injector)):
+            earlier = list_steps_before(result.injector, pivot)
+            missing = (outcome.compare(result.changes).missing for outcome in self.outcomes)
+            lost = min(
+                ([item for item in each if self._is_caused_by(item, earlier)] for each in missing), key=len
+            )
+            if lost and any(self._is_caused_by(change, [pivot]) for change in result.changes):
+                return f"the pivot {pivot} took effect, but this is missing: {', '.join(map(str, lost))}"
+        return ""
 
     def _judge_success(self, result: RunResult) -> tuple[RunVerdict, str]:
         differences = sorted((outcome.compare(result.changes) for outcome in self.outcomes), key=len)
@@ -159,8 +177,9 @@ class FaultRunEvaluator:
         return RunVerdict.DIFFERENT, str(differences[0])
 
     def _compare_committed_steps(self, result: RunResult, outcome: ExpectedState) -> StateDifference:
-        """Return the effects of committed steps that are missing or duplicated."""
-        difference, steps = outcome.compare(result.changes), result.sagas.committed_steps
+        """Return the effects of committed steps, or those of an unfinished saga, that are missing or duplicated."""
+        difference = outcome.compare(result.changes)
+        steps = result.sagas.committed_steps | result.sagas.unfinished_steps
         duplicates = filter(outcome.includes, difference.unexpected)
         return StateDifference(
             tuple(change for change in difference.missing if self._is_caused_by(change, steps)),

@@ -22,8 +22,9 @@ from rescind.testing._world import Resettable, SupportsPendingEffect, World, ent
 from rescind.testing.saga._coverage import BypassedCall, find_bypassed_calls
 from rescind.testing.saga._faults import INJECTED_PREFIX, ActivityKey, Fault, FaultInjector
 from rescind.testing.saga._interceptor import FaultInterceptor
+from rescind.testing.saga._pivot import wait_until_left_to_operator
 from rescind.testing.saga._results import RemainingChange
-from rescind.testing.saga._saga_states import SagaStates, find_tool, recover_sagas
+from rescind.testing.saga._saga_states import SagaStates, find_tool, needs_operator_past_pivot, recover_sagas
 from rescind.testing.saga._snapshot_diff import FlatSnapshot, diff_snapshots, flatten_snapshot
 from rescind.testing.saga._workflow_result import WorkflowOutcome, wait_for_outcome
 
@@ -168,11 +169,24 @@ class FaultRunner:
             application.name, args=args, id=workflow_id, task_queue=application.queue
         )
         wait = self._drive_and_stop if application.is_long_lived else self._wait_with_operator
-        end, operator_error = await wait(handle)
+        watcher = asyncio.ensure_future(self._stop_if_left_to_operator(handle, run))
+        try:
+            end, operator_error = await wait(handle)
+        finally:
+            watcher.cancel()
         run.closed.set()
         with suppress(TimeoutError):  # wait for calls that were in flight when the workflow ended
             await asyncio.wait_for(run.idle.wait(), application.timeout_seconds)
         return handle, end, operator_error
+
+    async def _stop_if_left_to_operator(self, handle: AnyWorkflowHandle, run: FaultInjector) -> None:
+        await wait_until_left_to_operator(
+            run,
+            lambda: needs_operator_past_pivot(self._client, run),
+            has_operator=self._application.operator is not None,
+        )
+        with suppress(RPCError):  # the workflow may have just closed
+            await handle.terminate("check_saga has found this run waiting for an operator")
 
     async def _wait_with_operator(self, handle: AnyWorkflowHandle) -> tuple[WorkflowOutcome, str]:
         operator = asyncio.ensure_future(_run_operator_callback(self._application.operator, handle))

@@ -36,6 +36,8 @@ class SagaStates:
         absent_steps: Those that it considers absent.
         unresolved: The steps that are stuck or in doubt. Only these raise an alert.
         doubts: The steps that are in doubt, each with the advice that its alert gives, if any.
+        unfinished_steps: The applied steps of a saga that is left to an operator past its pivot. It raises an alert.
+        pivot: That saga's pivot, or an empty string.
         error: Set if a recovery did not finish.
     """
 
@@ -46,12 +48,15 @@ class SagaStates:
     absent_steps: frozenset[str] = frozenset()
     unresolved: frozenset[str] = frozenset()
     doubts: tuple[tuple[str, str], ...] = ()
+    unfinished_steps: frozenset[str] = frozenset()
+    pivot: str = ""
     error: str = ""
 
     @property
     def alerts(self) -> str:
-        """A description of the unresolved steps."""
-        return "; ".join(f"an operator must resolve {step}" for step in sorted(self.unresolved))
+        """A description of the unresolved steps, or else of an unfinished saga."""
+        steps = "; ".join(f"an operator must resolve {step}" for step in sorted(self.unresolved))
+        return steps or (self.pivot and f"an operator must finish the saga, which is past {self.pivot}")
 
 
 async def recover_sagas(client: Client, run: FaultInjector, seconds: float) -> SagaStates:
@@ -63,11 +68,14 @@ async def recover_sagas(client: Client, run: FaultInjector, seconds: float) -> S
         return SagaStates(error="its saga was neither committed nor undone in time")
     committed = [view for view in views if view.state is SagaState.COMMITTED]
     undone = {strip_namespace(view.id) for view in views if view.state is not SagaState.COMMITTED}
+    unfinished = [view for view in views if view.pivot]
     return SagaStates(
         committed=tuple(strip_namespace(view.id) for view in committed),
         is_any_undone=bool(undone - run.sagas_before_restart),
         committed_steps=_select_steps(run, committed, {RecordState.APPLIED}),
         undone_steps=_select_steps(run, views, CLEARED_STATES),
+        unfinished_steps=_select_steps(run, unfinished, {RecordState.APPLIED}),
+        pivot=next((str(view.pivot).removesuffix("#1") for view in unfinished), ""),
         absent_steps=_select_steps(run, views, {RecordState.ABSENT}),
         unresolved=_select_steps(run, views, {RecordState.STUCK, RecordState.IN_DOUBT}),
         doubts=tuple(
@@ -77,6 +85,24 @@ async def recover_sagas(client: Client, run: FaultInjector, seconds: float) -> S
             if effect.state is RecordState.IN_DOUBT and effect.key in run.steps_by_effect
         ),
     )
+
+
+async def needs_operator_past_pivot(client: Client, run: FaultInjector) -> bool:
+    """Return whether one of the run's sagas keeps the workflow waiting for an operator, at or after its pivot.
+
+    A workflow that has left its block has stored a report, and ends by itself.
+    """
+    runtime = _get_runtime(client)
+    for saga in list(run.sagas):
+        view = await runtime.ledger.show(runtime.ledger_saga_id(saga))
+        if (
+            view
+            and view.pivot
+            and _is_finished(view)
+            and (not view.report or saga in run.sagas_before_restart)
+        ):
+            return True
+    return False
 
 
 def find_tool(client: Client, name: str) -> AnyTool | None:
