@@ -59,7 +59,7 @@ Behaviour = Literal[
 - `lose_reply` takes effect and raises, and `hang` takes effect and never returns.
 - `not_now` and `later` reject the call for 0.1 s and 10 s.
 - `scratch` makes an undo leave residue; `several` makes it fail with several errors.
-- `half_way` heartbeats its progress, logs the previous attempt's, and fails.
+- `half_way` heartbeats its progress, logs the previous attempt's, and fails. A lookup finds a partial effect.
 - `exit`, `cut_off`, `ring` and `find_nothing` take effect and raise something other than a provider error.
 """
 
@@ -270,7 +270,7 @@ async def find_thing(call: Call[MakeThing]) -> Applied[Thing] | Absent | Unknown
     if behaviour == "lose_reply":
         raise ConnectionResetError("the register's reply was lost")
     if world.owner(request.name) == call.key:
-        return Applied(result=Thing(name=request.name))
+        return Applied(result=Thing(name=request.name), partial=behaviour == "half_way")
     return Absent()
 
 

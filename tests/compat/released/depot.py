@@ -13,6 +13,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
 from rescind import Call, Receipt, Request, RescindPlugin, Restoration, Result, Saga, Tool, undoable
+from rescind.evidence import Refused
 from rescind.ledger import install
 from rescind.recovery import Sweeping
 
@@ -27,6 +28,10 @@ class Packed(Result):
     """The parcel was packed."""
 
 
+def has_flag(name: str, flag: str) -> bool:
+    return Path(f"{name}.{flag}").exists()
+
+
 def log_call(name: str, action: str) -> None:
     with Path(name).open("a") as file:
         file.write(f"{action} {os.environ['RELEASE']}\n")
@@ -34,6 +39,8 @@ def log_call(name: str, action: str) -> None:
 
 @activity.defn
 async def pack(call: Call[Parcel]) -> Packed:
+    if has_flag(call.request.name, "declined"):
+        raise Refused("the parcel is too heavy")
     log_call(call.request.name, "pack")
     return Packed()
 
@@ -46,6 +53,9 @@ async def unpack(receipt: Receipt[Parcel, Packed]) -> Restoration:
 
 @activity.defn
 async def charge(name: str) -> str:
+    if has_flag(name, "held"):
+        log_call(f"{name}.held", "charge")
+        await asyncio.Event().wait()
     log_call(name, "charge")
     return name
 
@@ -87,9 +97,10 @@ async def run_worker(queue: str) -> None:
     client = await Client.connect(
         os.environ["TEMPORAL_ADDRESS"], namespace=os.environ["TEMPORAL_NAMESPACE"], plugins=[plugin]
     )
+    workflows = [] if "NO_WORKFLOWS" in os.environ else [Deliver]
     # Without a cache, each workflow task can go to either release and replays what the other did.
     async with Worker(
-        client, task_queue=queue, workflows=[Deliver], activities=[charge, refund], max_cached_workflows=0
+        client, task_queue=queue, workflows=workflows, activities=[charge, refund], max_cached_workflows=0
     ):
         print(Path(sys.modules["rescind"].__file__ or "").parent, flush=True)  # noqa: T201  (signals readiness)
         await asyncio.Event().wait()

@@ -20,6 +20,7 @@ class Script(BaseModel):
     locks: list[str] = []
     fail: bool = False
     hold: bool = False
+    pivot: str | None = None
 
 
 @workflow.defn
@@ -28,7 +29,8 @@ class RunScript:
 
     @workflow.run
     async def run(self, script: Script) -> None:
-        async with Saga(approved=script.approved, locks=script.locks) as saga:
+        pivot = next((tool for tool in toy.TOOLS if tool.name == f"toy.{script.pivot}"), None)
+        async with Saga(approved=script.approved, locks=script.locks, pivot=pivot) as saga:
             for name in script.steps:
                 tool = next(tool for tool in toy.TOOLS if tool.name == f"toy.{name}")
                 await saga.step(tool, toy.MakeThing(world=script.world, name=name))

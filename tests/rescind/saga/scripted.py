@@ -14,6 +14,7 @@ from temporalio.client import WorkflowFailureError
 from temporalio.exceptions import ApplicationError
 
 from rescind import FailureNotice, Retries, Saga, saga_part, undoable
+from rescind.agents import AgentCalls
 from rescind.saga import saga_of_this_workflow
 from tests.rescind import toy_world as toy
 from tests.rescind.sagas import Handle, Sagas
@@ -110,8 +111,8 @@ class Interpreter:
             await getattr(self, name)(*args)
 
     async def saga(self, options: dict[str, Any], *script: Any) -> None:
-        if "lock_timeout" in options:
-            options = options | {"lock_timeout": timedelta(seconds=options["lock_timeout"])}
+        for name in options.keys() & {"lock_timeout", "approval_within"}:
+            options = options | {name: timedelta(seconds=options[name])}
         if isinstance(options.get("pivot"), str):  # a constant of the toy world, or else an activity's name
             options = options | {"pivot": getattr(toy, options["pivot"], options["pivot"])}
         async with Saga(**options):
@@ -254,6 +255,17 @@ class Interpreter:
 
     async def gather(self, *script: Any) -> None:
         await asyncio.gather(*map(self.run, script))
+
+    async def race(self, *scripts: Any) -> None:
+        """Run the scripts concurrently until one ends, and leave the others to the saga."""
+        tasks = [asyncio.create_task(self.run(*script)) for script in scripts]
+        for task in tasks:
+            task.add_done_callback(lambda task: task.cancelled() or task.exception())
+        done, _ = await workflow.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        await done[0]
+
+    async def agent(self) -> None:
+        AgentCalls(saga_of_this_workflow(), [toy.MAKE_THING])
 
     async def group(self, *script: Any) -> None:
         async with asyncio.TaskGroup() as group:
