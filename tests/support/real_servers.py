@@ -65,22 +65,26 @@ class _Server(ExitStack):
         return url
 
 
+def find_minio() -> str:
+    """Return the server's program, which is downloaded on first use."""
+    return str(ensure_pinned_package("minio-server", "2025.01.20") / "bin/minio")
+
+
+def build_minio_environment(user: str = USER, password: str = PASSWORD) -> dict[str, str]:
+    """Return the variables that set the server's login and keep it from contacting its makers."""
+    switches = dict.fromkeys(("MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"), "off")
+    return {"MINIO_ROOT_USER": user, "MINIO_ROOT_PASSWORD": password, **switches}
+
+
 @contextmanager
 def run_minio(user: str = USER, password: str = PASSWORD) -> Generator[dict[str, str]]:
     """Yield boto3's variables for an empty server."""
-    program = ensure_pinned_package("minio-server", "2025.01.20") / "bin/minio"
+    program = find_minio()
     with _Server() as server:
-        server.environment |= {"MINIO_ROOT_USER": user, "MINIO_ROOT_PASSWORD": password}
-        server.environment |= dict.fromkeys(("MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"), "off")
+        server.environment |= build_minio_environment(user, password)
         with alone("start"):
             port = any_free()
-            command = [
-                str(program),
-                "server",
-                "--quiet",
-                f"--address=127.0.0.1:{port}",
-                str(server.home / "data"),
-            ]
+            command = [program, "server", "--quiet", f"--address=127.0.0.1:{port}", str(server.home / "data")]
             url = server.start(command, [port], "/minio/health/cluster")
         yield {
             "AWS_ENDPOINT_URL": url,

@@ -9,7 +9,7 @@ from typing import Literal
 
 from tests.support.faults.script import Script
 
-Protocol = Literal["http", "postgres", "redis", "ldap"]
+Protocol = Literal["http", "postgres", "redis", "ldap", "mysql", "mongodb", "s3"]
 
 _USER = re.compile(rb"usr\d{6}[a-z]")
 _WRITES: dict[Protocol, bytes] = {
@@ -18,7 +18,13 @@ _WRITES: dict[Protocol, bytes] = {
     "redis": rb"^\*\d+\r\n\$\d+\r\n(SET|DEL|EVAL|SADD|SREM|XADD|XDEL)\r",
     # A sequence, its length, a message ID, and the tag of a modify, add or delete request (RFC 4511, 4.1.1).
     "ldap": rb"(?s)^\x30([\x00-\x7f]|\x81.|\x82..)\x02(\x01.|\x02..)[\x66\x68\x4a]",
+    "mysql": rb"\x03COMMIT$",
+    "mongodb": rb"\x02update\x00",
+    "s3": rb"^(PUT|DELETE) ",
 }
+_PATIENT_CLIENTS = ("postgres", "mysql", "mongodb", "s3")
+"""By default, these wait for a response for a minute or forever."""
+
 _READ_SIZE = 65536
 
 
@@ -62,7 +68,11 @@ class FaultyProxy(Script):
         return self._port
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        server_reader, server_writer = await asyncio.open_connection("127.0.0.1", self._server_port)
+        try:
+            server_reader, server_writer = await asyncio.open_connection("127.0.0.1", self._server_port)
+        except OSError:  # the server is down
+            writer.close()
+            return
         responses = asyncio.create_task(_copy(server_reader, writer))
         user = ""
         try:
@@ -70,7 +80,7 @@ class FaultyProxy(Script):
                 # A COMMIT belongs to the user that the statements of its transaction named.
                 user = found[0].decode() if (found := _USER.search(data)) else user
                 injection = self._count_write(user, data)
-                user = "" if re.search(rb"(COMMIT|ROLLBACK)\x00", data) else user
+                user = "" if re.search(rb"(COMMIT|ROLLBACK)(\x00|$)", data) else user
                 if injection:
                     await injection.on_arrival()
                     if injection.fault.loses or injection.fault.late_seconds:
@@ -98,7 +108,7 @@ class FaultyProxy(Script):
 
     async def _delay(self, fault: Fault, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if fault.late_seconds:
-            if self._protocol == "postgres":  # psycopg has no read timeout, so act as a load balancer would
+            if self._protocol in _PATIENT_CLIENTS:  # act as a load balancer would
                 writer.close()
             await _read(reader)  # until the client gives up
         await asyncio.sleep(fault.late_seconds)

@@ -1,0 +1,1 @@
+"""The chaos trial: orders on four real servers and two workers, under overlapping faults."""

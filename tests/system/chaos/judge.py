@@ -1,0 +1,145 @@
+"""Compares what the providers hold with what an order's workflow, report, ledger and alerts say."""
+
+from collections import Counter
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from rescind import SagaReport
+from tests.system.chaos.providers import Write
+from tests.system.chaos.schedule import PROVIDERS, Order
+
+
+class Verdict(StrEnum):
+    """How an order ended."""
+
+    COMMITTED = "committed"
+    UNDONE = "undone"
+    UNFINISHED = "unfinished after its pivot, with an alert"
+    ESCALATED = "an effect remains, with an alert"
+    HUNG = "hung"
+    DUPLICATE = "wrong: a step took effect twice"
+    LOST_WORK = "wrong: another order removed its address"
+    WRONGFUL_UNDO = "wrong: undone after its pivot or commit"
+    FALSE_COMMIT = "wrong: committed, but an effect is missing"
+    FALSE_CLEAN = "wrong: reported as undone while an effect remained"
+    UNREPORTED = "wrong: an effect remains without an alert"
+    DISAGREEMENT = "wrong: the ledger disagrees with the workflow or the providers"
+
+    @property
+    def is_correct(self) -> bool:
+        return self in (Verdict.COMMITTED, Verdict.UNDONE, Verdict.UNFINISHED, Verdict.ESCALATED)
+
+
+@dataclass(frozen=True)
+class Evidence:
+    """What is known about an order at the end. The hand-written saga has no report and no ledger.
+
+    Attributes:
+        order: What was asked for.
+        workflow: The status of the workflow's last run.
+        writes: The providers' own records, oldest first.
+        has_lost_address: Whether another order's undo removed this order's address.
+        closed_at: When the last run closed.
+        status_at_reset: The workflow's status when it was reset, if it was.
+        report: What `get_saga_report` tells the caller.
+        status: The saga's status in the ledger, if it has begun a step.
+        grades: The grades of its compensations in the ledger.
+        was_sealed: Whether its block has committed in any run.
+        alerts: The causes of its own alerts.
+        recovered_steps: How many of its steps took their result from a lookup.
+        doubted_steps: How many of its steps were in doubt at any time. Every step has a lookup.
+    """
+
+    order: Order
+    workflow: str
+    writes: list[Write] = field(default_factory=list)
+    has_lost_address: bool = False
+    closed_at: float | None = None
+    status_at_reset: str | None = None
+    report: SagaReport | None = None
+    status: str | None = None
+    grades: list[str] = field(default_factory=list)
+    was_sealed: bool = False
+    alerts: set[str] = field(default_factory=set)
+    recovered_steps: int = 0
+    doubted_steps: int = 0
+
+    @property
+    def remaining(self) -> set[str]:
+        """The providers that still have an effect."""
+        return {name for name in PROVIDERS if sum(w.change for w in self.writes if w.provider == name)}
+
+    @property
+    def is_past_pivot(self) -> bool:
+        return self.order.has_pivot and any(write.provider == "payment" for write in self.writes)
+
+    @property
+    def is_unverified(self) -> bool:
+        return "unverified" in (*self.grades, *(self.report.grades if self.report else ()))
+
+
+def judge(evidence: Evidence) -> Verdict:
+    """Return the first way in which the order went wrong, or else how it ended."""
+    return _find_harm(evidence) or _find_false_claim(evidence) or _judge_ending(evidence)
+
+
+def _find_harm(evidence: Evidence) -> Verdict | None:
+    if _has_duplicate(evidence):
+        return Verdict.DUPLICATE
+    if evidence.has_lost_address:
+        return Verdict.LOST_WORK
+    # Without a pivot, a commit is provisional until the workflow completes. A reset alone must not end it.
+    must_stay = evidence.is_past_pivot or (evidence.was_sealed and not evidence.order.is_stopped)
+    if must_stay and any(write.change < 0 for write in evidence.writes):
+        return Verdict.WRONGFUL_UNDO
+    return None
+
+
+def _has_duplicate(evidence: Evidence) -> bool:
+    """An effect may return after its undo only through a reset, or as a late copy that boto3 sent."""
+    applied, seen = Counter[str](), set()
+    for _, provider, change in evidence.writes:
+        applied[provider] += change
+        may_return = evidence.status_at_reset or provider == "label"
+        if applied[provider] not in (0, 1) or (change > 0 and provider in seen and not may_return):
+            return True
+        seen.add(provider)
+    return False
+
+
+def _find_false_claim(evidence: Evidence) -> Verdict | None:
+    reported = evidence.report and evidence.report.status
+    has_completed = "COMPLETED" in (evidence.workflow, evidence.status_at_reset)
+    if (has_completed or "done" in (evidence.status, reported)) and evidence.remaining != set(PROVIDERS):
+        return Verdict.FALSE_COMMIT
+    if "undone" in (evidence.status, reported) and evidence.remaining:
+        return Verdict.FALSE_CLEAN
+    # The caller was told at the close, so a write that came later proves the report false, whatever repaired it.
+    if (
+        reported == "undone"
+        and evidence.closed_at
+        and any(w.at > evidence.closed_at for w in evidence.writes)
+    ):
+        return Verdict.FALSE_CLEAN
+    return None
+
+
+def _judge_ending(evidence: Evidence) -> Verdict:
+    status = evidence.status
+    if evidence.workflow == "RUNNING" or status in ("running", "being_undone", "waits_for_approval"):
+        return Verdict.HUNG
+    if status == "stalled" and not evidence.is_past_pivot:
+        return Verdict.HUNG
+    # A commit after the pivot is final, so it stands even if the workflow is then cancelled or terminated.
+    if evidence.workflow == "COMPLETED" or (status == "done" and evidence.is_past_pivot):
+        verdict, expected = Verdict.COMMITTED, "done"
+    elif not evidence.remaining:
+        verdict, expected = Verdict.UNDONE, "undone"
+    elif not evidence.alerts:
+        return Verdict.UNREPORTED
+    elif evidence.is_past_pivot:
+        verdict, expected = Verdict.UNFINISHED, "stalled"
+    else:
+        verdict, expected = Verdict.ESCALATED, "needs_a_person"
+    has_no_saga = status is None and not (evidence.report and evidence.writes)
+    return verdict if status == expected or has_no_saga else Verdict.DISAGREEMENT
