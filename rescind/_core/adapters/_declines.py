@@ -12,7 +12,6 @@ from temporalio.exceptions import ApplicationError
 
 from rescind._core.adapters._step_kind import TOOL_KIND, get_step_kind, is_remote_tool
 from rescind._core.contract._tool import AnyTool
-from rescind._core.protocol._remains import ADVICE_PREFIX
 
 NON_RETRYABLE: Final[str] = "rescind.NON_RETRYABLE"
 """For `rejected=`, alone or in a list: every non-retryable error that the activity itself raises had no effect.
@@ -21,6 +20,9 @@ That is an `ApplicationError` with `non_retryable=True`, or a type in the call's
 only if the activity raises none of them after it has written something. It never covers a timeout, a cancellation, a
 lost connection or an error raised from one of those, nor an error that `refused` or `classify_error` knows.
 """
+
+ADVICE_PREFIX = ". To prevent this doubt, "
+"""Starts the last sentence of the error of a step in doubt. It names options and error types, but no values."""
 
 _INTERRUPTION = re.compile(
     r"Timeout|^(CancelledError|Connection(Reset|Aborted)?Error|BrokenPipeError|StopIteration|PayloadsTooLarge)$"

@@ -5,12 +5,10 @@ from typing import Protocol, cast
 
 from pydantic import JsonValue
 
+from rescind._core.adapters._declines import ADVICE_PREFIX
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._sensitive import find_secrets, mask_text
 from rescind._core.protocol._formatting import format_result, read_sensitive_names, summarize_stored_step
-
-ADVICE_PREFIX = ". To prevent this doubt, "
-"""Starts the last sentence of the error of a step in doubt. It names options and error types, but no values."""
 
 
 def read_advice(error: str | None) -> str:

@@ -17,8 +17,7 @@ from typing import Any, TypeAlias
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind._core.adapters._declaration import BaseDeclaration
-from rescind._core.adapters._remote import find_remote_declaration
+from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool
 from rescind._core.protocol._keys import get_application_queue
@@ -385,14 +384,15 @@ def _make_permanent_error(tool: str | None) -> Exception:
     A `Tool` raises `Refused`. An activity's error proves nothing unless `undoable` lists its type.
     """
     message = f"{INJECTED_PREFIX}: permanent failure"
-    declared: BaseDeclaration | None = next(
+    declared: Any = next(
         (entry.declared for entry in UNDOABLE_ACTIVITIES.values() if entry.tool.name == tool), None
     )
     if tool and declared is None:
         return Refused(message)
     if tool is None:  # the activity may be the call of a remote step
         info = activity.info()
-        declared = find_remote_declaration(None, info.activity_type, info.task_queue)
+        remote = {(each.name, each.target): each for each in REMOTE_DECLARATIONS.values() if not each.service}
+        declared = remote.get((info.activity_type, info.task_queue)) or remote.get((info.activity_type, None))
     error_type = min(declared.rejected or declared.refused, default="Planted") if declared else "Planted"
     return ApplicationError(message, type=error_type, non_retryable=True)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
@@ -13,7 +14,6 @@ from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
 from rescind._core.plugin._plugin import RescindPlugin
-from rescind._core.protocol._remains import read_advice
 from rescind._core.protocol._report import Outcome
 from rescind._core.protocol._states import CLEARED_STATES, RecordState, SagaState
 from rescind._core.worker._runtime import WorkerRuntime
@@ -22,6 +22,9 @@ from rescind.ledger import SagaView
 from rescind.testing.saga._faults import FaultInjector
 
 _POLL_SECONDS = 0.25
+
+_ADVICE = re.compile(r"To prevent this doubt, .*$")
+"""Ends the error of a step in doubt, if a declaration would have settled it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +82,7 @@ async def recover_sagas(client: Client, run: FaultInjector, seconds: float) -> S
         absent_steps=_select_steps(run, views, {RecordState.ABSENT}),
         unresolved=_select_steps(run, views, {RecordState.STUCK, RecordState.IN_DOUBT}),
         doubts=tuple(
-            (run.steps_by_effect[effect.key], read_advice(effect.error).removeprefix(". "))
+            (run.steps_by_effect[effect.key], "".join(_ADVICE.findall(effect.error or "")))
             for view in views
             for effect in view.effects
             if effect.state is RecordState.IN_DOUBT and effect.key in run.steps_by_effect

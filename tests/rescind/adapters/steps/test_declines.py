@@ -7,7 +7,7 @@ from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
 from rescind import NON_RETRYABLE, RecordState, ToolRefused, get_saga_report, undoable, undoable_remote
-from rescind._core.protocol._remains import ADVICE_PREFIX
+from rescind._core.adapters._declines import ADVICE_PREFIX
 from rescind._core.reconciliation._alerts import Alert, OpenLine, Severity, redact_alert
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, retries
 
