@@ -14,22 +14,28 @@ from rescind._core.contract._tool_names import list_stored_names
 from rescind._temporal_compat import get_activity_name
 
 
+def _list_declarations() -> list[tuple[str | None, str, AnyTool]]:
+    """Return the Nexus service, if any, the name and the tool of each declared call."""
+    return [
+        *((None, item.name, item.tool) for item in UNDOABLE_ACTIVITIES.values()),
+        *((item.service, item.name, item.tool) for item in REMOTE_DECLARATIONS.values()),
+    ]
+
+
 def find_declared_tools(step: object) -> list[AnyTool]:
     """Return the tools of a `Tool`, a database step, an activity, a Nexus operation, or the name of a declared one.
 
     A remote call has one tool for each task queue or endpoint for which it is declared. An operation does not know its
     service, so one whose name several services share has none.
     """
-    if isinstance(tool := getattr(step, "tool", step), Tool):
-        return [cast("Tool[Any, Any]", tool)]
+    if isinstance(own := getattr(step, "tool", step), Tool):
+        return [cast("Tool[Any, Any]", own)]
     name = step if isinstance(step, str) else get_activity_name(step) or getattr(step, "name", None)
     stored = list_stored_names(step) if isinstance(step, str) else []
-    declared = [*UNDOABLE_ACTIVITIES.values(), *REMOTE_DECLARATIONS.values()]
     found = [
-        (service, item.tool)
-        for item in declared
-        for service in [getattr(item, "service", None)]
-        if item.name == name or item.tool.name in stored
+        (service, tool)
+        for service, call, tool in _list_declarations()
+        if call == name or tool.name in stored
         if isinstance(step, str) or isinstance(step, nexusrpc.Operation) is bool(service)
     ]
     return [tool for _, tool in found] if len(dict(found)) == 1 else []
@@ -41,15 +47,14 @@ def is_call_to(name: str, tools: Collection[str]) -> bool:
     `name` is that of an activity, or `endpoint/service/operation`.
     """
     return bool(tools) and any(
-        name.endswith(f"/{service}/{item.name}")
-        if (service := getattr(item, "service", None))
-        else name == item.name
-        for item in (*UNDOABLE_ACTIVITIES.values(), *REMOTE_DECLARATIONS.values())
-        if item.tool.name in tools
+        name.endswith(f"/{service}/{call}") if service else name == call
+        for service, call, tool in _list_declarations()
+        if tool.name in tools
     )
 
 
 def is_retired(tool: AnyTool) -> bool:
     """Return whether the calls of a declared activity are no longer steps."""
-    local = [item.declared for item in UNDOABLE_ACTIVITIES.values() if item.tool.name == tool.name]
-    return any(item and item.retired for item in (*local, REMOTE_DECLARATIONS.get(tool.name)))
+    if remote := REMOTE_DECLARATIONS.get(tool.name):
+        return remote.retired
+    return any(item.declared.retired for item in UNDOABLE_ACTIVITIES.values() if item.tool.name == tool.name)
