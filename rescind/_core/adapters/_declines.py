@@ -17,17 +17,24 @@ NON_RETRYABLE: Final[str] = "rescind.NON_RETRYABLE"
 """For `rejected=`, alone or in a list: every non-retryable error that the activity itself raises had no effect.
 
 That is an `ApplicationError` with `non_retryable=True`, or a type in the call's `non_retryable_error_types`. Declare it
-only if the activity raises none of them after it has written something. It never covers a timeout, a cancellation, a
-lost connection or an error raised from one of those, nor an error that `refused` or `classify_error` knows.
+only if the activity raises none of them after it has written something. It does not cover an error that `refused` or
+`classify_error` knows, nor a timeout, a cancellation, a lost connection or an error raised from one of those. Rescind
+knows the last by the names that common HTTP and database clients use, so keep a client's other errors retryable.
 """
 
 ADVICE_PREFIX = ". To prevent this doubt, "
 """Starts the last sentence of the error of a step in doubt. It names options and error types, but no values."""
 
 _INTERRUPTION = re.compile(
-    r"Timeout|^(CancelledError|Connection(Reset|Aborted)?Error|BrokenPipeError|StopIteration|PayloadsTooLarge)$"
+    r"Timeout|DeadlineExceeded|IncompleteRead|(Remote|Server)Disconnected|ProtocolError$"
+    r"|Connection(Reset|Aborted|Closed|Lost)?(Error|Exception)$"
+    r"|^(Cancelled|BrokenPipe|Read|Write|ClientOS|ClientPayload|ChunkedEncoding|SSL|SSLEOF|Operational)Error$"
+    r"|^(AutoReconnect|SocketException|StopIteration|PayloadsTooLarge)$"
 )
-"""A remote error has only a name. Matching too much is safe, because the lookup or an operator then decides."""
+"""What common clients raise instead of an answer. Few have a built-in error as its base class or cause.
+
+A remote error has only a name. Matching too much is safe, because the lookup or an operator then decides.
+"""
 
 _MAX_ADVISED_TYPES, _MAX_TYPE_CHARS = 3, 100
 

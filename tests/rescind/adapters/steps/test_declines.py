@@ -1,13 +1,16 @@
 """`rejected=NON_RETRYABLE` on a real server, and the advice for a step that lacks it."""
 
+from http.client import IncompleteRead, RemoteDisconnected
 from typing import Any
 
+import httpx
+import psycopg
 import pytest
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
 from rescind import NON_RETRYABLE, RecordState, ToolRefused, get_saga_report, undoable, undoable_remote
-from rescind._core.adapters._declines import ADVICE_PREFIX
+from rescind._core.adapters._declines import ADVICE_PREFIX, is_interruption
 from rescind._core.reconciliation._alerts import Alert, OpenLine, Severity, redact_alert
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, retries
 
@@ -45,6 +48,25 @@ async def test_decline_needs_an_operator_only_if_undeclared(app: App, declare: A
             else:
                 assert (outcome, step.state) == ("UndoIncomplete", RecordState.IN_DOUBT), errors
                 assert ("rejected=NON_RETRYABLE" in step.error) is is_decline, step.error
+
+
+@pytest.mark.parametrize(
+    ("cause", "is_lost"),
+    [
+        (httpx.RemoteProtocolError("Server disconnected without sending a response."), True),
+        (httpx.ReadError(""), True),
+        (RemoteDisconnected(), True),
+        (IncompleteRead(b""), True),
+        (psycopg.OperationalError("server closed the connection unexpectedly"), True),
+        (ApplicationError("from another service", type="APIConnectionError"), True),
+        (psycopg.errors.CheckViolation(), False),
+        (ApplicationError("from another service", type="AccountDisconnected"), False),
+    ],
+)
+def test_error_raised_from_a_lost_connection_is_no_decline(cause: Exception, is_lost: bool) -> None:
+    error = ApplicationError("the payment failed", non_retryable=True)
+    error.__cause__ = cause
+    assert is_interruption(error) is is_lost
 
 
 def test_value_is_refused_where_it_could_not_hold() -> None:
