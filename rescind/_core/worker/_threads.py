@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from typing import Any, cast
 
 from rescind._core._timings import TIMINGS
@@ -30,11 +30,12 @@ class HeldThread(ThreadPoolExecutor):
         self._pool, self._latest, self.started = pool, Future[Any](), Future[None]()
         self._latest.cancel()
         self._jobs = SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None]()
+        self._loop, self._is_serving = asyncio.get_running_loop(), True
         pool.submit(self._serve)
 
     def can_replace(self, pool: Executor) -> bool:
         """Return False for another pool, and while the thread still runs a lookup that has timed out."""
-        return pool is self._pool and self._latest.done()
+        return pool is self._pool and self._is_serving and self._latest.done()
 
     def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
         """See base class."""
@@ -48,13 +49,21 @@ class HeldThread(ThreadPoolExecutor):
 
     def _serve(self) -> None:
         self.started.set_result(None)
-        while job := self._jobs.get():
+        while job := self._wait_for_job():
             future, function = job
             try:
                 if future.set_running_or_notify_cancel():
                     future.set_result(function())
             except BaseException as error:  # noqa: BLE001  (the caller receives it, as from any executor)
                 future.set_exception(error)
+
+    def _wait_for_job(self) -> tuple[Future[Any], Callable[[], Any]] | None:
+        """Give up once the loop has stopped, as after Ctrl-C. Python could not exit while the thread is held."""
+        while self._loop.is_running() or not self._jobs.empty():
+            with suppress(Empty):
+                return self._jobs.get(timeout=1)
+        self._is_serving = False
+        return None
 
 
 held_thread = ContextVar[HeldThread | None]("rescind_held_thread", default=None)
@@ -64,12 +73,12 @@ held_thread = ContextVar[HeldThread | None]("rescind_held_thread", default=None)
 @asynccontextmanager
 async def hold_thread(pool: ThreadPoolExecutor, seconds: float) -> AsyncGenerator[bool]:
     """Keep a thread of the pool while the block runs. Yield False if none becomes free in that time."""
-    token = held_thread.set(held := HeldThread(pool))
+    held_thread.set(held := HeldThread(pool))
     try:
         done, _ = await asyncio.wait([asyncio.wrap_future(held.started)], timeout=seconds)
         yield bool(done)
     finally:
-        held_thread.reset(token)
+        held_thread.set(None)
         held.release()
 
 

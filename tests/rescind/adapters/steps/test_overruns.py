@@ -12,6 +12,7 @@ from temporalio.client import WorkflowUpdateFailedError
 from rescind import Saga, undoable
 from rescind._core._timings import TIMINGS
 from rescind._core.protocol._system_workflows import reconciliation_id
+from rescind._core.worker._threads import HeldThread
 from rescind.ledger import Ledger
 from rescind.recovery import Sweeping
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, pause, retries
@@ -128,6 +129,21 @@ async def test_call_is_not_recorded_while_it_waits_for_a_thread(app: App) -> Non
                 bank.release.set()
             await handle.result()
     assert bank.log == ["charge", "reserve", "neighbour"]
+
+
+def test_held_thread_is_freed_once_its_loop_has_stopped() -> None:
+    """Ctrl-C in `run_until_complete` ends no attempt, and Python joins the executor's threads before it exits."""
+
+    async def hold() -> HeldThread:
+        return HeldThread(executor)
+
+    with ThreadPoolExecutor(1) as executor:
+        held = asyncio.run(hold())
+        try:
+            executor.submit(int).result(timeout=30)
+            assert not held.can_replace(executor)
+        finally:
+            held.release()
 
 
 @pytest.mark.ci
