@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 async def outlast_shutdown(work: Coroutine[Any, Any, T]) -> T:
-    """Run an activity's work. Any cancellation other than a shutdown's reaches it at once."""
+    """Run an activity's work. Other cancellations reach it at once, but the SDK sends none after a shutdown's."""
     loop, timeout = asyncio.get_running_loop(), activity.info().start_to_close_timeout
     ends_at = loop.time() + (timeout.total_seconds() if timeout else 0)
     with hide_activity_cancellation() as reveal:  # a step may poll `activity.is_cancelled()`
