@@ -81,7 +81,8 @@ class StatedEvidence(Exception):
 class Refused(StatedEvidence):
     """The attempt had no effect and must not be retried.
 
-    If a compensation raises this error, the step immediately becomes stuck and the operator sees the message.
+    If a compensation raises this error, the step immediately becomes stuck and the operator sees the message, unless
+    the lookup finds no effect. A compensation that has done part of its work must raise `Unproven` instead.
     """
 
     evidence = REFUSED

@@ -332,11 +332,10 @@ class Compensation:
         try:
             await self._compensate(sighting, facts)
         except Exception as error:
-            # A `Tool` is not looked up first. That is as good only if the error proves that nothing has changed since:
-            # a compensation that fails otherwise may have cancelled a booking, and not refunded it.
-            may_be_missing = (
-                sighting is NO_SIGHTING and classify_error(error, self._tool.proves).nothing_happened
-            )
+            # A `Tool` is not looked up first. That is as good only if the author states that nothing has changed since.
+            # A classifier speaks for one request, and an earlier one may have cancelled the booking that is not
+            # refunded yet. Its errors are retried, and the last attempt looks first.
+            may_be_missing = sighting is NO_SIGHTING and isinstance(error, Refused)
             if not ((is_missing or may_be_missing) and _is_rejection(self._tool, error)):
                 raise
             self._rejection = get_tool_error_type(error)

@@ -32,7 +32,7 @@ from rescind import (
 )
 from rescind._core.adapters._activity_context import AttemptContext, get_current_attempt
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
-from rescind.evidence import Conflict, NothingHappened, Refused, Unproven
+from rescind.evidence import REFUSED, Conflict, NothingHappened, Refused, Unproven
 
 
 def _raised_from(cause: Exception, error: Exception) -> Exception:
@@ -173,6 +173,7 @@ OPTIONS = {
     "effect_id": lambda request, result: request.order + getattr(result, "value", result),
     "refused": [BlockingIOError],
     "rejected": [PermissionError],
+    "classify_error": lambda error: REFUSED if isinstance(error, PermissionError) else None,
     "failed_if": lambda _: {}["the activity has returned"],
     "stands_if": ("kind", "usual"),
     "system": lambda _: answer("system"),
