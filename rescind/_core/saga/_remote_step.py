@@ -318,6 +318,10 @@ class RemoteStep:
         )
         if has_ended and (call is None or call.heartbeat_timeout is None or self._has_one_attempt):
             return timedelta()
+        # Temporal is not told that a call was abandoned, so it starts further attempts until the call's deadline.
+        may_abandon = call and call.cancellation_type is workflow.ActivityCancellationType.ABANDON
+        if may_abandon and exceptions.is_cancelled_exception(error):
+            return max(timedelta(), remaining)
         return max(timedelta(), min(remaining, (call and call.start_to_close_timeout) or remaining))
 
     async def _fail(

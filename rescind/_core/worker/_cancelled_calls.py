@@ -7,6 +7,7 @@ were, so it works for every cancellation type, and for calls that an earlier rel
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 from typing import Any
 
@@ -58,7 +59,7 @@ async def follow_cancelled_call(runtime: WorkerRuntime, params: FinishRemoteInpu
                 return params.model_copy(update=applied | {"seconds": delay.total_seconds()})
     # A call that was cancelled in the workflow task that made it has no events, because it was never sent.
     if not events or events.keys() & {"completed", "failed", "canceled", "timed_out"}:
-        left = left if _may_still_run(events) else min(left, tool.late_for.total_seconds())
+        left = min(left, _bound_remaining_seconds(events) + tool.late_for.total_seconds())
     elif tool.lookup or tool.undo_if_unsure or waited < TIMINGS.max_in_flight_wait_seconds:
         raise call_not_ended_error(
             f"the cancelled call {declared.name} with the ID {params.cancelled_call}", left
@@ -92,18 +93,19 @@ def _is_first_attempt(events: dict[str, Any]) -> bool:
     return getattr(events.get("started"), "attempt", 0) == 1
 
 
-def _may_still_run(events: dict[str, Any]) -> bool:
-    """Return whether Temporal may have given up on an attempt that is still within its Start-To-Close timeout."""
+def _bound_remaining_seconds(events: dict[str, Any]) -> float:
+    """Return how long an attempt may run after its call has ended. A missed heartbeat does not stop one."""
     scheduled, timed_out = events.get("scheduled"), events.get("timed_out")
     if scheduled is None or not hasattr(scheduled, "heartbeat_timeout"):
-        return timed_out is not None  # a timeout does not stop a Nexus handler
-    if (
+        return math.inf if timed_out else 0  # a timeout does not stop a Nexus handler
+    has_missed_heartbeat = (
         timed_out
         and timed_out.failure.timeout_failure_info.timeout_type == TimeoutType.TIMEOUT_TYPE_HEARTBEAT
-    ):
-        return True
+    )
     is_only_attempt = _is_first_attempt(events) or scheduled.retry_policy.maximum_attempts == 1
-    return bool(scheduled.heartbeat_timeout.ToNanoseconds()) and not is_only_attempt
+    if has_missed_heartbeat or (scheduled.heartbeat_timeout.ToNanoseconds() and not is_only_attempt):
+        return float(scheduled.start_to_close_timeout.ToTimedelta().total_seconds() or math.inf)
+    return 0
 
 
 async def _decode_result(events: dict[str, Any], name: str) -> JsonValue:

@@ -176,6 +176,27 @@ async def test_attempt_that_missed_its_heartbeat_still_holds_up_the_rollback(ser
         assert (round(saga.in_flight / 3600), service.refund_keys) == (24, [])
 
 
+@pytest.mark.parametrize(
+    ("has_ended", "hours"), [(False, 24), pytest.param(True, 2, marks=pytest.mark.release)]
+)
+async def test_abandoned_call_is_in_flight_while_temporal_can_retry_it(
+    service, ledger, monkeypatch, has_ended, hours
+):
+    """Once the call has ended, only the attempt that missed its heartbeat can still run."""
+    monkeypatch.setattr(TIMINGS, "max_in_flight_wait_seconds", 60 * has_ended)
+    async with service.serve(lookup=None):
+        handle = await service.order(
+            start_to_close_timeout=DAY / 12,
+            heartbeat_timeout=2 * SECOND,
+            retry_policy=RetryPolicy(maximum_attempts=2 * has_ended),
+            cancellation_type=Cancellation.ABANDON,
+        )
+        await handle.cancel()
+        await (sagas := Sagas(service.app.client, ledger, "")).until(handle, "activity_task_completed", 2)
+        (saga,) = await ledger.look_again([await sagas.saga_id(handle)])
+        assert round(saga.in_flight / 3600) == hours
+
+
 @pytest.mark.release
 @pytest.mark.parametrize("before_activity", [1, 2])
 async def test_call_keeps_its_key_after_a_reset(service, ledger, monkeypatch, before_activity):
