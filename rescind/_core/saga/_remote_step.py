@@ -220,8 +220,15 @@ class RemoteStep:
         call = self._call
         if isinstance(call, StartActivityInput):
             policy = self._limit_retries(call.retry_policy, first_run_id)
+            # An eager attempt is not told its retry policy, so after a reset it would get another key.
             return await self._outbound.start_activity(
-                dataclasses.replace(call, activity_id=key, retry_policy=policy, ret_type=RawValue)
+                dataclasses.replace(
+                    call,
+                    activity_id=key,
+                    retry_policy=policy,
+                    ret_type=RawValue,
+                    disable_eager_execution=True,
+                )
             )
         headers = {**(call.headers or {}), STEP_KEY_HEADER: key}
         handle = await self._outbound.start_nexus_operation(
