@@ -124,6 +124,7 @@ class BeginOptions(TypedDict):
     min_version: NotRequired[int | None]
     activity_attempt: NotRequired[int | None]
     other_digests: NotRequired[Iterable[str]]
+    equal_steps: NotRequired[int | None]
     isolation: NotRequired[StepIsolation | None]
     labels: NotRequired[SagaLabels | None]
 
@@ -287,6 +288,7 @@ class Ledger(
         min_version: int | None = None,
         activity_attempt: int | None = None,
         other_digests: Iterable[str] = (),
+        equal_steps: int | None = None,
         isolation: StepIsolation | None = None,
         labels: SagaLabels | None = None,
     ) -> Go | Replay | Busy | Blocked | LedgerRefusal:
@@ -307,6 +309,8 @@ class Ledger(
             min_version: The earliest ledger version whose workers may process the saga from now on.
             activity_attempt: Temporal's attempt number.
             other_digests: Digests of the same request under other encryption keys. They are not stored.
+            equal_steps: For a step after a pivot, how many others there have this request and may have an effect, as
+                far as the caller knows. A new step is rejected if earlier runs have made more.
             isolation: The step's resources and locks. Without it, the step waits for no other saga.
             labels: What operators find the saga by. The first labels are kept.
         """
@@ -315,6 +319,7 @@ class Ledger(
             min_version=min_version,
             activity_attempt=activity_attempt,
             digests=list(other_digests),
+            equal_steps=equal_steps,
             isolation=dump_isolation(at, isolation) if isolation else None,
             labels=dump_labels(labels, self._encryption),
             call_id=_get_call_id(at),

@@ -409,7 +409,11 @@ begin
     end if;
     if step ->> 'only_start' = 'true' then
         return note_loss(split_part(saga_id, '/', 1), e.attempt <> was.attempt);
-    elsif e.state = 'intended' then
+    -- Past a pivot, the workflow goes on once a lookup has found a step in doubt. Its commit includes that step.
+    elsif e.state = 'intended' or (
+        e.state = 'in_doubt' and step ->> 'state' = 'applied' and e.undo_try = 0 and e.request is not null
+        and (select goes_forward(s) from saga as s where id = saga_id))
+    then
         e := restore_outcome(e, step, result_body);
     end if;
     if e.key is not null and step -> 'undo_reason' <> 'null' and e.facts -> 'undo_reason' is null then

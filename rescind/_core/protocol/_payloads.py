@@ -258,6 +258,7 @@ class ForwardInput(StepRef):
         lock: Whether the step locks them. A restored ledger is rebuilt from both.
         declared_locks: The saga's locks, without which the ledger does not let the step begin.
         concurrent_steps: See `UndoOrder`. None unless the saga sets `parallel_undo`.
+        equal_steps: See `Ledger.begin`. None unless the step follows a pivot.
         labels: What operators find the saga by.
         sensitive: See `UndoSpec`. Only the workflow sees the types that the request's values had.
         priority: The workflow's priority, for a local activity, to which Temporal gives none.
@@ -275,6 +276,7 @@ class ForwardInput(StepRef):
     lock: bool = False
     declared_locks: tuple[str, ...] = ()
     concurrent_steps: tuple[str, ...] | None = None
+    equal_steps: int | None = None
     labels: SagaLabels | None = None
     sensitive: tuple[str, ...] = ()
     priority: Priority | None = None

@@ -167,6 +167,7 @@ async def execute_step(
         lock=tool.lock,
         declared_locks=list_step_locks(context),
         concurrent_steps=context.list_concurrent_steps(record),
+        equal_steps=context.count_equal_steps(record),
         labels=build_labels(context),
         sensitive=record.reversal.sensitive if record.reversal else (),
     )
