@@ -28,8 +28,9 @@ def find_declared_tools(step: object) -> list[AnyTool]:
     A remote call has one tool for each task queue or endpoint for which it is declared. An operation does not know its
     service, so one whose name several services share has none.
     """
-    if isinstance(own := getattr(step, "tool", step), Tool):
-        return [cast("Tool[Any, Any]", own)]
+    own: Any = getattr(step, "tool", step)
+    if isinstance(cast("object", own), Tool):
+        return [own]
     name = step if isinstance(step, str) else get_activity_name(step) or getattr(step, "name", None)
     stored = list_stored_names(step) if isinstance(step, str) else []
     found = [
