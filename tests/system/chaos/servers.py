@@ -6,7 +6,7 @@ import signal
 import tempfile
 from collections.abc import Callable, Generator, Mapping
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Self
@@ -96,7 +96,9 @@ def _prepare_temporal(
     program = temporal.build_durable_program(
         home, found, ports, environment, retention_seconds=temporal.RETENTION
     )
-    return partial(temporal.wait_for_banner, program, log)
+    # The log survives a killed process without a sync at every commit, which would slow the backlog after an outage.
+    command = [word.replace("synchronous=2", "synchronous=1") for word in program.command]
+    return partial(temporal.wait_for_banner, replace(program, command=command), log)
 
 
 def _prepare_mongodb(home: Path, port: int, environment: Mapping[str, str]) -> Callable[[], Program]:
