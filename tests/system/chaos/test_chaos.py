@@ -122,7 +122,7 @@ async def test_trial_finds_a_planted_fault_at_each_provider(tmp_path: Path) -> N
             Verdict.FALSE_CLEAN,
             Verdict.LOST_WORK,
             Verdict.DUPLICATE,
-            Verdict.FALSE_COMMIT,
+            Verdict.WRONGFUL_UNDO,
             Verdict.COMMITTED,
         ]
 
