@@ -35,6 +35,7 @@ from rescind._core.worker._failures import (
     TooLate,
     attempt_in_flight_error,
     call_not_ended_error,
+    fail_on_takeover,
     to_application_error,
 )
 from rescind._core.worker._late_requests import compute_default_wait, describe_wait
@@ -86,7 +87,8 @@ def create_settle_activity(tool: AnyTool, runtime: WorkerRuntime, name: str | No
 
     @activity.defn(name=name or get_activity_names(tool)["lookup"])
     async def settle(params: SettleInput) -> StepResult:
-        settled = await shield_attempt(_settle_with_reserved_thread(tool, runtime, params))
+        with fail_on_takeover():
+            settled = await shield_attempt(_settle_with_reserved_thread(tool, runtime, params))
         return await _complete_result(runtime, params, settled)
 
     return settle
@@ -102,12 +104,11 @@ def create_generic_settle_activity(runtime: WorkerRuntime) -> Any:
 
     @activity.defn(name=GENERIC_SETTLE_ACTIVITY)
     async def settle(params: SettleInput) -> StepResult:
-        if params.tool not in runtime.catalogue:
-            return await shield_attempt(_settle_unregistered_tool(runtime, params))
-        tool = runtime.catalogue[params.tool]
-        return await _complete_result(
-            runtime, params, await shield_attempt(_fence_and_settle(tool, runtime, params))
-        )
+        with fail_on_takeover():
+            if params.tool not in runtime.catalogue:
+                return await shield_attempt(_settle_unregistered_tool(runtime, params))
+            settled = await shield_attempt(_fence_and_settle(runtime.catalogue[params.tool], runtime, params))
+        return await _complete_result(runtime, params, settled)
 
     return settle
 
