@@ -171,7 +171,8 @@ begin
     elsif is_from_other_run and not has_failed then  -- `begin` rejects the step, so its approvers need not be asked
         return 'granted';
     end if;
-    return case when is_from_other_run and was.state is distinct from 'waiting' then 'expired' end;
+    -- A concurrent step may have begun between the failure and its request, so an operator decides.
+    return null;
 end $$;
 
 -- Announce a call to the pivot. The saga must be able to commit as it is, because it cannot go back afterwards.

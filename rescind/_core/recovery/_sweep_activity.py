@@ -199,13 +199,18 @@ class Sweeper:
 
     async def _record_finding(self, saga: Unfinished, finding: SweepFinding | None) -> None:
         """Add a saga's finding to the alert and to the list of `rescind unresolved`, or withdraw an earlier one."""
+        ledger = self.runtime.ledger
+        if finding is None and saga.is_stalled and saga.pivot:
+            # A reset has continued the saga. If it stops again at once, that stall must stay.
+            if all(now.quiet >= saga.quiet for now in await ledger.look_again([saga.saga])):
+                await ledger.clear_stalls([saga.saga])
+        elif finding is None and saga.is_stalled:
+            self.tally.resumed.append(saga.saga)
         if finding is None:
-            self.tally.resumed += [saga.saga] if saga.is_stalled else []
             return
         kind = finding.key.partition("/")[0]
         self.tally.findings.append(finding)
         self.tally.stalled += [strip_namespace(saga.saga)] if kind == "stalled" else []
-        ledger = self.runtime.ledger
         # A stall lasts until the next progress, so one that the saga has overtaken during the check must not be stored.
         if all(now.since_progress >= saga.since_progress for now in await ledger.look_again([saga.saga])):
             await ledger.record_stall(saga.saga, kind=kind, problem=finding.what, action=finding.to_do)

@@ -6,7 +6,7 @@ from temporalio.api.history.v1 import HistoryEvent
 from temporalio.client import Client
 
 from rescind import RecordState, SagaState
-from rescind._core.approvals._payloads import REQUEST_APPROVAL_ACTIVITY
+from rescind._core.approvals._payloads import REQUEST_APPROVAL_ACTIVITY, REQUEST_DECISION_ACTIVITY
 from rescind.ledger import SagaView
 from tests.system.model.driver import Driver, Servers
 from tests.system.model.oracle import PENDING_RULES, Observation, Rule, Violation
@@ -22,7 +22,7 @@ def _may_stop_saga(event: HistoryEvent) -> bool:
     """A reset to after a cancellation, or after the request that an operator rejected, would replay that too."""
     activity = event.activity_task_scheduled_event_attributes.activity_type.name
     is_cancellation = event.HasField("workflow_execution_cancel_requested_event_attributes")
-    return is_cancellation or activity == REQUEST_APPROVAL_ACTIVITY.name
+    return is_cancellation or activity in (REQUEST_APPROVAL_ACTIVITY.name, REQUEST_DECISION_ACTIVITY.name)
 
 
 class PivotDriver(Driver):
