@@ -232,8 +232,8 @@ class Fenced:
     version: int = field(default=0, compare=False)
     unproven: tuple[int, ...] = field(default=(), compare=False)
     clock: float | None = field(default=None, compare=False)
-    errors: tuple[tuple[str, bool] | None, ...] = field(default=(), compare=False)
     unanswered_for: float | None = field(default=None, compare=False)
+    errors: tuple[tuple[str, bool] | None, ...] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from rescind._core.protocol._saga_activities import DECLARE_PIVOT_ACTIVITY
 from rescind.testing.saga._faults import UNDO_PREFIX, FaultInjector
+
+_ANNOUNCEMENT = "rescind.declare_pivot"
+"""The activity's name is stored in histories, and so never changes."""
 
 _POLL_SECONDS = 0.5
 
@@ -18,7 +20,7 @@ _POLLS_WITH_OPERATOR = 10
 
 def list_pivot_steps(run: FaultInjector) -> set[str]:
     """Return the calls that the run has announced as its pivot, by display name."""
-    ids = (activity_id for _, name, activity_id in run.intercepted if name == DECLARE_PIVOT_ACTIVITY.name)
+    ids = (activity_id for _, name, activity_id in run.intercepted if name == _ANNOUNCEMENT)
     return {activity_id.removesuffix("/pivot").removesuffix("#1") for activity_id in ids}
 
 

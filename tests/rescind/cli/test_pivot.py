@@ -69,7 +69,7 @@ async def release_funds(order: str) -> None:
 
 
 @activity.defn
-async def print_label(order: str) -> None:
+async def print_parcel_slip(order: str) -> None:
     act("label", order)
 
 
@@ -108,7 +108,7 @@ async def views(stack_environment: dict[str, str]) -> AsyncIterator[Views]:
     install(admin_dsn, workers=[LEDGER_LOGIN])
     address, inbox = stack_environment["TEMPORAL_ADDRESS"], Pager()
     app = App(address, await new_namespace(address, "forward"), dsn)
-    activities = (reserve_funds, release_funds, print_label, ship_parcel, capture_funds)
+    activities = (reserve_funds, release_funds, print_parcel_slip, ship_parcel, capture_funds)
     with point_at(address, app.namespace, dsn), pytest.MonkeyPatch.context() as patch:
         patch.setenv("RESCIND_KEYS", KEYS)
         patch.setenv("COLUMNS", "80")
@@ -135,7 +135,7 @@ class Order:
 
         async def body() -> None:
             async with Saga(pivot=ship_parcel, approved=[ship_parcel, capture_funds]) as saga:
-                for step in (reserve_funds, print_label, ship_parcel, capture_funds):
+                for step in (reserve_funds, print_parcel_slip, ship_parcel, capture_funds):
                     if pauses and step is capture_funds:
                         await pause()
                     await call(
@@ -273,7 +273,8 @@ async def test_termination_after_shipping_is_unfinished_in_every_view(views: Vie
     alert, texts = await order.wait_for_alert("keep"), await order.read_views()
     for text in (alert.text, *map(texts.get, ("show", "unresolved", "page", "cases", "reconciliation"))):
         assert all(
-            fact in text for fact in (PAST, "terminated", "print_label", *list_commands(alert.text).values())
+            fact in text
+            for fact in (PAST, "terminated", "print_parcel_slip", *list_commands(alert.text).values())
         ), text
     assert (await views.run("watch", order.handle.id)).code == 3
 

@@ -7,7 +7,7 @@ import pytest
 from rich.console import Console
 from rich.table import Table
 
-from rescind._operator._formatting import format_command
+from rescind._core.protocol._formatting import format_command
 from rescind._operator._tool_names import resolve_tool_name
 from rescind.cli import Stopped
 from rescind.cli._terminal import DetailsTable, Text
@@ -33,7 +33,7 @@ def test_control_characters_are_escaped_in_lines_and_tables() -> None:
 def test_command_hint_quotes_shell_metacharacters() -> None:
     """Pasted into a shell, it is the command that was meant, whatever the names have in them."""
     words = ["approve", "plan-my plan (1) $(touch x)", "--step", "say#1"]
-    said = format_command("python starter.py", *words)
+    said = format_command("python starter.py", *words[:2], options=words[2:])
     assert said == "python starter.py approve 'plan-my plan (1) $(touch x)' --step say#1"
     assert shlex.split(said) == ["python", "starter.py", *words]
 

@@ -54,7 +54,10 @@ FAULTS = {
         "settle", "was.landing > looked_at", "was.landing > clock_timestamp()", guarantees.FALSE_CLEAN
     ),
     "an unsettled step is sealed": Fault(
-        "seal", "state in ('intended', 'undoing',", "state in ('undoing',", guarantees.FALSE_COMMIT
+        "find_seal_obstacle",
+        "state in ('intended', 'undoing',",
+        "state in ('undoing',",
+        guarantees.FALSE_COMMIT,
     ),
     "a late effect does not reopen a closed saga": Fault(
         "must_reopen", "this.state = 'closed'", "false", guarantees.WRONG_STATUS

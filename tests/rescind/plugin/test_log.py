@@ -114,23 +114,23 @@ class Printer:
     """An application's class with a step."""
 
     @activity.defn
-    async def print_label(self, order: str) -> str:
+    async def print_receipt(self, order: str) -> str:
         return order
 
     @activity.defn
-    async def void_label(self, label: str) -> None:
+    async def void_receipt(self, label: str) -> None:
         pass
 
 
-PRINT_LABEL = undoable(Printer.print_label, undo=Printer.void_label, idempotent=True)
+PRINT_RECEIPT = undoable(Printer.print_receipt, undo=Printer.void_receipt, idempotent=True)
 
 
 @pytest.mark.parametrize("has_instance", [True, False])
 async def test_worker_names_the_methods_of_a_step_without_an_instance(
     connect_app, task_queue, caplog, has_instance
 ):
-    client, printer = await connect_app([PRINT_LABEL]), Printer()
-    activities = [printer.print_label, printer.void_label] if has_instance else [fail]
+    client, printer = await connect_app([PRINT_RECEIPT]), Printer()
+    activities = [printer.print_receipt, printer.void_receipt] if has_instance else [fail]
     async with Worker(client, task_queue=task_queue, activities=activities):
-        named = [name in caplog.text for name in ("Printer.print_label", "Printer.void_label")]
+        named = [name in caplog.text for name in ("Printer.print_receipt", "Printer.void_receipt")]
     assert named == [not has_instance] * 2

@@ -30,7 +30,8 @@ class Pager:
         self.references: list[str] = []
 
     async def send(self, alert: Alert) -> None:
-        self.references.append(alert.reference)
+        if alert.saga:  # the sweeper also reports the namespaces of other tests, which share the ledger
+            self.references.append(alert.reference)
 
 
 @pytest.mark.parametrize(
