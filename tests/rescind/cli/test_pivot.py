@@ -74,7 +74,7 @@ async def print_parcel_slip(order: str) -> None:
 
 
 @activity.defn
-async def ship_parcel(order: str) -> str:
+async def ship_goods(order: str) -> str:
     return act("ship", order)
 
 
@@ -85,7 +85,7 @@ async def capture_funds(order: str) -> None:
 
 undoable(reserve_funds, undo=release_funds, idempotent=True)
 undoable(
-    ship_parcel,
+    ship_goods,
     undo=None,
     risk=Risk.HIGH,
     idempotent=False,
@@ -108,7 +108,7 @@ async def views(stack_environment: dict[str, str]) -> AsyncIterator[Views]:
     install(admin_dsn, workers=[LEDGER_LOGIN])
     address, inbox = stack_environment["TEMPORAL_ADDRESS"], Pager()
     app = App(address, await new_namespace(address, "forward"), dsn)
-    activities = (reserve_funds, release_funds, print_parcel_slip, ship_parcel, capture_funds)
+    activities = (reserve_funds, release_funds, print_parcel_slip, ship_goods, capture_funds)
     with point_at(address, app.namespace, dsn), pytest.MonkeyPatch.context() as patch:
         patch.setenv("RESCIND_KEYS", KEYS)
         patch.setenv("COLUMNS", "80")
@@ -134,8 +134,8 @@ class Order:
         FAULTS.update({f"{name} {number}": fault for name, fault in faults.items()})
 
         async def body() -> None:
-            async with Saga(pivot=ship_parcel, approved=[ship_parcel, capture_funds]) as saga:
-                for step in (reserve_funds, print_parcel_slip, ship_parcel, capture_funds):
+            async with Saga(pivot=ship_goods, approved=[ship_goods, capture_funds]) as saga:
+                for step in (reserve_funds, print_parcel_slip, ship_goods, capture_funds):
                     if pauses and step is capture_funds:
                         await pause()
                     await call(
@@ -214,7 +214,7 @@ async def test_declined_capture_is_called_again_and_never_presented_as_an_approv
     [saga] = await views.ledger.sagas_of(order.handle.id)
     assert (await read_gauges(views.ledger, saga.id.partition("/")[0]))["sagas_waiting_past_pivot"] == 1
     report = await get_saga_report(order.handle)
-    assert (report.pivot, report.steps[-1].state) == ("ship_parcel#1", "absent")
+    assert (report.pivot, report.steps[-1].state) == ("ship_goods#1", "absent")
     assert not [line for line in caplog.messages if "await_decision" in line]
 
     await order.follow("approve")
@@ -259,7 +259,7 @@ async def test_reset_from_the_alert_finishes_the_saga_and_repeats_nothing(views:
     await (order.follow("reject") if end == "reject" else order.handle.cancel())
     assert await get_outcome(order.handle) == "UndoIncomplete"
     report = await get_saga_report(order.handle)
-    assert (report.pivot, report.status, report.left) == ("ship_parcel#1", "stalled", [])
+    assert (report.pivot, report.status, report.left) == ("ship_goods#1", "stalled", [])
     await order.follow("reset")
     assert (await get_outcome(order.handle), order.effects) == (None, ["reserve", "label", "ship", "capture"])
 
@@ -268,7 +268,7 @@ async def test_termination_after_shipping_is_unfinished_in_every_view(views: Vie
     order = await Order.start(views, "order-3", pauses=True)
     await order.handle.terminate()
     report = await get_saga_report(order.handle)
-    assert (report.pivot, report.status, report.left) == ("ship_parcel#1", "stalled", [])
+    assert (report.pivot, report.status, report.left) == ("ship_goods#1", "stalled", [])
     await views.sweep()
     alert, texts = await order.wait_for_alert("keep"), await order.read_views()
     for text in (alert.text, *map(texts.get, ("show", "unresolved", "page", "cases", "reconciliation"))):
