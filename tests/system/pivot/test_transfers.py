@@ -93,7 +93,9 @@ def check_alerts(deployment: Deployment, unfinished: set[str]) -> None:
 
 
 def has_alert(deployment: Deployment, name: str) -> bool:
-    return any(alert.number and alert.status == "stalled" for alert in deployment.alerts[name])
+    """An alert has no `status` if the ledger was slow to respond, so this reads its finding."""
+    findings = (finding for alert in deployment.alerts[name] if alert.number for finding in alert.questions)
+    return any(finding.key.startswith("unfinished/") for finding in findings)
 
 
 async def test_books_balance_and_only_a_transfer_stopped_past_its_deposit_needs_a_person(
