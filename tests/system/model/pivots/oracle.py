@@ -27,8 +27,12 @@ def list_open_alerts(provider: Provider) -> list[Alert]:
 
 
 def can_fail_in_part(step: Step) -> bool:
-    """Return whether the step can fail although it has an effect."""
-    return bool(step.fails_halfway or step.pending_reads)
+    """Return whether the step can fail although it has an effect.
+
+    Temporal retries a remote step without a lookup, so a retry can be rejected after an attempt that took effect.
+    """
+    is_rejected_retry = step.kind == "remote" and "error" in step.faults[1:]
+    return bool(step.fails_halfway or step.pending_reads or is_rejected_retry)
 
 
 class _Oracle:
