@@ -8,13 +8,13 @@ from typing import Any
 
 from temporalio import activity
 
-from rescind._core.adapters._compensation_calls import find_compensated_tools
 from rescind._core.compat._find_step_payloads import FIND_COMPENSATED_STEP_ACTIVITY, FindCompensatedStepInput
+from rescind._core.own_undo._activities import iter_matches, record_overlap
+from rescind._core.own_undo._matching import find_compensated_tools
 from rescind._core.protocol._keys import SagaId, parse_saga_id
 from rescind._core.protocol._payloads import BeginUnwindResult
 from rescind._core.protocol._saga_activities import RecordOverlappingCallInput
 from rescind._core.protocol._states import RecordState
-from rescind._core.worker._own_undo_activities import iter_matches, record_overlap
 from rescind._core.worker._runtime import WorkerRuntime
 
 

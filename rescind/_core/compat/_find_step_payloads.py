@@ -3,7 +3,7 @@
 Delete it together with `Patch.EXACT_COMPENSATION`.
 """
 
-from rescind._core.adapters._compensation_calls import CompensationCall
+from rescind._core.own_undo._matching import CompensationCall
 from rescind._core.protocol._checkpoint import SagaCheckpoint
 from rescind._core.protocol._payloads import ActivitySpec, BeginUnwindResult, SagaRef
 from rescind._core.protocol._saga_activities import COMPENSATED_STATES, MatchedStep

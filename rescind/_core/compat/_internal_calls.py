@@ -5,9 +5,9 @@ Delete it together with `Patch.EXPLICIT_INTERNAL_CALLS`.
 
 from collections.abc import Sequence
 
-from rescind._core.adapters._compensation_calls import find_compensated_tools
 from rescind._core.adapters._remote import find_remote_declaration
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind._core.own_undo._matching import find_compensated_tools
 from rescind._core.saga._block import enclosing_blocks
 from rescind._core.saga._registry import find_registry, find_unkeyed_block
 

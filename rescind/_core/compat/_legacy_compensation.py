@@ -16,7 +16,6 @@ from pydantic import JsonValue
 from temporalio import workflow
 from temporalio.exceptions import ActivityError
 
-from rescind._core.adapters._compensation_calls import CompensationCall, Declaration, find_compensated_tools
 from rescind._core.adapters._declaration import get_adapter
 from rescind._core.adapters._remote import RemoteDeclaration
 from rescind._core.adapters._signature import (
@@ -28,6 +27,10 @@ from rescind._core.adapters._signature import (
 from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.adapters._undoable import UndoableActivity
 from rescind._core.compat._find_step_payloads import FIND_COMPENSATED_STEP_ACTIVITY, FindCompensatedStepInput
+from rescind._core.own_undo._call_as_undo import run_as_compensation
+from rescind._core.own_undo._compensation_calls import OutboundCall, make_stuck_error, raise_if_task_cancelled
+from rescind._core.own_undo._matching import CompensationCall, Declaration, find_compensated_tools
+from rescind._core.own_undo._saga_undo import move_to_records
 from rescind._core.protocol._keys import shorten_id
 from rescind._core.protocol._report import Record
 from rescind._core.protocol._saga_activities import (
@@ -37,10 +40,7 @@ from rescind._core.protocol._saga_activities import (
 )
 from rescind._core.protocol._states import CLEARED_STATES, RecordState
 from rescind._core.saga._block import SagaBlock
-from rescind._core.saga._call_as_undo import run_as_compensation
-from rescind._core.saga._compensation_calls import OutboundCall, make_stuck_error, raise_if_task_cancelled
 from rescind._core.saga._concurrency import run_shielded, wait_shielded
-from rescind._core.saga._own_undo import move_to_records
 from rescind._core.saga._patches import MAX_MARKER_NAME_BYTES, Marker, Patch
 from rescind._core.saga._registry import current_handler, find_unkeyed_block
 from rescind._core.saga._saga import get_current_saga

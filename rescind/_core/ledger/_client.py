@@ -7,6 +7,7 @@ from typing import NotRequired, Protocol, TypeAlias, TypedDict, Unpack
 from pydantic import JsonValue
 
 from rescind._core.contract._models import Repeat
+from rescind._core.failover._ledger_calls import RestoreCalls
 from rescind._core.ledger._connection import (
     ResultDecoder,
     object_decoder,
@@ -14,7 +15,6 @@ from rescind._core.ledger._connection import (
     tagged_union_decoder,
 )
 from rescind._core.ledger._errors import LedgerError
-from rescind._core.ledger._failover import RestoreCalls
 from rescind._core.ledger._labels import ENCRYPTED_LABEL, dump_labels
 from rescind._core.ledger._locks import LockCalls, dump_isolation
 from rescind._core.ledger._operator_calls import ApprovalMethods, IdentityCalls, UnresolvedCalls

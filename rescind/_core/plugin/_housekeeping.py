@@ -16,10 +16,10 @@ from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
 from rescind._core.encryption._keys import KeysMissing
+from rescind._core.failover._restore_check import check_for_restore
+from rescind._core.failover._watcher import repeat_in_background
 from rescind._core.ledger._errors import LedgerBehind, LedgerError, LedgerLoginRejected, LedgerUnavailable
 from rescind._core.reconciliation._search_attributes import require_search_attributes
-from rescind._core.recovery._failover import repeat_in_background
-from rescind._core.recovery._restore_check import check_for_restore
 from rescind._core.worker._failures import truncated_message
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._telemetry import create_startup_gauge

@@ -8,8 +8,8 @@ from enum import StrEnum
 from pydantic import Field
 from temporalio.common import SearchAttributeKey
 
-from rescind._core.adapters._compensation_calls import CompensationCall
 from rescind._core.contract._models import FrozenModel, Grade, Restoration
+from rescind._core.own_undo._matching import CompensationCall
 from rescind._core.protocol._checkpoint import BeginUnwindInput
 from rescind._core.protocol._keys import make_effect_key
 from rescind._core.protocol._payloads import (

@@ -15,6 +15,7 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
+from rescind._core.failover._restore_check import derive_expected_count
 from rescind._core.ledger._errors import LedgerBehind, LedgerKeyUnavailable, LedgerUnavailable
 from rescind._core.ledger._recovery import Unfinished
 from rescind._core.ledger._report import strip_namespace
@@ -23,7 +24,6 @@ from rescind._core.protocol._system_workflows import reconciliation_id, undo_id
 from rescind._core.reconciliation._alerts import AlertConfig, SweepFinding, redact_alert
 from rescind._core.recovery import _sweep_alerts
 from rescind._core.recovery._progress import ProgressCheck
-from rescind._core.recovery._restore_check import derive_expected_count
 from rescind._core.recovery._sweep_workflow import SweepInput, SweepResult
 from rescind._core.worker._failures import truncated_message
 from rescind._core.worker._outage_log import OUTAGE_STATUSES

@@ -18,6 +18,7 @@ from pydantic import JsonValue
 from temporalio import activity
 
 from rescind._core._timings import TIMINGS
+from rescind._core.failover._ledger_calls import ActivityAttempt, RestoredStep
 from rescind._core.ledger._client import (
     BeginOptions,
     BeginResult,
@@ -40,7 +41,6 @@ from rescind._core.ledger._errors import (
     LedgerUnavailable,
     SagaPurged,
 )
-from rescind._core.ledger._failover import ActivityAttempt, RestoredStep
 from rescind._core.ledger._recovery import Claimed
 from rescind._core.ledger._results import (
     Blocked,

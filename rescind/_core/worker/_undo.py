@@ -16,6 +16,8 @@ from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool, get_activity
 from rescind._core.ledger._errors import IllegalTransition
 from rescind._core.ledger._results import Busy, UndoDone, UndoGo
 from rescind._core.ledger._results import LedgerRefusal as LedgerRefused
+from rescind._core.own_undo._activities import add_overlap_doubt, drop_unrelated_overlap
+from rescind._core.own_undo._explicit_undo import ExplicitUndoCalls
 from rescind._core.protocol._keys import make_effect_key
 from rescind._core.protocol._payloads import ExplicitUndoResult, FailedAttempt, StepFacts, UndoInput
 from rescind._core.protocol._saga_activities import CompensateInput
@@ -30,7 +32,6 @@ from rescind._core.worker._compensation import (
     UndoCalls,
     is_non_retryable,
 )
-from rescind._core.worker._explicit_undo import ExplicitUndoCalls
 from rescind._core.worker._failures import (
     TooLate,
     attempt_in_flight_error,
@@ -42,7 +43,6 @@ from rescind._core.worker._failures import (
 )
 from rescind._core.worker._isolation import admit_undo, attribute_conflict
 from rescind._core.worker._outages import LookupFailed
-from rescind._core.worker._own_undo_activities import add_overlap_doubt, drop_unrelated_overlap
 from rescind._core.worker._versions import add_version_note
 from rescind.evidence import Conflict, classify_error
 

@@ -9,15 +9,15 @@ from pydantic import BaseModel
 
 import rescind
 from rescind import undoable, undoable_remote
-from rescind._core.adapters._compensation_calls import (
+from rescind._core.adapters._detection import may_call_idempotency_key
+from rescind._core.adapters._undoable import build_undoable_tools
+from rescind._core.own_undo._matching import (
     CompensationCall,
     Overlap,
     StepUndo,
     find_compensated_tools,
     name_arguments,
 )
-from rescind._core.adapters._detection import may_call_idempotency_key
-from rescind._core.adapters._undoable import build_undoable_tools
 from tests.rescind.adapters.steps.accounts import Accounts
 from tests.rescind.adapters.steps.conftest import isolated_declarations  # noqa: F401  (an autouse fixture)
 

@@ -7,8 +7,8 @@ from temporalio import activity
 from temporalio.testing import ActivityEnvironment
 
 from rescind import Call, Receipt, ToolRefused, undoable, undoable_remote
-from rescind._core.adapters._compensation_calls import CompensationCall, StepUndo
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, build_undoable_tools
+from rescind._core.own_undo._matching import CompensationCall, StepUndo
 from rescind.evidence import REFUSED, Evidence
 from tests.rescind.adapters.steps.conftest import isolated_declarations  # noqa: F401  (an autouse fixture)
 

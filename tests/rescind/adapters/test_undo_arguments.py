@@ -9,10 +9,10 @@ from pydantic import BaseModel
 from temporalio import activity
 
 from rescind import ToolRefused, undoable, undoable_remote
-from rescind._core.adapters._compensation_calls import CompensationCall, StepUndo
 from rescind._core.adapters._declaration import get_adapter
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, build_undoable_tools
+from rescind._core.own_undo._matching import CompensationCall, StepUndo
 from tests.rescind.adapters.steps.conftest import isolated_declarations  # noqa: F401  (an autouse fixture)
 
 REQUEST = {"order": "o-1", "cents": 42}

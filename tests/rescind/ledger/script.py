@@ -30,8 +30,8 @@ import psycopg
 import pytest
 
 from rescind import Restoration
+from rescind._core.failover._ledger_calls import ActivityAttempt, RestoredStep
 from rescind._core.ledger._client import CallAddress
-from rescind._core.ledger._failover import ActivityAttempt, RestoredStep
 from rescind._core.ledger._operator_calls import LookupFinding
 from rescind._core.ledger._report import build_report_from_ledger
 from rescind._core.ledger._results import StepIsolation

@@ -10,11 +10,11 @@ import psycopg
 import pytest
 
 from rescind._core._timings import TIMINGS
+from rescind._core.failover._history_scan import HistoryScan
+from rescind._core.failover._ledger_rebuild import reconcile_restored_ledger
+from rescind._core.failover._watcher import repair_ledger
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
-from rescind._core.recovery._failover import repair_ledger
-from rescind._core.recovery._history_scan import HistoryScan
 from rescind._core.recovery._keep import KeepSagaInput, KeepSagaWorkflow
-from rescind._core.recovery._ledger_rebuild import reconcile_restored_ledger
 from rescind._core.worker._workflow_status import list_runs
 from rescind._operator._connection import fetch_namespace_id
 from rescind._operator._submit import send_resolution

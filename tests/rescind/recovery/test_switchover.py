@@ -17,9 +17,9 @@ from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import Worker
 
 from rescind._core._timings import TIMINGS
+from rescind._core.failover._ledger_rebuild import LedgerRebuilder
+from rescind._core.failover._watcher import repair_ledger
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
-from rescind._core.recovery._failover import repair_ledger
-from rescind._core.recovery._ledger_rebuild import LedgerRebuilder
 from rescind._core.recovery._sweep_workflow import (
     SWEEP_ACTIVITY,
     SWEEP_ID,

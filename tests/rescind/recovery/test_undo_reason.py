@@ -28,9 +28,9 @@ from rescind import (
     undoable,
     undoable_remote,
 )
+from rescind._core.failover._history_scan import HistoryScan
+from rescind._core.failover._ledger_rebuild import LedgerRebuilder
 from rescind._core.ledger._search import SagaFilter, SagaSearch
-from rescind._core.recovery._history_scan import HistoryScan
-from rescind._core.recovery._ledger_rebuild import LedgerRebuilder
 from rescind.evidence import Refused
 from rescind.ledger import Ledger
 from rescind.reconciliation import reconciliation_id

@@ -33,10 +33,10 @@ from temporalio.testing import ActivityEnvironment
 
 from rescind import Catalogue, Restoration
 from rescind._core._timings import TIMINGS
-from rescind._core.ledger._failover import RestoredStep
+from rescind._core.failover._ledger_calls import RestoredStep
+from rescind._core.failover._watcher import _describe_tool
 from rescind._core.protocol._payloads import ForwardInput, SettleInput, UndoInput
 from rescind._core.protocol._remains import read_advice
-from rescind._core.recovery._failover import _describe_tool
 from rescind._core.worker._attempt import LOST_BEFORE_IMAGE, start_activity_state
 from rescind._core.worker._forward import create_forward_activity
 from rescind._core.worker._ledger import AttemptMemory

@@ -11,7 +11,7 @@ from temporalio import workflow
 from temporalio.client import Client, WorkflowFailureError
 
 from rescind import Saga
-from rescind._core.recovery._ledger_rebuild import reconcile_restored_ledger
+from rescind._core.failover._ledger_rebuild import reconcile_restored_ledger
 from rescind.cli import Server, Stopped
 from rescind.cli._rerun_guard import confirm_rerun
 from rescind.ledger import Ledger

@@ -24,9 +24,11 @@ from rescind._core.approvals._payloads import (
 from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.contract._tool import Risk
 from rescind._core.contract._tool_names import format_tool_name
+from rescind._core.failover._history_scan import HistoryScan
+from rescind._core.failover._ledger_calls import REPAIR_EPOCH, RestoredStep
+from rescind._core.failover._lost_decisions import get_request_state, is_confirmation, select_decisions
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._errors import IllegalTransition, SagaPurged
-from rescind._core.ledger._failover import REPAIR_EPOCH, RestoredStep
 from rescind._core.ledger._operator_calls import LookupFinding
 from rescind._core.ledger._results import EffectAddress, StepIsolation
 from rescind._core.protocol import _saga_activities
@@ -52,9 +54,7 @@ from rescind._core.recovery._history import (
     SagaActivity,
     root_failure_message,
 )
-from rescind._core.recovery._history_scan import HistoryScan
 from rescind._core.recovery._keep import KEEP_EFFECTS_ACTIVITY, KeepSagaResult
-from rescind._core.recovery._lost_decisions import get_request_state, is_confirmation, select_decisions
 from rescind._core.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult
 from rescind._core.worker._approvals import record_approval_request
 

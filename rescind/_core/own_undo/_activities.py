@@ -8,14 +8,6 @@ from typing import Any, cast
 
 from temporalio import activity
 
-from rescind._core.adapters._compensation_calls import (
-    ArgumentDigests,
-    CompensationCall,
-    Overlap,
-    StepUndo,
-    find_compensated_tools,
-    find_declaration,
-)
 from rescind._core.adapters._lookup import parse_baseline
 from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.contract._models import Grade, Restoration
@@ -24,6 +16,14 @@ from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._recovery import EffectOutline, SagaOutline, UndoRequest, WorkflowEffect
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._results import OutstandingEffectRow, RecordedStep, UndoGo
+from rescind._core.own_undo._matching import (
+    ArgumentDigests,
+    CompensationCall,
+    Overlap,
+    StepUndo,
+    find_compensated_tools,
+    find_declaration,
+)
 from rescind._core.protocol import _saga_activities as specs
 from rescind._core.protocol._keys import make_effect_key
 from rescind._core.protocol._payloads import (

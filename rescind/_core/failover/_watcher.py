@@ -24,15 +24,15 @@ from temporalio.client import Client
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._step_kind import can_duplicate, choose_repeat
 from rescind._core.contract._tool import AnyTool
+from rescind._core.failover._history_scan import HistoryScan
+from rescind._core.failover._ledger_calls import REPAIR_EPOCH
+from rescind._core.failover._ledger_rebuild import LedgerRebuilder
+from rescind._core.failover._restore_check import check_for_restore
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._errors import LedgerUnavailable
-from rescind._core.ledger._failover import REPAIR_EPOCH
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._payloads import build_undo_spec
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUES
-from rescind._core.recovery._history_scan import HistoryScan
-from rescind._core.recovery._ledger_rebuild import LedgerRebuilder
-from rescind._core.recovery._restore_check import check_for_restore
 from rescind._core.recovery._task_queues import confirm_task_queues, record_task_queue
 from rescind._core.worker._isolation import build_step_isolation
 from rescind._core.worker._ledger import AttemptMemory

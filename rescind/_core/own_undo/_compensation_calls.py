@@ -17,17 +17,24 @@ from temporalio.exceptions import (
     RetryState,
 )
 
-from rescind._core.adapters._compensation_calls import (
-    CompensationCall,
-    Declaration,
-    StepUndo,
-    find_compensated_tools,
-)
 from rescind._core.adapters._remote import RemoteDeclaration, find_remote_declaration
 from rescind._core.adapters._signature import decode_value, encode_value, get_set_fields
 from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._models import Restoration
+from rescind._core.own_undo._call_as_undo import compensate_if_open
+from rescind._core.own_undo._matching import (
+    CompensationCall,
+    Declaration,
+    StepUndo,
+    find_compensated_tools,
+)
+from rescind._core.own_undo._saga_undo import (
+    OTHER_RUN_ORIGIN,
+    add_reported_grades,
+    move_to_records,
+    run_before_commit,
+)
 from rescind._core.protocol import _saga_activities as activities
 from rescind._core.protocol._keys import shorten_id
 from rescind._core.protocol._payloads import StepRef
@@ -36,7 +43,6 @@ from rescind._core.protocol._saga_activities import COMPENSATED_STATES, MatchedS
 from rescind._core.protocol._states import CLEARED_STATES, RecordState
 from rescind._core.saga import _call_scope
 from rescind._core.saga._block import SagaBlock, enclosing_blocks
-from rescind._core.saga._call_as_undo import compensate_if_open
 from rescind._core.saga._concurrency import (
     await_shielded,
     raise_if_evicted,
@@ -45,12 +51,6 @@ from rescind._core.saga._concurrency import (
     wait_shielded,
 )
 from rescind._core.saga._intercepted_call import ActivityCallInput
-from rescind._core.saga._own_undo import (
-    OTHER_RUN_ORIGIN,
-    add_reported_grades,
-    move_to_records,
-    run_before_commit,
-)
 from rescind._core.saga._patches import MAX_MARKER_NAME_BYTES, Patch
 from rescind._core.saga._registry import (
     find_registry,

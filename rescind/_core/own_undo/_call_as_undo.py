@@ -35,7 +35,7 @@ from rescind._core.saga._state import SagaContext
 from rescind._core.saga._step import read_failed_attempt
 
 if TYPE_CHECKING:
-    from rescind._core.saga._compensation_calls import OutboundCall
+    from rescind._core.own_undo._compensation_calls import OutboundCall
 
 
 async def compensate_if_open(
