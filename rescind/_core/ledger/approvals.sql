@@ -88,9 +88,7 @@ begin
         -- A reset is the operator's decision to continue, so a call that only an earlier run made needs no other.
         if is_withdrawn then
             become.state := 'expired';
-        elsif step.state = 'absent' and origin_of(step) ->> 'run_id' <> asking_run
-            and not was_overtaken(saga_id, effect_key)
-        then
+        elsif step.state = 'absent' and calling_run(step) <> asking_run and not was_overtaken(saga_id, effect_key) then
             become.state := 'granted';
         end if;
         delete from stall where saga = saga_id and kind = 'unfinished';

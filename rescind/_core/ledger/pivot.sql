@@ -45,6 +45,11 @@ begin
         and (is_requested or (find_change(e, 'state')).body ->> 'verdict' is not distinct from 'retry'));
 end $$;
 
+-- The run that last called the step, whether or not the call began.
+create or replace function calling_run(e effect) returns text language sql immutable as $$
+    select coalesce(origin_of(e) ->> 'run_id', e.facts ->> 'run_id')
+$$;
+
 -- Whether the workflow went on after the step, or the request about it, last changed its state. For example, `bill#1`
 -- was declined, and `bill#2` then began. A reset must take the same path, because no rollback would remove a second bill.
 -- Only a step's first attempt counts. If `bill#1` and `mail#1` failed concurrently, a reset calls both again.
@@ -104,7 +109,7 @@ begin
         return null;
     elsif same_request and was_withdrawn(was) then
         return jsonb_build_object('answer', 'replay', 'result', was.result);
-    elsif was.state <> 'absent' or origin_of(was) ->> 'run_id' = run then
+    elsif was.state <> 'absent' or calling_run(was) = run then
         return null;
     elsif was_replaced(was, run) then
         return rejection(case when same_request then 'decided' else 'key_reused' end, 'effect', was.state);
@@ -128,10 +133,10 @@ begin
     if this.pivots is null then  -- a restore has lost the pivot, so a reconciliation would undo this step
         return rejection('keys_differ', 'effect', coalesce(was.state, 'absent'));
     -- An activity outlives a reset. The old run gave up on `card#1` and scheduled `invoice#1`, and the new run has since
-    -- called `card#1` again.
+    -- called `card#1` again, or has called `card#2` in the invoice's position.
     elsif this.owner <> run and exists (
         select from effect as e, origin_of(e) as other
-        where e.saga = this.id and e.seq < place and other ->> 'run_id' <> run
+        where e.saga = this.id and e.seq <= place and e.key <> effect_key and other ->> 'run_id' <> run
           and other -> 'workflow_id' = caller -> 'workflow_id'
           and (other ->> 'scheduled_at')::timestamptz > (caller ->> 'scheduled_at')::timestamptz)
     then
@@ -155,7 +160,7 @@ returns text language plpgsql stable as $$
 declare
     e effect := find_effect(this.id, effect_key);
     was gate := (select g from gate as g where key = effect_key);
-    is_from_other_run boolean := origin_of(e) ->> 'run_id' <> run;
+    is_from_other_run boolean := calling_run(e) <> run;
 begin
     if (standing_pivot(this)).key is null or this.state in ('unwinding', 'closed') then
         return null;

@@ -1,5 +1,7 @@
 -- Settling: block new attempts, wait for the in-flight deadline, then record the lookup's verdict.
 
+-- The row of a step that never began, such as one that was cancelled in the task queue. It has no origin, so a saga with
+-- a pivot notes which run was making its steps. A reset can then tell that the failure is not its own.
 create or replace function tombstone(saga_id text, effect_key text, place int[]) returns effect
 language plpgsql as $$
 declare
@@ -10,6 +12,7 @@ begin
     become.seq := place;
     become.state := 'absent';
     become.fenced := true;
+    become.facts := (select jsonb_build_object('run_id', owner) from saga where id = saga_id and pivots is not null);
     return become;
 end $$;
 

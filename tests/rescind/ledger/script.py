@@ -9,6 +9,7 @@ continues a script. A script is a sequence of calls, separated by semicolons, in
 - A call concerns step `a` of saga `A`, unless it starts with another saga or names another single-letter step. `A2` is
   a restart of `A`, `A@2` a cron run, and `A~k` a saga with a key.
 - The epoch and the attempt number default to the latest. Durations are in hours, so no deadline passes by itself.
+- A step's position follows its letter. `in_place_of=c` gives it that of another step, as a reset can.
 - After `->` come the result's type, state, reason or value, and any of its fields. A call without them must succeed.
 - `(this | that)` repeats the script for each alternative.
 """
@@ -219,7 +220,8 @@ class Script:
         """Call a method of `Ledger`, supplying what identifies the saga and the step."""
         at, parameters = self._get_address(), inspect.signature(getattr(Ledger, method)).parameters
         if "at" in parameters:
-            at = replace(at, epoch=options.pop("epoch", at.epoch))
+            place = options.pop("in_place_of", self.step)
+            at = replace(at, epoch=options.pop("epoch", at.epoch), seq=(ord(place),))
         attempt = self.latest.get((at.key, "undo_begin" if "undo" in method else "begin"), 1)
         context = {
             "at": at,

@@ -112,7 +112,7 @@ async def test_books_balance_and_only_a_transfer_stopped_past_its_deposit_needs_
 
         async def finish(number: int, name: str) -> None:
             """The operator's reset must go back to before a cancellation."""
-            async with slots:
+            async with slots, asyncio.timeout(STALL_SECONDS):
                 is_cancelled = deployment.cases[name].interruption == "cancellation"
                 await deployment.reset(name, to_start=is_cancelled or number % 2 == 0)
                 await deployment.wait_for_close(name)
