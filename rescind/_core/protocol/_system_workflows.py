@@ -164,7 +164,9 @@ def notice_id(notice: Notice) -> str:
 
 def format_undo_reason(failed_at: str | None, error: str) -> str:
     """Describe why a saga was undone: the failed step and its error, or who requested the undo."""
-    return error if error.startswith(REQUESTED_UNDO_PREFIX) else f"{failed_at or 'the saga'} failed: {error}"
+    if error.startswith(REQUESTED_UNDO_PREFIX):
+        return f"undo started by {error.removeprefix(REQUESTED_UNDO_PREFIX)}"
+    return f"{failed_at or 'the saga'} failed: {error}"
 
 
 class UndoSagaInput(FrozenModel):

@@ -26,6 +26,7 @@ def test_undo_of_completed_saga_exits_0_and_is_idempotent(program: Program, work
     assert re.search(r"↶ +make_thing#1 +undone ", ran.out)
     told = report(program, workflow_id)
     assert (told.outcome, told.error) == (Outcome.UNDONE, "undone after the fact, anna: regretted")
+    assert "undo started by anna: regretted" in program.run("show", workflow_id).out
     again = program.run("undo", workflow_id)
     assert again.code == 0, again
     assert "the saga is already undone" in again.out
