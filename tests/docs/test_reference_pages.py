@@ -70,7 +70,8 @@ def test_no_option_is_missing() -> None:
     }
     in_docstring = set(re.findall(r"^    ([a-z_]+): ", inspect.getdoc(undoable) or "", re.MULTILINE))
     expected = (in_docstring | list_parameters(undoable).keys()) - {"do", "options"}
-    assert expected <= dict(OPTION.findall(read_section("## `undoable`"))).keys()
+    named = set(re.findall(r"`([a-z_]+)`", read_section("## `undoable`"))) - {"undoable", "timedelta"}
+    assert expected <= named <= expected | TOOL_DEFAULTS.keys() | {"execute_activity"}
 
 
 def test_methods_and_functions_have_the_listed_parameters() -> None:

@@ -2,6 +2,7 @@
 
 import json
 import os
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -14,8 +15,7 @@ from rescind import Saga
 from rescind._core.failover._ledger_rebuild import reconcile_restored_ledger
 from rescind.cli import Server, Stopped
 from rescind.cli._rerun_guard import confirm_rerun
-from rescind.ledger import Ledger
-from tests.docs.pages import text
+from rescind.ledger import Ledger, verify_export
 from tests.rescind.encryption import vault
 from tests.rescind.ledger import steps
 from tests.rescind.ledger.contenders import Contender
@@ -118,10 +118,14 @@ async def test_commands_do_not_fall_back_to_older_saga_after_purge(
     await offline.cli("ledger", "verify", "--file", str(file), code=3)
 
 
-async def test_documented_archive_function_runs(deployment: Deployment, tmp_path: Path) -> None:
-    sample: dict[str, Any] = {}
-    exec(text("docs/backup.md").split("```python")[1].split("```")[0], sample)
-    assert await sample["archive"](deployment.environment["RESCIND_LEDGER_ADMIN_DSN"], tmp_path / "file") == 0
+async def test_ledger_client_exports_and_purges(deployment: Deployment, tmp_path: Path) -> None:
+    cutoff, path = timedelta(days=90), tmp_path / "export.jsonl"
+    async with Ledger(deployment.environment["RESCIND_LEDGER_ADMIN_DSN"]) as ledger:
+        with path.open("xb") as file:
+            await ledger.export(file, older_than=cutoff)
+        with path.open("rb") as file:
+            assert not verify_export(file).differences
+        assert (await ledger.purge(older_than=cutoff)).purged == 0
 
 
 @pytest.mark.release

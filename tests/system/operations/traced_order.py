@@ -34,6 +34,8 @@ undoable(charge_traced, undo=refund_traced, lookup=find_traced, idempotent=True)
 
 @workflow.defn
 class TracedOrder:
+    """Charges an order, and then fails."""
+
     @workflow.run
     async def run(self) -> None:
         assert workflow.unsafe.in_sandbox()
