@@ -28,13 +28,7 @@ from rescind._core.adapters._declaration import get_adapter
 from rescind._core.contract._errors import RescindError
 from rescind._core.contract._models import Absent, Call, Receipt, Request, Restoration, Result
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool, Catalogue, Retries
-from rescind._core.ledger._client import (
-    BeginOptions,
-    BeginResult,
-    FinishOptions,
-    StepStore,
-    StoreWrapper,
-)
+from rescind._core.ledger._client import BeginOptions, BeginResult, FinishOptions
 from rescind._core.ledger._errors import LedgerNotInstalled, LedgerUnavailable
 from rescind._core.ledger._recovery import Claimed, Extent
 from rescind._core.ledger._values import resource_scope
@@ -43,6 +37,7 @@ from rescind._core.protocol._payloads import FailedAttempt, ForwardInput, StepRe
 from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind._core.worker._attempt import AttemptContext, forbid_before_image, start_activity_state
 from rescind._core.worker._forward import create_forward_activity
+from rescind._core.worker._ledger import StepStore, WorkerLedger
 from rescind._core.worker._lookup import look_up
 from rescind._core.worker._runtime import (
     LookupResult,
@@ -109,18 +104,18 @@ class CrashPoint(Enum):
     AFTER_UNDO = auto()
 
 
-class CrashingStore(StoreWrapper):
-    """Wraps a worker's store to crash or pause its caller once, at a chosen operation."""
+class CrashingStore(StepStore):
+    """A worker's store that crashes or pauses its caller once, at a chosen operation."""
 
-    def __init__(self, inner: StepStore) -> None:
-        super().__init__(inner)
+    def __init__(self, ledger: WorkerLedger) -> None:
+        super().__init__(ledger)
         self.kill_at: CrashPoint | None = None
         self.killed_at: CrashPoint | None = None
         self.pause: AttemptPause | None = None
 
     async def begin(self, at: EffectAddress, **options: Unpack[BeginOptions]) -> BeginResult:
         """Record the attempt, then crash or pause if requested."""
-        result = await self.inner.begin(at, **options)
+        result = await super().begin(at, **options)
         if isinstance(result, Go):
             self._crash_if_requested(CrashPoint.AFTER_BEGIN)
             await self._pause_if_requested()
@@ -128,7 +123,7 @@ class CrashingStore(StoreWrapper):
 
     async def remember(self, at: EffectAddress, attempt: int, before: JsonValue, **options: Any) -> JsonValue:
         """Store the before-image, then crash if requested."""
-        stored = await self.inner.remember(at, attempt, before, **options)
+        stored = await super().remember(at, attempt, before, **options)
         self._crash_if_requested(CrashPoint.AFTER_BEFORE_IMAGE)
         return stored
 
@@ -139,13 +134,13 @@ class CrashingStore(StoreWrapper):
         self._require_alive()
         if outcome is AttemptOutcome.APPLIED:
             self._crash_if_requested(CrashPoint.AFTER_CALL)
-        return await self.inner.finish(at, attempt, outcome, **options)
+        return await super().finish(at, attempt, outcome, **options)
 
     async def record_fact(self, at: EffectAddress, name: str, value: JsonValue) -> RecordState:
         """Record a fact, unless it says that the compensation returned and a crash is requested first."""
         if name == "undo":
             self._crash_if_requested(CrashPoint.AFTER_UNDO)
-        return await self.inner.record_fact(at, name, value)
+        return await super().record_fact(at, name, value)
 
     async def undo_finish(
         self, at: EffectAddress, attempt: int, outcome: UndoOutcome, **options: Any
@@ -153,7 +148,7 @@ class CrashingStore(StoreWrapper):
         """Record the undo outcome, unless a crash is requested first."""
         if outcome is UndoOutcome.UNDONE:
             self._crash_if_requested(CrashPoint.AFTER_UNDO)
-        return await self.inner.undo_finish(at, attempt, outcome, **options)
+        return await super().undo_finish(at, attempt, outcome, **options)
 
     def _crash_if_requested(self, point: CrashPoint) -> None:
         if self.kill_at is point:
@@ -190,8 +185,9 @@ class CrashingRuntime(WorkerRuntime):
 
     @cached_property
     def crashes(self) -> CrashingStore:
-        """The wrapper around the open ledger's store."""
-        return CrashingStore(self.ledger.steps)
+        """The open ledger's store. It replaces the ordinary one, so that the ledger closes it."""
+        store = self.ledger.steps = CrashingStore(self.ledger)
+        return store
 
     @property
     def steps(self) -> StepStore:

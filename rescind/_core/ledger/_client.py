@@ -1,8 +1,8 @@
-"""The ledger client, whose methods each call one SQL function in one transaction, and the part that steps use."""
+"""The ledger client, whose methods each call one SQL function in one transaction."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import NotRequired, Protocol, TypeAlias, TypedDict, Unpack
+from typing import NotRequired, TypeAlias, TypedDict
 
 from pydantic import JsonValue
 
@@ -129,13 +129,6 @@ class BeginOptions(TypedDict):
     labels: NotRequired[SagaLabels | None]
 
 
-class RememberOptions(TypedDict, total=False):
-    """The keywords of `Ledger.remember`."""
-
-    fields: Iterable[str]
-    resources: Iterable[str]
-
-
 class FinishOptions(TypedDict, total=False):
     """The keywords of `Ledger.finish`."""
 
@@ -150,16 +143,6 @@ class FinishOptions(TypedDict, total=False):
     is_unchecked: bool
 
 
-class SettleOptions(TypedDict, total=False):
-    """The keywords of `Ledger.settle`."""
-
-    result: JsonValue
-    note: str | None
-    fingerprint: str | None
-    fenced_at: float | None
-    facts: JsonValue
-
-
 class UndoBeginOptions(TypedDict):
     """The keywords of `Ledger.undo_begin`."""
 
@@ -167,89 +150,6 @@ class UndoBeginOptions(TypedDict):
     whole: bool
     was_applied: NotRequired[bool]
     reason: NotRequired[JsonValue]
-
-
-class UndoFinishOptions(TypedDict, total=False):
-    """The keywords of `Ledger.undo_finish`."""
-
-    restoration: JsonValue
-    error: str | None
-
-
-class StepStore(Protocol):
-    """The calls with which a worker runs, settles and undoes a step. `Ledger` documents and implements them."""
-
-    async def begin(self, at: EffectAddress, **options: Unpack[BeginOptions]) -> BeginResult: ...
-    async def remember(
-        self, at: EffectAddress, attempt: int, before: JsonValue, **options: Unpack[RememberOptions]
-    ) -> JsonValue: ...
-    async def finish(
-        self, at: EffectAddress, attempt: int, outcome: AttemptOutcome, **options: Unpack[FinishOptions]
-    ) -> Finished: ...
-    async def fetch_step(self, at: EffectAddress) -> RecordedStep | None: ...
-    async def fence(self, at: EffectAddress) -> Fenced: ...
-    async def settle(
-        self, at: EffectAddress, verdict: RecordState, **options: Unpack[SettleOptions]
-    ) -> RecordState | Wait: ...
-    async def find_undone_effect(self, at: EffectAddress, fingerprint: str) -> str | None: ...
-    async def list_equal_calls(self, at: EffectAddress) -> list[JsonValue]: ...
-    async def record_fact(self, at: EffectAddress, name: str, value: JsonValue) -> RecordState: ...
-    async def undo_begin(self, at: EffectAddress, **options: Unpack[UndoBeginOptions]) -> UndoBeginResult: ...
-    async def undo_finish(
-        self, at: EffectAddress, attempt: int, outcome: UndoOutcome, **options: Unpack[UndoFinishOptions]
-    ) -> RecordState: ...
-    async def give_up(self, at: EffectAddress, why: str) -> RecordState: ...
-
-
-class StoreWrapper(StepStore):
-    """Passes every call to another store. A subclass overrides the calls that it changes."""
-
-    def __init__(self, inner: StepStore) -> None:
-        self.inner = inner
-
-    async def begin(self, at: EffectAddress, **options: Unpack[BeginOptions]) -> BeginResult:
-        return await self.inner.begin(at, **options)
-
-    async def remember(
-        self, at: EffectAddress, attempt: int, before: JsonValue, **options: Unpack[RememberOptions]
-    ) -> JsonValue:
-        return await self.inner.remember(at, attempt, before, **options)
-
-    async def finish(
-        self, at: EffectAddress, attempt: int, outcome: AttemptOutcome, **options: Unpack[FinishOptions]
-    ) -> Finished:
-        return await self.inner.finish(at, attempt, outcome, **options)
-
-    async def fetch_step(self, at: EffectAddress) -> RecordedStep | None:
-        return await self.inner.fetch_step(at)
-
-    async def fence(self, at: EffectAddress) -> Fenced:
-        return await self.inner.fence(at)
-
-    async def settle(
-        self, at: EffectAddress, verdict: RecordState, **options: Unpack[SettleOptions]
-    ) -> RecordState | Wait:
-        return await self.inner.settle(at, verdict, **options)
-
-    async def find_undone_effect(self, at: EffectAddress, fingerprint: str) -> str | None:
-        return await self.inner.find_undone_effect(at, fingerprint)
-
-    async def list_equal_calls(self, at: EffectAddress) -> list[JsonValue]:
-        return await self.inner.list_equal_calls(at)
-
-    async def record_fact(self, at: EffectAddress, name: str, value: JsonValue) -> RecordState:
-        return await self.inner.record_fact(at, name, value)
-
-    async def undo_begin(self, at: EffectAddress, **options: Unpack[UndoBeginOptions]) -> UndoBeginResult:
-        return await self.inner.undo_begin(at, **options)
-
-    async def undo_finish(
-        self, at: EffectAddress, attempt: int, outcome: UndoOutcome, **options: Unpack[UndoFinishOptions]
-    ) -> RecordState:
-        return await self.inner.undo_finish(at, attempt, outcome, **options)
-
-    async def give_up(self, at: EffectAddress, why: str) -> RecordState:
-        return await self.inner.give_up(at, why)
 
 
 class Ledger(

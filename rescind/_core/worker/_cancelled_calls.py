@@ -46,7 +46,7 @@ async def follow_cancelled_call(runtime: WorkerRuntime, params: FinishRemoteInpu
         (info.started_time - info.scheduled_time).total_seconds(),
         params.seconds,
     )
-    if await runtime.steps.fetch_step(address):  # a fence would take a lost record for an absent step
+    if await runtime.ledger.fetch_step(address):  # a fence would take a lost record for an absent step
         with suppress(TakenOver):
             left = max(0, min(left - waited, (await runtime.steps.fence(address)).wait))
     events = await _fetch_call_events(params) if left else {}

@@ -1,4 +1,4 @@
-"""A worker's ledger client, and the wrappers around its `StepStore`: digest keying, attempt memory and resending."""
+"""A worker's ledger client, the store in which it records steps, and its memory of their attempts."""
 
 from __future__ import annotations
 
@@ -9,8 +9,9 @@ import logging
 import time
 import uuid
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Generator, Iterable
 from contextlib import contextmanager, suppress
+from functools import partial
 from types import TracebackType
 from typing import Any, LiteralString, TypeVar, Unpack
 
@@ -25,13 +26,8 @@ from rescind._core.ledger._client import (
     CallAddress,
     FinishOptions,
     Ledger,
-    RememberOptions,
-    SettleOptions,
-    StepStore,
-    StoreWrapper,
     UndoBeginOptions,
     UndoBeginResult,
-    UndoFinishOptions,
 )
 from rescind._core.ledger._connection import ResultDecoder, object_decoder
 from rescind._core.ledger._errors import (
@@ -60,7 +56,7 @@ from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind._core.worker._attempt import Admission, RememberedAttempt, get_activity_state
 from rescind._core.worker._failures import TooLate
 from rescind._core.worker._outage_log import OutageLog
-from rescind._core.worker._telemetry import CountingStore, ObservedLedger
+from rescind._core.worker._telemetry import ObservedLedger, WorkerMetrics
 from rescind.evidence._classification import AttemptOutcome
 
 T = TypeVar("T")
@@ -80,7 +76,7 @@ _UNHELD_FUNCTIONS = frozenset({"compare_sweep_count", "exchange_routes", "read_g
 
 
 class WorkerLedger(ObservedLedger):
-    """The ledger client of a worker. Steps use `steps` instead of the inherited methods, which skip the wrappers.
+    """The ledger client of a worker. A call that `StepStore` has must go through `steps`.
 
     Workflows compute plain digests, against which a reader of the ledger could test guessed requests, so this client
     stores keyed ones.
@@ -88,17 +84,14 @@ class WorkerLedger(ObservedLedger):
     Attributes:
         hold: Why the ledger has not passed the check for a restore, or None. Meanwhile, calls fail as in an outage.
         outage_log: Where its outages are logged.
+        steps: The store in which attempts are recorded.
     """
 
     def __init__(self, dsn: str, **options: Any) -> None:
         super().__init__(dsn, **options)
         self.hold: str | None = None
         self.outage_log, self._is_connected = OutageLog("The ledger"), False
-        self._resending = _ResendingStore(self)
-        counted: StepStore = (
-            CountingStore(self._resending, self._metrics) if self._metrics else self._resending
-        )
-        self.steps: StepStore = _KeyingStore(_RememberingStore(counted), self)
+        self.steps = StepStore(self, self._metrics)
 
     async def connect(self) -> None:
         """Open the client unless it is open. Unlike `async with`, this does not wait for an unreachable server."""
@@ -131,7 +124,7 @@ class WorkerLedger(ObservedLedger):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._resending.close()
+        await self.steps.close()
         await super().__aexit__(kind, error, trace)
 
     @property
@@ -214,12 +207,24 @@ class WorkerLedger(ObservedLedger):
             )
 
 
-class _KeyingStore(StoreWrapper):
-    """Keys the digests and fingerprints of steps."""
+class StepStore:
+    """Records a worker's attempts. `Ledger` documents the calls.
 
-    def __init__(self, inner: StepStore, ledger: WorkerLedger) -> None:
-        super().__init__(inner)
-        self._ledger = ledger
+    The store keys their digests, counts their outcomes and keeps them for `AttemptMemory`. It also resends outcomes, so
+    that a database outage alone leaves no attempt with an unknown outcome, as long as the worker lives.
+    """
+
+    def __init__(self, ledger: WorkerLedger, metrics: WorkerMetrics | None = None) -> None:
+        self._ledger, self._metrics = ledger, metrics
+        self._resends: dict[tuple[str, object], asyncio.Task[None]] = {}  # by effect key and write
+
+    async def close(self) -> None:
+        """Give the pending writes a last chance."""
+        if tasks := list(self._resends.values()):
+            await asyncio.wait(tasks, timeout=TIMINGS.outage_grace_seconds)
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
 
     async def begin(self, at: EffectAddress, **options: Unpack[BeginOptions]) -> BeginResult:
         """Record an attempt. A step that was begun with a plain digest still matches."""
@@ -232,94 +237,106 @@ class _KeyingStore(StoreWrapper):
             options["other_digests"] = (digest, ledger.key_digest(digest))
         if ledger.is_encrypting:
             options["digest"], options["min_version"] = ledger.key_digest(digest), 5
-        admission = await self.inner.begin(at, **options)
-        if isinstance(admission, Refused) and admission.why is Refusal.KEY_REUSED:
+        admission = await self._start_attempt(at, lambda call: ledger.begin(call, **options))
+        if isinstance(admission, Go):
+            _remember_admission(at, admission, options)
+        elif isinstance(admission, Refused) and admission.why is Refusal.KEY_REUSED:
             ledger.require_digest_key((await ledger.read_digests(at.key))["request"])
         return admission
+
+    async def remember(
+        self,
+        at: EffectAddress,
+        attempt: int,
+        before: JsonValue,
+        *,
+        fields: Iterable[str] = (),
+        resources: Iterable[str] = (),
+    ) -> JsonValue:
+        """Store a before-image. In an outage, raise `TooLate`, because a tool stores its image before it acts."""
+        try:
+            kept = await self._ledger.remember(at, attempt, before, fields=fields, resources=resources)
+        except LedgerUnavailable as error:
+            raise TooLate(f"the before-image was not stored, so the call was not made: {error}") from error
+        if admission := get_activity_state().memory.admission:
+            admission.before = [kept]
+        return kept
 
     async def finish(
         self, at: EffectAddress, attempt: int, outcome: AttemptOutcome, **options: Unpack[FinishOptions]
     ) -> Finished:
+        """Count and record an attempt's outcome."""
+        ledger = self._ledger
         if fingerprint := options.get("fingerprint"):
-            options["fingerprint"] = self._ledger.key_fingerprint(fingerprint)
+            options["fingerprint"] = ledger.key_fingerprint(fingerprint)
         if (facts := options.get("facts")) and "detected" in facts:
-            options["facts"] = facts | {"detected": self._ledger.key_fingerprint(str(facts["detected"]))}
+            options["facts"] = facts | {"detected": ledger.key_fingerprint(str(facts["detected"]))}
         if digest := self._digest_result(options.get("result")):
             options["facts"] = (options.get("facts") or {}) | {"result_digest": digest}
-        return await self.inner.finish(at, attempt, outcome, **options)
+        if self._metrics:
+            self._metrics.count_attempt("step_attempts", outcome.value)
+        finished = await self._report(at.key, attempt, lambda: ledger.finish(at, attempt, outcome, **options))
+        if outcome not in (AttemptOutcome.APPLIED, AttemptOutcome.UNKNOWN):  # it had no effect
+            get_activity_state().memory.admission = None
+        return finished
+
+    async def fence(self, at: EffectAddress) -> Fenced:
+        """Block new attempts, once this worker's outcomes of the earlier ones have arrived."""
+        await self._wait_for_resends(at.key)
+        return await self._ledger.fence(at)
 
     async def settle(
-        self, at: EffectAddress, verdict: RecordState, **options: Unpack[SettleOptions]
+        self,
+        at: EffectAddress,
+        verdict: RecordState,
+        *,
+        result: JsonValue = None,
+        note: str | None = None,
+        fingerprint: str | None = None,
+        fenced_at: float | None = None,
+        facts: JsonValue = None,
     ) -> RecordState | Wait:
-        if fingerprint := options.get("fingerprint"):
-            options["fingerprint"] = self._ledger.key_fingerprint(fingerprint)
-        if verdict is RecordState.APPLIED and (digest := self._digest_result(options.get("result"))):
-            facts = options.get("facts")
-            options["facts"] = (facts if isinstance(facts, dict) else {}) | {"found_digest": digest}
-        return await self.inner.settle(at, verdict, **options)
+        """Record the lookup's verdict."""
+        fingerprint = fingerprint and self._ledger.key_fingerprint(fingerprint)
+        if verdict is RecordState.APPLIED and (digest := self._digest_result(result)):
+            facts = (facts if isinstance(facts, dict) else {}) | {"found_digest": digest}
+        return await self._ledger.settle(
+            at, verdict, result, note, fingerprint=fingerprint, fenced_at=fenced_at, facts=facts
+        )
+
+    async def find_undone_effect(self, at: EffectAddress, fingerprint: str) -> str | None:
+        """Return the saga that has compensated the effect with this plain fingerprint."""
+        return await self._ledger.find_undone_effect(at, self._ledger.key_fingerprint(fingerprint))
+
+    async def undo_begin(self, at: EffectAddress, **options: Unpack[UndoBeginOptions]) -> UndoBeginResult:
+        """Record an undo attempt."""
+        return await self._start_attempt(at, lambda call: self._ledger.undo_begin(call, **options))
+
+    async def undo_finish(
+        self,
+        at: EffectAddress,
+        attempt: int,
+        outcome: UndoOutcome,
+        *,
+        restoration: JsonValue = None,
+        error: str | None = None,
+    ) -> RecordState:
+        """Count and record an undo attempt's outcome."""
+        if self._metrics:
+            self._metrics.count_attempt("compensation_attempts", outcome.value)
+        write = partial(self._ledger.undo_finish, at, attempt, outcome, restoration, error)
+        return await self._report(at.key, (attempt, outcome), write)
+
+    async def record_fact(self, at: EffectAddress, name: str, value: JsonValue) -> RecordState:
+        """Record a fact about an effect that is being undone."""
+        write = partial(self._ledger.record_fact, at, name, value)
+        return await self._report(at.key, (name, repr(value)), write)
 
     def _digest_result(self, result: JsonValue) -> str | None:
         """Let SQL recognize a late report of the effect that a lookup has found, although both are encrypted."""
         if result is None or not self._ledger.is_encrypting:
             return None
         return self._ledger.key_digest(hash_text(json.dumps(result, sort_keys=True)))
-
-    async def find_undone_effect(self, at: EffectAddress, fingerprint: str) -> str | None:
-        return await self.inner.find_undone_effect(at, self._ledger.key_fingerprint(fingerprint))
-
-
-class _ResendingStore(StoreWrapper):
-    """Ensures that a database outage alone leaves no attempt with an unknown outcome, as long as the worker lives."""
-
-    def __init__(self, ledger: WorkerLedger) -> None:
-        super().__init__(ledger)  # pyright: ignore[reportArgumentType]  # (it matches no named keywords with `Unpack`; mypy does)
-        self._ledger = ledger
-        self._resends: dict[tuple[str, object], asyncio.Task[None]] = {}  # by effect key and write
-
-    async def close(self) -> None:
-        """Give the pending writes a last chance."""
-        if tasks := list(self._resends.values()):
-            await asyncio.wait(tasks, timeout=TIMINGS.outage_grace_seconds)
-            for task in tasks:
-                task.cancel()
-            await asyncio.wait(tasks)
-
-    async def begin(self, at: EffectAddress, **options: Unpack[BeginOptions]) -> BeginResult:
-        return await self._start_attempt(at, lambda call: self.inner.begin(call, **options))
-
-    async def remember(
-        self, at: EffectAddress, attempt: int, before: JsonValue, **options: Unpack[RememberOptions]
-    ) -> JsonValue:
-        try:
-            return await self.inner.remember(at, attempt, before, **options)
-        except LedgerUnavailable as error:  # a tool stores its before-image before it acts
-            raise TooLate(f"the before-image was not stored, so the call was not made: {error}") from error
-
-    async def finish(
-        self, at: EffectAddress, attempt: int, outcome: AttemptOutcome, **options: Unpack[FinishOptions]
-    ) -> Finished:
-        return await self._report(at.key, attempt, lambda: self.inner.finish(at, attempt, outcome, **options))
-
-    async def fence(self, at: EffectAddress) -> Fenced:
-        await self._wait_for_resends(at.key)
-        return await self.inner.fence(at)
-
-    async def undo_begin(self, at: EffectAddress, **options: Unpack[UndoBeginOptions]) -> UndoBeginResult:
-        return await self._start_attempt(at, lambda call: self.inner.undo_begin(call, **options))
-
-    async def undo_finish(
-        self, at: EffectAddress, attempt: int, outcome: UndoOutcome, **options: Unpack[UndoFinishOptions]
-    ) -> RecordState:
-        return await self._report(
-            at.key,
-            (attempt, outcome),
-            lambda: self.inner.undo_finish(at, attempt, outcome, **options),
-        )
-
-    async def record_fact(self, at: EffectAddress, name: str, value: JsonValue) -> RecordState:
-        return await self._report(
-            at.key, (name, repr(value)), lambda: self.inner.record_fact(at, name, value)
-        )
 
     async def _start_attempt(self, at: EffectAddress, begin: Callable[[CallAddress], Awaitable[T]]) -> T:
         """Record an attempt under a unique ID, by which it is withdrawn if the response is lost."""
@@ -377,45 +394,19 @@ async def _resend(key: str, write: Callable[[], Awaitable[object]]) -> None:
         return
 
 
-class _RememberingStore(StoreWrapper):
-    """Copies what an attempt writes to the ledger into the activity's state, which `AttemptMemory` keeps."""
-
-    async def begin(self, at: EffectAddress, **options: Unpack[BeginOptions]) -> BeginResult:
-        result = await self.inner.begin(at, **options)
-        if isinstance(result, Go):
-            origin = options.get("origin")
-            step = RestoredStep.model_validate(
-                {
-                    **{
-                        name: options.get(name)
-                        for name in ("tool", "version", "repeat", "digest", "request", "labels")
-                    },
-                    # A restored step may lack its resources, so it is undone on its own.
-                    "origin": origin and {**origin, "concurrent_steps": None},
-                    "attempt": result.attempt,
-                }
-            )
-            before: list[JsonValue] = [] if result.before is None else [result.before]
-            get_activity_state().memory.admission = Admission(
-                at, step, before, time.monotonic() + options["ttl"]
-            )
-        return result
-
-    async def remember(
-        self, at: EffectAddress, attempt: int, before: JsonValue, **options: Unpack[RememberOptions]
-    ) -> JsonValue:
-        kept = await self.inner.remember(at, attempt, before, **options)
-        if admission := get_activity_state().memory.admission:
-            admission.before = [kept]
-        return kept
-
-    async def finish(
-        self, at: EffectAddress, attempt: int, outcome: AttemptOutcome, **options: Unpack[FinishOptions]
-    ) -> Finished:
-        finished = await self.inner.finish(at, attempt, outcome, **options)
-        if outcome not in (AttemptOutcome.APPLIED, AttemptOutcome.UNKNOWN):  # it had no effect
-            get_activity_state().memory.admission = None
-        return finished
+def _remember_admission(at: EffectAddress, admission: Go, options: BeginOptions) -> None:
+    """Copy an admitted attempt into the activity's state, which `AttemptMemory` keeps."""
+    names, origin = ("tool", "version", "repeat", "digest", "request", "labels"), options.get("origin")
+    step = RestoredStep.model_validate(
+        {
+            **{name: options.get(name) for name in names},
+            # A restored step may lack its resources, so it is undone on its own.
+            "origin": origin and {**origin, "concurrent_steps": None},
+            "attempt": admission.attempt,
+        }
+    )
+    before: list[JsonValue] = [] if admission.before is None else [admission.before]
+    get_activity_state().memory.admission = Admission(at, step, before, time.monotonic() + options["ttl"])
 
 
 class AttemptMemory:

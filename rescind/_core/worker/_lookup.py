@@ -285,7 +285,7 @@ async def look_up_baseline(
 
 async def has_twin(runtime: WorkerRuntime, address: EffectAddress, result: Any) -> bool:
     """Return whether an equal `undoable` call of another saga has meanwhile returned this result."""
-    recorded = await runtime.steps.list_equal_calls(address)
+    recorded = await runtime.ledger.list_equal_calls(address)
     return any(isinstance(other, dict) and other.get("value") == result.value for other in recorded)
 
 

@@ -11,7 +11,7 @@ import time
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from types import TracebackType
-from typing import Any, LiteralString, Self, TypeVar, Unpack
+from typing import Any, LiteralString, Self, TypeVar
 
 from temporalio import activity
 from temporalio.api.common.v1 import Payload
@@ -21,12 +21,9 @@ from temporalio.converter import PayloadConverter
 from temporalio.runtime import Runtime
 
 from rescind._core._timings import TIMINGS
-from rescind._core.ledger._client import FinishOptions, Ledger, StepStore, StoreWrapper, UndoFinishOptions
+from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._connection import ResultDecoder, object_decoder
 from rescind._core.ledger._errors import LedgerError, LedgerUnavailable
-from rescind._core.ledger._results import EffectAddress, Finished
-from rescind._core.protocol._states import RecordState, UndoOutcome
-from rescind.evidence._classification import AttemptOutcome
 
 _TRACE_HEADER = "_tracer-data"
 
@@ -154,28 +151,6 @@ def _trace_ledger_call(operation: str) -> Generator[None]:
         span.end()
 
 
-class CountingStore(StoreWrapper):
-    """Counts the outcomes of attempts."""
-
-    def __init__(self, inner: StepStore, metrics: WorkerMetrics) -> None:
-        super().__init__(inner)
-        self._metrics = metrics
-
-    async def finish(
-        self, at: EffectAddress, attempt: int, outcome: AttemptOutcome, **options: Unpack[FinishOptions]
-    ) -> Finished:
-        """Count and record an attempt's outcome."""
-        self._metrics.count_attempt("step_attempts", outcome.value)
-        return await self.inner.finish(at, attempt, outcome, **options)
-
-    async def undo_finish(
-        self, at: EffectAddress, attempt: int, outcome: UndoOutcome, **options: Unpack[UndoFinishOptions]
-    ) -> RecordState:
-        """Count and record an undo attempt's outcome."""
-        self._metrics.count_attempt("compensation_attempts", outcome.value)
-        return await self.inner.undo_finish(at, attempt, outcome, **options)
-
-
 class ObservedLedger(Ledger):
     """A ledger client that times and traces every call, and publishes the gauges."""
 
@@ -217,9 +192,8 @@ class ObservedLedger(Ledger):
             try:
                 values = await self._call_function(_DECODE_GAUGES, "read_gauges", metrics.namespace_id)
             except LedgerError as error:
-                level = (
-                    logging.DEBUG if type(error) is LedgerUnavailable else logging.WARNING
-                )  # see `OutageLog`
+                # `OutageLog` reports an outage.
+                level = logging.DEBUG if type(error) is LedgerUnavailable else logging.WARNING
                 _LOG.log(level, "The gauges keep their last values until the ledger can be read: %s", error)
                 metrics.set_gauges({"ledger_up": 0})
             else:

@@ -189,7 +189,7 @@ class _UndoAttempt:
         if self._explicit and not not_sent:
             failure = await self._explicit.to_failure(error, evidence.retry_after)
             if failure.non_retryable and is_exhausted:  # otherwise a rollback makes the remaining attempts
-                await self.runtime.steps.give_up(self.address, _name_versions(reason))
+                await self.runtime.ledger.give_up(self.address, _name_versions(reason))
             raise failure
         if is_exhausted:
             await self._mark_stuck(
@@ -212,7 +212,7 @@ class _UndoAttempt:
 
     async def _mark_stuck(self, reason: str, error: Exception | None) -> NoReturn:
         reason = _name_versions(reason)
-        await self.runtime.steps.give_up(self.address, reason)
+        await self.runtime.ledger.give_up(self.address, reason)
         cause = None if error is None else error_if_serializable(error)
         message = f"{self.params.step} could not be undone and is still applied: {reason}"
         raise permanent_error(message, RecordState.STUCK, type="Stuck") from cause

@@ -124,7 +124,7 @@ class WorkerScript(Script):
     async def reconnect(self) -> None:
         """End the outage, and wait for the writes that the worker sends again."""
         vars(self.ledger).pop("_fetch_result", None)
-        await asyncio.gather(*self.ledger._resending._resends.values())
+        await asyncio.gather(*self.ledger.steps._resends.values())
 
     async def rebuild(self) -> None:
         """Restore an attempt that Temporal's history shows as started, and add what the tool declares."""
