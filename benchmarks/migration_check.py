@@ -14,7 +14,7 @@ import time
 import psycopg
 
 from rescind import Call, Grade, Receipt
-from rescind._core.worker._attempt import AttemptContext, forbid_before_image, set_current_attempt
+from rescind._core.worker._attempt import create_read_only_attempt, set_current_attempt
 from rescind.testing import own_database
 from rescind.tools.postgres._table_content import MAX_ROWS_VARIABLE
 from rescind.tools.postgres.migration import Migrate, migrate, migrate_back
@@ -45,7 +45,7 @@ def _time_sql(dsn: str, text: str) -> float:
 
 async def _time_step_and_undo(up: str, down: str) -> tuple[float, float]:
     deadline = time.monotonic() + 3600
-    set_current_attempt(AttemptContext(None, forbid_before_image, deadline, asyncio.get_running_loop()))
+    set_current_attempt(create_read_only_attempt(deadline))
     request = Migrate(database="app", name="benchmark", up=up, down=down, restores="exact")
     call = Call[Migrate](request=request, key="benchmark", undo_key="benchmark-undo")
     started = time.perf_counter()

@@ -35,7 +35,7 @@ from rescind._core.ledger._values import resource_scope
 from rescind._core.protocol._keys import seal_digest
 from rescind._core.protocol._payloads import FailedAttempt, ForwardInput, StepResult, UndoInput
 from rescind._core.protocol._states import RecordState, UndoOutcome
-from rescind._core.worker._attempt import AttemptContext, forbid_before_image, start_activity_state
+from rescind._core.worker._attempt import AttemptContext, create_read_only_attempt, start_activity_state
 from rescind._core.worker._forward import create_forward_activity
 from rescind._core.worker._ledger import StepStore, WorkerLedger
 from rescind._core.worker._lookup import look_up
@@ -367,9 +367,7 @@ class StepHarness:
     async def _run_lookup(self) -> LookupResult:
         view = await self.get_record()
         limit = self.tool.undo_timeout
-        loop = asyncio.get_running_loop()
-        before = view.before if view else None
-        attempt = AttemptContext(before, forbid_before_image, compute_attempt_deadline(limit), loop)
+        attempt = create_read_only_attempt(compute_attempt_deadline(limit), view.before if view else None)
 
         async def run_lookup(_: object) -> LookupResult:
             sighting = await look_up(self.tool, self.runtime, self.call, attempt, limit=limit)

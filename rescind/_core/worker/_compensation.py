@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import math
 import time
@@ -37,7 +36,7 @@ from rescind._core.protocol._undo_rules import (
     is_blind_repeat,
 )
 from rescind._core.worker import _late_requests, _lookup
-from rescind._core.worker._attempt import AttemptContext, forbid_before_image
+from rescind._core.worker._attempt import AttemptContext, create_read_only_attempt
 from rescind._core.worker._failures import TooLate, get_tool_error_type
 from rescind._core.worker._isolation import format_conflict
 from rescind._core.worker._lookup import NO_SIGHTING, Sighting
@@ -220,7 +219,7 @@ class UndoCalls:
         return timeout if first else max(_MIN_CALL_TIMEOUT, min(timeout, remaining))
 
     def _build_context(self) -> AttemptContext:
-        return AttemptContext(self.before, forbid_before_image, self._deadline, asyncio.get_running_loop())
+        return create_read_only_attempt(self._deadline, self.before)
 
 
 class Compensation:

@@ -32,10 +32,16 @@ from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.ledger._values import hash_text, resource_scope
 from rescind._core.protocol._evidence import Declared, Finding
-from rescind._core.worker._attempt import LOST_BEFORE_IMAGE, AttemptContext, get_activity_state
+from rescind._core.worker._attempt import (
+    LOST_BEFORE_IMAGE,
+    AttemptContext,
+    create_read_only_attempt,
+    get_activity_state,
+)
 from rescind._core.worker._failures import truncated_message
 from rescind._core.worker._origin import explain_missing_context
-from rescind._core.worker._runtime import LookupResult, WorkerRuntime
+from rescind._core.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline
+from rescind._core.worker._tool_values import StoredStep, read_call, upgrade_step
 from rescind.evidence import Unproven
 
 DECLARED_ID_PREFIX = "effect:"
@@ -271,6 +277,25 @@ async def look_up_outcome(
         return to_failed_sighting(tool, attempt, error)
     limit -= timedelta(seconds=attempt.loop.time() - started)
     return (await look_up(tool, runtime, call, attempt, limit=limit)).compare_with_baseline(tool)
+
+
+async def look_up_stored_step(
+    tool: AnyTool, runtime: WorkerRuntime, stored: StoredStep, *, limit: timedelta, is_preview: bool = False
+) -> LookupResult:
+    """Return what the lookup shows an operator about a recorded step, or `Unknown` if anything fails.
+
+    A preview stops waiting at `limit` even for a synchronous lookup.
+    """
+    deadline = compute_attempt_deadline(limit)
+    try:
+        stored = upgrade_step(tool, stored)
+        attempt = create_read_only_attempt(deadline, stored.before, is_preview=is_preview)
+        async with asyncio.timeout(limit.total_seconds() if is_preview else None):
+            return (
+                await look_up_outcome(tool, runtime, read_call(tool, stored), attempt, limit=limit)
+            ).result
+    except Exception as error:  # noqa: BLE001  (any error is inconclusive)
+        return Unknown(why=f"it failed with {type(error).__name__}: {truncated_message(error)}")
 
 
 async def look_up_baseline(

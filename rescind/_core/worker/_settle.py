@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -30,7 +29,7 @@ from rescind._core.protocol._payloads import (
     get_changed_flag,
 )
 from rescind._core.protocol._states import RecordState
-from rescind._core.worker._attempt import AttemptContext, forbid_before_image, get_activity_state
+from rescind._core.worker._attempt import AttemptContext, create_read_only_attempt, get_activity_state
 from rescind._core.worker._failures import (
     TooLate,
     attempt_in_flight_error,
@@ -223,7 +222,7 @@ async def _decide_outcome(
             f"{error}. The idempotency key is {key}",
         )
     else:
-        attempt = AttemptContext(stored.before, forbid_before_image, ends_at, asyncio.get_running_loop())
+        attempt = create_read_only_attempt(ends_at, stored.before)
         sighting = (
             await _look_up_or_wait(tool, runtime, params, call, attempt, state=fenced.state)
             if tool.lookup
