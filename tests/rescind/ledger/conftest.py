@@ -4,6 +4,7 @@ import socket
 from collections.abc import AsyncIterator, Callable, Iterator
 from itertools import count
 
+import psycopg
 import pytest
 
 from rescind.ledger import EffectAddress, Ledger, install
@@ -30,6 +31,21 @@ def admin_dsn(server: Server) -> str:
 async def ledger(server: Server, admin_dsn: str) -> AsyncIterator[Ledger]:
     assert admin_dsn
     async with Ledger(server.dsn("ledger", "worker"), connections=16) as opened:
+        yield opened
+
+
+@pytest.fixture(scope="module")
+def orders_dsn(server: Server) -> Iterator[str]:
+    """A ledger for one module's searches through the orders of calls, which disable triggers and replace functions."""
+    dsn = server.create_database("orders")
+    install(dsn)
+    yield dsn
+    server.drop_database("orders")
+
+
+@pytest.fixture
+def orders_connection(orders_dsn: str) -> Iterator[psycopg.Connection]:
+    with psycopg.connect(orders_dsn, autocommit=True, options="-c search_path=rescind") as opened:
         yield opened
 
 

@@ -3,17 +3,14 @@
 `pytest -s` prints the numbers of states and orders.
 """
 
-from collections.abc import Iterator
 from typing import NamedTuple
 
 import psycopg
 import pytest
 
-from rescind.ledger import install
 from tests.rescind.ledger.orders import guarantees
 from tests.rescind.ledger.orders.database import Database
 from tests.rescind.ledger.orders.search import Search
-from tests.rescind.ledger.postgres import Server
 
 pytestmark = [pytest.mark.ci, pytest.mark.timeout(900)]
 
@@ -83,23 +80,9 @@ FAULTS = {
 }
 
 
-@pytest.fixture(scope="module")
-def dsn(server: Server) -> Iterator[str]:
-    dsn = server.create_database("orders")
-    install(dsn)
-    yield dsn
-    server.drop_database("orders")
-
-
-@pytest.fixture
-def connection(dsn: str) -> Iterator[psycopg.Connection]:
-    with psycopg.connect(dsn, autocommit=True) as opened:
-        yield opened
-
-
 @pytest.mark.parametrize("repeat", ["never", "looked_up", "deduplicated"])
-def test_no_order_of_calls_breaks_a_guarantee(connection: psycopg.Connection, repeat: str) -> None:
-    search = Search(database := Database(connection), repeat)
+def test_no_order_of_calls_breaks_a_guarantee(orders_connection: psycopg.Connection, repeat: str) -> None:
+    search = Search(database := Database(orders_connection), repeat)
     search.run()
     print(  # noqa: T201  (the size of the search)
         f"{repeat}: {len(search.states)} states, {database.state_count} states of the ledger, "
@@ -114,13 +97,15 @@ def test_no_order_of_calls_breaks_a_guarantee(connection: psycopg.Connection, re
 
 
 @pytest.mark.parametrize("fault", FAULTS.values(), ids=FAULTS)
-def test_planted_fault_is_found(connection: psycopg.Connection, fault: Fault) -> None:
+def test_planted_fault_is_found(orders_connection: psycopg.Connection, fault: Fault) -> None:
     find = "select pg_get_functiondef(oid) from pg_proc where pronamespace = 'rescind'::regnamespace and proname = %s"
-    (original,) = [text for (text,) in connection.execute(find, [fault.function]) if fault.rule in text]
-    search = Search(Database(connection), fault.repeat)
-    connection.execute(original.replace(fault.rule, fault.replacement, 1).encode())
+    (original,) = [
+        text for (text,) in orders_connection.execute(find, [fault.function]) if fault.rule in text
+    ]
+    search = Search(Database(orders_connection), fault.repeat)
+    orders_connection.execute(original.replace(fault.rule, fault.replacement, 1).encode())
     try:
         search.run(until=fault.guarantee)
     finally:
-        connection.execute(original.encode())
+        orders_connection.execute(original.encode())
     assert fault.guarantee in search.violations, search.violations

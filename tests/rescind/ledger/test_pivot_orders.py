@@ -3,16 +3,13 @@
 `pytest -s` prints the numbers of states.
 """
 
-from collections.abc import Iterator
 from typing import NamedTuple
 
 import psycopg
 import pytest
 
-from rescind.ledger import install
 from tests.rescind.ledger.orders import pivot_models as models
 from tests.rescind.ledger.orders.pivot_search import Model, PivotSearch
-from tests.rescind.ledger.postgres import Server
 
 pytestmark = [pytest.mark.ci, pytest.mark.timeout(600)]
 
@@ -67,20 +64,6 @@ FAULTS = {
 }
 
 
-@pytest.fixture(scope="module")
-def dsn(server: Server) -> Iterator[str]:
-    dsn = server.create_database("pivot_orders")
-    install(dsn)
-    yield dsn
-    server.drop_database("pivot_orders")
-
-
-@pytest.fixture
-def connection(dsn: str) -> Iterator[psycopg.Connection]:
-    with psycopg.connect(dsn, autocommit=True, options="-c search_path=rescind") as opened:
-        yield opened
-
-
 @pytest.mark.parametrize(
     ("model", "statuses"),
     [
@@ -90,9 +73,9 @@ def connection(dsn: str) -> Iterator[psycopg.Connection]:
     ids=["around", "past"],
 )
 def test_no_order_of_calls_breaks_a_guarantee(
-    connection: psycopg.Connection, model: Model, statuses: set[str]
+    orders_connection: psycopg.Connection, model: Model, statuses: set[str]
 ) -> None:
-    search = PivotSearch(connection, model)
+    search = PivotSearch(orders_connection, model)
     search.run()
     print(f"{len(search.orders)} states and {search.call_count} calls")  # noqa: T201  (the size of the search)
     assert not search.violations, "\n".join(f"{name}: {order}" for name, order in search.violations.items())
@@ -110,13 +93,15 @@ def test_no_order_of_calls_breaks_a_guarantee(
 
 
 @pytest.mark.parametrize("fault", FAULTS.values(), ids=FAULTS)
-def test_planted_fault_is_found(connection: psycopg.Connection, fault: Fault) -> None:
+def test_planted_fault_is_found(orders_connection: psycopg.Connection, fault: Fault) -> None:
     find = "select pg_get_functiondef(oid) from pg_proc where pronamespace = 'rescind'::regnamespace and proname = %s"
-    (original,) = [text for (text,) in connection.execute(find, [fault.function]) if fault.rule in text]
-    connection.execute(original.replace(fault.rule, fault.replacement, 1).encode())
+    (original,) = [
+        text for (text,) in orders_connection.execute(find, [fault.function]) if fault.rule in text
+    ]
+    orders_connection.execute(original.replace(fault.rule, fault.replacement, 1).encode())
     try:
-        search = PivotSearch(connection, fault.model)
+        search = PivotSearch(orders_connection, fault.model)
         search.run(until=fault.guarantee)
     finally:
-        connection.execute(original.encode())
+        orders_connection.execute(original.encode())
     assert fault.guarantee in search.violations, search.violations

@@ -9,16 +9,14 @@ from typing import Any
 
 import psycopg
 
+from tests.rescind.ledger.orders.calls import CallRunner
+
 SAGA, KEY = "namespace/workflow/run", "workflow/run/step#1"
 FAR_FUTURE_SECONDS = 86_400
 EXPIRED_AT = 1_000_000_000
 """The Unix time to which `expire_deadlines` moves every deadline."""
 
 _SETUP = f"""
--- Rows are loaded in any state. The triggers still check each update.
-alter table saga disable trigger birth;
-alter table effect disable trigger birth;
-
 create function pg_temp.expire_deadlines() returns jsonb language sql as $$
     update effect set
         landing = least(landing, to_timestamp({EXPIRED_AT})),
@@ -27,67 +25,29 @@ create function pg_temp.expire_deadlines() returns jsonb language sql as $$
     select '{{}}'::jsonb
 $$;
 
-create function pg_temp.read_tables() returns text language plpgsql as $$
-begin
-    return (select s::text from saga as s where id = '{SAGA}')
-        || coalesce((select e::text from effect as e where key = '{KEY}'), '');
-end $$;
-
-create function pg_temp.read_rows() returns jsonb language plpgsql as $$
+create function pg_temp.describe() returns jsonb language plpgsql as $$
 begin
     return (
         select jsonb_build_object(
             'saga', s, 'effect', (select e from effect as e where key = '{KEY}'), 'status', saga_status(s),
             'now', clock_timestamp(),
-            'journal', array(select j from journal as j where saga = s.id order by n)::text,
             'reported_undos', array(
                 select body -> 'try' from journal
                 where saga = s.id and event = 'undo_finish' and body ->> 'outcome' = 'undone' order by 1))
         from saga as s where id = '{SAGA}');
 end $$;
-
--- Each exception rolls its block back, and the variables keep their values.
-create function pg_temp.try_calls(saga_row jsonb, effect_row jsonb, entries journal[], calls text[]) returns jsonb
-language plpgsql as $$
-declare
-    call text;
-    answer jsonb;
-    answers jsonb[];
-    loaded text;
-begin
-    insert into saga select (jsonb_populate_record(null::saga, saga_row)).* where saga_row <> 'null';
-    insert into effect select (jsonb_populate_record(null::effect, effect_row)).* where effect_row <> 'null';
-    insert into journal select * from unnest(entries);
-    loaded := pg_temp.read_tables();
-    foreach call in array calls loop
-        begin
-            execute 'select ' || call into answer;
-            answers := answers || jsonb_build_object('answer', answer, 'rows',
-                case when pg_temp.read_tables() is distinct from loaded then pg_temp.read_rows() end);
-            raise sqlstate 'UNDO0';
-        exception
-            when sqlstate 'UNDO0' then null;
-            when sqlstate 'RS000' then
-                answers := answers || jsonb_build_object('answer', jsonb_build_object('raised', sqlstate));
-        end;
-    end loop;
-    raise sqlstate 'UNDO0';
-exception when sqlstate 'UNDO0' then
-    return to_jsonb(answers);
-end $$;
 """
 _DEADLINES = ("landing", "undo_landing")
 _TIMED_FACTS = ("late_since", "unknown_undo")
-_BATCHES_PER_VACUUM = 300
 
 
 @dataclass(eq=False)
 class Rows:
-    """The saga's row, its step's row and its journal. Equivalent rows are the same object."""
+    """The saga's row, its step's row, and the tables from which calls start. Equivalent rows are the same object."""
 
     saga: dict[str, Any] | None = None
     effect: dict[str, Any] | None = None
-    journal: str = "{}"
+    tables: list[str] = field(default_factory=list, repr=False)
     status: str = "running"
     answers: dict[str, tuple[dict[str, Any], "Rows"]] = field(default_factory=dict, repr=False)
 
@@ -118,14 +78,12 @@ def _describe(read: dict[str, Any]) -> str:
     return json.dumps([summary, effect, read["status"], read["reported_undos"]])
 
 
-class Database:
-    """A ledger in a database that nothing else uses. No call leaves a row behind."""
+class Database(CallRunner):
+    """Keeps one `Rows` for each state of the ledger."""
 
     def __init__(self, connection: psycopg.Connection) -> None:
-        self._connection = connection
-        connection.execute(f"set search_path = rescind; set timezone = 'UTC'; {_SETUP}".encode())
+        super().__init__(connection, _SETUP)
         self._known: dict[str, Rows] = {}
-        self._batches = self.call_count = 0
 
     @property
     def state_count(self) -> int:
@@ -135,17 +93,12 @@ class Database:
         """Run each call from these rows, and add its answer and the resulting rows to `rows.answers`."""
         if not (calls := [call for call in dict.fromkeys(calls) if call not in rows.answers]):
             return
-        values = [json.dumps(rows.saga), json.dumps(rows.effect), rows.journal, calls]
-        (answers,) = self._connection.execute("select pg_temp.try_calls(%s, %s, %s, %s)", values).fetchone()
-        for call, answered in zip(calls, answers, strict=True):
-            read = answered.get("rows")
+        for call, answered in zip(calls, self.try_calls(rows.tables, calls), strict=True):
+            read = answered.get("after")
             rows.answers[call] = answered["answer"], self._intern(read) if read else rows
-        self._batches, self.call_count = self._batches + 1, self.call_count + len(calls)
-        if self._batches % _BATCHES_PER_VACUUM == 0:  # Dead rows with the same key slow every later call.
-            self._connection.execute("vacuum saga, effect, journal, saga_index")
 
     def _intern(self, read: dict[str, Any]) -> Rows:
         description = _describe(read)
         if description not in self._known:
-            self._known[description] = Rows(read["saga"], read["effect"], read["journal"], read["status"])
+            self._known[description] = Rows(read["saga"], read["effect"], read["tables"], read["status"])
         return self._known[description]

@@ -9,15 +9,12 @@ from typing import Any, NamedTuple
 
 import psycopg
 
+from tests.rescind.ledger.orders.calls import CallRunner
 from tests.rescind.ledger.orders.database import EXPIRED_AT, SAGA
 
 Answer = dict[str, Any]
 
 _SETUP = f"""
--- Rows are loaded in any state. The triggers still check each update.
-alter table saga disable trigger birth;
-alter table effect disable trigger birth;
-
 create or replace function pg_temp.expire() returns jsonb language sql as $$
     update effect set landing = to_timestamp({EXPIRED_AT}),
         landings = (select jsonb_object_agg(n, to_timestamp({EXPIRED_AT})) from jsonb_object_keys(landings) as n)
@@ -31,9 +28,6 @@ begin
     return (
         select jsonb_build_object(
             'state', s.state, 'epoch', s.epoch, 'status', saga_status(s), 'has_stopped', has_stopped(s),
-            'tables', array[
-                array[s]::text, array(select t from effect as t)::text, array(select t from journal as t)::text,
-                array(select t from gate as t)::text, array(select t from stall as t)::text],
             'pivot', pivot_step(s), 'steps', array(select state from effect order by seq), 'rest', concat(
                 s.pivots, s.undo_reason ->> 'kind' is not distinct from 'requested',
                 s.state = 'open' and exists (select from stall),
@@ -47,39 +41,8 @@ begin
                     from effect as e order by seq)))
         from saga as s where id = '{SAGA}');
 end $$;
-
-create or replace function pg_temp.try_calls(tables text[], calls text[]) returns jsonb language plpgsql as $$
-declare
-    call text;
-    answer jsonb;
-    answers jsonb[] := '{{}}';
-    entries bigint;
-begin
-    insert into saga select * from unnest(tables[1]::saga[]);
-    insert into effect select * from unnest(tables[2]::effect[]);
-    insert into journal select * from unnest(tables[3]::journal[]);
-    insert into gate select * from unnest(tables[4]::gate[]);
-    insert into stall select * from unnest(tables[5]::stall[]);
-    entries := coalesce((select n from saga), 0);
-    foreach call in array calls loop
-        begin
-            execute 'select ' || call into answer;
-            answers := answers || jsonb_build_object('answer', answer, 'after',
-                case when call ~ 'expire|stop_saga' or (select n from saga) > entries then pg_temp.describe() end);
-            raise sqlstate 'UNDO0';
-        exception
-            when sqlstate 'UNDO0' then null;
-            when sqlstate 'RS000' then
-                answers := answers || jsonb_build_object('answer', jsonb_build_object('raised', sqlstate));
-        end;
-    end loop;
-    raise sqlstate 'UNDO0';
-exception when sqlstate 'UNDO0' then
-    return to_jsonb(answers);
-end $$;
 """
 EXPIRE = "pg_temp.expire()"
-_BATCHES_PER_VACUUM = 300
 
 
 class Ledger(NamedTuple):
@@ -111,20 +74,19 @@ class Model(NamedTuple):
     check: Callable[[Any, Ledger], Iterable[str]]
 
 
-class PivotSearch:
+class PivotSearch(CallRunner):
     """`violations` has the shortest order of events that breaks each guarantee."""
 
     def __init__(self, connection: psycopg.Connection, model: Model) -> None:
-        connection.execute(_SETUP.encode())
-        self._connection, self._model = connection, model
+        super().__init__(connection, _SETUP)
+        self._model = model
         first: Answer = {"after": {"tables": []}}
         for call in model.prelude:
-            [first] = self._try(first["after"]["tables"], [call])
+            [first] = self.try_calls(first["after"]["tables"], [call])
         self._tables = {_read_ledger(first): first["after"]["tables"]}
         self._answers: dict[tuple[Ledger, str], tuple[Answer, Ledger]] = {}
         self.orders: dict[tuple[Any, Ledger], list[str]] = {(model.world, _read_ledger(first)): []}
         self.violations: dict[str, list[str]] = {}
-        self.call_count = self._batches = 0
 
     def run(self, *, until: str | None = None) -> None:
         """Visit all states, or stop once the guarantee `until` is broken."""
@@ -147,17 +109,11 @@ class PivotSearch:
     def _fetch_answers(self, ledger: Ledger, calls: list[str]) -> None:
         if not (calls := [call for call in calls if (ledger, call) not in self._answers]):
             return
-        self.call_count, self._batches = self.call_count + len(calls), self._batches + 1
-        if self._batches % _BATCHES_PER_VACUUM == 0:  # Dead rows with the same key slow every later call.
-            self._connection.execute("vacuum saga, effect, journal, saga_index, gate, stall")
-        for call, answered in zip(calls, self._try(self._tables[ledger], calls), strict=True):
+        for call, answered in zip(calls, self.try_calls(self._tables[ledger], calls), strict=True):
             after = _read_ledger(answered) if answered.get("after") else ledger
             self._answers[ledger, call] = answered["answer"], after
             if after not in self._tables:
                 self._tables[after] = answered["after"]["tables"]
-
-    def _try(self, tables: list[str], calls: list[str]) -> list[Answer]:
-        return self._connection.execute("select pg_temp.try_calls(%s, %s)", [tables, calls]).fetchone()[0]
 
 
 def _read_ledger(answered: Answer) -> Ledger:
