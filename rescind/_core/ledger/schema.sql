@@ -1,5 +1,39 @@
 -- The current tables, indexes, triggers and views. The script is repeatable, so an upgrade creates what is missing.
 -- A change to an existing table also needs a file in migrations/, and a new column goes last.
+--
+-- The tables. A reader of one step needs only the first three.
+--
+--     saga                 One row for each saga. Every change locks it, and a takeover raises its epoch.
+--      +- effect           One row for each step: its attempts, its result, and all that its undo needs.
+--      +- journal          One hash-chained entry for each change of the saga or of one of its effects.
+--
+--     Approvals            gate, verified_namespace                                  approvals.sql, operators.sql
+--     Locks                resource_lock, lock_request                               locks.sql
+--     Other sagas' writes  resource_use                                              conflicts.sql
+--     Restarted workflows  workflow_owner, orphaned_saga                             restarts.sql
+--     Search               saga_index                                                search.sql
+--     Workers' queues      worker_route                                              routes.sql
+--     Stalled sagas        stall                                                     recovery.sql
+--     Failover repair      watermark, saga_task_queue, scanned_run, known_attempt,   failover.sql
+--                          incomplete_effect
+--     Purged sagas         purged_saga, purged_effect                                retention.sql
+--     Schema version       installed                                                 _install.py
+--
+-- The order of calls. Each is one transaction, which starts with `enter` and ends with `store` (journal.sql) if it
+-- changes a saga. Calls in brackets are optional, and (...) is the worker's call to the provider.
+--
+--     Approval             ask -> decide, before the step's `begin`                  approvals.sql
+--     Pivot                declare_pivot, before the step's `begin`                  pivot.sql
+--     Step                 begin -> [remember] -> (call) -> finish                   forward.sql
+--     Unknown outcome      fence -> (lookup) -> settle                               settle.sql
+--     Commit               seal -> promote, once the workflow has completed,         saga.sql, recovery.sql
+--                          or immediately for a final commit
+--     Rollback             open_unwind -> an undo for each step, newest first        saga.sql
+--                          -> report
+--     Undo                 undo_begin -> (compensation) -> [record_facts]            undo.sql
+--                          -> [(lookup)] -> undo_finish, and give_up if it is stuck
+--     Workflow has ended   sweep -> promote, or claim -> the same undos -> report    recovery.sql
+--     Operator's decision  resolve, for a step that is stuck or in doubt             operators.sql
 
 -- Sagas, effects and the journal --------------------------------------------------------------------------------------
 
