@@ -1,4 +1,4 @@
-"""Every use of private temporalio API, each with its reason.
+"""Every use of private temporalio API, each with its reason and the condition for its removal.
 
 Importing this module touches nothing private. Hooks that correctness needs are checked by `require_sdk_hooks` when a
 worker is created. Patches that only improve speed apply to the tested SDK versions and are skipped on others. A
@@ -29,7 +29,10 @@ from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
 TESTED_VERSIONS = ("1.35", "1.36", "1.37", "1.38")
 
 METADATA_QUERY = "__temporal_workflow_metadata"
-"""The Web UI's query for a workflow's details. Rescind adds the step table to its result; the SDK has no constant."""
+"""The Web UI's query for a workflow's details. Rescind adds the step table to its result; the SDK has no constant.
+
+Remove this once the SDK exports the name.
+"""
 
 _LOG = logging.getLogger(__name__)
 
@@ -128,6 +131,8 @@ def require_activation_hooks() -> None:
     """Raise `UnsupportedSdkError` unless the MCP backend's input guard can inspect activations and sign commands.
 
     The guard reads the bridge's messages, because an interceptor runs only after the SDK has converted the input.
+
+    Remove this once a public hook can reject a workflow's input and messages before they are converted.
     """
     missing = [] if hasattr(WorkflowInstance, "activate") else ["WorkflowInstance.activate"]
     for path, fields in _ACTIVATION_FIELDS.items():
@@ -143,6 +148,8 @@ class InlinePayloadDataConverter(DataConverter):
 
     Without external storage the SDK raises before the codec runs, so one such signal would stall its workflow. These
     two methods are private; an SDK that lacks them ignores the overrides.
+
+    Remove this once the SDK lets a codec reject such a payload, or drops only the message that carries it.
     """
 
     async def _decode_reference_payload_sequence(
@@ -204,7 +211,11 @@ class ActivityDefinition(Protocol):
 
 
 def get_activity_definition(function: object) -> ActivityDefinition | None:
-    """Return the options of `@activity.defn`, or None for other objects. The SDK has no public accessor."""
+    """Return the options of `@activity.defn`, or None for other objects.
+
+    Steps are declared with functions, but Temporal schedules them by name. Remove this once the SDK has a public
+    accessor for an activity's definition.
+    """
     if not hasattr(_probe_activity, _ACTIVITY_DEFINITION):
         raise UnsupportedSdkError(_ACTIVITY_DEFINITION)  # otherwise every tool would be "not an activity"
     return getattr(function, _ACTIVITY_DEFINITION, None)
@@ -217,30 +228,49 @@ def get_activity_name(function: object) -> str | None:
 
 
 def get_workflow_name(class_or_run_method: object) -> str:
-    """Return the workflow type. The SDK has no public accessor."""
+    """Return the workflow type.
+
+    Child sagas are declared with classes, but interceptors see only names. Remove this once the SDK has a public
+    accessor for a workflow's definition.
+    """
     if not hasattr(_ProbeWorkflow, _WORKFLOW_DEFINITION):
         raise UnsupportedSdkError(_WORKFLOW_DEFINITION)
     return str(getattr(class_or_run_method, _WORKFLOW_DEFINITION).name)
 
 
 def get_workflow_run_method(class_or_run_method: object) -> Callable[..., Any]:
-    """Return the workflow's `@workflow.run` method. The SDK has no public accessor."""
+    """Return the workflow's `@workflow.run` method.
+
+    `child_saga` wraps the method, and `check_saga` reads its parameters. Remove this once the SDK has a public accessor
+    for a workflow's definition.
+    """
     method: Callable[..., Any] = getattr(class_or_run_method, _WORKFLOW_DEFINITION).run_fn
     return method
 
 
 def set_workflow_run_method(workflow_class: type, method: Callable[..., Any]) -> None:
-    """Make workers call `method` in place of the workflow's run method, even if they have none of our interceptors."""
+    """Make workers call `method` in place of the workflow's run method, even if they have none of our interceptors.
+
+    Otherwise a worker without the plugin would run a child saga's steps as plain activities, which nothing undoes.
+    Remove this once a workflow's definition can carry an interceptor of its own.
+    """
     object.__setattr__(getattr(workflow_class, _WORKFLOW_DEFINITION), "run_fn", method)  # a frozen dataclass
 
 
 def is_dynamic_workflow(workflow_class: type) -> bool:
-    """Return whether the class is declared with `dynamic=True`. The SDK has no public accessor."""
+    """Return whether the class is declared with `dynamic=True`.
+
+    Such a workflow has no type of its own. Remove this once the SDK has a public accessor for a workflow's definition.
+    """
     return getattr(workflow_class, _WORKFLOW_DEFINITION).name is None
 
 
 def get_handle_client(handle: WorkflowHandle[Any, Any]) -> Client:
-    """Return the client that created a workflow handle. The SDK has no public accessor."""
+    """Return the client that created a workflow handle.
+
+    A saga's report needs the client's data converter, and the histories of other runs. Remove this once a handle
+    exposes its client.
+    """
     client: Client = vars(handle)["_client"]
     return client
 
@@ -248,7 +278,11 @@ def get_handle_client(handle: WorkflowHandle[Any, Any]) -> Client:
 async def parse_workflow_description(
     client: Client, response: DescribeWorkflowExecutionResponse
 ) -> WorkflowExecutionDescription:
-    """Convert a response that the caller has had to edit. The SDK has no public constructor."""
+    """Convert a response that the caller has had to edit.
+
+    The SDK raises `ValueError` for a status that only a newer server knows, so the caller clears it. Remove this once
+    `describe` accepts unknown statuses, or a description has a public constructor.
+    """
     parse = pkgutil.resolve_name("temporalio.client:WorkflowExecutionDescription._from_raw_description")
     description: WorkflowExecutionDescription = await parse(response, client.namespace, client.data_converter)
     return description
@@ -261,6 +295,8 @@ def create_thread_interrupter() -> tuple[
 
     The SDK does this only for synchronous activities, but a step's wrapper is async. The current activity's
     `shield_thread_cancel_exception` defers the exception as usual.
+
+    Remove this once an async activity can run a function in a thread with the SDK's own cancellation.
     """
     raiser = pkgutil.resolve_name(_THREAD_RAISER)()
     pkgutil.resolve_name(_ACTIVITY_CONTEXT)().shield_thread_cancel_exception = raiser.shielded
@@ -274,8 +310,9 @@ def hide_activity_cancellation() -> Generator[Callable[[], None]]:
     The block gets a function that reveals a cancellation after it has arrived.
 
     Only a cancellation ends an activity's retries, but a compensation that stopped for it would be called again. And a
-    shutdown cancels all activities after one grace period, which is too short for some steps. Remove this once
-    interceptors can filter cancellations.
+    shutdown cancels all activities after one grace period, which is too short for some steps.
+
+    Remove this once interceptors can filter cancellations.
     """
     original = pkgutil.resolve_name(_ACTIVITY_CONTEXT)()
     context = copy.copy(original)
@@ -301,6 +338,8 @@ def redirect_failures_to_awaiters(*, query: str, header: str) -> None:
     without the patch the saga could not unwind.
 
     Only a workflow that handles `query` (an open saga) or has `header` (an inherited one) is affected.
+
+    Remove this once the SDK raises both kinds of failure at the `await`. Running workflows must still replay.
     """
     instance = pkgutil.resolve_name(_CURRENT_RUNTIME)()
     check_condition: Callable[..., bool] = instance._check_condition  # noqa: SLF001  (see the docstring)
@@ -347,6 +386,8 @@ def fail_on_unreadable_results(make_error: Callable[[str], Exception | None]) ->
 
     The SDK fails every workflow task from then on, and no interceptor sees it. That stays so for an activity type for
     which `make_error` returns None.
+
+    Remove this once the SDK raises a decoding error at the `await`, or an interceptor can decode results.
     """
     instance = pkgutil.resolve_name(_CURRENT_RUNTIME)()
     resolve, pending = instance._apply_resolve_activity, instance._pending_activities  # noqa: SLF001  (see the docstring)
@@ -375,7 +416,11 @@ def fail_on_unreadable_results(make_error: Callable[[str], Exception | None]) ->
 
 
 def keep_as_task_failure(error: Exception) -> None:
-    """Make an error fail only the workflow task, even under `failure_exception_types=[Exception]`."""
+    """Make an error fail only the workflow task, even under `failure_exception_types=[Exception]`.
+
+    A workflow on a worker without the plugin must wait for one that has it, and not fail. Remove this once the SDK has
+    an exception type that always fails only the task.
+    """
     instance = pkgutil.resolve_name(_CURRENT_RUNTIME)()
     is_failure: Callable[..., bool] = instance.workflow_is_failure_exception
 
@@ -386,26 +431,39 @@ def keep_as_task_failure(error: Exception) -> None:
 
 
 def can_receive_events(*, ignored_updates: Container[str]) -> bool:
-    """Return whether the current workflow has a message handler or a pending command. The SDK cannot list either."""
+    """Return whether the current workflow has a message handler or a pending command. The SDK cannot list either.
+
+    Such an event can make Temporal discard a workflow task after its local activities have run. Remove this once the
+    SDK lists a workflow's handlers and pending commands.
+    """
     instance = pkgutil.resolve_name(_CURRENT_RUNTIME)()
     has_updates = any(name not in ignored_updates for name in instance._updates)  # noqa: SLF001  (see the docstring)
     return has_updates or bool(instance._signals) or has_pending_commands()  # noqa: SLF001  (see the docstring)
 
 
 def has_pending_commands() -> bool:
-    """Return whether the current workflow has a pending activity, timer, child workflow or Nexus operation."""
+    """Return whether the current workflow has a pending activity, timer, child workflow or Nexus operation.
+
+    Its completion can wake another task. Remove this once the SDK lists a workflow's pending commands.
+    """
     instance = pkgutil.resolve_name(_CURRENT_RUNTIME)()
     return any(getattr(instance, pending) for pending in _PENDING_COMMANDS)
 
 
 def is_other_task_cancelled() -> bool:
-    """Return whether another task of the current workflow is being cancelled. `all_tasks` would visit every run's."""
+    """Return whether another task of the current workflow is being cancelled. `all_tasks` would visit every run's.
+
+    Remove this once the SDK lists the tasks of one workflow run.
+    """
     tasks = pkgutil.resolve_name(_CURRENT_RUNTIME)()._tasks  # noqa: SLF001  (see the docstring)
     return any(task is not asyncio.current_task() for task in filter(asyncio.Task[Any].cancelling, tasks))
 
 
 def has_runnable_tasks(ignored: asyncio.Handle | None = None) -> bool:
-    """Return whether another task of the current workflow can run now. Yielding to find out would reorder commands."""
+    """Return whether another task of the current workflow can run now. Yielding to find out would reorder commands.
+
+    Remove this once the SDK tells whether the workflow's event loop is idle.
+    """
     ready = pkgutil.resolve_name(_CURRENT_RUNTIME)()._ready  # noqa: SLF001  (see the docstring)
     return any(handle is not ignored for handle in ready)
 
@@ -416,6 +474,8 @@ def evict_runs_advanced_by_queries(worker: Any) -> None:
     To answer a query, SDK Core replays the whole history, including the events that no workflow task has handled yet.
     The code that these wake is new, but `is_replaying` is True, so `workflow.patched` returns False. The run stays in
     the cache, and its next workflow task sends that code's commands. After an eviction, that task runs the code itself.
+
+    Remove this once SDK Core stops a query's replay at the last workflow task, or evicts the run itself.
     """
     bridge = worker._bridge_worker  # noqa: SLF001  (no public hook sees activations)
     poll = bridge.poll_workflow_activation
@@ -442,6 +502,8 @@ def mark_worker_stopped(worker: Any) -> bool:
 
     `async with worker` waits for this event on exit. The SDK sets it if the server rejects the worker, but not if a
     plugin raises, so the block would hang.
+
+    Remove this once the SDK completes the shutdown of a worker whose plugin has raised.
     """
     worker._shutdown_complete_event.set()  # noqa: SLF001  (see the docstring)
     return bool(worker._shutdown_event.is_set())  # noqa: SLF001  (`is_shutdown` reports completion only)
@@ -452,6 +514,8 @@ class NoSerializationContextRunner(SandboxedWorkflowRunner):
 
     The SDK enters the sandbox up to four times per payload to get its context, and compiles code each time. That is
     about a third of a worker's CPU time.
+
+    Remove this once the SDK skips the context for converters that do not use it, or gets it without compiling code.
     """
 
     def create_instance(self, det: WorkflowInstanceDetails) -> WorkflowInstance:
@@ -470,6 +534,8 @@ def patch_openai_model_input() -> None:
     """Make the OpenAI Agents integration pass model input as plain JSON; do nothing if its input types have moved.
 
     Since openai 3.67, Pydantic validates a user's text as a lazy iterator, which fails in the model activity.
+
+    Remove this once the oldest supported integration decodes such input.
     """
     for name in ("ActivityModelInput", "StreamingActivityModelInput"):
         if input_type := _import_or_none(f"temporalio.openai_agents._invoke_model_activity:{name}"):
@@ -482,6 +548,8 @@ def hook_openai_runs(
     """Let `configure` change the options of each OpenAI Agents run in a workflow, and start each run inside `around`.
 
     This includes the runs of sub-agents. Neither the SDK nor the integration has default run options.
+
+    Remove this once the integration accepts default run options, and a hook around each run.
     """
     path = "temporalio.openai_agents._openai_runner:TemporalOpenAIRunner"
     prepare = _import_or_none(f"{path}._prepare_workflow_run")
