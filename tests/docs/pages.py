@@ -1,7 +1,8 @@
 """Extracts and runs the code samples in Markdown pages.
 
 A comment above a code block states how it is tested: `file: NAME` is part of a file that a test runs, `quoted: PATH`
-appears verbatim in another file, and `output: TEST` is printed by one of the page's tests.
+appears verbatim in another file, and `output: TEST` is printed by one of the page's tests. A link to a file in
+`samples/` counts as a `file` block if its text is a file's name.
 """
 
 import os
@@ -29,6 +30,8 @@ def write_files(page: str, folder: Path) -> None:
     files: defaultdict[str, str] = defaultdict(str)
     for name, code in find_blocks(page, "file"):
         files[name] += code + "\n\n"
+    for name, path in re.findall(r"\[`(\w+\.py)`\]\(\.\./(tests/docs/samples/\S+?)\)", text(page)):
+        files[name] = text(path)
     for name, code in files.items():
         (folder / name).write_text(code, encoding="utf-8")
 

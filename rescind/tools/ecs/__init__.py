@@ -15,6 +15,8 @@ the undo is `unverified`, and deploying the tag that already runs needs approval
 The tool needs the IAM permissions `ecs:RegisterTaskDefinition`, `DeregisterTaskDefinition`, `DescribeTaskDefinition`,
 `ListTaskDefinitions`, `TagResource`, `CreateService`, `UpdateService`, `DeleteService`, `DescribeServices`, `ListTasks`
 and `DescribeTasks`, and `iam:PassRole` for the task's own roles.
+
+Keep a service's old images in the registry, because the undo redeploys them by digest.
 """
 
 from rescind.tools._packages import guard_imports

@@ -13,6 +13,9 @@ boot ID. Any worker restores a file that the step wrote. If a worker with anothe
 its previous state, the undo is `unverified` and a lookup is inconclusive.
 
 The tool follows no symbolic links and replaces no file over 256 KiB. On macOS it does not preserve ACLs.
+
+The file system must have extended attributes, as ext4, XFS and APFS do. Another program's simultaneous write can be
+lost.
 """
 
 from rescind.tools._packages import guard_imports

@@ -15,6 +15,8 @@ A rejected atomic push updates no ref, so errors are classified as follows.
 
 By default, the aliases are the remotes of the worker's repository. The tools assume that a request acts within five
 seconds, so a later effect can be missed.
+
+If the new branch is protected, its undo needs an operator.
 """
 
 from rescind.tools._packages import guard_imports

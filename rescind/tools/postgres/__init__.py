@@ -33,6 +33,21 @@ limit on scanned rows, a row counts once per kilobyte of uncompressed text, with
 step scans each table three times and the undo twice, and the worker keeps 8 bytes per value for each scan. The marker
 holds up to about 200 kB of hashes per column, for the data that `down` removes and again for the data that it writes.
 
+**Large tables.** Set `RESCIND_MIGRATION_MAX_ROWS` on the worker to change the limit on scanned rows. The step's timeout
+of ten seconds must cover the scans, so raise it too, with `MIGRATE.model_copy(update={"timeout": ...})`. Above the
+limit, an index, a constraint or a rename needs no approval and is graded as usual. Nor does a new column without a
+backfill need approval; its undo checks the column for data, and is `unverified`. A change to existing data needs
+approval, and its undo is `unverified` and can overwrite later edits.
+
+**Conflicts.** The undo is a conflict in these cases:
+
+- An object that the migration changes has been altered since, or `down` would drop a newer one, such as an index on an
+  added column.
+- `down` would delete or overwrite later writes, bring back deleted rows, or set a sequence back over values in use.
+- `down` would drop a table or column that existed before `up`, and no loss was approved.
+- A later migration that is still applied changed or relies on the same objects or values. The undo is retried when that
+  migration's saga is undone.
+
 **Undo.** Values that `down` converts or moves are not a conflict if running `up` again brings them back. A later
 partition is a conflict if `down` would drop its column or index. A later migration is a conflict even if it changed an
 object back to the same state, or only found it in place and has a `down` that removes it. One whose scripts change
@@ -53,6 +68,9 @@ Unrelated writes can cause a conflict if a table has no unique key, or if `down`
 column. If scanned tables grow to three times the limit on rows, an undo that changes values is a conflict until the
 limit is raised. An `up` that ends by removing all that it created is rejected, because it may contain a down section
 under an unknown heading.
+
+The tool stores hashes of affected rows in the schema `rescind_marks`. Any database role can use them to test a guess of
+a row's key.
 """
 
 from rescind.tools._packages import guard_imports

@@ -20,6 +20,9 @@ tenant.
 - `s3.put_object`: `s3:ListBucket`, `GetObject`, `PutObject`, `DeleteObject` and `GetBucketVersioning`. With versioning,
   also `ListBucketVersions`, `GetObjectVersion`, `DeleteObjectVersion` and `GetBucketObjectLockConfiguration`. Without
   it, also `GetObjectTagging`, `PutObjectTagging`, `GetObjectAcl` and `PutObjectAcl`.
+
+**Limits.** Give each saga its own bucket name. In `us-east-1`, two sagas that create one bucket simultaneously can both
+count it as theirs. `s3.put_object` writes at most 256 KiB, and rejects writes that it could not undo.
 """
 
 from rescind.tools._packages import guard_imports

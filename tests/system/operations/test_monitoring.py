@@ -129,7 +129,7 @@ async def test_stuck_saga_fires_an_alert(
 
     assert not re.findall("HIDDEN|PLANTED", exposed)
     names = set(re.findall(r"# TYPE (rescind_\w+)", exposed))
-    assert names == set(re.findall(r"\| `(rescind_\w+)`", PAGE))
+    assert names == set(re.findall(r"`(rescind_\w+)`", PAGE))
     assert names >= {name.removesuffix("_bucket") for name in re.findall(r"rescind_\w+", RULES.read_text())}
 
 
