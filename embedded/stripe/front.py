@@ -75,9 +75,8 @@ class Front:
                 async with self._storage.transaction() as connection:
                     return await self._handle_write(connection, write)
             except BaseException:
-                await asyncio.shield(
-                    self._restore()
-                )  # localstripe may have applied a write that was not committed
+                # localstripe may have applied a write that was not committed.
+                await asyncio.shield(self._restore())
                 raise
 
     async def _handle_read(self, target: str, headers: dict[str, str]) -> Response:

@@ -210,9 +210,8 @@ async def build_undo_target(server: Server, view: SagaView, namespace: str) -> U
         view.min_version or 0,
     )
     candidates = list(dict.fromkeys(filter(None, [workflow_queue, *view.task_queues])))
-    if any(
-        effect.origin is None and effect.tool for effect in view.effects
-    ):  # assumed to be on the workflow's queue
+    # A step without an origin is assumed to have run on the workflow's queue.
+    if any(effect.origin is None and effect.tool for effect in view.effects):
         candidates = candidates[:1]
     queue = await _choose_polled_queue(server, choose_operations_queue(min_version), candidates)
     return UndoTarget(saga, queue, min_version, view.id, namespace)

@@ -184,9 +184,8 @@ async def undo_turns(
     )
     results = (await undo_changes(params)).changes
     begun = (result for result in results if result.status in (UndoStatus.UNDONE, UndoStatus.INCOMPLETE))
-    context.add_untracked_calls(
-        f"undo of turn {int(result.id)}" for result in begun
-    )  # a rollback cannot redo them
+    # A rollback cannot redo the turns that were undone.
+    context.add_untracked_calls(f"undo of turn {int(result.id)}" for result in begun)
     full: JsonValue = [_describe_undo(result) for result in results]
     return (
         full if len(to_json(full)) <= max_bytes else [_describe_undo(_shorten(result)) for result in results]

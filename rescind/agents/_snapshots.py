@@ -35,11 +35,8 @@ _MAX_TEXT_CHARS = 30_000
 _ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+(?=>)")
 _FILE_TYPES = {
     "pydantic_ai": ("BinaryContent", "FileUrl", "UploadedFile"),
-    "agents": (
-        "ToolOutputFileContent",
-        "ToolOutputImage",
-        "ToolOutputText",
-    ),  # their converter omits the type
+    # The converter of these classes omits their type.
+    "agents": ("ToolOutputFileContent", "ToolOutputImage", "ToolOutputText"),
 }
 
 

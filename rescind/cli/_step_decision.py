@@ -77,9 +77,8 @@ async def submit_decision(
         proof := await sign_if_required(dsn, parsed.build_statement(verb, view.id), key)
     ):
         decision["proof"] = proof.model_dump()
-    async with run_upstream_worker(
-        view.id, lock=verb in (Action.RETRY, Action.CONFIRM)
-    ):  # these two compensate
+    # `retry` and `confirm` run a compensation, so they need the lock.
+    async with run_upstream_worker(view.id, lock=verb in (Action.RETRY, Action.CONFIRM)):
         result = await send_resolution(server, view, verb, decision)
     is_done = is_decision_complete(verb, result)
     if isinstance(parsed, HoldInput) and parsed.seconds:
@@ -147,9 +146,8 @@ async def _require_decidable_step(
     problem, advice = f"The saga has no step {step!r}", ""
     if target := next((report for report in steps if report.step == step), None):
         key = f"{strip_namespace(view.id)}/{step}"
-        effect = next(
-            (effect for effect in view.effects if effect.key == key), None
-        )  # an unapproved step has none
+        # A step that was never approved has no effect in the ledger.
+        effect = next((effect for effect in view.effects if effect.key == key), None)
         if effect and (step in names or verb in (Action.HOLD, Action.REOPEN)):  # the ledger checks these two
             return view, target
         detail = f" ({format_step_note(target)})" if format_step_note(target) else ""

@@ -330,9 +330,8 @@ class ProxyServer:
         elif event is not None:
             await self._bus.publish(event)
         elif (context := self._latest_request) and types.LOG_LEVEL_META_KEY in (context.meta or {}):
-            await context.session.send_notification(
-                notification
-            )  # a log message, which the request asked for
+            # This is a log message, which the request asked for.
+            await context.session.send_notification(notification)
 
 
 def _strip_connection_meta(params: Mapping[str, Any]) -> JsonObject:

@@ -106,9 +106,8 @@ def _find_false_separator(
     """Explain a syntax error by a special space since the last value. The parser notices it only lines later."""
     if last_event is None or error.problem_mark is None:
         return None
-    is_quoted = (
-        isinstance(last_event, yaml.ScalarEvent) and last_event.style
-    )  # or a block; any text is valid there
+    # A block scalar has a style too. Any text is valid in either.
+    is_quoted = isinstance(last_event, yaml.ScalarEvent) and last_event.style
     start = last_event.end_mark if is_quoted else last_event.start_mark
     first = start.line if start else 0
     for number, line in enumerate(text.splitlines()[first : error.problem_mark.line + 1], first + 1):

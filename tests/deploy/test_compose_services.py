@@ -52,13 +52,8 @@ SUBSTITUTES = {
     "versity/versitygw": "MinIO, with the same keys",
 }
 ENVIRONMENT = ["branch", "bucket", "table", "service"]
-OWN_RESOLVERS = (
-    "temporal",
-    "git",
-    "ledger-db",
-    "app-db",
-    "sandbox-db",
-)  # their clients resolve names outside Python
+# The clients of these services resolve names outside Python.
+OWN_RESOLVERS = ("temporal", "git", "ledger-db", "app-db", "sandbox-db")
 
 
 @dataclass

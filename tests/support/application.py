@@ -81,9 +81,8 @@ async def empty_operations_queue(stack_environment: dict[str, str]) -> None:
         try:
             await client.get_workflow_handle(execution.id).terminate(reason="left by an earlier test")
         except RPCError as error:
-            if (
-                error.status is not RPCStatusCode.NOT_FOUND
-            ):  # The list can include workflows that just closed.
+            # The list can include workflows that just closed.
+            if error.status is not RPCStatusCode.NOT_FOUND:
                 raise
 
 

@@ -59,9 +59,8 @@ def call_undo_args(undo_args: UndoArgs, args: CallArguments, result: object, und
 
 
 def _takes_whole(undo: Any, value: object) -> bool:
-    with suppress(
-        Exception
-    ):  # the undo is only a name, has no parameter, or its annotation cannot be checked
+    # The check fails if the undo is only a name, has no parameter, or has an annotation that cannot be checked.
+    with suppress(Exception):
         first, *others = AdaptedSignature(undo, "").parameters.values()
         classes = tuple(typing.get_origin(member) or member for member in _list_members(first.kind))
         is_alone = not any(item.is_required for item in others)

@@ -101,9 +101,8 @@ async def _rebuild_paused_sagas(
         )
     activities = await HistoryScan(client, since, skip_unreadable, queues, plan.scanned, save).run()
     await save(())
-    await asyncio.sleep(
-        TIMINGS.failover_report_seconds
-    )  # workers report the attempts that the scan has counted
+    # Give the workers time to report the attempts that the scan has counted.
+    await asyncio.sleep(TIMINGS.failover_report_seconds)
     await rebuilder.apply(activities, check=lambda: save(()))
 
 

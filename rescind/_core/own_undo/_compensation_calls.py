@@ -324,9 +324,8 @@ class CompensationCalls:
                 if not block.has_ended or block.is_incomplete or block.is_sealed:
                     await _skip_or_fail(record, call)
         except (ActivityError, ApplicationError, asyncio.CancelledError):
-            self._claimed.discard(
-                (context.saga, record.step)
-            )  # the workflow's next attempt must match it again
+            # The workflow's next call must match the step again.
+            self._claimed.discard((context.saga, record.step))
             raise
         if not (call.keeps_options and call.activity and call.activity.cancellation_type is _WAIT):
             raise_if_task_cancelled()
@@ -367,9 +366,8 @@ class CompensationCalls:
 
     async def _send(self, call: OutboundCall, match: MatchedStep | None) -> Any:
         """Make the call as written. If it was a committed step's compensation, a later undo skips that step."""
-        if (
-            match and match.state is RecordState.UNDONE
-        ):  # the call to skip may still come, in an `except` clause
+        # The call to skip may still come, in an `except` clause.
+        if match and match.state is RecordState.UNDONE:
             self._claimed.discard((match.saga, match.step))
         if match is None or match.has_further_arguments:
             return await call.send()

@@ -50,9 +50,8 @@ class ExplicitUndoCalls(UndoCalls):
 
     async def find_expired_limit(self, recorded_attempts: int) -> ApplicationError | None:
         """Return the failure to report if the call has no time left, or its last attempt never reported."""
-        self._attempts = min(
-            recorded_attempts, counted_attempt_number()
-        )  # the ledger also counts earlier calls
+        # The ledger also counts earlier calls.
+        self._attempts = min(recorded_attempts, counted_attempt_number())
         if time.monotonic() >= self._closes_at:
             cause = await fetch_previous_error()
             return timeout_error(TimeoutType.SCHEDULE_TO_CLOSE, RecordState.UNDOING, cause=cause)

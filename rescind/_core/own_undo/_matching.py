@@ -263,9 +263,8 @@ class StepUndo:
                 self._defaulted_fields[position] = {
                     name
                     for name in _list_defaulted_fields(value)
-                    if self._own.isdisjoint(
-                        _list_texts(encoded.get(name))
-                    )  # else the step may have supplied it
+                    # If a default equals one of the step's own values, the step may have supplied it.
+                    if self._own.isdisjoint(_list_texts(encoded.get(name)))
                 }
             if position not in adapter.defaulted_positions:
                 self._passed[position] = self._drop_defaulted(position, encoded)

@@ -48,9 +48,8 @@ async def _resolve_step(context: SagaContext, step: object) -> str:
     task: Any = getattr(step, "step_task", step)
     started = context.steps_by_task
     if _is_task(task):
-        if (
-            task not in started
-        ):  # conditions are checked once no task can run, so its step is starting by then
+        # Conditions are checked once no task can run, so the task's step is starting by then.
+        if task not in started:
             await workflow.wait_condition(lambda: task in started or not context.starting_steps.has_any)
         if name := started.get(task):
             return name

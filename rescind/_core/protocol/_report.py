@@ -232,9 +232,8 @@ class StepReport(BaseModel):
     result: JsonValue = None
     error: str | None = None
     waits: PendingApproval | None = None
-    remains: Remains | None = Field(
-        default=None, exclude=True, repr=False
-    )  # for display; only the ledger has it
+    # Only the ledger has this field, which is for display.
+    remains: Remains | None = Field(default=None, exclude=True, repr=False)
     hold: Hold | None = None
     is_disputed: bool = False
     undone_by: str | None = None

@@ -353,9 +353,8 @@ class _Execution:
         sagas = {trace.saga for key, trace in discarded.traces.items() if key not in self.traces}
         for saga in sagas:
             self._trace_saga(saga)
-        if (
-            "" in discarded.traces and not self.traces[""].is_unwinding
-        ):  # a reset does not take back the pivot
+        # A reset does not undo the pivot.
+        if "" in discarded.traces and not self.traces[""].is_unwinding:
             self.traces[""].pivot = self.traces[""].pivot or discarded.traces[""].pivot
         self._steps += [step for step in await list_steps(discarded._activities) if step.saga in sagas]
         self.children |= discarded.children

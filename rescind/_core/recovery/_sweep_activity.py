@@ -155,9 +155,8 @@ class Sweeper:
             if current.epoch == saga.epoch:  # otherwise it was just claimed; leave it to the next sweep
                 handler = self._handle_closed if saga.saga in closed else self._handle_running
                 finding = await handler(current, owners[saga])
-                if finding or not (
-                    current.pivot and saga.saga in closed
-                ):  # an unfinished saga keeps its stall
+                # An unfinished saga keeps its stall.
+                if finding or not (current.pivot and saga.saga in closed):
                     await self._record_finding(current, finding)
 
         await self._map_concurrently(handle, running)

@@ -377,9 +377,8 @@ class SagaBlock:
         self._reported_calls = 0 if context.parent else len(self._unwound[0].beside)
 
     async def _send_notices(self) -> None:
-        if (
-            self.context.stopped_at
-        ):  # a notice would tell the customer that an order which has shipped has failed
+        # A notice would tell the customer that an order which has shipped has failed.
+        if self.context.stopped_at:
             return
         await run_shielded(_exit.send_failure_notices(self.on_failure, self.context.reference, self.report()))
 

@@ -190,9 +190,8 @@ def redeliver_cancellation(*, when: Callable[[], bool] = lambda: True) -> Genera
     requests = task.cancelling() if task else 0
 
     def cancel_again() -> None:
-        if (
-            task and task.cancelling() > requests
-        ):  # an `asyncio.timeout` may have withdrawn its request by now
+        # An `asyncio.timeout` may have withdrawn its request by now.
+        if task and task.cancelling() > requests:
             task.uncancel()
             task.cancel()
 

@@ -68,9 +68,8 @@ async def fetch_previous_error() -> BaseException | None:
     failure = await _fetch_last_failure() if activity.info().attempt > 1 else Failure()
     if failure.HasField("timeout_failure_info"):
         return await _decode_failure(failure)
-    return (
-        await _decode_failure(failure.cause) if failure.HasField("cause") else None
-    )  # without the wrapper's
+    # Leave out the wrapper's own failure.
+    return await _decode_failure(failure.cause) if failure.HasField("cause") else None
 
 
 async def _decode_failure(failure: Failure) -> BaseException | None:

@@ -266,9 +266,8 @@ def _compute_wait(tool: AnyTool, fenced: Fenced) -> float:
 def _fingerprint(tool: AnyTool, call: Call[Any] | None, result: object) -> str | None:
     origin = get_activity_state().origin
     system = origin.system if origin else None
-    with suppress(
-        Exception
-    ):  # without a fingerprint, any equal call on the step's resources counts as shared
+    # Without a fingerprint, any equal call on the step's resources counts as shared.
+    with suppress(Exception):
         if call:
             return compute_fingerprint(tool, call.request, result, system=system, is_keyless=False)
     return None

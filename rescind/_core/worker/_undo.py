@@ -129,9 +129,8 @@ class _UndoAttempt:
         try:
             restoration = await Compensation(self._calls, admission, receipt).run()
         except EffectRemains as error:
-            await self._record_outcome(
-                admission, UndoOutcome.UNMADE, error=str(error)
-            )  # no attempt is used up
+            # This outcome uses up no attempt.
+            await self._record_outcome(admission, UndoOutcome.UNMADE, error=str(error))
             details = FailedAttempt(state=RecordState.UNDOING)
             raise ApplicationError(
                 str(error), details, type="EffectRemains", next_retry_delay=error.delay

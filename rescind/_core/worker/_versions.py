@@ -73,9 +73,8 @@ class VersionInterceptor(Interceptor):
 class _VersionInbound(WrapperInterceptor):
     def __init__(self, inbound: ActivityInboundInterceptor, version: str | None) -> None:
         super().__init__(inbound)
-        _worker_version.set(
-            version
-        )  # this runs in the activity's task, even if an interceptor skips the others
+        # This runs in the activity's task, even if an interceptor skips the others.
+        _worker_version.set(version)
 
     async def intercept(self, call: ExecuteActivityInput) -> Any:
         if call.args and isinstance(params := call.args[0], ForwardInput):

@@ -96,9 +96,8 @@ class _RunGuard:
         if _has_rejected_payload(start):
             return False
         if is_sweep:
-            return (
-                bool(start.arguments) and not start.headers
-            )  # its schedule replays the same input by design
+            # The sweeper's schedule sends the same input each time, by design.
+            return bool(start.arguments) and not start.headers
         # A start by another run names that run. It may wait for days, if the backend stops in between.
         origin = start.continued_from_execution_run_id or start.parent_workflow_info.run_id
         fields = (start.workflow_id, start.workflow_type, origin)

@@ -169,9 +169,8 @@ class _Source:
     def __init__(self, path: Path) -> None:
         self._path = path
         try:
-            self._document: Document = read_document(
-                path.absolute()
-            )  # a relative "-" would be standard input
+            # A relative "-" would be standard input.
+            self._document: Document = read_document(path.absolute())
             self.file = DeclarationFile.model_validate(self._document.plain)
         except ValidationError as error:
             raise DeclarationError(self.format_problems(_explain_errors(error))) from None

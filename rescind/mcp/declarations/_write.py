@@ -137,9 +137,8 @@ class DeclaredWrite:
         if self._server.name == _filesystem.SERVER_NAME:
             arguments = _filesystem.pin_paths(arguments, image.once)
         if obstacle:
-            if (
-                self._proxy and self._rule.risk != "critical"
-            ):  # as an irreversible call it would need approval
+            # As an irreversible call, it would need approval.
+            if self._proxy and self._rule.risk != "critical":
                 self._proxy.note_irreversible(arguments)
             raise Refused(f"{obstacle} Nothing was sent.")
         return self._proxy.add_roots(image) if self._proxy else image, arguments

@@ -295,9 +295,8 @@ class FaultInjector:
             result = await execute()
         except (Exception, asyncio.CancelledError):
             raise
-        except (
-            BaseException
-        ):  # `raise_complete_async`: the call has been made, and a webhook delivers its result
+        except BaseException:
+            # After `raise_complete_async`, the call has been made, and a webhook delivers its result.
             self._inject_after_call(step, fault)
             raise
         self._inject_after_call(step, fault)

@@ -250,9 +250,8 @@ def _roll_back_and_build_error(
 
     def roll_back() -> None:
         if was_started:
-            service = describe_service_when_visible(
-                client, call, before.at
-            )  # a read can be stale even after a fresh one
+            # A read can be stale even after a fresh one.
+            service = describe_service_when_visible(client, call, before.at)
             progress = read_call_progress(client, call, service, before.previous, definition)
             roll_back_service(client, call, progress, before)
         else:

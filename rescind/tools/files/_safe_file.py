@@ -192,9 +192,8 @@ class FileLocation:
                 f"{self.display_name} has a group or attributes that this worker cannot set, so other users could lose "
                 "access. Nothing was changed. Add the worker's user to the group"
             ) from error
-        if (
-            stat.S_IMODE(os.fstat(fd).st_mode) != template.mode
-        ):  # chmod can drop the set-group-ID bit silently
+        # chmod can drop the set-group-ID bit silently.
+        if stat.S_IMODE(os.fstat(fd).st_mode) != template.mode:
             raise Refused(
                 f"{self.display_name} has the mode {template.mode:o}, which this worker cannot set. Nothing was "
                 "changed. Add the worker's user to the file's group"

@@ -33,10 +33,8 @@ MarkerT = TypeVar("MarkerT", bound=BaseModel)
 
 # Stored and compared.
 AUTO_CREATED_COMMENT: LiteralString = "Made by Rescind when it was needed; dropped when it is empty."
-_SCHEMA_CREATION_LOCK_ID, _MARKERS_LOCK_ID = (
-    7_235_129_006,
-    7_235_129_007,
-)  # arbitrary, but must be unused by others
+# The values are arbitrary, but no other program may use them.
+_SCHEMA_CREATION_LOCK_ID, _MARKERS_LOCK_ID = 7_235_129_006, 7_235_129_007
 _CLEANUP_LOCK_TIMEOUT_SECONDS = 2.0
 _LOCK_TIMEOUT_SECONDS = 1.0
 """Kept short because all later queries on the table, including reads, queue behind the lock request."""

@@ -132,11 +132,8 @@ async def _connect_and_send_envelope(client: aiosmtplib.SMTP, mail: EmailMessage
         reply = await client.execute_command(b"DATA")
         if reply.code != _SMTP_START_INPUT:
             raise aiosmtplib.SMTPDataError(reply.code, reply.message)
-    except (
-        aiosmtplib.SMTPException,
-        OSError,
-        ValueError,
-    ) as error:  # aiosmtplib passes on TLS and encoding errors
+    except (aiosmtplib.SMTPException, OSError, ValueError) as error:
+        # aiosmtplib passes on TLS and encoding errors.
         raise _build_session_error(server, error) from error
 
 

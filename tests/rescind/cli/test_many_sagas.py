@@ -183,9 +183,8 @@ async def test_bulk_retry_skips_a_step_in_progress_and_exits_with_4_without_an_a
     async def send(_server: Server, view: object, _verb: object, decision: Any) -> None:
         sent.append((decision["step"], view))
         retry = ledger.resolve(steps[1], OperatorAction.RETRY, who="ben")
-        await asyncio.wrap_future(
-            asyncio.run_coroutine_threadsafe(retry, loop)
-        )  # the command has its own loop
+        # The command has its own loop.
+        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(retry, loop))
         raise Stopped("No worker.", ExitCode.UNREACHABLE)
 
     monkeypatch.setattr(_bulk_retry, "send_resolution", send)

@@ -351,9 +351,8 @@ async def test_paginated_listing_shows_each_matching_saga_once(
     while "Next page" in pages[-1].text:
         pages.append(await filled[0].get(find_link(pages[-1], "Next page")))
     names = [name for page in pages for name in re.findall(r'href="/saga\?[^"]*">([^<]*)', page.text)]
-    assert sorted(name for name in names if name != "slow~secret") == sorted(
-        expected
-    )  # the test of an undecryptable case adds it
+    # The test of an undecryptable case adds `slow~secret`.
+    assert sorted(name for name in names if name != "slow~secret") == sorted(expected)
 
 
 @pytest.mark.release

@@ -75,9 +75,8 @@ class Provider:
         server = Server(Config(app, log_config=None, ws="none", lifespan="off"))
         with listen("127.0.0.1", 0) as bound:
             self.issuer = f"http://127.0.0.1:{bound.getsockname()[1]}"
-            task = asyncio.create_task(
-                server._serve([bound])
-            )  # `serve` would replace pytest's signal handlers
+            # `serve` would replace pytest's signal handlers.
+            task = asyncio.create_task(server._serve([bound]))
             try:
                 yield
             finally:

@@ -20,9 +20,8 @@ async def test_plan_runs_in_dependency_order_with_irreversible_step_last(plans: 
     assert plans.world.log[-1] == "tell about a-b"
     assert set(plans.world.things) == {"a", "a-b", "about a-b"}
     counted = done.steps["count"].result
-    assert counted in [
-        {"changed": False, "name": name, "note": ""} for name in ("1", "2")
-    ]  # b runs beside it
+    # Step b runs concurrently with the count.
+    assert counted in [{"changed": False, "name": name, "note": ""} for name in ("1", "2")]
     assert [step.became.value for step in done.steps.values()] == ["done"] * 4
 
 

@@ -340,9 +340,8 @@ async def test_sweep_does_not_act_on_a_ledger_that_may_lack_writes(stage, monkey
     async with runtime.open_for_worker(str(uuid.uuid4())):
         other = replace(stage, runtime=runtime)
         saga = await other.add()
-        assert any(
-            runtime.namespace_id in text for text in (await sweep(stage)).questions
-        )  # it has no sweeper
+        # The other namespace has no sweeper.
+        assert any(runtime.namespace_id in text for text in (await sweep(stage)).questions)
         if loss == "failover":
             await other.ledger.force_repair(runtime.namespace_id, LONG, "anna")
         looks = 7 if loss == "backup" else 0

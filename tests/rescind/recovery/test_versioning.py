@@ -330,9 +330,8 @@ async def test_pinned_steps_are_undone_by_their_version_until_it_has_no_workers(
 
             await first.aclose()
             expired.add(("shop.v1", "q"))
-            monkeypatch.setattr(
-                TIMINGS, "max_worker_poll_interval", timedelta()
-            )  # or its last polls would count
+            # Otherwise the stopped worker's last polls would count.
+            monkeypatch.setattr(TIMINGS, "max_worker_poll_interval", timedelta())
             undone = await shop.run_command("undo", late.id)
             assert undone.code == 0, undone.out + undone.err
             assert _list_builds(late, "recall") == ["v2", "v2"]

@@ -167,9 +167,8 @@ async def test_approval_works_in_namespace_without_search_attribute(
     """A saga that waits for approval does not need it: it is approved and done."""
     address = stack_environment["TEMPORAL_ADDRESS"]
     name = await new_namespace(address, "plain")
-    plugin = RescindPlugin(
-        TOOLS, ledger=ledger_dsn, sweeping=None, operations=False
-    )  # one worker registers it, once
+    # One worker registers it, once.
+    plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None, operations=False)
     client = await Client.connect(address, namespace=name, plugins=[plugin])
     async with Worker(client, task_queue=task_queue, workflows=[AskPeople]):
 

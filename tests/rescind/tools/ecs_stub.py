@@ -89,9 +89,8 @@ class EcsStub:
         is_up = build != "broken" and self.age >= (self.start_seconds if self.has_room else rollout_seconds)
         is_draining = is_up or not self.has_room
         is_drained = is_draining and self.age >= (rollout_seconds if self.has_room else self.drain_seconds)
-        is_steady = (
-            is_up and self.age > rollout_seconds + self.seconds_per_read
-        )  # ECS reports it a little later
+        # ECS reports the steady state a little later.
+        is_steady = is_up and self.age > rollout_seconds + self.seconds_per_read
         deployments: list[dict[str, Any]] = [
             {
                 "id": f"ecs-svc/{len(self.deployed)}",

@@ -118,9 +118,8 @@ async def test_send_succeeds_with_slow_reply_at_end_of_data(
     await sandbox.inject_fault("mail.end", "slow", seconds=2)
     with pause_timeouts_until("slow"):
         assert (await send_email(call)).message_id == build_message_id(call.key)
-    assert (
-        SEND_EMAIL.timeout.total_seconds() > Settings.model_fields["mail_seconds"].default >= 600
-    )  # RFC 5321, 4.5.3.2.6
+    # See RFC 5321, 4.5.3.2.6.
+    assert SEND_EMAIL.timeout.total_seconds() > Settings.model_fields["mail_seconds"].default >= 600
 
 
 async def test_unconfirmed_correction_raises_unproven_with_undo_key(sandbox: FakeProviders) -> None:

@@ -285,9 +285,8 @@ async def test_lookup_waits_for_open_transaction_with_same_key(database: str) ->
         assert await lookup == Absent()
 
 
-@pytest.mark.parametrize(
-    "login", ["me:hush", "127.0.0.1:hush/hush"]
-)  # libpq reads the second as a host and port
+# libpq reads the second as a host and port.
+@pytest.mark.parametrize("login", ["me:hush", "127.0.0.1:hush/hush"])
 async def test_unreachable_server_reports_no_effect_without_password(
     login: str, closed_address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

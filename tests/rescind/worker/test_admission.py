@@ -156,9 +156,8 @@ async def test_attempts_that_were_turned_away_do_not_lengthen_the_backoff(
     await jam.take()
     handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"]))
     await wait_until_turned_away(handle, attempt=2)
-    monkeypatch.setattr(
-        TIMINGS, "admission_wait_seconds", 60
-    )  # the failure stays visible while its retry waits
+    # The failure stays visible while its retry waits.
+    monkeypatch.setattr(TIMINGS, "admission_wait_seconds", 60)
     jam.turnstile.leave()
     await until(has_failed, within=60)
     [scheduled] = [

@@ -73,9 +73,8 @@ class Buckets:
     async def snapshot(self) -> Any:
         found = {name: await asyncio.to_thread(bucket_snapshot, self.s3, name) for name in self.asked}
         existing = {name: bucket for name, bucket in found.items() if bucket is not None}
-        if (
-            existing.keys() - self.seen
-        ):  # until a new bucket is visible, us-east-1 lets a second call create it again
+        # Until a new bucket is visible, us-east-1 lets a second call create it again.
+        if existing.keys() - self.seen:
             self.seen |= existing.keys()
             await asyncio.sleep(get_consistency_delay("s3"))
         return existing
@@ -209,11 +208,8 @@ class Services:
         """Fargate, which runs tasks of one's own nowhere, needs to know where; a stand-in does not."""
         if not self.subnets:
             return {"launchType": "EC2"}
-        vpc = {
-            "subnets": self.subnets,
-            "securityGroups": [],
-            "assignPublicIp": "ENABLED",
-        }  # to pull the image
+        # The task needs a public address to pull the image.
+        vpc = {"subnets": self.subnets, "securityGroups": [], "assignPublicIp": "ENABLED"}
         return {"launchType": "FARGATE", "networkConfiguration": {"awsvpcConfiguration": vpc}}
 
     def clear(self) -> None:

@@ -108,9 +108,8 @@ class Cluster:
         (name,) = disruption.workers
         worker = await self._wait_for_worker(name)
         self._is_in_call[name].clear()
-        with suppress(
-            TimeoutError
-        ):  # a provider's response means that an effect may exist, but is not recorded yet
+        # A provider's response means that an effect may exist, but is not recorded yet.
+        with suppress(TimeoutError):
             await asyncio.wait_for(self._is_in_call[name].wait(), _CALL_WAIT_SECONDS)
         if disruption.kind == "pause":
             worker.stop()

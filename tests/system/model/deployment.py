@@ -218,9 +218,8 @@ class _Deployment:
                     for number, process in enumerate(self._workers):
                         await process.kill()
                         self._workers[number] = await self._start_worker(number)
-                case (
-                    "worker restart"
-                ):  # does not wait for the exit, which can need the call that is being held
+                case "worker restart":
+                    # Do not wait for the exit, which can need the call that is being held.
                     for number, process in enumerate(self._workers):
                         process.terminate()
                         self._workers[number] = await self._start_worker(number)

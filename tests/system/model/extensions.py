@@ -140,9 +140,8 @@ class _Extender:
             saga.after_block[0].name,
             False,
         )
-        scenario.reset_to = self._random.choice(
-            [0, scenario.reset_to]
-        )  # it must often return to before a step
+        # A reset must often return to before a step.
+        scenario.reset_to = self._random.choice([0, scenario.reset_to])
 
     def _interrupt_work(self) -> None:
         scenario = self._scenario

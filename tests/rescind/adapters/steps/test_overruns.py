@@ -149,9 +149,8 @@ def test_held_thread_is_freed_once_its_loop_has_stopped() -> None:
 @pytest.mark.ci
 @pytest.mark.parametrize("final", [True, False])
 async def test_second_effect_after_the_commit_goes_to_an_operator(app: App, monkeypatch, final: bool) -> None:
-    monkeypatch.setattr(
-        "rescind._core.worker._threads._extend_until", lambda *_: asyncio.sleep(0)
-    )  # as if suspended
+    # Behave as if the worker were suspended.
+    monkeypatch.setattr("rescind._core.worker._threads._extend_until", lambda *_: asyncio.sleep(0))
     monkeypatch.setattr(TIMINGS, "own_reconciliation_seconds", 0)
     bank, app.namespace = Bank("charge"), await new_namespace(app.address, "late")
 

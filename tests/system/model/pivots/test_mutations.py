@@ -118,9 +118,8 @@ async def mutated(stack: Description, tmp_path_factory: pytest.TempPathFactory) 
     """The drivers by case, after a run with the mutations."""
     mutations = [case.build_mutation(f"n{number}") for number, case in enumerate(CASES.values())]
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(
-            driver_module, "STALL_SECONDS", 45
-        )  # without an alert, a scenario ends only by stalling
+        # Without an alert, a scenario ends only by stalling.
+        patch.setattr(driver_module, "STALL_SECONDS", 45)
         drivers = await run_scenarios(
             _build_scenarios(), stack, tmp_path_factory.mktemp("mutated"), mutations
         )
