@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from pydantic import Field
+from pydantic import ConfigDict, Field
 from temporalio.exceptions import ApplicationError
 
 from rescind._core.contract._models import FrozenModel, Grade
@@ -32,9 +32,9 @@ class ClaimSagaResult(FrozenModel):
     Attributes:
         epoch: The claim's epoch, or None if nothing is outstanding or approval is pending.
         records: The records that this run undoes or that the report lists.
-        beyond: Counts of the remaining records.
+        unlisted_counts: Counts of the remaining records.
         grades: The distinct grades of their compensations.
-        take_back: The IDs of the steps that this run undoes.
+        steps_to_undo: The IDs of the steps that this run undoes.
         more: Whether steps remain for the next run.
         critical: Summaries of the steps that need a second approver. If there are any, nothing was claimed.
         seen: The saga's epoch before the claim.
@@ -45,11 +45,15 @@ class ClaimSagaResult(FrozenModel):
         requester: Who requested the undo, or None if the undo is automatic.
     """
 
+    model_config = ConfigDict(validate_by_name=True, serialize_by_alias=True)
+
     epoch: int | None
     records: list[Record]
-    beyond: StepCounts = StepCounts()
+    unlisted_counts: StepCounts = Field(
+        default=StepCounts(), validation_alias="beyond", serialization_alias="beyond"
+    )
     grades: list[Grade] = Field(default=[])
-    take_back: list[str]
+    steps_to_undo: list[str] = Field(validation_alias="take_back", serialization_alias="take_back")
     more: bool = False
     critical: list[str] = Field(default=[])
     seen: int = 0

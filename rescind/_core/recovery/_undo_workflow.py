@@ -193,12 +193,12 @@ class UndoSagaWorkflow:
             if record.reversal and not record.reversal.queue:
                 record.reversal = record.reversal.model_copy(update={"queue": params.task_queue})
         context.step_queues, context.min_version = self._queues, claim.min_version
-        context.unlisted_counts, context.unlisted_grades = claim.beyond, set(claim.grades)
+        context.unlisted_counts, context.unlisted_grades = claim.unlisted_counts, set(claim.grades)
         context.untracked_calls, context.interruption = claim.beside, claim.interruption
         context.has_state_attribute = claim.shown
         self._context = context
         context.show_unwinding()
-        to_undo = [record for record in context.newest_first() if record.step in claim.take_back]
+        to_undo = [record for record in context.newest_first() if record.step in claim.steps_to_undo]
         applied = (record for record in to_undo if record.state is RecordState.APPLIED)
         to_waive = [record for record in applied if record.step in params.let_stand]
         if to_waive and not Patch.WAIVE_IN_UNDO.is_active():  # older histories did not waive

@@ -10,6 +10,7 @@ import re
 from typing import Any
 
 from pydantic import BaseModel, TypeAdapter
+from pydantic.json_schema import GenerateJsonSchema
 from temporalio import activity, workflow
 from temporalio.client import Client
 from temporalio.common import SearchAttributeKey
@@ -98,9 +99,21 @@ def describe_schema(
     return shape
 
 
+class _StoredNames(GenerateJsonSchema):
+    """Names a field by its alias only if its model is written that way."""
+
+    def model_schema(self, schema: Any) -> Any:
+        described, model = super().model_schema(schema), schema["cls"]
+        if model.model_config.get("serialize_by_alias"):
+            names = {name: field.serialization_alias or name for name, field in model.model_fields.items()}
+            described["properties"] = {names[name]: field for name, field in described["properties"].items()}
+            described["required"] = [names[name] for name in described.get("required", ())]
+        return described
+
+
 def describe_payload(annotation: Any) -> dict[str, Any]:
     """Describe the JSON form of a type, by the field names under which it is written."""
-    schema = TypeAdapter(annotation).json_schema(by_alias=False)
+    schema = TypeAdapter(annotation).json_schema(by_alias=False, schema_generator=_StoredNames)
     return describe_schema(schema, schema.get("$defs", {}))
 
 

@@ -74,7 +74,7 @@ async def test_claim_lists_the_outstanding_steps(
 
     result = await claim(stage, saga, **fields)
 
-    assert result.take_back == [f"step#{number}" for number in to_undo.split()]
+    assert result.steps_to_undo == [f"step#{number}" for number in to_undo.split()]
     assert (result.epoch, result.more, await stage.read(saga)) == (1 if to_undo else None, False, after)
 
 
@@ -154,7 +154,7 @@ async def test_partial_undo_that_has_begun_is_resumed_without_approval_or_window
 
     result = await claim(stage, saga, who=SWEEPER_NAME, **SECOND)
 
-    assert (result.epoch, result.take_back, result.requester) == (2, ["step#2"], None)
+    assert (result.epoch, result.steps_to_undo, result.requester) == (2, ["step#2"], None)
 
 
 @pytest.mark.parametrize(
@@ -235,10 +235,12 @@ async def test_pages_skip_no_step(stage: Stage, positions, steps, expected: list
 
     for _ in expected:
         page = await claim(stage, saga, **fields)
-        pages.append("".join(sorted(page.take_back)))
+        pages.append("".join(sorted(page.steps_to_undo)))
         assert page.more is (len(pages) < len(expected))
-        assert count_by_status(page.records).standing + page.beyond.standing == len(steps or positions)
-        below = min(record.seq for record in page.records if record.step in page.take_back)
+        assert count_by_status(page.records).standing + page.unlisted_counts.standing == len(
+            steps or positions
+        )
+        below = min(record.seq for record in page.records if record.step in page.steps_to_undo)
         fields |= {"below": below, "counts": StepCounts(steps=6, standing=6)}
 
     assert pages == expected
