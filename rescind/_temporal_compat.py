@@ -36,6 +36,8 @@ Remove this once the SDK exports the name.
 
 _LOG = logging.getLogger(__name__)
 
+_resolve = functools.cache(pkgutil.resolve_name)
+
 _ACTIVITY_DEFINITION = "__temporal_activity_definition"
 _WORKFLOW_DEFINITION = "__temporal_workflow_definition"
 _CURRENT_RUNTIME = "temporalio.workflow:_Runtime.current"
@@ -298,8 +300,8 @@ def create_thread_interrupter() -> tuple[
 
     Remove this once an async activity can run a function in a thread with the SDK's own cancellation.
     """
-    raiser = pkgutil.resolve_name(_THREAD_RAISER)()
-    pkgutil.resolve_name(_ACTIVITY_CONTEXT)().shield_thread_cancel_exception = raiser.shielded
+    raiser = _resolve(_THREAD_RAISER)()
+    _resolve(_ACTIVITY_CONTEXT)().shield_thread_cancel_exception = raiser.shielded
     return raiser.active_thread, raiser.raise_in_thread
 
 
@@ -314,7 +316,7 @@ def hide_activity_cancellation() -> Generator[Callable[[], None]]:
 
     Remove this once interceptors can filter cancellations.
     """
-    original = pkgutil.resolve_name(_ACTIVITY_CONTEXT)()
+    original = _resolve(_ACTIVITY_CONTEXT)()
     context = copy.copy(original)
     context.cancelled_event = type(context.cancelled_event)(threading.Event(), asyncio.Event())
     context.cancellation_details = type(context.cancellation_details)()
@@ -341,7 +343,7 @@ def redirect_failures_to_awaiters(*, query: str, header: str) -> None:
 
     Remove this once the SDK raises both kinds of failure at the `await`. Running workflows must still replay.
     """
-    instance = pkgutil.resolve_name(_CURRENT_RUNTIME)()
+    instance = _resolve(_CURRENT_RUNTIME)()
     check_condition: Callable[..., bool] = instance._check_condition  # noqa: SLF001  (see the docstring)
 
     def should_redirect(error: Exception) -> bool:
@@ -389,7 +391,7 @@ def fail_on_unreadable_results(make_error: Callable[[str], Exception | None]) ->
 
     Remove this once the SDK raises a decoding error at the `await`, or an interceptor can decode results.
     """
-    instance = pkgutil.resolve_name(_CURRENT_RUNTIME)()
+    instance = _resolve(_CURRENT_RUNTIME)()
     resolve, pending = instance._apply_resolve_activity, instance._pending_activities  # noqa: SLF001  (see the docstring)
 
     def resolve_or_fail_activity(job: Any, *args: Any, **kwargs: Any) -> None:
@@ -421,7 +423,7 @@ def keep_as_task_failure(error: Exception) -> None:
     A workflow on a worker without the plugin must wait for one that has it, and not fail. Remove this once the SDK has
     an exception type that always fails only the task.
     """
-    instance = pkgutil.resolve_name(_CURRENT_RUNTIME)()
+    instance = _resolve(_CURRENT_RUNTIME)()
     is_failure: Callable[..., bool] = instance.workflow_is_failure_exception
 
     def is_other_failure(err: BaseException, *args: Any, **kwargs: Any) -> bool:
@@ -436,7 +438,7 @@ def can_receive_events(*, ignored_updates: Container[str]) -> bool:
     Such an event can make Temporal discard a workflow task after its local activities have run. Remove this once the
     SDK lists a workflow's handlers and pending commands.
     """
-    instance = pkgutil.resolve_name(_CURRENT_RUNTIME)()
+    instance = _resolve(_CURRENT_RUNTIME)()
     has_updates = any(name not in ignored_updates for name in instance._updates)  # noqa: SLF001  (see the docstring)
     return has_updates or bool(instance._signals) or has_pending_commands()  # noqa: SLF001  (see the docstring)
 
@@ -446,7 +448,7 @@ def has_pending_commands() -> bool:
 
     Its completion can wake another task. Remove this once the SDK lists a workflow's pending commands.
     """
-    instance = pkgutil.resolve_name(_CURRENT_RUNTIME)()
+    instance = _resolve(_CURRENT_RUNTIME)()
     return any(getattr(instance, pending) for pending in _PENDING_COMMANDS)
 
 
@@ -455,7 +457,7 @@ def is_other_task_cancelled() -> bool:
 
     Remove this once the SDK lists the tasks of one workflow run.
     """
-    tasks = pkgutil.resolve_name(_CURRENT_RUNTIME)()._tasks  # noqa: SLF001  (see the docstring)
+    tasks = _resolve(_CURRENT_RUNTIME)()._tasks  # noqa: SLF001  (see the docstring)
     return any(task is not asyncio.current_task() for task in filter(asyncio.Task[Any].cancelling, tasks))
 
 
@@ -464,7 +466,7 @@ def has_runnable_tasks(ignored: asyncio.Handle | None = None) -> bool:
 
     Remove this once the SDK tells whether the workflow's event loop is idle.
     """
-    ready = pkgutil.resolve_name(_CURRENT_RUNTIME)()._ready  # noqa: SLF001  (see the docstring)
+    ready = _resolve(_CURRENT_RUNTIME)()._ready  # noqa: SLF001  (see the docstring)
     return any(handle is not ignored for handle in ready)
 
 

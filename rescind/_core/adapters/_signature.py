@@ -112,6 +112,10 @@ class _DecodableAs:
 
     def __init__(self, hint: Any) -> None:
         self.hint = hint
+        self._adapter: TypeAdapter[Any] | None = None
+        # Only the application's converter may know the type.
+        with suppress(Exception), warnings.catch_warnings(action="ignore"):
+            self._adapter = TypeAdapter(hint)
 
     def __get_pydantic_core_schema__(self, _: Any, __: GetCoreSchemaHandler) -> CoreSchema:
         """Reject plan arguments that the activity could not decode."""
@@ -132,6 +136,12 @@ class _DecodableAs:
             or _get_wrapped_payload(value) is not None
         ):
             return value
+        with suppress(
+            Exception
+        ):  # any one check suffices, and only Pydantic's does not walk the value in Python
+            if self._adapter:
+                self._adapter.validate_json(to_json(value))
+                return value
         with suppress(Exception):
             value_to_type(self.hint, value)
             return value
@@ -252,6 +262,8 @@ class AdaptedSignature:
             if item.is_variadic:
                 return tuple(decode_value(value, None, converter) for value in fields[item.field])
             value = decode_value(fields[item.field], item.kind, converter)
+            if item.is_required:
+                return value
             # A stored default can decode as another type, such as a list for a tuple.
             is_untyped = type(value) is not type(item.default) and isinstance(value, dict | list | str)
             with suppress(Exception):

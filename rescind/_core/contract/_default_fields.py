@@ -24,8 +24,8 @@ def find_default_fields(hint: Any, value: JsonValue, prefix: str = "") -> Iterat
             continue
         if member == default:
             yield prefix + name
-        else:
-            yield from find_default_fields(_unwrap_optional(field_hint), member, f"{prefix}{name}.")
+        elif type(member) is dict:
+            yield from find_default_fields(field_hint, member, f"{prefix}{name}.")
 
 
 def _unwrap_optional(hint: Any) -> Any:
@@ -39,13 +39,13 @@ def _unwrap_optional(hint: Any) -> Any:
 
 @functools.lru_cache(maxsize=1024)
 def _list_fields(cls: type[Any]) -> list[tuple[str, Any, JsonValue]]:
-    """Return each field's name, its type, and its default as JSON or else None."""
+    """Return each field's name, its type without `| None`, and its default as JSON or else None."""
     if issubclass(cls, BaseModel):
         return [
             (
                 name,
-                next(
-                    (mark.hint for mark in field.metadata if isinstance(mark, DeclaredAs)), field.annotation
+                _unwrap_optional(
+                    next((m.hint for m in field.metadata if isinstance(m, DeclaredAs)), field.annotation)
                 ),
                 _encode_default(field.default),
             )
@@ -54,7 +54,7 @@ def _list_fields(cls: type[Any]) -> list[tuple[str, Any, JsonValue]]:
     if dataclasses.is_dataclass(cls):
         hints = read_type_hints(cls)
         return [
-            (each.name, hints.get(each.name), _encode_default(each.default))
+            (each.name, _unwrap_optional(hints.get(each.name)), _encode_default(each.default))
             for each in dataclasses.fields(cls)
         ]
     return []

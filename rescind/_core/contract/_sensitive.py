@@ -30,6 +30,8 @@ _MIN_SUBSTRING_CHARS = 6
 _QUOTED_INPUT = re.compile(r"(?<=input_value=).*(?=, input_type=)")
 """Pydantic abbreviates the input in its errors, so that a search for the whole value would miss it."""
 
+_SCALARS = frozenset({str, int, float, bool, type(None)})
+
 _OUTER_NAME = "\0"
 """Stands for the field that holds a value whose own members have no names, such as a named tuple."""
 
@@ -77,10 +79,10 @@ def find_names_in_values(parameters: Sequence[str], values: Sequence[object]) ->
     found, seen = set[str](), dict[tuple[int, tuple[str, ...]], object]()
     while pending:
         names, value = pending.pop()
-        if isinstance(value, str | int | float | None) or (id(value), names) in seen:
+        kind: Any = type(value)
+        if kind in _SCALARS or (id(value), names) in seen:
             continue
         seen[id(value), names] = value  # keeps its ID from being reused
-        kind: Any = type(value)
         for name in _collect_names((kind,), (_OUTER_NAME,)):
             found.update(names if name == _OUTER_NAME else (name,))
         pending += _list_members(value, names)
@@ -89,24 +91,26 @@ def find_names_in_values(parameters: Sequence[str], values: Sequence[object]) ->
 
 def _list_members(value: object, outer_names: tuple[str, ...]) -> list[tuple[tuple[str, ...], object]]:
     """Return each member with the JSON names of the field that holds it."""
-    if isinstance(value, RootModel):
-        return [(outer_names, cast("RootModel[object]", value).root)]
-    if isinstance(value, BaseModel):
-        fields = type(value).model_fields
-        members = {**vars(value), **(value.model_extra or {})}
-        return [(_list_aliases(name, fields.get(name)), member) for name, member in members.items()]
-    if dataclasses.is_dataclass(value):
-        return [((field.name,), getattr(value, field.name, None)) for field in dataclasses.fields(value)]
-    if isinstance(value, Mapping):
-        return [((str(key),), member) for key, member in cast("Mapping[object, object]", value).items()]
-    if isinstance(value, list | tuple | set | frozenset | deque):
-        return [(outer_names, member) for member in cast("Iterable[object]", value)]
-    return []
+    match value:  # Temporal's sandbox replaces `isinstance` with a much slower Python function
+        case RootModel():
+            return [(outer_names, cast("RootModel[object]", value).root)]
+        case BaseModel():
+            fields = type(value).model_fields
+            members = {**vars(value), **(value.model_extra or {})}
+            return [(_list_aliases(name, fields.get(name)), member) for name, member in members.items()]
+        case _ if dataclasses.is_dataclass(value):
+            return [((field.name,), getattr(value, field.name, None)) for field in dataclasses.fields(value)]
+        case Mapping():
+            return [((str(key),), member) for key, member in cast("Mapping[object, object]", value).items()]
+        case list() | tuple() | set() | frozenset() | deque():
+            return [(outer_names, member) for member in cast("Iterable[object]", value)]
+        case _:
+            return []
 
 
 def _list_aliases(name: str, field: FieldInfo | None) -> tuple[str, ...]:
     aliases = (field.alias, field.serialization_alias, field.validation_alias) if field else ()
-    return name, *(alias for alias in aliases if isinstance(alias, str))
+    return name, *(alias for alias in aliases if alias is not None and isinstance(alias, str))
 
 
 @functools.lru_cache(maxsize=1024)  # on the public function, it would hide the signature from type checkers

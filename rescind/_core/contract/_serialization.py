@@ -65,6 +65,12 @@ def _strip_keys(names: frozenset[str], data: JsonValue) -> JsonValue:
 
 def _sort_serialized_sets(value: object, data: JsonValue) -> JsonValue:
     """Sort the lists in `data` that came from sets in `value`, because set order differs between processes."""
+    if type(data) not in (dict, list):
+        return data
+    # A set never equals a list, so a value that equals its JSON has none. A custom type may refuse the comparison.
+    with suppress(Exception):
+        if type(value) is type(data) and value == data:
+            return data
     if isinstance(value, RootModel):
         return _sort_serialized_sets(cast("RootModel[object]", value).root, data)
     if isinstance(data, dict):

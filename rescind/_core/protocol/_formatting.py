@@ -185,17 +185,22 @@ def _list_leaves(request: dict[str, JsonValue], sensitive: Collection[str]) -> t
     for field in fields:  # grows while it is read
         value = field.value
         members: Iterable[tuple[str, JsonValue]]
-        if isinstance(value, dict) and (_is_structure(value) or not field.path):
-            members = (
-                (f".{name}" if field.path else name, MASK if name in sensitive and item is not None else item)
-                for name, item in value.items()
-            )
-        elif isinstance(value, list) and any(isinstance(item, dict | list) for item in value):
-            members = ((f"[{index}]", item) for index, item in enumerate(value))
-        else:
-            if value not in (None, []):  # the encoding of a binary value could contain sensitive fields
-                leaves.append(field._replace(value="(binary)") if isinstance(value, dict) else field)
-            continue
+        match value:  # Temporal's sandbox replaces `isinstance` with a much slower Python function
+            case dict() if PAYLOAD_WRAPPER_KEY in value and field.path:
+                leaves.append(field._replace(value="(binary)"))  # its encoding could contain sensitive fields
+                continue
+            case dict():
+                dot = "." if field.path else ""
+                members = (
+                    (f"{dot}{name}", MASK if name in sensitive and item is not None else item)
+                    for name, item in value.items()
+                )
+            case list() if any(isinstance(item, dict | list) for item in value):
+                members = ((f"[{index}]", item) for index, item in enumerate(value))
+            case _:
+                if value not in (None, []):
+                    leaves.append(field)
+                continue
         room = min(_MAX_READ_MEMBERS, _MAX_READ_FIELDS - len(fields))
         is_complete &= len(value) <= room
         fields += (
@@ -220,9 +225,13 @@ def _rank_leaf(leaf: _Field) -> tuple[bool, float, tuple[int, ...]]:
 
 def _is_amount(value: JsonValue) -> bool:
     """Return whether a value is a number, a boolean or a `Decimal`, which JSON holds as text."""
-    return isinstance(value, int | float) or (
-        isinstance(value, str) and bool(_DECIMAL_PATTERN.fullmatch(value))
-    )
+    match value:
+        case int() | float():
+            return True
+        case str():
+            return bool(_DECIMAL_PATTERN.fullmatch(value))
+        case _:
+            return False
 
 
 def _shorten(value: JsonValue, secrets: Collection[str], limit: int = _MAX_SUMMARY_FIELD_CHARS) -> str:

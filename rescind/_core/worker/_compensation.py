@@ -303,7 +303,7 @@ class Compensation:
             # A duplicate that is on record gets an undo of its own afterwards.
             may_have_duplicate=may_duplicate and extra_attempts > 0 and not admission.dirty,
             has_conflict=admission.conflict is not None,
-            own_identity=self._identify(receipt.result),
+            own_identity=self._own_identity,
             is_baseline_stale=admission.is_baseline_stale,
             is_unprotected=admission.is_unprotected,
             # An earlier release recorded no system, and a step that was rebuilt from its history has lost it.
@@ -392,6 +392,10 @@ class Compensation:
             return NO_SIGHTING
         return await self._calls.look_up(self._receipt.call, share=1 if params.look_first else 0.5)
 
+    @functools.cached_property
+    def _own_identity(self) -> str | None:
+        return self._identify(self._receipt.result)
+
     def _identify(self, result: Any) -> str | None:
         return _lookup.identify_effect(self._tool, self._receipt.call.request, result)
 
@@ -406,8 +410,9 @@ class Compensation:
             await self._record_failure(facts, error)
             raise
         facts = self._collect_facts(sighting)  # only the call shows whether the compensation reads its key
+        identity = self._own_identity if receipt is self._receipt else self._identify(receipt.result)
         returned = ReturnedCompensation(
-            effects=(*(earlier.effects if earlier else ()), self._identify(receipt.result)),
+            effects=(*(earlier.effects if earlier else ()), identity),
             restoration=earlier.restoration
             if earlier and restoration.grade is Grade.NOTHING
             else restoration,

@@ -126,18 +126,23 @@ async def keep_in_flight(attempt: AttemptContext, extend: _Extend) -> AsyncGener
     `extend` records that the attempt may take effect for that many more seconds.
     """
     _track_threads(attempt)
-    stopped = attempt.loop.create_future()
-    extending = asyncio.ensure_future(_extend_until(stopped, attempt.deadline, extend))
+    stopped, deadline = attempt.loop.create_future(), attempt.deadline
+    extending: list[asyncio.Task[None]] = []
+    timer = attempt.loop.call_later(  # most attempts end long before they need the task
+        deadline - time.monotonic() - _EXTENSION_MARGIN_SECONDS,
+        lambda: extending.append(asyncio.create_task(_extend_until(stopped, deadline, extend))),
+    )
     try:
         yield
     finally:
+        timer.cancel()
         stopped.set_result(None)
-        await extending  # an extension must not overtake the attempt's outcome
+        if extending:
+            await extending[0]  # an extension must not overtake the attempt's outcome
 
 
 async def _extend_until(stopped: asyncio.Future[None], deadline: float, extend: _Extend) -> None:
-    started = time.monotonic()
-    timeout = max(0, deadline - started - _EXTENSION_MARGIN_SECONDS)
+    timeout = 0.0
     while not stopped.done() and (await asyncio.wait([stopped], timeout=timeout))[1]:
         # The periods grow, so that they add few journal entries.
         overrun = time.monotonic() - deadline
