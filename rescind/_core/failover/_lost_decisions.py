@@ -10,24 +10,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from rescind._core.approvals._payloads import (
-    POLL_APPROVAL_ACTIVITY,
-    RECORD_DECISION_ACTIVITY,
     REQUEST_APPROVAL_ACTIVITY,
 )
 from rescind._core.protocol._states import GateState
 from rescind._core.reconciliation._payloads import OPERATOR_ACTION_ACTIVITY, Action
-from rescind._core.recovery._history import SagaActivity
-
-_APPROVAL_ACTIVITIES = (
-    REQUEST_APPROVAL_ACTIVITY.name,
-    POLL_APPROVAL_ACTIVITY.name,
-    RECORD_DECISION_ACTIVITY.name,
-)
+from rescind._core.recovery._history import APPROVAL_ACTIVITIES, SagaActivity
 
 
 def get_request_state(activity: SagaActivity) -> GateState | None:
     """Return the state in which an activity found or left an approval request, or None if it says nothing about one."""
-    is_answer = activity.has_succeeded and activity.name in _APPROVAL_ACTIVITIES
+    is_answer = activity.has_succeeded and activity.name in APPROVAL_ACTIVITIES
     return GateState(activity.result["state"]) if is_answer and not activity.result.get("refused") else None
 
 

@@ -77,7 +77,6 @@ _DECODE_STEP: ResultDecoder[RecordedStep | None] = object_decoder(RecordedStep |
 _DECODE_FENCE: ResultDecoder[Fenced] = object_decoder(Fenced)
 _DECODE_EFFECT_STATE: ResultDecoder[RecordState] = single_value_decoder(RecordState)
 _DECODE_SAGA_STATE: ResultDecoder[SagaState] = single_value_decoder(SagaState)
-_DECODE_FLAG: ResultDecoder[bool] = single_value_decoder(bool)
 _DECODE_SAGA_ID: ResultDecoder[str | None] = single_value_decoder(str | None)
 _DECODE_RESULTS: ResultDecoder[list[JsonValue]] = single_value_decoder(list[StoredJson])
 _DECODE_OUTSTANDING: ResultDecoder[list[OutstandingEffectRow]] = single_value_decoder(
@@ -357,7 +356,7 @@ class Ledger(
 
     async def has_neighbour(self, at: EffectAddress) -> bool:
         """Return whether another saga's equal call, or its later use of the step's resources, may be applied."""
-        return await self._call_function(_DECODE_FLAG, "has_neighbour", at.saga, at.key)
+        return await self._call_for_value(bool, "has_neighbour", at.saga, at.key)
 
     async def record_fact(self, at: EffectAddress, name: str, value: JsonValue) -> RecordState:
         """Set a member of the facts of an effect that is being undone. The epoch is ignored."""

@@ -156,7 +156,7 @@ async def seal_saga(context: SagaContext, *, has_continued: bool = False) -> Bas
             f"the saga can't be committed: {', '.join(dropped)} was started but not awaited, and has not run. Await "
             "every step before `saga.commit()`"
         )
-    await _wait_for_own_undos(context)
+    await context.wait_for_undo_tasks()
     if context.parent is not None:
         context.set_headline(f"{SagaStatus.DONE.describe(context.list_grades())}, as a child saga")
         return None
@@ -199,12 +199,6 @@ async def _seal_claimed_steps(context: SagaContext, *, final: bool) -> Exception
     return error
 
 
-async def _wait_for_own_undos(context: SagaContext) -> None:
-    """Wait for an undo that another task began after the commit."""
-    while not all(task.done() for task in context.rollbacks):
-        await workflow.wait_condition(lambda: all(task.done() for task in context.rollbacks))
-
-
 async def commit_earlier_saga() -> None:
     """Make the commit of the saga without a key final, which an earlier block or run has sealed."""
     info = workflow.info()
@@ -238,7 +232,7 @@ def must_record_before_seal(context: SagaContext) -> bool:
 
 
 async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> Exception | None:
-    await _wait_for_own_undos(context)
+    await context.wait_for_undo_tasks()
     keys = context.get_applied_keys()
     context.set_headline("done")
     context.keeps_locks = not context.starting_steps.has_block_exited

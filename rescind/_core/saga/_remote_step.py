@@ -57,7 +57,7 @@ from rescind._core.protocol._remote_calls import (
 from rescind._core.protocol._states import RecordState
 from rescind._core.saga._concurrency import await_shielded, raise_if_evicted
 from rescind._core.saga._intercepted_call import start_forward
-from rescind._core.saga._saga import Saga
+from rescind._core.saga._saga import Saga, get_saga_context
 from rescind._core.saga._scheduling import make_activity_error, start_internal_activity
 from rescind._core.saga._state import sensitive_in_call
 from rescind.evidence._classification import AttemptOutcome
@@ -144,7 +144,7 @@ class RemoteStep:
 
         def start(forward: StartActivityInput) -> asyncio.Task[StepResult]:
             if self._activity:  # the activity that records the step also records its priority
-                saga.is_done_at(None, forward.args[0].step, self._activity.priority)
+                get_saga_context(saga).set_step_placement(forward.args[0].step, None, self._activity.priority)
                 forward = dataclasses.replace(forward, priority=self._activity.priority)
             return asyncio.create_task(self._execute(forward))
 

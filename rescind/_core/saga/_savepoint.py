@@ -128,8 +128,7 @@ async def roll_back_records(context: SagaContext, records: list[Record]) -> None
 
 async def wait_for_rollbacks(context: SagaContext) -> None:
     """Wait for the savepoints that are being rolled back in the background, and raise a takeover that they met."""
-    while not all(task.done() for task in context.rollbacks):
-        await workflow.wait_condition(lambda: all(task.done() for task in context.rollbacks))
+    await context.wait_for_undo_tasks()
     while context.rollbacks:
         context.rollbacks.pop().result()
 
