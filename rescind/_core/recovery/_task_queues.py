@@ -18,8 +18,9 @@ from temporalio.api.enums.v1 import WorkflowIdConflictPolicy
 from temporalio.api.taskqueue.v1 import TaskQueue
 from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest, StartWorkflowExecutionRequest
 from temporalio.client import Client
-from temporalio.service import RPCError
+from temporalio.service import RPCError, RPCStatusCode
 
+from rescind._core._timings import TIMINGS
 from rescind._core.ledger._client import Ledger
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE, OPERATIONS_QUEUES
 from rescind._core.worker._origin import describe_activity_queue
@@ -50,7 +51,8 @@ async def record_task_queue(client: Client, ledger: Ledger, namespace_id: str, t
         request_id=str(uuid.uuid4()),
     )
     try:
-        await client.workflow_service.start_workflow_execution(request, retry=True)
+        if await _has_visibility(client):
+            await client.workflow_service.start_workflow_execution(request, retry=True)
     except RPCError as error:
         _LOG.warning(
             "Could not record the new task queue %r in Temporal: %s. Only the ledger records it. If its database fails "
@@ -59,6 +61,16 @@ async def record_task_queue(client: Client, ledger: Ledger, namespace_id: str, t
             error.message,
         )
     await ledger.record_task_queue(namespace_id, task_queue, has_marker=True)
+
+
+async def _has_visibility(client: Client) -> bool:
+    """Return False for the time-skipping test server. It cannot list a marker, and never skips time after one."""
+    try:
+        query = f"WorkflowType = '{_MARKER_WORKFLOW}'"
+        await client.count_workflows(query, rpc_timeout=TIMINGS.search_attribute_timeout)
+    except RPCError as error:
+        return error.status is not RPCStatusCode.UNIMPLEMENTED
+    return True
 
 
 async def confirm_task_queues(

@@ -209,12 +209,16 @@ async def _find_run_in_chain(
 ) -> WorkflowExecutionDescription | None:
     """Find the newest listed run of a closed execution chain whose workflow ID has been reused."""
     quoted, searched = workflow_id.replace("\\", "\\\\").replace("'", "\\'"), 0
-    async for run in list_runs(client, f"WorkflowId = '{quoted}'"):
-        description = await describe_workflow_or_none(client, workflow_id, run.execution.run_id)
-        if description is not None and _get_first_run_id(description) == first_run:
-            return description
-        if (searched := searched + 1) == _MAX_RUNS_SEARCHED:
-            break
+    try:
+        async for run in list_runs(client, f"WorkflowId = '{quoted}'"):
+            description = await describe_workflow_or_none(client, workflow_id, run.execution.run_id)
+            if description is not None and _get_first_run_id(description) == first_run:
+                return description
+            if (searched := searched + 1) == _MAX_RUNS_SEARCHED:
+                break
+    except RPCError as error:  # the time-skipping test server cannot list workflows
+        if error.status is not RPCStatusCode.UNIMPLEMENTED:
+            raise
     return await describe_workflow_or_none(client, workflow_id, first_run)
 
 
