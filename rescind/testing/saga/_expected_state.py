@@ -11,12 +11,11 @@ from difflib import SequenceMatcher
 from typing import Self
 
 from rescind.testing.saga._results import RemainingChange
-from rescind.testing.saga._snapshot_diff import REMOVED_SUFFIX, invert_change
+from rescind.testing.saga._snapshot_diff import NUMBER, REMOVED_SUFFIX, invert_change, merge_replacements
 
 _TIMESTAMP = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d[\d:.]*|datetime\.datetime\([\d, ]+")
 """Always ignored: two runs in the same second do not show that a timestamp varies."""
 
-_NUMBER = re.compile(r"(?<![\w.-])-?\d+(?:\.\d+)?(?![\w-])")
 _TOKEN = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|\w+(?:\.\d+)?|.", re.DOTALL)
 _ONE_VALUE = r"[^\s,]*"
 _CHANGED_BY = " changed by "
@@ -33,8 +32,11 @@ class StateDifference:
         return len(self.missing) + len(self.unexpected)
 
     def __str__(self) -> str:
-        missing = (f"missing: {change.what}" for change in self.missing)
-        return "; ".join([*missing, *(f"unexpected: {change.what}" for change in self.unexpected)])
+        return "; ".join(
+            f"{label}: {what}"
+            for label, changes in (("missing", self.missing), ("unexpected", self.unexpected))
+            for what in merge_replacements([change.what for change in changes]).values()
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +82,7 @@ class ExpectedState:
         old, new = _mask_timestamps(old), _mask_timestamps(new)
         for item in self.changes:
             _, separator, amounts = item.change.what.rpartition(_CHANGED_BY)
-            numeric_change = _NUMBER.sub("N", new) + separator + amounts
+            numeric_change = NUMBER.sub("N", new) + separator + amounts
             if separator and "*" not in amounts and item.pattern.fullmatch(numeric_change):
                 return False
         return any(item.pattern.fullmatch(old) and item.pattern.fullmatch(new) for item in self.changes)
@@ -116,10 +118,10 @@ def _describe_numeric_changes(changes: Sequence[RemainingChange]) -> Iterator[Re
     """Yield the amount by which each number changed, which is the same even if runs start from different balances."""
     by_shape = defaultdict[str, list[RemainingChange]](list)
     for change in changes:
-        by_shape[_NUMBER.sub("N", change.what.removesuffix(REMOVED_SUFFIX))].append(change)
+        by_shape[NUMBER.sub("N", change.what.removesuffix(REMOVED_SUFFIX))].append(change)
     for shape, group in by_shape.items():
         if [change.what.endswith(REMOVED_SUFFIX) for change in group] == [False, True]:
-            new, old = (map(Decimal, _NUMBER.findall(change.what)) for change in group)
+            new, old = (map(Decimal, NUMBER.findall(change.what)) for change in group)
             amounts = (f"{float(after - before):+.12g}" for after, before in zip(new, old, strict=False))
             yield RemainingChange(shape + _CHANGED_BY + ", ".join(amounts), group[0].whose)
 

@@ -79,7 +79,9 @@ class _FaultActivityInbound(WrapperInterceptor):
         name = activity.info().activity_type
         if header is None and isinstance(params, StepRef):  # recovery workflows send none, but name the saga
             root = next((root for root, run in self._runs.items() if params.saga in run.sagas), "")
-            return root, ActivityKey(params.key, name, 0), True
+            # A step's key has its run's ID, and only its name is the same in the run that gets the fault.
+            names = self._runs[root].steps_by_effect if root else {}
+            return root, ActivityKey(names.get(params.key, params.step), name, 0), True
         root, workflow_path, (number, is_internal) = (
             json.loads(header.data) if header else ("", "", (0, False))
         )

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Self
 
 from rescind._core.contract._errors import RescindError
 from rescind._core.protocol._formatting import escape_markdown
 from rescind.testing.saga._faults import Fault
+from rescind.testing.saga._snapshot_diff import merge_replacements
 
 
 class RunVerdict(StrEnum):
@@ -65,6 +66,12 @@ class RemainingChange:
         return f"{self.what} ({' or '.join(self.whose)})" if self.whose else self.what
 
 
+def format_changes(changes: Sequence[RemainingChange]) -> str:
+    """List the changes with their steps."""
+    merged = merge_replacements([change.what for change in changes])
+    return ", ".join(str(replace(changes[position], what=what)) for position, what in merged.items())
+
+
 @dataclass(frozen=True, slots=True)
 class Point:
     """The result of one run with one injected fault.
@@ -108,7 +115,7 @@ class Point:
         """A description of the final external state."""
         summary = self.found.label
         if self.left and self.found not in (RunVerdict.DONE, RunVerdict.CLEAN):
-            summary = f"{', '.join(map(str, self.left))}: {summary}"
+            summary = f"{format_changes(self.left)}: {summary}"
         summary = f"{summary} ({self.why})" if self.why else summary
         return f"{summary}. {self.advice}" if self.advice else summary
 
@@ -176,7 +183,7 @@ class SagaCheck:
         warned = [point.after or point.step for point in self.points if _choose_mark(point) == "WARN"]
         limits = {
             "an operator is alerted after a failure of": tuple(dict.fromkeys(warned)),
-            "compared in part": self.varying,
+            "compared in part": tuple(merge_replacements(self.varying).values()),
             "no faults injected into": self.without_faults,
         }
         return "; ".join(

@@ -12,7 +12,7 @@ from rescind.testing.saga._expected_state import ExpectedState, StateDifference
 from rescind.testing.saga._faults import UNDO_PREFIX, ActivityKey, Fault
 from rescind.testing.saga._pivot import list_pivot_steps, list_steps_before
 from rescind.testing.saga._repetition import judge_repetition
-from rescind.testing.saga._results import Point, RemainingChange, RunVerdict
+from rescind.testing.saga._results import Point, RemainingChange, RunVerdict, format_changes
 from rescind.testing.saga._runner import RunResult
 
 _RECOVERABLE_FAULTS = frozenset({Fault.LOST_ONCE, Fault.LOST, Fault.KILLED, Fault.LOOKUP_LAGS})
@@ -162,7 +162,7 @@ class FaultRunEvaluator:
                 ([item for item in each if self._is_caused_by(item, earlier)] for each in missing), key=len
             )
             if lost and any(self._is_caused_by(change, [pivot]) for change in result.changes):
-                return f"the pivot {pivot} took effect, but this is missing: {', '.join(map(str, lost))}"
+                return f"the pivot {pivot} took effect, but this is missing: {format_changes(lost)}"
         return ""
 
     def _judge_success(self, result: RunResult) -> tuple[RunVerdict, str]:

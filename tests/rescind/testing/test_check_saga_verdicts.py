@@ -84,6 +84,15 @@ async def test_correct_saga_passes_without_alerts(check, shape):
     assert Fault.RESTARTED in {point.fault for point in report.points}
 
 
+async def test_undo_after_the_block_gets_its_faults(check):
+    """The call after the commit fails the workflow, so a recovery workflow undoes the payment."""
+    report = await check("[payment] mail", faults=[Fault.FAILS, Fault.FAILS_ONCE])
+    undos = [point for point in report.require().points if point.fault is Fault.FAILS_ONCE]
+    assert [(point.step, point.after, point.found) for point in undos] == [
+        ("undo of s_payment", "s_mail", RunVerdict.CLEAN)
+    ]
+
+
 async def test_leftover_with_an_alert(check):
     """A step in doubt passes, because it is escalated."""
     report = await check("[stock unclassified]", faults=[Fault.LOST])
