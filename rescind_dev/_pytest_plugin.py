@@ -44,6 +44,19 @@ def rescind_test_temporal(pytestconfig: pytest.Config) -> Iterator[str]:
         yield address
 
 
+@pytest.fixture(scope="session")
+def rescind_test_plugin(rescind_test_ledger: str) -> Iterator[None]:
+    """Add `RescindPlugin` to every client, `WorkflowEnvironment` and `Replayer` that is created from now on.
+
+    List it in pytest's `usefixtures` setting, so that existing tests run unchanged. The plugin uses the session's
+    ledger and starts no sweeper. Outside `check_saga`, a worker need not register a compensation that its test never
+    reaches, an error from a mocked step means that the step had no effect, and tests share no locks or effect IDs.
+    A client that passes its own plugin keeps it, and `RESCIND_LEDGER_DSN` names the session's ledger.
+    """
+    with import_module("rescind.testing._existing_tests").add_plugin_everywhere(rescind_test_ledger):
+        yield
+
+
 @pytest.fixture
 def rescind_check_tool(rescind_test_ledger: str) -> Callable[..., Awaitable[Any]]:
     """Return `check_tool`, bound to the session's ledger."""

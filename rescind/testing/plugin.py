@@ -18,6 +18,7 @@ from rescind_dev._pytest_plugin import (
     rescind_check_saga,
     rescind_check_tool,
     rescind_test_ledger,
+    rescind_test_plugin,
     rescind_test_temporal,
 )
 
@@ -29,6 +30,7 @@ __all__ = [
     "rescind_check_saga",
     "rescind_check_tool",
     "rescind_test_ledger",
+    "rescind_test_plugin",
     "rescind_test_temporal",
 ]
 
