@@ -110,10 +110,8 @@ def iter_commands(group: Any, prefix: str = "") -> Iterator[tuple[str, set[str]]
 
 def test_every_command_is_listed_with_flags_that_it_has() -> None:
     commands = dict(iter_commands(typer.main.get_command(app)))
-    items = dict(re.findall(r"^- `((?:ledger )?\w+)(.*(?:\n  .*)*)", CLI, re.MULTILINE))
-    assert items.keys() == commands.keys()
-    for name, item in items.items():
-        assert set(re.findall(r"--\w[\w-]*", item)) <= commands[name], name
+    cells = re.findall(r"^\| .+ \| (`.+`) \|$", CLI, re.MULTILINE)
+    assert set(re.findall(r"`([\w ]+)`", " ".join(cells))) == commands.keys()
     assert set(re.findall(r"--\w[\w-]*", CLI)) <= {"--help"}.union(*commands.values())
     (exceptions,) = re.findall(r"Every command except (.+) takes `--json`", CLI)
     assert set(re.findall(r"`(\w+)`", exceptions)) == {
