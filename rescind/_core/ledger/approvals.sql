@@ -88,7 +88,10 @@ begin
         -- A reset is the operator's decision to continue, so a call that only an earlier run made needs no other.
         if is_withdrawn then
             become.state := 'expired';
-        elsif step.state = 'absent' and calling_run(step) <> asking_run and not was_overtaken(saga_id, effect_key) then
+        -- If an earlier reset had to ask, this one asks too. That request hides that a fallback has overtaken the step.
+        elsif step.state = 'absent' and calling_run(step) <> asking_run and not was_overtaken(saga_id, effect_key)
+            and (was.key is null or was.run = calling_run(step) or was.state = 'granted')
+        then
             become.state := 'granted';
         end if;
         delete from stall where saga = saga_id and kind = 'unfinished';

@@ -186,6 +186,12 @@ async def test_unsafe_pivot_is_rejected_before_its_call(
     assert (world.things, world.was_made("ship")) == ({}, False)
 
 
+async def test_plan_is_rejected_in_a_saga_with_a_pivot(desk: ReconciliationDriver, world: World) -> None:
+    report = await desk.report(await start(desk, world, saga(["plan"], SHIP, COMMIT, pivot="MAKE_BLIND")))
+    assert (report.is_fully_undone, world.log) == (True, [])
+    assert all(word in report.error for word in ("plan", "pivot", "child saga"))
+
+
 async def test_workflow_that_catches_the_error_hides_nothing(
     desk: ReconciliationDriver, world: World
 ) -> None:

@@ -272,6 +272,31 @@ async def test_fallback_after_a_timeout_ends_the_request_and_survives_a_reset(
     assert dict(world.makes) == {"hold": 1, "ship": 1, "invoice": 1}
 
 
+async def wait_until_queued(handle: Handle, task_queue: str) -> None:
+    async def is_queued() -> bool:
+        events = (await handle.fetch_history()).events
+        return any(
+            one.activity_task_scheduled_event_attributes.task_queue.name == task_queue for one in events
+        )
+
+    await until(is_queued)
+
+
+@pytest.mark.ci
+async def test_one_reset_finishes_a_saga_that_was_cancelled_while_its_next_step_was_queued(
+    desk: ReconciliationDriver, world: World
+) -> None:
+    handle = await start(desk, world, order(["call_on", world.name, "bill"], COMMIT))
+    await wait_until_queued(handle, world.name)
+    await handle.cancel()
+    assert await get_outcome(handle) == "UndoIncomplete"
+    assert (await desk.states(handle), list(world.things)) == (["applied", "applied", "absent"], ALL[:2])
+
+    async with Worker(desk.client, task_queue=world.name, activities=WORKER["activities"]):
+        assert await get_outcome(await desk.reset(handle, before_activity=1)) == []
+    assert (dict(world.makes), await get_status(desk, handle)) == (dict.fromkeys(ALL, 1), "done")
+
+
 async def test_declined_pivot_can_be_called_again(desk: ReconciliationDriver, world: World) -> None:
     world.plan["make ship"] = ["refuse"]
     handle = await start(desk, world, saga(HOLD, catch(SHIP, SHIP), FAIL, pivot="MAKE_BLIND"))

@@ -14,7 +14,10 @@ from temporalio.client import WorkflowFailureError
 from temporalio.exceptions import ApplicationError
 
 from rescind import FailureNotice, Retries, Saga, saga_part, undoable
+from rescind._core.contract._tool import Catalogue
 from rescind.agents import AgentCalls
+from rescind.plans import Plan
+from rescind.plans._executor import PlanExecutor
 from rescind.saga import saga_of_this_workflow
 from tests.rescind import toy_world as toy
 from tests.rescind.sagas import Handle, Sagas
@@ -133,6 +136,9 @@ class Interpreter:
         """Make a thing with an `undoable` activity. The first such step is named `add_scripted_thing#1`."""
         await self._start(add_scripted_thing, name)
 
+    async def call_on(self, task_queue: str, name: str) -> None:
+        await self._start(add_scripted_thing, name, task_queue=task_queue)
+
     async def start_call(self, name: str) -> None:
         self.task = self._start(add_scripted_thing, name)
 
@@ -164,9 +170,9 @@ class Interpreter:
             ScriptedWithoutHandlers.run, Script(world=self.world, instructions=[])
         )
 
-    def _start(self, function: Any, *args: Any) -> Any:
-        timeout = timedelta(seconds=60)
-        return workflow.start_activity(function, args=[self.world, *args], start_to_close_timeout=timeout)
+    def _start(self, function: Any, *args: Any, **options: Any) -> Any:
+        options["start_to_close_timeout"] = timedelta(seconds=60)
+        return workflow.start_activity(function, args=[self.world, *args], **options)
 
     async def child(self, *script: Any) -> None:
         await saga_of_this_workflow().child(Scripted.run, Script(world=self.world, instructions=script))
@@ -266,6 +272,10 @@ class Interpreter:
 
     async def agent(self) -> None:
         AgentCalls(saga_of_this_workflow(), [toy.MAKE_THING])
+
+    async def plan(self) -> None:
+        plan = Plan.model_validate({"steps": [{"id": "thing", "tool": toy.MAKE_THING.name}]})
+        PlanExecutor(saga_of_this_workflow(), plan, Catalogue([toy.MAKE_THING]))
 
     async def group(self, *script: Any) -> None:
         async with asyncio.TaskGroup() as group:
