@@ -41,6 +41,7 @@ Behaviour = Literal[
     "huge",
     "large",
     "held",
+    "held_refusal",
     "conflict",
     "fail",
     "scratch",
@@ -55,7 +56,7 @@ Behaviour = Literal[
 ]
 """The scripted behaviour of the next call.
 
-- `held` waits before its effect until the test calls `World.release`.
+- `held` waits before its effect until the test calls `World.release`. `held_refusal` then rejects the call.
 - `lose_reply` takes effect and raises, and `hang` takes effect and never returns.
 - `not_now` and `later` reject the call for 0.1 s and 10 s.
 - `scratch` makes an undo leave residue; `several` makes it fail with several errors.
@@ -211,8 +212,10 @@ async def _raise_before_effect(world: World, name: str, behaviour: Behaviour) ->
 
 async def _make(world: World, request: MakeThing, key: str, behaviour: Behaviour) -> Thing:
     await _raise_before_effect(world, request.name, behaviour)
-    if behaviour == "held":
+    if behaviour in ("held", "held_refusal"):
         await wait_for_release(world, f"make {request.name}")
+        if behaviour == "held_refusal":
+            raise Refused(f"{request.name} is declined")
         if world.owner(request.name) == key:  # the same call has come once more meanwhile
             return Thing(name=request.name, changed=False)
     world.make(request.name, key)

@@ -268,8 +268,24 @@ async def test_fallback_after_a_timeout_ends_the_request_and_survives_a_reset(
 
     again = await desk.reset(handle, before_activity=1)
     await again.signal("signal", [["set", "end"]])
-    assert await get_outcome(again) == ["StepFailed (absent)"]
+    # The reset repeats the signal, so the timeout may expire before or after the recorded failure is raised.
+    assert await get_outcome(again) in (["TimeoutError"], ["StepFailed (absent)"])
     assert dict(world.makes) == {"hold": 1, "ship": 1, "invoice": 1}
+
+
+@pytest.mark.ci
+async def test_timeout_that_expires_before_a_later_step_is_declined_needs_no_operator(
+    desk: ReconciliationDriver, world: World
+) -> None:
+    world.plan["make bill"] = ["held_refusal"]
+    handle = await start(desk, world, order(catch(["timeout", BILL], firm_step("invoice")), COMMIT))
+    await until_called(world, "make bill")
+    await resume(handle)
+    await desk.until(handle, "activity_task_cancel_requested")
+    world.release("make bill")
+    await until_called(world, "make invoice")
+    assert (await get_outcome(handle), list(world.things)) == (["TimeoutError"], ["hold", "ship", "invoice"])
+    assert not any(alert.saga == desk.saga(handle) for alert in desk.pager.alerts)
 
 
 async def wait_until_queued(handle: Handle, task_queue: str) -> None:
