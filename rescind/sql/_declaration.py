@@ -16,6 +16,7 @@ from rescind import Tool, ToolRefused, undoable
 from rescind.evidence import Refused
 from rescind.sql._markers import Change, Function, MarkerTable, classify_error
 from rescind.sql._table import DEFAULT_TABLE, quote_table
+from rescind.sql._transaction import CLIENTS, OTHER_DATABASES, is_django_connection, name_type
 
 DoT = TypeVar("DoT")
 UndoT = TypeVar("UndoT")
@@ -72,10 +73,18 @@ def undoable_transaction(
     have no effect outside that transaction. The marker is the transaction's first write, so set an isolation level on
     the engine or connection. Outside a saga, `do` still takes effect once across its retries, and `undo` fails.
 
+    With Django, the functions are synchronous and run in `atomic`, so a block of their own is a savepoint. They may
+    read other aliases, but a write there fails the step. An `on_commit` callback runs at most once, and is not undone.
+    Its errors are only logged. The thread's connections are closed afterwards; Django's `pool` option reuses them.
+
+    A login that may not call `pg_control_system()` cannot recognize a server after a restart or a failover. A step
+    that has begun but not committed by then goes to an operator.
+
     Args:
-        database: A SQLAlchemy engine or sessionmaker, or a psycopg pool. Or a function without arguments, called for
-            each transaction, that returns one of those, a new session or psycopg connection, or a context manager that
-            yields one. It must be async if, and only if, `do` is.
+        database: A SQLAlchemy engine or sessionmaker, Django's `connection` or `connections[alias]`, or a psycopg
+            pool. Or a function without arguments, called for each transaction, that returns one of those, a new
+            session or psycopg connection, or a context manager that yields one. It must be async if, and only if, `do`
+            is. A session with several engines in `binds` needs a default `bind`, and the functions may use only that.
         do: The function that makes the change.
         undo: The function that reverses it. Its arguments are matched as for `undoable`, and it may raise
             `rescind.evidence.Conflict` to protect another writer's changes. It may return a `Restoration`.
@@ -85,7 +94,8 @@ def undoable_transaction(
         options: Options of `undoable`, such as `undo_args`, `rejected`, `acts_on` and `lock`. Those that describe a
             provider, such as `lookup` and `idempotent`, do not apply. State whether sagas can share a row:
             `detect_conflicts=False` if calls are independent, and otherwise `lock` or `effect_id`. Without that, the
-            undo is `unverified` if another saga made an equal call, or has since used a resource in `acts_on`.
+            undo is `unverified` if another saga made an equal call, or has since used a resource in `acts_on`. With
+            `acts_on`, an undo that takes only a row's ID stops with a conflict if an equal call got that ID too.
 
     Raises:
         ToolRefused: A function or an option is invalid.
@@ -109,11 +119,22 @@ def undoable_transaction(
     return TransactionStep(forward, backward, tool)
 
 
+def _find_database_problems(database: object, *, is_async: bool) -> Iterator[str]:
+    if is_django_connection(database):
+        if is_async:
+            yield "Django has no async transactions; define do and undo with `def`"
+    # The class is asked, because a MongoDB client has every attribute.
+    elif not (callable(database) or hasattr(type(database), "getconn") or hasattr(type(database), "dispose")):
+        yield (
+            f"database is a {name_type(database)}, but each call needs a connection of its own; pass {CLIENTS} or a "
+            f"function. {OTHER_DATABASES}"
+        )
+
+
 def _find_problems(
     database: object, name: str, functions: tuple[Any, Any], table: str, options: Mapping[str, object]
 ) -> Iterator[str]:
-    if not (callable(database) or hasattr(database, "getconn") or hasattr(database, "dispose")):
-        yield "calls cannot share a connection; pass an engine, a sessionmaker, a pool or a function as database"
+    yield from _find_database_problems(database, is_async=inspect.iscoroutinefunction(functions[0]))
     if not name:
         yield "the function has no name; pass activity_name=..."
     for role, function in zip(("do", "undo"), functions, strict=True):

@@ -46,6 +46,10 @@ _BROKEN = f"the function ended its transaction with SQL, so part of its work may
 _LOST = (
     f"the step's marker is missing, as after a purge, a restore or a move, so nothing was changed. {_BY_HAND}"
 )
+_UNIDENTIFIED = (
+    "the step has no marker on this server, which has restarted or is another one, so its outcome is unknown. "
+    f"{_BY_HAND}. To let Rescind recognize the server, grant the workers EXECUTE on pg_control_system()"
+)
 _UNMATCHED = (
     "this call does not match exactly one applied step of an uncommitted saga, so nothing was changed. Let the saga "
     "undo its steps, and declare a change that undoes no step as a step of its own"
@@ -132,7 +136,9 @@ class _Marker:
         if self.state == "open" and origin and origin.claimed_at != self.created_at:
             statement = _table.FIND_PURGE.format(table=self.table)
             was_purged = await self.transaction.fetch_row(statement, key=self.key, since=origin.claimed_at)
-            return _LOST if was_purged or self.system != origin.system else None
+            if was_purged or self.system != origin.system:
+                is_unidentified = _table.UNKNOWN_CLUSTER in self.system + origin.system and not was_purged
+                return _UNIDENTIFIED if is_unidentified else _LOST
         return {"broken": _BROKEN, "lost": _LOST}.get(self.state)
 
 
@@ -147,9 +153,23 @@ class MarkerTable:
     async def name_system(self) -> str:
         """Return what identifies the table that this worker reaches. A physical standby has its primary's name."""
         async with open_transaction(self.database, is_async=self.is_async) as transaction:
-            (name,) = await self._query(transaction, _table.NAME_SYSTEM)
+            (is_allowed,) = await self._query(transaction, _table.CAN_NAME_SYSTEM)
+            system = await self._read_system(transaction, is_allowed=is_allowed)
             await transaction.commit()  # a rollback would make psycopg discard its prepared statements
-            return str(name)
+        # A step ran on Monday, and on Tuesday the server restarted or the login lost its privilege. The OIDs are enough
+        # to go on and look, because only this database or a copy can have the step's marker. If there is none,
+        # `find_doubt` compares the whole names.
+        origin = remembered(Origin)
+        name, recorded = (
+            each.partition(_table.SERVER_START)[0] for each in (system, origin.system if origin else system)
+        )
+        has_same_oids = name.partition(",")[2] == recorded.partition(",")[2]
+        return recorded if has_same_oids and _table.UNKNOWN_CLUSTER in name + recorded else name
+
+    async def _read_system(self, transaction: Transaction, *, is_allowed: bool) -> str:
+        return str(
+            (await self._query(transaction, _table.NAME_SYSTEM if is_allowed else _table.NAME_SERVER))[0]
+        )
 
     @asynccontextmanager
     async def claim(self, key: str, *, share: float = 1) -> AsyncGenerator[_Marker]:
@@ -158,7 +178,8 @@ class MarkerTable:
         timeout = info.start_to_close_timeout or info.schedule_to_close_timeout
         seconds = min(share * time_left(timeout.total_seconds() if timeout else 60) + 1, _MAX_WAIT_SECONDS)
         async with open_transaction(self.database, is_async=self.is_async) as transaction:
-            row = await self._query(transaction, _table.CLAIM, key=key, seconds=seconds)
+            *row, is_allowed = await self._query(transaction, _table.CLAIM, key=key, seconds=seconds)
+            row.append(await self._read_system(transaction, is_allowed=is_allowed))
             yield _Marker(transaction, key, *row)
 
     async def look_up(self, function: Function) -> Applied[Any] | Unknown | None:
@@ -263,7 +284,7 @@ class Change:
             value = await value if self._table.is_async else value
             has_returned = True
             if transaction.was_ended:
-                raise Refused(f"{ENDED_MESSAGE}. A failed flush also rolls back, unless it is in a savepoint")
+                raise Refused(f"{ENDED_MESSAGE}. A failed write also rolls back, unless it is in a savepoint")
             await transaction.flush()
             result = self._function.encode(value)
             await marker.set_state(self._final_state, self._hash_call(), result)

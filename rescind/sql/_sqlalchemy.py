@@ -1,15 +1,36 @@
 """A transaction of a SQLAlchemy session, which the application's function cannot commit or replace."""
 
 from collections.abc import Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from typing import Any, cast
 
 from sqlalchemy import Connection, Engine, event, text
+from sqlalchemy.dialects.postgresql.base import PGDialect
+from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession
 from sqlalchemy.orm import Session
 
 from rescind.evidence import Refused
-from rescind.sql._transaction import ENDED_MESSAGE, Transaction, enter, require_kind, resolve
+from rescind.sql._transaction import ENDED_MESSAGE, Transaction, enter, refuse_database, require_kind, resolve
+
+_SECOND_ENGINE = (
+    "the function tried to use a second engine, which is outside its transaction. Nothing was changed. Declare a step "
+    "for each database"
+)
+
+
+def _find_bind(session: Session) -> Engine | Connection:
+    """Return the session's default bind, or else the one that all entries of `binds` share."""
+    with suppress(UnboundExecutionError):
+        return session.get_bind()
+    attributes = vars(session)
+    binds = set(attributes.get("binds", attributes.get("_Session__binds", {})).values())  # private before 2.1
+    if len(binds) != 1:
+        raise Refused(
+            f"the session has {len(binds)} engines and no default one, but a step changes one database. Nothing was "
+            "changed. Pass the engine that has the marker table to the sessionmaker as `bind`"
+        )
+    return cast("Engine | Connection", binds.pop())
 
 
 class _SessionTransaction:
@@ -18,8 +39,13 @@ class _SessionTransaction:
 
     def begin(self, session: Session) -> None:
         """Take the session's connection, and watch everything that could end its transaction."""
-        self._connection = connection = session.connection()
-        if isinstance(session.bind, Connection) or getattr(connection.connection, "autocommit", False):
+        bind = _find_bind(session)
+        if not isinstance(bind.dialect, PGDialect):
+            refuse_database(f"the engine's dialect is {bind.dialect.name}")
+        if not session.in_transaction():  # `autobegin` may be off
+            session.begin()
+        self._connection = connection = session.connection(bind_arguments={"bind": bind})
+        if isinstance(bind, Connection) or getattr(connection.connection, "autocommit", False):
             raise Refused(
                 "the session is in autocommit mode or bound to a shared connection, so it has no transaction of its "
                 'own. Nothing was changed. Pass engine.execution_options(isolation_level="READ COMMITTED")'
@@ -44,7 +70,7 @@ class _SessionTransaction:
         if connection is not self._connection:
             event.listen(connection, "commit", self._on_commit)  # the function may swallow the error
             self.was_ended = True
-            raise Refused(ENDED_MESSAGE)
+            raise Refused(ENDED_MESSAGE if connection.engine is self._connection.engine else _SECOND_ENGINE)
 
     async def fetch_row(self, statement: str, **parameters: object) -> Sequence[Any] | None:
         def run(_: object = None) -> Sequence[Any] | None:

@@ -47,6 +47,21 @@ select concat('PostgreSQL ', system_identifier, ', database ', oid,
     ', table ', cast(cast('{table}' as regclass) as oid))
 from pg_control_system(), pg_database where datname = current_database()
 """
+"""Stored and compared. PostgreSQL checks the privilege for a function even in a branch that it does not take."""
+
+UNKNOWN_CLUSTER, SERVER_START = "PostgreSQL unknown", ", started at "
+
+NAME_SERVER = f"""
+select concat('{UNKNOWN_CLUSTER}, database ', oid, ', table ', cast(cast('{{table}}' as regclass) as oid),
+    '{SERVER_START}', extract(epoch from pg_postmaster_start_time()))
+from pg_database where datname = current_database()
+"""  # noqa: S608  (the parts are constants)
+"""Replaces `NAME_SYSTEM` for a login that may not run it.
+
+Staging and production have the same OIDs if one script has set them up. Only the start time tells them apart.
+"""
+
+CAN_NAME_SYSTEM = "select has_function_privilege(to_regprocedure('pg_control_system()'), 'execute')"
 
 # The settings last for this transaction, and keep a stricter value. They apply to the insert's own wait.
 CLAIM = f"""
@@ -60,7 +75,7 @@ where (
 and (current_setting('synchronous_commit') <> 'off' or set_config('synchronous_commit', 'on', true) = 'on')
 on conflict (key) do update set state = case marker.state when 'open' then 'broken' else marker.state end
 returning state, call, result, cast(extract(epoch from created_at) as float8), cast(pg_current_xact_id() as text),
-    (pg_identify_object(cast('pg_class' as regclass), tableoid, 0)).identity, ({NAME_SYSTEM})
+    (pg_identify_object(cast('pg_class' as regclass), tableoid, 0)).identity, ({CAN_NAME_SYSTEM})
 """  # noqa: S608  (both parts are constants)
 """Locks a step's marker, after any transaction that holds it. A committed `open` marker reads as `broken`."""
 
@@ -94,7 +109,8 @@ def marker_table_ddl(table: str = DEFAULT_TABLE) -> str:
     """Return the SQL statement that creates the marker table, for the application's migrations.
 
     It needs PostgreSQL 13 or later. Its triggers record purges, so that a deleted marker is not taken for a step that
-    never ran. Workers need `SELECT`, `INSERT` and `UPDATE` on the table.
+    never ran. Workers need `SELECT`, `INSERT` and `UPDATE` on the table. In a Django migration, the operation is
+    `RunSQL(marker_table_ddl())`.
 
     Args:
         table: `name` or `schema.name`. Case is preserved.

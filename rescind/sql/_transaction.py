@@ -8,7 +8,7 @@ import inspect
 import re
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import Any, Protocol, cast
+from typing import Any, NoReturn, Protocol, cast
 
 import psycopg
 from psycopg.rows import tuple_row
@@ -21,6 +21,19 @@ _MAX_FACTORY_DEPTH = 5
 ENDED_MESSAGE = (
     "the function tried to commit, roll back or close its transaction, or to start another one. Nothing was changed. "
     "Return to commit, raise an exception to roll back, and use a savepoint to roll back a part"
+)
+CLIENTS = "a SQLAlchemy engine or sessionmaker, a Django connection, a psycopg pool"
+OTHER_DATABASES = (
+    "Database steps support only PostgreSQL. For another database, use `undoable` with a lookup, and store "
+    "idempotency_key() in a unique column"
+)
+
+_NESTING_ERRORS = (
+    ("ProgrammingError", "within a Transaction"),  # psycopg
+    ("InvalidRequestError", "transaction is already begun"),  # SQLAlchemy
+    ("InvalidRequestError", "Autobegin is disabled"),
+    ("TransactionManagementError", "'atomic' block"),  # Django
+    ("RuntimeError", "durable atomic block"),
 )
 
 
@@ -64,8 +77,25 @@ def require_kind(client: object, *, is_async_client: bool, is_async: bool) -> No
         )
 
 
+def refuse_database(cause: str) -> NoReturn:
+    """Raise `Refused` for a database other than PostgreSQL."""
+    raise Refused(f"{cause}. Nothing was changed. {OTHER_DATABASES}")
+
+
+def name_type(value: object) -> str:
+    """Return a name that shows the library, because every driver has a class `Connection`."""
+    return f"{type(value).__module__.partition('.')[0]}.{type(value).__name__}".removeprefix("builtins.")
+
+
+def is_django_connection(value: object) -> bool:
+    """Recognize `django.db.connection` and `connections[alias]`, without loading Django or its settings."""
+    names = ("django.utils.connection.ConnectionProxy", "django.db.backends.base.base.BaseDatabaseWrapper")
+    return any(f"{base.__module__}.{base.__name__}" in names for base in type(value).__mro__)
+
+
 @functools.cache
-def _convert_placeholders(statement: str) -> str:
+def convert_placeholders(statement: str) -> str:
+    """Rewrite `:name` parameters for psycopg."""
     return re.sub(r"(?<= ):(\w+)", r"%(\1)s", statement)
 
 
@@ -87,7 +117,7 @@ class _PsycopgTransaction:
         # The connection's own factories may use other placeholders or rows.
         kind: Any = psycopg.AsyncCursor if isinstance(self.db, psycopg.AsyncConnection) else psycopg.Cursor
         cursor = kind(self.db, row_factory=tuple_row)
-        await resolve(cursor.execute(_convert_placeholders(statement), parameters))
+        await resolve(cursor.execute(convert_placeholders(statement), parameters))
         return cast("Sequence[Any] | None", await resolve(cursor.fetchone()))
 
     async def flush(self) -> None:
@@ -116,6 +146,10 @@ async def _begin(stack: AsyncExitStack, source: Any, *, is_async: bool) -> Trans
             return await _PsycopgTransaction(source if is_managed else await enter(stack, source)).begin(
                 stack
             )
+        if is_django_connection(source):
+            from rescind.sql._django import begin_atomic  # noqa: PLC0415  (optional)
+
+            return begin_atomic(stack, source, is_async=is_async)
         if any(base.__module__.startswith("sqlalchemy.") for base in kind.__mro__):
             from rescind.sql._sqlalchemy import begin_session  # noqa: PLC0415  (an extra)
 
@@ -125,7 +159,9 @@ async def _begin(stack: AsyncExitStack, source: Any, *, is_async: bool) -> Trans
             source = source.connection()
         elif is_async_manager or hasattr(source, "__enter__"):
             require_kind(source, is_async_client=is_async_manager, is_async=is_async)
-            source, is_managed = await enter(stack, source), True
+            manager, source, is_managed = source, await enter(stack, source), True
+            if source is manager:  # another driver's connection, which may fail if it is closed twice
+                break
         elif callable(source):
             require_kind(
                 source, is_async_client=is_async or inspect.iscoroutinefunction(source), is_async=is_async
@@ -134,16 +170,13 @@ async def _begin(stack: AsyncExitStack, source: Any, *, is_async: bool) -> Trans
         else:
             break
     raise Refused(
-        f"the database gives a {type(source).__name__}. Nothing was changed. Pass a SQLAlchemy engine or sessionmaker, "
-        "a psycopg pool, or a function that returns one of them, a new session or a new connection"
+        f"the database gives a {name_type(source)}. Nothing was changed. Pass {CLIENTS}, or a function that returns "
+        f"one of them, a new session or a new psycopg connection. {OTHER_DATABASES}"
     )
 
 
 def is_nesting_error(error: BaseException) -> bool:
     """Return whether the client library has stopped the function from ending its transaction or beginning another."""
-    messages = {
-        "ProgrammingError": "within a Transaction",
-        "InvalidRequestError": "transaction is already begun",
-    }
-    message = messages.get(type(error).__name__)
-    return isinstance(error, psycopg.Rollback) or (message is not None and message in str(error))
+    return isinstance(error, psycopg.Rollback) or any(
+        type(error).__name__ == name and message in str(error) for name, message in _NESTING_ERRORS
+    )

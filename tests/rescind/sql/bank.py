@@ -57,6 +57,9 @@ class Debited:
 
 async def execute(db: Any, statement: str) -> Any:
     """Run a statement on any client. For a synchronous one, this never suspends."""
+    if hasattr(db, "alias"):  # Django
+        (cursor := db.cursor()).execute(statement)
+        return cursor
     is_psycopg = isinstance(db, psycopg.BaseConnection)
     return await resolve(db.execute(statement if is_psycopg else text(statement)))
 

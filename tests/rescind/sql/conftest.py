@@ -22,10 +22,11 @@ from tests.rescind.sql.bank import ACTIVITIES, BANK, SCHEMA, AgentDebits, Debit,
 from tests.support.app import define_client
 from tests.support.commands import invoke_async, long_deadlines, point_at  # noqa: F401  (a fixture)
 from tests.support.databases import create_database
+from tests.support.django_databases import use_django_databases
 
 pytestmark = pytest.mark.ci
 
-CLIENTS = ("engine", "async sessions", "pool", "async pool")
+CLIENTS = ("engine", "async sessions", "pool", "async pool", "django")
 every_client = pytest.mark.parametrize("kind", CLIENTS)
 
 client = define_client([])
@@ -72,6 +73,8 @@ class Site:
             engine = create_async_engine("postgresql+psycopg://", **options)
             self.stack.push_async_callback(engine.dispose)
             BANK.client = async_sessionmaker(engine)
+        elif kind == "django":
+            BANK.client = self.stack.enter_context(use_django_databases(default=options["connect_args"]))
         elif kind == "pool":
             kwargs = options["connect_args"] | {"autocommit": True}
             pool = ConnectionPool(min_size=1, max_size=3, open=False, kwargs=kwargs)

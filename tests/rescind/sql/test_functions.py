@@ -129,7 +129,7 @@ async def test_failed_function_has_no_effect_and_is_not_retried(site: Site, kind
         (run_sql("select 1 / 0", swallow=True), "Refused"),
         (return_object, "Refused"),
         *((call_method(name), "Refused") for name in ("commit", "rollback", "close")),
-        *([] if "pool" in kind else [(call_method("begin"), "Refused")]),
+        *([] if "pool" in kind or kind == "django" else [(call_method("begin"), "Refused")]),
     ]:
         BANK.hooks["do"], BANK.calls[:] = [hook], []
         handle = await site.start()

@@ -1,6 +1,7 @@
 """Database steps are right under every fault, with no operator and no unverified undo."""
 
 from collections.abc import Iterator
+from contextlib import ExitStack
 from functools import partial
 
 import psycopg
@@ -11,7 +12,8 @@ from sqlalchemy import create_engine
 from rescind.sql import marker_table_ddl, undoable_transaction
 from tests.support.application import LEDGER_LOGIN
 from tests.support.databases import create_database
-from tests.system.field import sql_steps
+from tests.support.django_databases import use_django_databases
+from tests.system.field import django_steps, sql_steps
 from tests.system.field.proxy import FaultyProxy
 from tests.system.field.trial import (
     EXISTING,
@@ -54,8 +56,13 @@ async def deposit(db: psycopg.AsyncConnection, user: str, cents: int) -> None:
     await withdraw(db, user, -cents)
 
 
+@pytest.fixture(scope="module", params=["sqlalchemy", "django"])
+def orm(request: pytest.FixtureRequest) -> str:
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def database(stack_environment: dict[str, str]) -> Iterator[tuple[psycopg.Connection, str]]:
+def database(orm: str, stack_environment: dict[str, str]) -> Iterator[tuple[psycopg.Connection, str]]:
     """An administrator's connection to the application's tables, and the application's DSN."""
     admin_dsn, dsn = create_database(stack_environment)
     engine = create_engine("postgresql+psycopg://", connect_args=conninfo_to_dict(admin_dsn))
@@ -70,8 +77,11 @@ def database(stack_environment: dict[str, str]) -> Iterator[tuple[psycopg.Connec
 
 
 @pytest.fixture(scope="module")
-async def runs(database: tuple[psycopg.Connection, str], stack_environment: dict[str, str]) -> list[Run]:
+async def runs(
+    orm: str, database: tuple[psycopg.Connection, str], stack_environment: dict[str, str]
+) -> list[Run]:
     admin, dsn = database
+    prefix = django_steps.PREFIX if orm == "django" else ""
 
     def prepare(user: str) -> None:
         admin.execute(PREPARE, {"user": user})
@@ -81,8 +91,9 @@ async def runs(database: tuple[psycopg.Connection, str], stack_environment: dict
 
     async with FaultyProxy("postgres", int(conninfo_to_dict(dsn)["port"])) as proxy:
         operations = {
-            name: Operation(name, arguments, proxy, prepare, partial(read, selection), applied)
+            name: Operation(prefix + name, arguments, proxy, prepare, partial(read, selection), applied)
             for name, (arguments, selection, applied) in OPERATIONS.items()
+            if (orm, name) != ("django", "withdraw")
         }
         cases = build_cases(operations.values(), earlier=(operations["debit"],))
         cases += build_cases([operations["set_quota"]], user=EXISTING, endings=["later failure", "no retry"])
@@ -90,16 +101,19 @@ async def runs(database: tuple[psycopg.Connection, str], stack_environment: dict
         cases += [Case(operation, "no fault", "commit", REFUSED) for operation in operations.values()]
 
         dsn = make_conninfo(dsn, port=proxy.port)
-        engine = create_engine("postgresql+psycopg://", connect_args=conninfo_to_dict(dsn))
-        sql_steps.sessions.configure(bind=engine)
-        connect = partial(psycopg.AsyncConnection.connect, dsn)
-        steps = [*sql_steps.STEPS, undoable_transaction(connect, withdraw, undo=deposit)]
-        try:
+        with ExitStack() as stack:
+            if orm == "django":
+                stack.enter_context(use_django_databases(default=conninfo_to_dict(dsn)))
+                steps = django_steps.STEPS
+            else:
+                engine = create_engine("postgresql+psycopg://", connect_args=conninfo_to_dict(dsn))
+                stack.callback(engine.dispose)
+                sql_steps.sessions.configure(bind=engine)
+                connect = partial(psycopg.AsyncConnection.connect, dsn)
+                steps = [*sql_steps.STEPS, undoable_transaction(connect, withdraw, undo=deposit)]
             return await run_trial(
                 cases, [each for step in steps for each in step.activities], stack_environment
             )
-        finally:
-            engine.dispose()
 
 
 def test_every_run_is_right_and_verified_without_an_operator(runs: list[Run]) -> None:

@@ -1,0 +1,122 @@
+"""An `atomic` block of Django, on a connection that lasts for one transaction.
+
+Django keeps a connection for each thread and closes it between requests. A worker has no requests, and a hundred
+threads that may not run a step again for hours. So a connection is closed after its transaction, whatever
+`CONN_MAX_AGE` says. With Django's `pool` option, closing it returns it to the pool.
+"""
+
+import logging
+import re
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack, ExitStack
+from typing import Any, cast
+
+import django.db  # type: ignore[import-untyped]  # (Django has no annotations)
+
+from rescind.evidence import Refused
+from rescind.sql._transaction import (
+    ENDED_MESSAGE,
+    Transaction,
+    convert_placeholders,
+    refuse_database,
+    require_kind,
+)
+
+_LOG = logging.getLogger(__name__)
+_DJANGO: Any = django.db
+_WRITE = re.compile(r"\s*(insert|update|delete|merge|replace|truncate)\b", re.IGNORECASE)
+"""The start of every statement with which the ORM changes rows."""
+
+
+class _AtomicTransaction:
+    """A block in which Django itself rejects `commit()` and `rollback()`, and turns `atomic` into a savepoint."""
+
+    def __init__(self, db: Any) -> None:
+        self.db, self._block, self._guards = db, ExitStack(), ExitStack()
+        self._is_committing = self._has_committed = False
+        self._is_in_test_case = bool(db.in_atomic_block)
+
+    def begin(self, stack: AsyncExitStack) -> Transaction:
+        stack.enter_context(self._block)
+        stack.enter_context(self._guards)
+        try:
+            # A durable block cannot begin inside another one, except that of a `TestCase`, which is never committed.
+            self._block.enter_context(_DJANGO.transaction.atomic(self.db.alias, durable=True))
+        except RuntimeError as error:
+            raise Refused(
+                "the step was called inside an `atomic` block, so it could not commit by itself. Nothing was changed. "
+                "Remove the block from the interceptor or function that surrounds the step"
+            ) from error
+        self._block.callback(lambda: self._is_committing or self.db.set_rollback(True))
+        self.db.on_commit(lambda: setattr(self, "_has_committed", True))  # before the function's callbacks
+        for other in _DJANGO.connections.all():
+            if other is not self.db:
+                self._guards.enter_context(other.execute_wrapper(self._refuse_write))
+        return self
+
+    def _refuse_write(
+        self, execute: Callable[..., Any], sql: object, parameters: object, many: object, context: Any
+    ) -> Any:
+        """Stop a write that a router or `using` sends elsewhere, because each retry would repeat it."""
+        if _WRITE.match(str(sql)):
+            alias = context["connection"].alias
+            raise Refused(
+                f"the function tried to write to the database {alias!r}, but its transaction is in "
+                f"{self.db.alias!r}. Nothing was changed. Make that write in a step on connections[{alias!r}]"
+            )
+        return execute(sql, parameters, many, context)
+
+    @property
+    def was_ended(self) -> bool:
+        return bool(self.db.needs_rollback)
+
+    async def fetch_row(self, statement: str, **parameters: object) -> Sequence[Any] | None:
+        with self.db.cursor() as cursor:
+            cursor.execute(convert_placeholders(statement), parameters)
+            return cast("Sequence[Any] | None", cursor.fetchone())
+
+    async def flush(self) -> None:
+        pass
+
+    async def commit(self) -> None:
+        self._is_committing = True
+        self._guards.close()  # an `on_commit` callback may write anywhere
+        try:
+            self._block.close()
+        except Exception:
+            if not self._has_committed:
+                raise
+            _LOG.exception(
+                "An on_commit callback failed. The transaction is committed; later callbacks did not run."
+            )
+        # If the function has left a block of its own open, Django has only released that block's savepoint.
+        if not (self._has_committed or self._is_in_test_case):
+            raise Refused(ENDED_MESSAGE)
+
+
+def _release(db: Any) -> None:
+    db.close()
+    if db.in_atomic_block:  # as after a cancellation inside `atomic` itself; Django would never reconnect
+        del _DJANGO.connections[db.alias]
+
+
+def begin_atomic(stack: AsyncExitStack, source: Any, *, is_async: bool) -> Transaction:
+    """Begin a transaction on this thread's connection with the alias of `source`, which may be another thread's."""
+    db = _DJANGO.connections[source.alias]
+    if db.vendor != "postgresql":
+        refuse_database(f"the database {db.alias!r} is {db.display_name}")
+    require_kind(db, is_async_client=False, is_async=is_async)  # Django has no async transactions
+    for each in _DJANGO.connections.all():
+        if not each.in_atomic_block:
+            stack.callback(_release, each)
+            if each.connection and not each.is_usable():  # an ordinary activity opened it before a restart
+                each.close()
+    if not (db.in_atomic_block or db.get_autocommit()):
+        raise Refused(
+            f"Django does not manage the transactions of the database {db.alias!r}. Nothing was changed. Use an "
+            "alias whose AUTOCOMMIT setting is True"
+        )
+    if getattr(db, "pool", None) and not db.is_usable():  # after a restart, so is the rest of the pool
+        db.close()
+        db.pool.check()
+    return _AtomicTransaction(db).begin(stack)

@@ -1,0 +1,155 @@
+"""What is special about Django. The tests of `every_client` run with it too."""
+
+import dataclasses
+from contextlib import suppress
+from uuid import uuid4
+
+import pytest
+from django.db import IntegrityError, connection, connections, models, router, transaction
+from psycopg.conninfo import conninfo_to_dict
+from temporalio.testing import ActivityEnvironment
+
+from rescind import ToolRefused
+from rescind.evidence import Refused
+from rescind.sql import undoable_transaction
+from tests.rescind.sql.bank import credit_async, debit_async
+from tests.rescind.sql.conftest import Site
+from tests.support.django_databases import use_django_databases
+
+CONNECTIONS = "from pg_stat_activity where datname = current_database() and application_name = 'django'"
+
+
+class Ticket(models.Model):
+    """A row of the bank's table."""
+
+    id = models.IntegerField(primary_key=True)
+
+    class Meta:
+        """The model belongs to no installed application."""
+
+        app_label, db_table = "bank", "tickets"
+
+
+def use(site: Site, **settings) -> None:
+    """Give Django two aliases. They lead to one database, but have separate transactions."""
+    options = conninfo_to_dict(site.dsn) | {"application_name": "django"}
+    site.stack.enter_context(use_django_databases(default=options | settings, other=options))
+
+
+def run_step(function, database=connection) -> None:
+    """Run a function as a step in this thread, with one attempt."""
+
+    def change(db) -> None:
+        function()
+
+    environment = ActivityEnvironment()
+    environment.info = dataclasses.replace(environment.info, activity_id=uuid4().hex)
+    environment.run(
+        undoable_transaction(database, change, undo=change, activity_name=f"step_{uuid4().hex}").do
+    )
+
+
+def add(number: int, alias: str | None = None) -> None:
+    Ticket.objects.db_manager(alias).create(id=number)
+
+
+def list_tickets(site: Site) -> list[int]:
+    return [number for (number,) in site.sql("select id from tickets order by 1")]
+
+
+@pytest.mark.parametrize(
+    "settings", [{"CONN_MAX_AGE": None}, {"pool": {"min_size": 3}}], ids=["kept", "pool"]
+)
+def test_first_step_after_a_restart_succeeds_and_keeps_no_connection(site: Site, settings) -> None:
+    use(site, **settings)
+    if connection.pool:
+        connection.pool.open(wait=True)
+    for alias in connections:  # as an ordinary activity would
+        Ticket.objects.using(alias).count()
+    assert len(site.sql(f"select pg_terminate_backend(pid, 60000) {CONNECTIONS}")) >= 2
+    run_step(lambda: add(Ticket.objects.using("other").count()))
+    assert (list_tickets(site), [each.connection for each in connections.all()]) == ([0], [None, None])
+
+
+def test_write_to_another_alias_is_refused_unless_the_step_is_on_it(site: Site, monkeypatch) -> None:
+    class Router:
+        def db_for_write(self, *_, **__) -> str:
+            return "other"
+
+    use(site)
+    with pytest.raises(Refused, match="'other'"):
+        run_step(lambda: (add(1), add(2, "other")))
+    monkeypatch.setattr(router, "routers", [Router()])
+    with pytest.raises(Refused, match="'other'"):
+        run_step(lambda: Ticket.objects.get_or_create(id=3))
+    run_step(lambda: add(4), connections["other"])
+    assert list_tickets(site) == [4]
+
+
+def test_inner_block_is_a_savepoint(site: Site) -> None:
+    def change() -> None:
+        add(1)
+        with suppress(IntegrityError), transaction.atomic():
+            add(2)
+            add(1)
+        add(3)
+
+    use(site)
+    run_step(change)
+    assert list_tickets(site) == [1, 3]
+
+
+def swallow_violation() -> None:
+    with suppress(IntegrityError):
+        add(1)
+
+
+@pytest.mark.parametrize(
+    "misuse",
+    [
+        swallow_violation,
+        lambda: (swallow_violation(), add(2)),
+        lambda: transaction.set_rollback(True),
+        lambda: transaction.atomic(durable=True).__enter__(),
+        lambda: transaction.atomic().__enter__(),
+    ],
+    ids=["swallowed", "swallowed and continued", "set_rollback", "durable", "left open"],
+)
+def test_function_that_prevents_the_commit_fails_and_the_next_step_works(site: Site, misuse) -> None:
+    use(site)
+    with pytest.raises(Refused):
+        run_step(lambda: (add(1), misuse()))
+    run_step(lambda: add(5))
+    assert (list_tickets(site), site.sql("select state from rescind_steps")) == ([5], [("applied",)])
+
+
+def test_on_commit_runs_only_after_a_commit_and_cannot_fail_the_step(site: Site, caplog) -> None:
+    def change(number: int) -> None:
+        transaction.on_commit(lambda: add(number, "other"))
+        transaction.on_commit(lambda: 1 / 0)
+        add(1)
+
+    use(site)
+    run_step(lambda: change(2))
+    with pytest.raises(IntegrityError):
+        run_step(lambda: change(3))
+    logged = [record.exc_info[0] for record in caplog.records if record.name == "rescind.sql._django"]
+    assert (list_tickets(site), logged) == ([1, 2], [ZeroDivisionError])
+
+
+def test_step_that_could_not_commit_by_itself_does_not_run(site: Site) -> None:
+    use(site)
+    with transaction.atomic(), pytest.raises(Refused):
+        run_step(lambda: add(1))
+    connection.close()
+    use(site, AUTOCOMMIT=False)
+    with pytest.raises(Refused):
+        run_step(lambda: add(1))
+    assert list_tickets(site) == []
+
+
+async def test_async_functions_are_refused(site: Site) -> None:
+    with pytest.raises(ToolRefused):
+        undoable_transaction(connection, debit_async, undo=credit_async)
+    await site.use("django")  # behind a function, so that only the call can tell
+    assert ((await site.run(step="async")).error, site.balance) == ("Refused", 100)
