@@ -11,10 +11,13 @@ from dataclasses import replace
 from typing import Any, cast
 from unittest import mock
 
+from temporalio import activity
 from temporalio.client import Client
+from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import (
     ActivityInboundInterceptor,
+    ActivityOutboundInterceptor,
     ExecuteActivityInput,
     Interceptor,
     Replayer,
@@ -29,7 +32,9 @@ from rescind._core.contract._tool import AnyTool, ToolOptions
 from rescind._core.ledger._values import resource_scope
 from rescind._core.plugin import _housekeeping, _plugin
 from rescind._core.plugin._worker_setup import get_activities
+from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.worker._application_calls import WrapperInterceptor
+from rescind._core.worker._attempt import get_client
 from rescind._temporal_compat import get_activity_name
 from rescind.evidence import Evidence, Refused
 from rescind.testing.saga._interceptor import FaultInterceptor
@@ -135,7 +140,30 @@ class _TestInterceptor(Interceptor):
 class _TestActivityInbound(WrapperInterceptor):
     can_be_late = False
 
+    def init(self, outbound: ActivityOutboundInterceptor) -> None:
+        self._outbound = _RetryPolicyOutbound(outbound)
+        super().init(self._outbound)
+
     async def intercept(self, call: ExecuteActivityInput) -> Any:
         # Two tests on one server whose fakes both return "payment-1" must not share that payment, or its lock.
         resource_scope.set(os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0])
+        # The time-skipping server sends no retry policy with a task, but `NON_RETRYABLE` depends on its error types.
+        if activity.info().retry_policy is None and isinstance(next(iter(call.args), None), ForwardInput):
+            self._outbound.policy = await _fetch_retry_policy(activity.info())
         return await self.proceed(call)
+
+
+class _RetryPolicyOutbound(ActivityOutboundInterceptor):
+    policy: RetryPolicy | None = None
+
+    def info(self) -> activity.Info:
+        info = super().info()
+        return replace(info, retry_policy=info.retry_policy or self.policy)
+
+
+async def _fetch_retry_policy(info: activity.Info) -> RetryPolicy | None:
+    handle = get_client().get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id)
+    events = reversed((await handle.fetch_history()).events)
+    calls = (event.activity_task_scheduled_event_attributes for event in events)
+    policies = (call.retry_policy for call in calls if call.activity_id == info.activity_id)
+    return next(map(RetryPolicy.from_proto, policies), None)
