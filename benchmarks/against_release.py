@@ -14,8 +14,8 @@ import statistics
 import subprocess
 import sys
 import tempfile
-from collections.abc import AsyncGenerator, Iterator, Sequence
-from contextlib import AsyncExitStack, ExitStack, aclosing
+from collections.abc import AsyncGenerator, Generator, Iterator, Sequence
+from contextlib import AsyncExitStack, ExitStack, aclosing, contextmanager
 from pathlib import Path
 from typing import TypeAlias
 
@@ -35,8 +35,8 @@ from benchmarks.variants import (
 from benchmarks.workloads import ByHand, WithTools, WithUndoable
 from rescind.ledger import install
 
-LAST_RELEASE = "95471f5"
-_CHECKOUT = Path(__file__).resolve().parents[1]
+LAST_RELEASE = "c3724311"
+CHECKOUT = Path(__file__).resolve().parents[1]
 _CONCURRENCY = 16
 _WARM_UP_ROUNDS = 1
 
@@ -100,16 +100,30 @@ async def serve_turns(measurement: str, postgres_pid: int, rounds: int) -> None:
                 break
 
 
-def start_contestant(tree: Path, database: str, arguments: Sequence[object]) -> subprocess.Popen[str]:
-    """Create a database, and start a process that imports `rescind` from the tree and waits for its first turn."""
+@contextmanager
+def extract_revision(revision: str) -> Generator[Path]:
+    """Yield a temporary folder with the `rescind` package of a git revision."""
+    archive = subprocess.check_output(["git", "archive", revision, "--", "rescind"], cwd=CHECKOUT)
+    with tempfile.TemporaryDirectory(prefix="release-") as folder:
+        subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+        yield Path(folder)
+
+
+def create_database(database: str) -> dict[str, str]:
+    """Create a database, and return the environment of a process that uses it and the checkout's benchmarks."""
     with psycopg.connect(os.environ["RESCIND_LEDGER_ADMIN_DSN"], autocommit=True) as admin:
         admin.execute(sql.SQL("create database {}").format(sql.Identifier(database)))
     names = ("RESCIND_LEDGER_ADMIN_DSN", "RESCIND_LEDGER_DSN")
     dsns = {name: make_conninfo(os.environ[name], dbname=database) for name in names}
+    return os.environ | dsns | {"PYTHONPATH": str(CHECKOUT)}
+
+
+def start_contestant(tree: Path, database: str, arguments: Sequence[object]) -> subprocess.Popen[str]:
+    """Create a database, and start a process that imports `rescind` from the tree and waits for its first turn."""
     return subprocess.Popen(
         [sys.executable, "-m", "benchmarks.against_release", "--serve", json.dumps(arguments)],
         cwd=tree,  # which precedes PYTHONPATH
-        env=os.environ | dsns | {"PYTHONPATH": str(_CHECKOUT)},
+        env=create_database(database),
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
@@ -169,16 +183,12 @@ def main() -> None:
     if options.serve:
         asyncio.run(serve_turns(*options.serve))
         return
-    archive = subprocess.check_output(["git", "archive", options.revision, "--", "rescind"], cwd=_CHECKOUT)
-    with tempfile.TemporaryDirectory(prefix="release-") as folder, run_durable_servers() as servers:
-        subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+    with extract_revision(options.revision) as tree, run_durable_servers() as servers:
         stop_background_work()
         rows = [
             row
             for measurement in ([options.only] if options.only else _MEASUREMENTS)
-            for row in compare_trees(
-                [Path(folder), _CHECKOUT], measurement, servers["PostgreSQL"], options.rounds
-            )
+            for row in compare_trees([tree, CHECKOUT], measurement, servers["PostgreSQL"], options.rounds)
         ]
     print(f"Medians of {options.rounds} rounds on {os.cpu_count()} cores.\n")
     print_table(["Measure", options.revision, "Checkout", "Ratio (range)"], rows)

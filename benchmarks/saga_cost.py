@@ -1,15 +1,12 @@
 """Compare Rescind's cost with that of hand-written sagas and DBOS: `python -m benchmarks.saga_cost`.
 
 The variants take turns in a shuffled order, and each is compared with its baseline in the same round. Only the ratios
-are meaningful, since absolute times depend on the machine. The output is Markdown for docs/performance.md
-and benchmarks/README.md.
+are meaningful, since absolute times depend on the machine. The output is Markdown for benchmarks/README.md.
 """
 
 import argparse
 import asyncio
 import itertools
-import json
-import math
 import os
 import random
 import statistics
@@ -21,19 +18,21 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from typing import TypeAlias
 
+from benchmarks.order_workflows import OrdersByHand, OrdersWithUndoable
 from benchmarks.turns import Load, Sample, format_range, measure_turn, print_table
 from benchmarks.variants import (
     TemporalVariant,
     Variant,
+    connect_with_defaults,
     connect_with_plugin,
     connect_without_plugin,
     run_durable_servers,
 )
 from benchmarks.with_dbos import DbosVariant
-from benchmarks.workloads import ByHand, WithTools, WithUndoable, WorkloadInput
+from benchmarks.workloads import ByHand, WithHandler, WithTools, WithUndoable
 
 BY_HAND, BY_HAND_LOCAL = "Hand-written, activities", "Hand-written, local activities"
-TOOLS, QUICK = "Rescind, `Tool`", "Rescind, quick steps"
+TOOLS, QUICK, UNDOABLE = "Rescind, `Tool`", "Rescind, quick steps", "Rescind, `undoable`"
 CONCURRENCY = 16
 STARTUP_ROUNDS = 5
 
@@ -55,19 +54,30 @@ async def create_variants() -> list[Variant]:
     return [
         TemporalVariant(BY_HAND, await connect_without_plugin(), ByHand),
         TemporalVariant(TOOLS, await connect_with_plugin(), WithTools),
-        TemporalVariant("Rescind, `undoable`", await connect_with_plugin(), WithUndoable),
+        TemporalVariant(UNDOABLE, await connect_with_plugin(), WithUndoable),
+        TemporalVariant(f"{UNDOABLE} with a handler", await connect_with_plugin(), WithHandler),
         TemporalVariant(f"{TOOLS} with a lock", await connect_with_plugin(), WithTools, lock=True),
         TemporalVariant(f"{TOOLS} with encryption", await connect_with_plugin(encrypt=True), WithTools),
         TemporalVariant(BY_HAND_LOCAL, await connect_without_plugin(), ByHand, local=True),
         TemporalVariant(QUICK, await connect_with_plugin(quick=True), WithTools),
+        TemporalVariant(
+            "Rescind, local `undoable`", await connect_with_plugin(quick=True), WithUndoable, local=True
+        ),
+        TemporalVariant("Hand-written, 4 kB", await connect_with_defaults(), OrdersByHand),
+        TemporalVariant(f"{UNDOABLE}, 4 kB", await connect_with_plugin(), OrdersWithUndoable),
         DbosVariant(os.environ["RESCIND_LEDGER_ADMIN_DSN"]),
     ]
 
 
-async def collect_samples(seconds: float, servers: Mapping[str, int]) -> Samples:
+async def collect_samples(seconds: float, servers: Mapping[str, int], only: Sequence[str]) -> Samples:
     """Warm up every variant, then measure each under each load once per round, while another round fits."""
     deadline = time.monotonic() + seconds
-    variants, shuffler = await create_variants(), random.Random(0)
+    variants = [
+        variant
+        for variant in await create_variants()
+        if not only or variant.title == BY_HAND or any(text in variant.title for text in only)
+    ]
+    shuffler = random.Random(0)
     samples: Samples = {(variant.title, load): [] for variant in variants for load in LOADS}
     async with AsyncExitStack() as stack:
         for variant in variants:
@@ -84,19 +94,6 @@ async def collect_samples(seconds: float, servers: Mapping[str, int]) -> Samples
             if time.monotonic() + (time.monotonic() - started) > deadline:
                 break
     return samples
-
-
-async def measure_rollback_history(variant: TemporalVariant) -> int:
-    """Return the bytes in the history of one rolled-back saga."""
-    async with variant.run_worker():
-        return await variant.measure_history(WorkloadInput(seconds=0, fails=True))
-
-
-async def measure_history_ratio() -> float:
-    """Return the size of a rollback's history relative to the hand-written one."""
-    by_hand = TemporalVariant("history-1", await connect_without_plugin(), ByHand)
-    tools = TemporalVariant("history-2", await connect_with_plugin(), WithTools)
-    return await measure_rollback_history(tools) / await measure_rollback_history(by_hand)
 
 
 def list_startup_ratios() -> list[float]:
@@ -131,19 +128,7 @@ def print_throughput(samples: Samples, titles: Sequence[str]) -> None:
     )
 
 
-def print_chart(samples: Samples, titles: Sequence[str]) -> None:
-    """Print a Mermaid bar chart of the time that each variant needs for concurrent sagas that commit."""
-    load = Load(50, fails=False, concurrency=CONCURRENCY)
-    costs = {title: 1 / statistics.median(list_ratios(samples, title, load)) for title in titles}
-    ordered = sorted(costs, key=costs.__getitem__)
-    print("```mermaid\nxychart-beta horizontal")
-    print(f'    title "Time for committed sagas, {load} (shorter is better)"')
-    print(f"    x-axis {json.dumps([title.replace('`', '') for title in ordered])}")
-    print(f'    y-axis "Relative to hand-written activities" 0 --> {math.ceil(max(costs.values()))}')
-    print(f"    bar {[round(costs[title], 2) for title in ordered]}\n```\n")
-
-
-def print_summary(samples: Samples, history_ratio: float, startup_ratios: Sequence[float]) -> None:
+def print_summary(samples: Samples, startup_ratios: Sequence[float]) -> None:
     """Print the main figures, with the range of the rounds."""
 
     def format_throughput(title: str, latency_ms: int, concurrency: int = CONCURRENCY) -> str:
@@ -154,7 +139,6 @@ def print_summary(samples: Samples, history_ratio: float, startup_ratios: Sequen
         ("Throughput of ordinary steps, 50 ms, committed / rolled back", format_throughput(TOOLS, 50)),
         ("Throughput of quick steps, 0 ms, committed / rolled back", format_throughput(QUICK, 0)),
         ("Speed of a single saga, 50 ms, committed / rolled back", format_throughput(TOOLS, 50, 1)),
-        ("History bytes of a rollback", f"{history_ratio:.2f}"),
         ("CPU time of a worker's start", format_range(startup_ratios)),
     ]
     print_table(["Relative to hand-written activities", "Median (range)"], rows)
@@ -176,22 +160,23 @@ def print_cpu(samples: Samples, titles: Sequence[str], servers: Iterable[str]) -
 
 
 def main() -> None:
-    """Start temporary servers and print the chart and the tables."""
+    """Start temporary servers and print the tables."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
         "--minutes",
         type=float,
-        default=5,
+        default=8,
         help="time limit of the throughput rounds; the first always finishes",
     )
-    seconds = parser.parse_args().minutes * 60
+    parser.add_argument("--only", nargs="+", default=[], metavar="TEXT", help="select variants by title")
+    options = parser.parse_args()
     with run_durable_servers() as servers:
-        samples = asyncio.run(collect_samples(seconds, servers))
-        history_ratio, startup_ratios = asyncio.run(measure_history_ratio()), list_startup_ratios()
+        samples = asyncio.run(collect_samples(options.minutes * 60, servers, options.only))
+        startup_ratios = [] if options.only else list_startup_ratios()
     titles = list(dict.fromkeys(title for title, _ in samples))
     print(f"Medians of {len(samples[BY_HAND, LOADS[0]])} rounds on {os.cpu_count()} cores.\n")
-    print_chart(samples, titles)
-    print_summary(samples, history_ratio, startup_ratios)
+    if not options.only:
+        print_summary(samples, startup_ratios)
     print_throughput(samples, titles)
     print_cpu(samples, titles, servers)
 

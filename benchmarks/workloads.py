@@ -43,13 +43,15 @@ class WorkloadInput(WorkRequest):
     Attributes:
         fails: Whether the last step is rejected.
         steps: The number of steps.
-        local: Whether the hand-written workflow uses local activities.
+        local: Whether the workflow calls the hand-written activities as local ones.
         lock: Whether the saga of tools declares a lock, which no other saga wants.
+        final: Whether the saga of `undoable` activities makes its commit final.
     """
 
     steps: int = STEP_COUNT
     local: bool = False
     lock: bool = False
+    final: bool = False
 
     def build_requests(self) -> list[WorkRequest]:
         """Return the request of each step."""
@@ -131,10 +133,26 @@ class WithUndoable:
     @workflow.run
     async def run(self, params: WorkloadInput) -> None:
         """Run the steps."""
+        run: Callable[..., Awaitable[Any]]
+        run = workflow.execute_local_activity if params.local else workflow.execute_activity
         async with Saga() as saga:
             for request in params.build_requests():
-                await workflow.execute_activity(bare_work, request, start_to_close_timeout=_TIMEOUT)
-            await saga.commit()
+                await run(bare_work, request, start_to_close_timeout=_TIMEOUT)
+            await saga.commit(final=params.final)
+
+
+@workflow.defn
+class WithHandler(WithUndoable):
+    """The same saga in a workflow that can receive a signal, which makes its seal a regular activity."""
+
+    @workflow.signal
+    def nudge(self) -> None:
+        """Do nothing."""
+
+    @workflow.run
+    async def run(self, params: WorkloadInput) -> None:
+        """Run the steps."""
+        await super().run(params)
 
 
 @workflow.defn

@@ -18,6 +18,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          fetch-depth: 0 # the cost check may count the commit that recorded its limits
       # The tests start their own Docker engines, and refuse to do so beside another.
       - run: sudo systemctl stop docker.socket docker && sudo ip link delete docker0
       # The Docker and file ownership tests need root, and a skipped test fails the run.
