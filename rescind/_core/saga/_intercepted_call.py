@@ -37,6 +37,7 @@ from rescind._core.contract._tool import ATTEMPT_OVERHEAD
 from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.saga._concurrency import is_workflow_cancelled
 from rescind._core.saga._patches import Patch
+from rescind._core.saga._quick_calls import local_call
 from rescind._core.saga._saga import Saga
 from rescind._core.saga._scheduling import make_activity_error
 from rescind._core.saga._state import sensitive_in_call
@@ -44,7 +45,7 @@ from rescind._core.saga._step import read_failed_attempt
 
 ActivityCallInput = StartActivityInput | StartLocalActivityInput
 
-start_forward = ContextVar[Callable[[StartActivityInput], Any] | None]("rescind_start_forward", default=None)
+start_forward = ContextVar[Callable[[Any], Any] | None]("rescind_start_forward", default=None)
 """Starts the forward activity in place of the SDK, in a task that runs an intercepted call as a step."""
 
 
@@ -62,12 +63,16 @@ async def run_call_as_step(
 ) -> Any:
     """Run a call to an `undoable` activity as a step. This must have a task of its own."""
 
-    def start(step: StartActivityInput) -> Any:
+    def start(step: ActivityCallInput) -> Any:
         if isinstance(call, StartActivityInput):
             saga.is_done_at(call.task_queue or None, step.args[0].step, call.priority)
-        return outbound.start_activity(_apply_call_options(step, call))
+        step = _apply_call_options(step, call)
+        if isinstance(step, StartLocalActivityInput):
+            return outbound.start_local_activity(step)
+        return outbound.start_activity(step)
 
     start_forward.set(start)
+    local_call.set(call if isinstance(call, StartLocalActivityInput) else None)
     sensitive_in_call.set(find_names_in_values(tuple(activity.tool.request_type.model_fields), call.args))
     try:
         result = await saga.step(activity.tool, request, name=activity.name)
@@ -81,7 +86,7 @@ async def run_call_as_step(
     return decode_value(result.value, call.ret_type, workflow.payload_converter())
 
 
-def _apply_call_options(step: StartActivityInput, call: ActivityCallInput) -> StartActivityInput:
+def _apply_call_options(step: ActivityCallInput, call: ActivityCallInput) -> ActivityCallInput:
     """Apply the intercepted call's options to the step's activity. The ledger enforces the attempt limit."""
     policy = call.retry_policy or RetryPolicy()
     heartbeat = getattr(call, "heartbeat_timeout", None)
@@ -100,17 +105,22 @@ def _apply_call_options(step: StartActivityInput, call: ActivityCallInput) -> St
         "start_to_close_timeout": _pad_timeout(call.start_to_close_timeout),
         "schedule_to_close_timeout": _pad_timeout(call.schedule_to_close_timeout),
         "schedule_to_start_timeout": call.schedule_to_start_timeout,
-        "heartbeat_timeout": heartbeat,
         "summary": call.summary or step.summary,
         "headers": {**call.headers, **step.headers},
     }
     if isinstance(call, StartActivityInput):
         options |= {
             "task_queue": call.task_queue,
+            "heartbeat_timeout": heartbeat,
             "disable_eager_execution": call.disable_eager_execution,
             "versioning_intent": call.versioning_intent,
             "priority": call.priority,
         }
+    elif isinstance(step, StartLocalActivityInput):
+        # After a backoff with a timer, the SDK reports a new scheduled time, so an attempt could start up to
+        # `ATTEMPT_OVERHEAD` after the call's total timeout. Such a call keeps the SDK's threshold of one minute.
+        default = None if call.schedule_to_close_timeout else step.local_retry_threshold
+        options["local_retry_threshold"] = call.local_retry_threshold or default
     return dataclasses.replace(step, **options)
 
 

@@ -43,10 +43,10 @@ from rescind._core.protocol._saga_activities import (
 )
 from rescind._core.saga._outbound import SagaOutboundInterceptor
 from rescind._core.saga._preconditions import CATALOGUE_EXTERN_FUNCTION, warn_about_missing_tool
+from rescind._core.saga._quick_calls import QUICK_STEPS_EXTERN_FUNCTION
 from rescind._core.saga._registry import QUERY, find_registry, owns_saga
 from rescind._core.saga._saga import Saga
 from rescind._core.saga._scheduling import (
-    QUICK_STEPS_EXTERN_FUNCTION,
     WORKFLOW_CACHE_EXTERN_FUNCTION,
     make_unreadable_result_error,
 )

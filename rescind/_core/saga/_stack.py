@@ -82,7 +82,9 @@ async def _run_compensation(context: SagaContext, record: Record, *, whole: bool
         return
     record.undoings += 1
     context.set_state(record, RecordState.UNDOING)
-    local = allow_local and context.local_activities.should_undo_locally(undo, context.task_queue)
+    local = allow_local and context.local_activities.should_undo_locally(
+        record.step, undo, context.task_queue
+    )
     handle = _scheduling.start_saga_activity(
         undo.compensate,
         params,

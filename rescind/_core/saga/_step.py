@@ -173,7 +173,7 @@ async def execute_step(
     )
 
     async def run_forward() -> StepResult:
-        local = context.local_activities.should_run_locally(tool)
+        local = context.local_activities.should_run_locally(tool, record.step)
         handle = _scheduling.start_forward_activity(tool, params, record.summary, local=local)
         return await context.local_activities.await_activity(
             context.in_flight.wait_for_step(record.step, handle), name=tool.name, local=local

@@ -87,7 +87,9 @@ def build_origin(
         },
         dropped_headers=tuple(sorted(dropped)),
         header_checksums=dropped if info.is_local else {},
-        undo=build_undo_spec(tool, sensitive).model_copy(update={"queue": info.task_queue}),
+        undo=build_undo_spec(tool, sensitive).model_copy(
+            update={"queue": info.task_queue, "quick": tool.quick or info.is_local}
+        ),
         risk=tool.risk,
         undo_within=tool.undo_within.total_seconds() if tool.undo_within else None,
         parameters=get_step_kind(tool).list_parameters(),

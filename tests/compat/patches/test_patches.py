@@ -2,6 +2,7 @@
 
 import gzip
 import json
+from pathlib import Path
 
 import pytest
 from temporalio import workflow
@@ -21,8 +22,8 @@ from tests.compat.patches.scenarios import TOOLS, ReachPatch
 RECORDED = sorted(path.name.removesuffix(".json.gz") for path in FOLDER.glob("*.json.gz"))
 
 
-async def replay(patch: str) -> None:
-    history = json.loads(gzip.decompress((FOLDER / f"{patch}.json.gz").read_bytes()))
+async def replay(patch: str, folder: Path = FOLDER) -> None:
+    history = json.loads(gzip.decompress((folder / f"{patch}.json.gz").read_bytes()))
     started = history["events"][0]["workflowExecutionStartedEventAttributes"]
     module = find_scenario_module(patch)
     scenario = module.SCENARIOS[patch] if module else ReachPatch
@@ -44,6 +45,11 @@ def test_every_patch_has_a_history() -> None:
 @pytest.mark.parametrize("patch", RECORDED)
 async def test_recorded_history_replays_for_each_patch(patch: str) -> None:
     await replay(patch)
+
+
+async def test_history_from_before_quick_calls_replays() -> None:
+    """Its local calls are regular activities, although a later workflow task shows that the worker had quick steps."""
+    await replay("rescind-quick-calls", FOLDER / "before")
 
 
 @pytest.mark.ci

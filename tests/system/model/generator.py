@@ -91,6 +91,8 @@ def draw_run(seed: int, sagas: int) -> list[Scenario]:
         drawn.append(extend_scenario(_vary(scenario)))
         if number % _SEEDS_PER_PIVOT == 0:
             drawn.append(draw_pivot_scenario(number))
+    for scenario in drawn:
+        _draw_local_calls(scenario)
     outages, hosts = get_args(Outage), [each for each in drawn if not each.first.sagas[0].pivot]
     if len(hosts) >= len(outages):
         for scenario, outage in zip(random.Random(seed).sample(hosts, len(outages)), outages, strict=True):
@@ -114,6 +116,16 @@ def _vary(scenario: Scenario) -> Scenario:
                 if "savepoint" in group.kind and len(group.members) == 1 and numbers.random() < 0.6:
                     group.own_undo = numbers.choice(_list_own_undos(group.steps[0]))
     return scenario
+
+
+def _draw_local_calls(scenario: Scenario) -> None:
+    """Make some `undoable` calls local. This has random numbers of its own too."""
+    numbers = random.Random(f"{scenario.name}/local")
+    for saga in scenario.sagas:
+        share = numbers.choice([0, 0.5, 1])
+        for step in saga.steps:
+            can_be_local = step.kind == "undoable" and step.can_be_quick and step.queue is None
+            step.is_local = can_be_local and numbers.random() < share
 
 
 def _list_own_undos(step: Step) -> Sequence[OwnUndo]:

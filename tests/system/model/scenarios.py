@@ -146,6 +146,7 @@ class Step(BaseModel):
         is_caught: Whether the workflow continues if the step fails without an effect.
         timeout: Seconds after which the workflow continues without the step.
         can_be_quick: If False, the step is an ordinary activity even if its tool is quick.
+        is_local: Whether the workflow calls an `undoable` activity, and any compensation of it, as a local activity.
         fails_halfway: Whether the first call stops after some of its writes.
         pending_reads: How many polls and lookups find the effect pending before the provider confirms it.
         repeats: The step of an earlier saga whose name this call passes instead of its own, so that both are equal.
@@ -165,6 +166,7 @@ class Step(BaseModel):
     is_caught: bool = False
     timeout: float | None = None
     can_be_quick: bool = True
+    is_local: bool = False
     provider: ProviderKind | None = None
     fails_halfway: bool = False
     changes_account: bool = False

@@ -48,6 +48,7 @@ DIMENSIONS: dict[str, tuple[tuple[object, ...], Callable[[Scenario], Iterable[ob
     "caught failure": ((False, True), _read_steps("is_caught")),
     "step timeout": ((None, 1), _read_steps("timeout")),
     "quick switched off": ((False, True), _read_steps("can_be_quick")),
+    "local call": ((False, True), _read_steps("is_local")),
     "provider": (
         tuple({None, *get_args(scenarios.ProviderKind)} - {*scenarios.BUSINESS_KEY_PROVIDERS}),
         _read_steps("provider"),

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 from temporalio import workflow
@@ -338,11 +339,15 @@ def _start_activity(step: Step) -> workflow.ActivityHandle[Any]:
 
 
 def _start_undoable_call(activity: Any, step: Step, *arguments: str) -> workflow.ActivityHandle[Any]:
-    return workflow.start_activity(
+    start = (
+        workflow.start_local_activity
+        if step.is_local
+        else partial(workflow.start_activity, task_queue=step.queue)
+    )
+    return start(
         activity,
         args=[step.repeats or step.name, *arguments],
         activity_id=step.name if step.repeats else None,
-        task_queue=step.queue,
         start_to_close_timeout=TIMEOUT,
         retry_policy=(FEW_RETRIES if step.has_few_attempts else RETRIES).policy(),
     )

@@ -73,6 +73,11 @@ def call(function: Any, *args: Any, **options: Any) -> Any:
     return workflow.start_activity(function, args=args, **defaults | options)
 
 
+def call_locally(function: Any, *args: Any, **options: Any) -> Any:
+    defaults = {"start_to_close_timeout": 15 * SECOND, "retry_policy": retries(3)}
+    return workflow.start_local_activity(function, args=args, **defaults | options)
+
+
 def in_saga(body: Body, *, fail: bool = False) -> Body:
     async def run() -> Any:
         async with Saga() as saga:
@@ -130,7 +135,6 @@ class App:
             async with Worker(
                 self.client,
                 task_queue=self.queue,
-                workflows=[RunBody],
                 activities=activities,
                 workflow_runner=UnsandboxedWorkflowRunner(),
                 max_cached_workflows=cache,
@@ -138,13 +142,13 @@ class App:
                 graceful_shutdown_timeout=SECOND,
                 workflow_failure_exception_types=[workflow.NondeterminismError],
                 debug_mode=True,
-                **{"activity_executor": threads, **(worker_options or {})},
+                **{"workflows": [RunBody], "activity_executor": threads, **(worker_options or {})},
             ):
                 yield
 
-    async def start(self, body: Body) -> Handle:
+    async def start(self, body: Body, **options: Any) -> Handle:
         BODIES[name := str(uuid.uuid4())] = body
-        return await self.client.start_workflow(RunBody.run, id=name, task_queue=self.queue)
+        return await self.client.start_workflow(RunBody.run, id=name, task_queue=self.queue, **options)
 
     async def start_paused(self, body: Body) -> Handle:
         """Start a workflow, and wait until it has called `pause`."""

@@ -21,10 +21,12 @@ from temporalio.api.common.v1 import Payload, WorkflowType
 from temporalio.common import Priority, RawValue
 from temporalio.exceptions import ActivityError, ApplicationError, ApplicationErrorCategory
 
-from tests.rescind.adapters.steps.app import SECOND, Body, call, pause, retries
+from tests.rescind.adapters.steps.app import SECOND, Body, call, call_locally, pause, retries
 from tests.rescind.sagas import eventually
 
 PROGRAMS: dict[str, Body] = {}
+QUICK_PROGRAMS: dict[str, Body] = {}
+"""The same calls as local activities with a short timeout, as far as those have the options."""
 ACTIVITIES: list[Any] = []
 DECLARATIONS: dict[Any, dict[str, Any]] = defaultdict(dict)
 """The options of `undoable` that are particular to an activity."""
@@ -84,6 +86,8 @@ def program(*args: Any, defn: Any = None, declared: Any = None, **options: Any) 
         ACTIVITIES.append(defined)
         DECLARATIONS[defined] = declared or {}
         PROGRAMS[function.__name__] = lambda: call(defined, *args, **options)
+        if not options.keys() & {"heartbeat_timeout", "task_queue", "priority", "activity_id"}:
+            QUICK_PROGRAMS[function.__name__] = lambda: call_locally(defined, *args, **options)
         return defined
 
     return register
@@ -544,16 +548,26 @@ async def count_running() -> int:
     return running
 
 
-def _call_locally(function: Any, *args: Any) -> Any:
-    return workflow.execute_local_activity(
-        function, args=args, start_to_close_timeout=60 * SECOND, retry_policy=retries(2)
-    )
+@program()
+async def cancellable_locally() -> None:
+    """Unlike `cancellable`, this sends no signal, which would make Temporal repeat the workflow task."""
+    for _ in range(100):
+        activity.heartbeat()
+        await asyncio.sleep(0.1)
+
+
+async def _cancel_locally(kind: str) -> None:
+    handle = call_locally(cancellable_locally, cancellation_type=workflow.ActivityCancellationType[kind])
+    await call_locally("wait_for_a_call")
+    handle.cancel()
+    await handle
 
 
 ACTIVITIES += [_Service().method, _Service.static, _Callable(), wrong_annotation]
 UNDECLARED = [wait_for_a_call, count_running]
 _barriers: dict[str, threading.Barrier] = defaultdict(lambda: threading.Barrier(40))
-del PROGRAMS["cancellable"], PROGRAMS["cancellable_thread"]
+for _programs in (PROGRAMS, QUICK_PROGRAMS):
+    del _programs["cancellable"], _programs["cancellable_thread"], _programs["cancellable_locally"]
 PROGRAMS |= {
     "method": lambda: call(_Service.method, "a"),
     "static_method": lambda: call(_Service.static, "a"),
@@ -569,7 +583,20 @@ PROGRAMS |= {
     "all_threads_at_once": lambda: asyncio.gather(*(call(all_threads_at_once) for _ in range(40))),
     "queued_for_a_thread": lambda: asyncio.gather(*(call(queued_for_a_thread) for _ in range(6))),
     "process_pool": lambda: call(process_pool),
-    "local": lambda: _call_locally(binary, b"ab"),
-    "local_failure": lambda: _call_locally(attempts_exhausted),
+    "local": lambda: call_locally(binary, b"ab", start_to_close_timeout=60 * SECOND),
+    "local_failure": lambda: call_locally(attempts_exhausted, start_to_close_timeout=60 * SECOND),
     "invalid_argument": lambda: call(nested_dataclass, "not an item"),
+}
+QUICK_PROGRAMS |= {
+    "method": lambda: workflow.execute_local_activity_method(
+        _Service.method, "a", start_to_close_timeout=TIMEOUT
+    ),
+    "callable_class": lambda: workflow.start_local_activity_class(
+        _Callable, Money("1"), schedule_to_close_timeout=TIMEOUT
+    ),
+    "by_name": lambda: call_locally("nested_dataclass", _ITEM),
+    "concurrent": lambda: asyncio.gather(call_locally(binary, b"ab"), call_locally(binary, b"cd")),
+    "backoff_with_a_timer": lambda: call_locally(attempts_exhausted, local_retry_threshold=SECOND / 100),
+    "wait_for_cancellation": lambda: _cancel_locally("WAIT_CANCELLATION_COMPLETED"),
+    "try_cancel": lambda: _cancel_locally("TRY_CANCEL"),
 }

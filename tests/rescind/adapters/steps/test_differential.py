@@ -14,8 +14,8 @@ from temporalio.worker import SharedStateManager
 
 from rescind import undoable
 from tests.rescind.adapters.steps import programs
-from tests.rescind.adapters.steps.app import App, Body, describe_error, get_outcome, in_saga
-from tests.rescind.adapters.steps.programs import CALLS, INFOS, PROGRAMS, RUNNING
+from tests.rescind.adapters.steps.app import SECOND, App, Body, describe_error, get_outcome, in_saga
+from tests.rescind.adapters.steps.programs import CALLS, INFOS, PROGRAMS, QUICK_PROGRAMS, RUNNING
 from tests.rescind.sagas import eventually
 
 ROOT = Path(__file__).parents[4]
@@ -84,16 +84,38 @@ ON_ONE_THREAD = {
     "heartbeat_details",
     "interceptor_reads",
 }
+COMMON_QUICK = {
+    "method",
+    "callable_class",
+    "custom_type",
+    "attempts_exhausted",
+    "non_retryable",
+    "interceptor_reads",
+    "backoff_with_a_timer",
+}
+OTHER_QUICK = {
+    *("by_name", "concurrent", "executor", "succeeds_on_retry", "non_retryable_by_policy", "own_retry_delay"),
+    *("long_message", "interceptor_rejects", "not_safe_to_repeat", "found_by_lookup"),
+    *("start_to_close", "start_to_close_in_thread", "schedule_to_close"),
+    *("wait_for_cancellation", "try_cancel"),
+}
 
 
-async def observe(app: App, program: Body, *, saga: bool) -> dict[str, Any]:
+async def observe(app: App, program: Body, *, saga: bool, is_quick: bool) -> dict[str, Any]:
     async def body() -> Any:
         try:
             return repr(await program())
         except exceptions.FailureError as error:
-            return describe_error(error)
+            # The SDK gives every timeout of a local activity the retry state CANCEL_REQUESTED.
+            is_local_timeout = is_quick and isinstance(error.cause, exceptions.TimeoutError)
+            return (
+                [type(error).__name__, *describe_error(error.cause)]
+                if is_local_timeout
+                else describe_error(error)
+            )
 
-    handle = await app.start(in_saga(body) if saga else body)
+    # A busy machine must not time a workflow task out, which would repeat its local activities.
+    handle = await app.start(in_saga(body) if saga else body, task_timeout=120 * SECOND if is_quick else None)
     outcome = await get_outcome(handle)
     await eventually(lambda: not RUNNING[handle.id], within=90)
     return {"outcome": outcome, "calls": CALLS[handle.id], "infos": INFOS[handle.id]}
@@ -108,7 +130,7 @@ def configure_worker(kind: str, stack: ExitStack) -> dict[str, Any]:
         options["shared_state_manager"] = SharedStateManager.create_from_multiprocessing(manager)
         executor: Any = ProcessPoolExecutor(1, context)
     else:
-        size = 100 if kind == "threads" else 1
+        size = 1 if kind == "one thread and a codec" else 100
         executor = ThreadPoolExecutor(
             size, initializer=setattr, initargs=(programs.thread_state, "name", "mine")
         )
@@ -131,6 +153,8 @@ def configure_worker(kind: str, stack: ExitStack) -> dict[str, Any]:
             marks=pytest.mark.release,
         ),
         pytest.param("processes", {"process_pool"}, id="processes", marks=pytest.mark.release),
+        pytest.param("quick", COMMON_QUICK, id="common quick", marks=pytest.mark.ci),
+        pytest.param("quick", OTHER_QUICK, id="other quick", marks=pytest.mark.release),
     ],
 )
 async def test_programs_differ_only_as_listed(app: App, worker: str, names: set[str]) -> None:
@@ -140,12 +164,14 @@ async def test_programs_differ_only_as_listed(app: App, worker: str, names: set[
         undoable(function, undo=lambda: None, **options)
     activities, plain = [*declared, *programs.UNDECLARED], App(app.address, app.namespace, app.dsn)
     slots, problems = asyncio.Semaphore(4), []
+    is_quick = worker == "quick"
+    bodies = QUICK_PROGRAMS if is_quick else PROGRAMS
 
     async def compare(name: str) -> None:
         async with slots:
             modes = ((plain, False), (app, False), (app, True))
             without, *others = await asyncio.gather(
-                *(observe(on, PROGRAMS[name], saga=saga) for on, saga in modes)
+                *(observe(on, bodies[name], saga=saga, is_quick=is_quick) for on, saga in modes)
             )
         for seen, expected in zip(others, (set(), EXPECTED.get(name, set())), strict=True):
             unexpected = {aspect for aspect in seen if seen[aspect] != without[aspect]} ^ expected
@@ -154,7 +180,7 @@ async def test_programs_differ_only_as_listed(app: App, worker: str, names: set[
     with ExitStack() as stack:
         async with (
             plain.serve(*activities, tools=None, **configure_worker(worker, stack)),
-            app.serve(*activities, **configure_worker(worker, stack)),
+            app.serve(*activities, quick_steps=is_quick, **configure_worker(worker, stack)),
         ):
             await asyncio.gather(*map(compare, sorted(names)))
     assert not problems, "\n".join(problems)

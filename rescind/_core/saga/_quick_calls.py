@@ -1,0 +1,108 @@
+"""Decides whether an `undoable` activity that the workflow calls locally can be a quick step.
+
+The answer depends on the worker, the declaration and the call's options, all of which may have changed by the time of
+a replay. So a replay follows only the history: a patch says that the run's local calls are quick, and a marker says
+from which call on one activity or compensation is an exception, or is no longer one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping
+from contextvars import ContextVar
+from datetime import timedelta
+from typing import cast
+from weakref import WeakKeyDictionary
+
+from temporalio import workflow
+from temporalio.worker import StartLocalActivityInput
+
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind._core.contract._tool import MAX_QUICK_TIMEOUT
+from rescind._core.protocol._keys import shorten_id
+from rescind._core.saga._patches import MAX_MARKER_NAME_BYTES, Marker, Patch
+
+QUICK_STEPS_EXTERN_FUNCTION = "rescind_quick_here"
+"""Registered by workers that run quick steps as local activities."""
+
+UNDOABLE_EXTERN_FUNCTION = "rescind_undoable_here"
+"""Returns the names of the worker's own `undoable` activities."""
+
+local_call = ContextVar[StartLocalActivityInput | None]("rescind_local_call", default=None)
+"""The application's local call that the current task runs as a step."""
+
+_LIMIT = f"at most {MAX_QUICK_TIMEOUT.total_seconds():g} seconds"
+
+_warnings: set[str] = set()
+
+
+def can_call_locally(call: StartLocalActivityInput) -> bool:
+    """Return whether a local call meets the conditions of a quick `Tool`. This may write a marker."""
+    declared = UNDOABLE_ACTIVITIES[call.activity].declared
+    timeouts = filter(None, (call.start_to_close_timeout, call.schedule_to_close_timeout))
+    problem = None
+    if declared.undo is None:
+        problem = "it cannot be undone, and a local activity would delay a cancellation"
+    elif min(timeouts, default=timedelta()) > MAX_QUICK_TIMEOUT:
+        problem = f"the call needs a timeout of {_LIMIT}"
+    elif declared.options.get("undo_timeout", timedelta()) > MAX_QUICK_TIMEOUT:
+        problem = f"its declaration needs an undo_timeout of {_LIMIT}"
+    elif (
+        call.activity_id
+    ):  # the history has no input of a local activity, so only the ID shows whose step failed
+        problem = "the call must not set an activity_id"
+    return _get_run_modes().is_local(call.activity, _find_worker_problem(call.activity) or problem)
+
+
+def can_undo_locally(activity: str) -> bool:
+    """Return the same for the compensation of a quick call. The default `undo_timeout` is too long for that."""
+    is_slow = UNDOABLE_ACTIVITIES[activity].tool.undo_timeout > MAX_QUICK_TIMEOUT
+    problem = f"its declaration needs an undo_timeout of {_LIMIT}" if is_slow else None
+    return _get_run_modes().is_local(f"{activity}.undo", _find_worker_problem(activity) or problem)
+
+
+def _find_worker_problem(activity: str) -> str | None:
+    functions = cast("Mapping[str, Callable[[], Collection[str]]]", workflow.extern_functions())
+    if QUICK_STEPS_EXTERN_FUNCTION not in functions:
+        return "the worker needs RescindPlugin(quick_steps=True) and a workflow cache"
+    # The SDK has checked that the worker has the activity, but it may be a dynamic one, or have been declared too late.
+    if activity not in functions[UNDOABLE_EXTERN_FUNCTION]():
+        return "the workflow's worker must register the activity, and import its declaration before it starts"
+    return None
+
+
+class _RunModes:
+    """Records in the history which of a run's local calls and their compensations may be local activities."""
+
+    def __init__(self) -> None:
+        is_wanted = (
+            QUICK_STEPS_EXTERN_FUNCTION in workflow.extern_functions() or workflow.unsafe.is_replaying()
+        )
+        self._is_enabled = is_wanted and Patch.QUICK_CALLS.is_active()
+        self._counts = Counter[str]()
+        self._regular: set[str] = set()
+
+    def is_local(self, name: str, problem: str | None) -> bool:
+        """Return whether the next activity of this name may be local. `problem` prevents that, except in a replay."""
+        is_replaying = workflow.unsafe.is_replaying()
+        warning = f"{name} runs as a regular activity, although the workflow's call is local: {problem}"
+        if problem and not is_replaying and warning not in _warnings:
+            _warnings.add(warning)
+            workflow.logger.warning(warning)
+        self._counts[name] += 1
+        may_switch = self._is_enabled and (is_replaying or (name in self._regular) != bool(problem))
+        if may_switch and Marker.SWITCH_LOCAL_CALL.is_active(
+            f"{shorten_id(name, MAX_MARKER_NAME_BYTES)}-{self._counts[name]}"
+        ):
+            self._regular ^= {name}
+        return self._is_enabled and name not in self._regular
+
+
+_modes_by_run: WeakKeyDictionary[asyncio.AbstractEventLoop, _RunModes] = WeakKeyDictionary()
+
+
+def _get_run_modes() -> _RunModes:
+    if (run := asyncio.get_running_loop()) not in _modes_by_run:
+        _modes_by_run[run] = _RunModes()
+    return _modes_by_run[run]
