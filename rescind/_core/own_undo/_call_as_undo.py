@@ -130,7 +130,7 @@ def _start_with_call_options(
     heartbeat = regular.heartbeat_timeout if regular and not is_remote_tool(params.tool) else None
     options = activities.CallOptions(
         tries=policy.maximum_attempts,
-        beats_itself=heartbeat is not None,
+        has_own_heartbeats=heartbeat is not None,
         schedule_to_close=total,
         activity_id=call.activity_id,
     )

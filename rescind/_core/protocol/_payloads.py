@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from datetime import datetime, timedelta
 from typing import Any, Generic, TypeVar, cast
 
-from pydantic import Field, JsonValue, RootModel, model_validator
+from pydantic import ConfigDict, Field, JsonValue, RootModel, model_validator
 from pydantic_core import to_json
 from temporalio.common import Priority, RetryPolicy
 
@@ -250,7 +250,7 @@ class ForwardInput(StepRef):
             gave for requiring approval, if any.
         asked: Whether approval was requested. If so, starting the step consumes the approval in the ledger.
         tries: The call's own maximum attempts: 0 for unlimited, None for the tool's setting.
-        beats_itself: Whether the call sets a heartbeat timeout, so that the activity sends its own heartbeats.
+        has_own_heartbeats: Whether the call sets a heartbeat timeout, so that the activity sends heartbeats itself.
         has_total_timeout: Whether the call sets a Schedule-To-Close timeout.
         cancellable: False if the call's cancellation type is `ABANDON`.
         parameters: The parameter names of an `undoable` activity in the workflow's release, in order.
@@ -264,11 +264,15 @@ class ForwardInput(StepRef):
         priority: The workflow's priority, for a local activity, to which Temporal gives none.
     """
 
+    model_config = ConfigDict(validate_by_name=True, serialize_by_alias=True)
+
     request: JsonValue
     approval: str | None = None
     asked: bool = False
     tries: int | None = None
-    beats_itself: bool = False
+    has_own_heartbeats: bool = Field(
+        default=False, validation_alias="beats_itself", serialization_alias="beats_itself"
+    )
     has_total_timeout: bool = False
     cancellable: bool = True
     parameters: tuple[str, ...] = ()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from enum import StrEnum
 
-from pydantic import Field
+from pydantic import ConfigDict, Field
 from temporalio.common import SearchAttributeKey
 
 from rescind._core.contract._models import FrozenModel, Grade, Restoration
@@ -144,8 +144,10 @@ class MatchCompensationResult(FrozenModel):
 class CallOptions(FrozenModel):
     """The options of a workflow's own call that its activity does not carry. See `ForwardInput` for the first two."""
 
+    model_config = ConfigDict(validate_by_name=True, serialize_by_alias=True)
+
     tries: int
-    beats_itself: bool
+    has_own_heartbeats: bool = Field(validation_alias="beats_itself", serialization_alias="beats_itself")
     schedule_to_close: timedelta | None
     activity_id: str | None
 

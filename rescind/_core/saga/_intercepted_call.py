@@ -38,7 +38,7 @@ from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.saga._concurrency import is_workflow_cancelled
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._quick_calls import local_call
-from rescind._core.saga._saga import Saga
+from rescind._core.saga._saga import Saga, get_saga_context
 from rescind._core.saga._scheduling import make_activity_error
 from rescind._core.saga._state import sensitive_in_call
 from rescind._core.saga._step import read_failed_attempt
@@ -65,7 +65,9 @@ async def run_call_as_step(
 
     def start(step: ActivityCallInput) -> Any:
         if isinstance(call, StartActivityInput):
-            saga.is_done_at(call.task_queue or None, step.args[0].step, call.priority)
+            get_saga_context(saga).set_step_placement(
+                step.args[0].step, call.task_queue or None, call.priority
+            )
         step = _apply_call_options(step, call)
         if isinstance(step, StartLocalActivityInput):
             return outbound.start_local_activity(step)
@@ -93,7 +95,7 @@ def _apply_call_options(step: ActivityCallInput, call: ActivityCallInput) -> Act
     overrides = {
         "tries": policy.maximum_attempts,
         "parameters": tuple(UNDOABLE_ACTIVITIES[call.activity].tool.request_type.model_fields),
-        "beats_itself": heartbeat is not None,
+        "has_own_heartbeats": heartbeat is not None,
         "has_total_timeout": call.schedule_to_close_timeout is not None,
         "cancellable": call.cancellation_type is not workflow.ActivityCancellationType.ABANDON,
     }

@@ -44,7 +44,7 @@ def get_info_overrides(params: ForwardInput, attempt: int) -> dict[str, Any]:
         "attempt": min(attempt, info.attempt),
         "start_to_close_timeout": _remove_overhead(info.start_to_close_timeout),
         "schedule_to_close_timeout": _remove_overhead(info.schedule_to_close_timeout),
-        "heartbeat_timeout": info.heartbeat_timeout if params.beats_itself else None,
+        "heartbeat_timeout": info.heartbeat_timeout if params.has_own_heartbeats else None,
         "retry_policy": policy and dataclasses.replace(policy, maximum_attempts=params.tries or 0),
     }
 
@@ -59,7 +59,7 @@ async def fetch_unreported_failure(params: ForwardInput) -> ApplicationError:
         error = permanent_error(truncated_message(cause), type=get_tool_error_type(cause))
         error.__cause__ = cause
         return error
-    default = TimeoutType.HEARTBEAT if params.beats_itself else TimeoutType.START_TO_CLOSE
+    default = TimeoutType.HEARTBEAT if params.has_own_heartbeats else TimeoutType.START_TO_CLOSE
     return timeout_error(TimeoutType(failure.timeout_failure_info.timeout_type or default), None)
 
 

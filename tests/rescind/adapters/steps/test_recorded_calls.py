@@ -32,7 +32,9 @@ async def test_options_of_a_call_reach_its_step(app):
         for each in scheduled
         if each.activity_type.name == "charge.step"
     ]
-    assert [(each.tries, each.cancellable, each.beats_itself, each.has_total_timeout) for each in inputs] == [
+    assert [
+        (each.tries, each.cancellable, each.has_own_heartbeats, each.has_total_timeout) for each in inputs
+    ] == [
         (0, True, False, False),
         (3, False, True, True),
     ]
