@@ -53,9 +53,8 @@ class _SessionTransaction:
         event.listen(connection, "commit", self._on_commit)
         event.listen(connection, "rollback", self._on_rollback)
         event.listen(session, "after_begin", self._on_begin)
-        self._stack.callback(
-            event.remove, session, "after_begin", self._on_begin
-        )  # a scoped session is reused
+        # A scoped session is reused, so the listener must be removed.
+        self._stack.callback(event.remove, session, "after_begin", self._on_begin)
 
     def _on_commit(self, connection: Connection) -> None:
         if not self._is_committing:

@@ -136,9 +136,8 @@ class _DecodableAs:
             or _get_wrapped_payload(value) is not None
         ):
             return value
-        with suppress(
-            Exception
-        ):  # any one check suffices, and only Pydantic's does not walk the value in Python
+        # Any one check suffices, and only Pydantic's does not walk the value in Python.
+        with suppress(Exception):
             if self._adapter:
                 self._adapter.validate_json(to_json(value))
                 return value

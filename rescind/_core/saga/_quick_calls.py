@@ -48,9 +48,8 @@ def can_call_locally(call: StartLocalActivityInput) -> bool:
         problem = f"the call needs a timeout of {_LIMIT}"
     elif declared.options.get("undo_timeout", timedelta()) > MAX_QUICK_TIMEOUT:
         problem = f"its declaration needs an undo_timeout of {_LIMIT}"
-    elif (
-        call.activity_id
-    ):  # the history has no input of a local activity, so only the ID shows whose step failed
+    elif call.activity_id:
+        # The history has no input of a local activity, so only the ID shows whose step failed.
         problem = "the call must not set an activity_id"
     return _get_run_modes().is_local(call.activity, _find_worker_problem(call.activity) or problem)
 

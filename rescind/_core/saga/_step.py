@@ -223,9 +223,8 @@ async def _handle_forward_failure(context: SagaContext, record: Record, error: A
     may_lack_worker = (
         state is None and _may_lack_worker(record, error) and Patch.SETTLE_WITHOUT_WORKER.is_active()
     )
-    if (
-        may_lack_worker
-    ):  # the timeout may be that of a retry, so only the ledger knows whether an attempt started
+    # The timeout may be that of a retry, so only the ledger knows whether an attempt started.
+    if may_lack_worker:
         state = await _fence_step(context, record, f"check for attempts: {record.summary}")
     if state in CLEARED_STATES:
         context.set_state(record, RecordState.ABSENT, error=message)

@@ -149,10 +149,8 @@ async def test_session_cannot_commit_after_swallowing_the_error(site: Site, kind
     await site.use(kind, pool_size=1)
     BANK.hooks["do"] = [insist]
     assert ((await site.run()).error, site.balance) == ("Refused", 100)
-    assert ((await site.run(ending="commit")).balance, site.balance) == (
-        70,
-        70,
-    )  # nothing was left in the pool
+    # Nothing was left in the pool.
+    assert ((await site.run(ending="commit")).balance, site.balance) == (70, 70)
 
 
 @pytest.mark.release
