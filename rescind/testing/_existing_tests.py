@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import logging
 import os
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from typing import Any, cast
@@ -26,15 +26,12 @@ from temporalio.worker import (
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters import _declaration
-from rescind._core.adapters._signature import AnyFunction, is_same_function
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._tool import AnyTool, ToolOptions
 from rescind._core.ledger._values import resource_scope
 from rescind._core.plugin import _housekeeping, _plugin
-from rescind._core.plugin._worker_setup import get_activities
 from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.worker._application_calls import WrapperInterceptor
-from rescind._core.worker._attempt import get_client
 from rescind._temporal_compat import get_activity_name
 from rescind.evidence import Evidence, Refused
 from rescind.testing.saga._interceptor import FaultInterceptor
@@ -93,13 +90,16 @@ class _TestPlugin(_plugin.RescindPlugin):
     def configure_worker(self, config: WorkerConfig) -> WorkerConfig:
         """See base class."""
         if not _is_check_saga(config):
-            config["interceptors"] = [*config.get("interceptors", ()), _TestInterceptor()]
+            interceptor = _TestInterceptor(cast("Client", config.get("client")))
+            config["interceptors"] = [*config.get("interceptors", ()), interceptor]
         return super().configure_worker(config)
 
-    def _adapt_activities(self, config: WorkerConfig) -> list[AnyTool]:
+    def _adapt_activities(
+        self, activities: Sequence[Callable[..., Any]], config: WorkerConfig
+    ) -> list[AnyTool]:
         if _is_check_saga(config):  # it must find what a production worker would do
-            return super()._adapt_activities(config)
-        bound = {name: each for each in get_activities(config) if (name := get_activity_name(each))}
+            return super()._adapt_activities(activities, config)
+        bound = {name: each for each in activities if (name := get_activity_name(each))}
         with _drop_logs(["_keep_registered"], _declaration.__name__):  # a mock needs no lookup here
             return [_build_tool(name, bound) for name in bound if name in UNDOABLE_ACTIVITIES]
 
@@ -108,7 +108,7 @@ def _is_check_saga(config: WorkerConfig) -> bool:
     return any(isinstance(each, FaultInterceptor) for each in config.get("interceptors", ()))
 
 
-def _build_tool(name: str, bound: Mapping[str, AnyFunction]) -> AnyTool:
+def _build_tool(name: str, bound: Mapping[str, Callable[..., Any]]) -> AnyTool:
     """Build a step's tool. A mock has no provider to ask, so its error is taken to mean that nothing happened."""
     declared = UNDOABLE_ACTIVITIES[name].declared
 
@@ -119,7 +119,7 @@ def _build_tool(name: str, bound: Mapping[str, AnyFunction]) -> AnyTool:
         bound = {declared.undo_name: refuse_undo, **bound}
     tool = declared.build_tool(bound)
     # A mocked lookup decides for itself, and `undo_if_unsure` asks for the compensation after an error.
-    if is_same_function(bound[name], declared.do) or tool.lookup or tool.undo_if_unsure:
+    if not declared.is_replaced_in(bound) or tool.lookup or tool.undo_if_unsure:
         return tool
     options = {key: value for key, value in declared.options.items() if key != "proves"}
     options["classify_error"] = _classify_mock_error
@@ -132,13 +132,20 @@ def _classify_mock_error(error: BaseException) -> Evidence:
 
 
 class _TestInterceptor(Interceptor):
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
     def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:  # noqa: A002  (Temporal's own parameter name)
         """See base class."""
-        return _TestActivityInbound(next)
+        return _TestActivityInbound(next, self._client)
 
 
 class _TestActivityInbound(WrapperInterceptor):
     can_be_late = False
+
+    def __init__(self, following: ActivityInboundInterceptor, client: Client) -> None:
+        super().__init__(following)
+        self._client = client
 
     def init(self, outbound: ActivityOutboundInterceptor) -> None:
         self._outbound = _RetryPolicyOutbound(outbound)
@@ -149,7 +156,7 @@ class _TestActivityInbound(WrapperInterceptor):
         resource_scope.set(os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0])
         # The time-skipping server sends no retry policy with a task, but `NON_RETRYABLE` depends on its error types.
         if activity.info().retry_policy is None and isinstance(next(iter(call.args), None), ForwardInput):
-            self._outbound.policy = await _fetch_retry_policy(activity.info())
+            self._outbound.policy = await _fetch_retry_policy(self._client, activity.info())
         return await self.proceed(call)
 
 
@@ -161,8 +168,8 @@ class _RetryPolicyOutbound(ActivityOutboundInterceptor):
         return replace(info, retry_policy=info.retry_policy or self.policy)
 
 
-async def _fetch_retry_policy(info: activity.Info) -> RetryPolicy | None:
-    handle = get_client().get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id)
+async def _fetch_retry_policy(client: Client, info: activity.Info) -> RetryPolicy | None:
+    handle = client.get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id)
     events = reversed((await handle.fetch_history()).events)
     calls = (event.activity_task_scheduled_event_attributes for event in events)
     policies = (call.retry_policy for call in calls if call.activity_id == info.activity_id)
