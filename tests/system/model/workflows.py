@@ -339,10 +339,10 @@ def _start_activity(step: Step) -> workflow.ActivityHandle[Any]:
 
 
 def _start_undoable_call(activity: Any, step: Step, *arguments: str) -> workflow.ActivityHandle[Any]:
+    # The SDK rejects a local call on a worker that does not have the activity.
+    is_local = step.is_local and workflow.info().task_queue != "split"
     start = (
-        workflow.start_local_activity
-        if step.is_local
-        else partial(workflow.start_activity, task_queue=step.queue)
+        workflow.start_local_activity if is_local else partial(workflow.start_activity, task_queue=step.queue)
     )
     return start(
         activity,
