@@ -110,7 +110,7 @@ WORK_TOOL = Tool(
     undo_timeout=_TIMEOUT,
     quick=True,
 )
-undoable(bare_work, undo=bare_unwork, idempotent=True, refused=["Refused"])
+undoable(bare_work, undo=bare_unwork, idempotent=True, refused=["Refused"], undo_timeout=_TIMEOUT)
 
 
 @workflow.defn
