@@ -3,7 +3,22 @@
 import traceback
 from collections.abc import Iterator
 from types import FrameType
-from typing import cast
+from typing import TypeVar, cast
+
+ErrorT = TypeVar("ErrorT", bound=Exception)
+
+_STAND_IN_ATTRIBUTE = "rescind_is_stand_in"
+
+
+def mark_stand_in(error: ErrorT) -> ErrorT:
+    """Mark an error with which Rescind reports an interrupted call. Its built-in type stays, for retry policies."""
+    vars(error)[_STAND_IN_ATTRIBUTE] = True
+    return error
+
+
+def is_stand_in(error: BaseException) -> bool:
+    """Return whether the error was marked by `mark_stand_in`, and so is not one that the application raised."""
+    return _STAND_IN_ATTRIBUTE in vars(error)
 
 
 def iter_leaf_errors(error: BaseException) -> Iterator[BaseException]:

@@ -28,6 +28,7 @@ from rescind._core.worker._failures import TooLate, sanitize_error_messages
 from rescind._core.worker._threads import held_thread
 from rescind._temporal_compat import get_activity_name
 from rescind.evidence import NothingHappened
+from rescind.evidence._exception_utils import mark_stand_in
 
 ADAPTED_WRAPPER_ATTRIBUTE = "rescind_is_adapted"
 """Set on the activities that wrap the functions of an `undoable` declaration."""
@@ -145,7 +146,7 @@ class ApplicationCaller:
             try:
                 return context.run(function, *args)
             except StopIteration as error:  # asyncio would never wake the awaiting task
-                raise RuntimeError("the tool was interrupted by StopIteration") from error
+                raise mark_stand_in(RuntimeError("the tool was interrupted by StopIteration")) from error
 
         pool = executor if isinstance(executor, ThreadPoolExecutor) else self.executor
         held = held_thread.get()

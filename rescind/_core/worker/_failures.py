@@ -25,7 +25,7 @@ from rescind._core.protocol._remote_calls import CALL_NOT_ENDED_FAILURE_TYPE
 from rescind._core.protocol._states import RecordState
 from rescind.evidence import Evidence, NothingHappened, Unproven
 from rescind.evidence._classification import StatedEvidence
-from rescind.evidence._exception_utils import error_message, iter_causes
+from rescind.evidence._exception_utils import error_message, iter_causes, mark_stand_in
 
 _RETRY_MARGIN_SECONDS = 0.05
 """Added to a retry delay so that the next attempt does not start just before the deadline."""
@@ -78,7 +78,8 @@ def convert_base_exceptions() -> Generator[None]:
 
 def _to_runtime_error(error: BaseException) -> RuntimeError:
     message = error_message(error)
-    return RuntimeError(f"the tool was interrupted by {type(error).__name__}{message and f': {message}'}")
+    cause = f"{type(error).__name__}{message and f': {message}'}"
+    return mark_stand_in(RuntimeError(f"the tool was interrupted by {cause}"))
 
 
 @contextmanager

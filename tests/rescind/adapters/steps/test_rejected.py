@@ -1,5 +1,6 @@
 """`rejected=` ends a call without an effect and without a retry, and proves nothing about earlier attempts."""
 
+import asyncio
 import functools
 from typing import Any
 
@@ -40,6 +41,10 @@ class Tenants:
             raise NameTaken("the name is taken")
         if fault != "request lost":
             self.rows.add(name)
+        if fault == "cut off":  # as when a client's connection pool is closed
+            raise asyncio.CancelledError
+        if fault == "hangs":
+            await asyncio.Event().wait()
         if fault:
             raise ConnectionError(fault)
         return name
@@ -97,6 +102,29 @@ async def test_rejection_after_lost_response_is_escalated(app: App, kind: str) -
     async with app.serve(*tenants.activities):
         assert await app.run(in_saga(insert)) == "UndoIncomplete"
     assert (tenants.attempts, tenants.rows) == (2, {"acme"})
+
+
+@pytest.mark.parametrize(
+    ("fault", "option", "listed"),
+    [
+        ("cut off", "rejected", RuntimeError),
+        pytest.param("cut off", "refused", RuntimeError, marks=pytest.mark.ci),
+        pytest.param("hangs", "rejected", OSError, marks=pytest.mark.ci),
+    ],
+)
+async def test_listed_error_type_does_not_cover_an_interruption(
+    app: App, fault: str, option: str, listed: type
+) -> None:
+    """Rescind reports an interruption as a RuntimeError or a TimeoutError, which the activity did not raise."""
+    tenants = Tenants(fault)
+    undoable(Tenants.insert, undo=Tenants.delete, idempotent=False, **{option: [listed]})
+
+    async def body() -> None:
+        await call("insert", "acme", retry_policy=retries(2), start_to_close_timeout=SECOND)
+
+    async with app.serve(*tenants.activities):
+        assert await app.run(in_saga(body)) == "UndoIncomplete"
+    assert (tenants.attempts, tenants.rows) == (1, {"acme"})
 
 
 @pytest.mark.ci
