@@ -99,4 +99,4 @@ def _collect_steps(changes: Iterable[RemainingChange]) -> set[str]:
 
 def _advise(run: FaultInjector, steps: Iterable[str], explain: Callable[[AnyTool], str]) -> str:
     advice = {step: explain(run.tools[step]) for step in sorted(steps) if step in run.tools}
-    return ". ".join(f"{step}: {text}" for step, text in advice.items() if text)
+    return ". ".join(f"{step}: {text.removesuffix('.')}" for step, text in advice.items() if text)

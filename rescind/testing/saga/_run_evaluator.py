@@ -14,6 +14,7 @@ from rescind.testing.saga._pivot import list_pivot_steps, list_steps_before
 from rescind.testing.saga._repetition import judge_repetition
 from rescind.testing.saga._results import Point, RemainingChange, RunVerdict, format_changes
 from rescind.testing.saga._runner import RunResult
+from rescind.testing.saga._snapshot_diff import NUMBER
 
 _RECOVERABLE_FAULTS = frozenset({Fault.LOST_ONCE, Fault.LOST, Fault.KILLED, Fault.LOOKUP_LAGS})
 """A saga can continue after these faults, so a failure in another step makes the run inconclusive."""
@@ -135,8 +136,8 @@ class FaultRunEvaluator:
         sagas = result.sagas
         if not result.changes and not sagas.committed_steps:
             return (RunVerdict.TOLD if sagas.pivot else RunVerdict.CLEAN), sagas.alerts
-        if undone := self._describe_undo_past_pivot(result):
-            return RunVerdict.LOST_WORK, undone
+        if undone := self._find_undo_past_pivot(result):
+            return undone
         completed = result.outcome.status is WorkflowExecutionStatus.COMPLETED
         if completed and not sagas.is_any_undone and not result.undone_after_commit:
             return self._judge_success(result)
@@ -153,17 +154,25 @@ class FaultRunEvaluator:
             return RunVerdict.TOLD, sagas.alerts
         return self._judge_leftovers(result, remaining) or (RunVerdict.SILENT, "")
 
-    def _describe_undo_past_pivot(self, result: RunResult) -> str:
-        """Name the effects that are gone although the pivot's remains, whatever the ledger believes."""
+    def _find_undo_past_pivot(self, result: RunResult) -> tuple[RunVerdict, str] | None:
+        """Name the effects that are gone or wrong although the pivot's remains, whatever the ledger believes."""
         for pivot in () if result.undone_after_commit else sorted(list_pivot_steps(result.injector)):
             earlier = list_steps_before(result.injector, pivot)
-            missing = (outcome.compare(result.changes).missing for outcome in self.outcomes)
-            lost = min(
-                ([item for item in each if self._is_caused_by(item, earlier)] for each in missing), key=len
+            lost, difference = min(
+                (
+                    ([item for item in each.missing if self._is_caused_by(item, earlier)], each)
+                    for each in (outcome.compare(result.changes) for outcome in self.outcomes)
+                ),
+                key=lambda pair: len(pair[0]),
             )
             if lost and any(self._is_caused_by(change, [pivot]) for change in result.changes):
-                return f"the pivot {pivot} took effect, but this is missing: {format_changes(lost)}"
-        return ""
+                # After a double charge, "paid: 30" is missing too, but "paid: 60" shows that nothing was undone.
+                shapes = {NUMBER.sub("N", change.what) for change in difference.unexpected}
+                if all(NUMBER.sub("N", change.what) in shapes for change in lost):
+                    return RunVerdict.DIFFERENT, str(difference)
+                details = f"the pivot {pivot} took effect, but this is missing: {format_changes(lost)}"
+                return RunVerdict.LOST_WORK, details
+        return None
 
     def _judge_success(self, result: RunResult) -> tuple[RunVerdict, str]:
         differences = sorted((outcome.compare(result.changes) for outcome in self.outcomes), key=len)

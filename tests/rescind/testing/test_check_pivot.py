@@ -54,6 +54,7 @@ STEPS = {
     name: declare(name, **options)
     for name, options in {
         "withdraw_money": REVERSIBLE | {"idempotent": True},
+        "withdraw_blindly": REVERSIBLE,
         "deposit_money": REVERSIBLE | {"idempotent": False},
         "deposit_hastily": IRREVERSIBLE | {"rejected": ["ConnectionError"]},
         "send_receipt": {},
@@ -123,3 +124,20 @@ async def test_refund_after_a_deposit_that_was_taken_for_declined_fails(check: A
 async def test_refund_by_the_workflow_itself_fails_although_the_saga_alerts(check: Any) -> None:
     report = await check(TRANSFER, refunds=True, faults=[Fault.FAILS])
     assert [(point.step, point.found) for point in report.wrong] == [("send_receipt", RunVerdict.LOST_WORK)]
+
+
+@pytest.mark.ci
+async def test_double_withdrawal_before_the_pivot_is_not_reported_as_undone(check_rescind_saga: Any) -> None:
+    def read_totals(arguments: tuple) -> dict[str, int]:
+        return {name: list(BOOKS[arguments[0]].values()).count(name) for name in arguments[1]}
+
+    names = ["withdraw_blindly", "deposit_money"]
+    report = await check_rescind_saga(
+        GoForward,
+        lambda: (uuid.uuid4().hex, names, False),
+        read_totals,
+        activities=[*STEPS.values(), remove_entry],
+        faults=[Fault.LOST_ONCE],
+    )
+    [point] = report.wrong
+    assert (point.step, point.found, bool(point.advice)) == (names[0], RunVerdict.DIFFERENT, True)
