@@ -131,8 +131,6 @@ async def run_child_saga(
         with context.throttle.count_running():
             child_result = await _execute_child_step(context, record, workflow_type, arg, child_id)
         context.child_checkpoints[record.step] = child_result.part
-        context.add_untracked_calls(child_result.part.beside)
-        context.unlisted_grades.update(child_result.part.grades)
         record.changed = False
         context.set_state(record, RecordState.APPLIED)
         raise_if_cancelled()
@@ -154,7 +152,7 @@ async def _execute_child_step(
         pivots=context.parent.pivots if context.parent else tuple(sorted(context.pivots)),
     )
     header = SagaCheckpoint(under=parent).payload()
-    execution = _execute_child_workflow(header, workflow_type, arg, child_id, record.summary)
+    execution = _execute_child_workflow(context, header, workflow_type, arg, child_id, summary=record.summary)
     task = asyncio.ensure_future(execution)
     try:
         result = await context.in_flight.wait_for_step(record.step, task)
@@ -166,7 +164,7 @@ async def _execute_child_step(
         await _record_child_failure(context, record, error)
         _raise_child_failure(record, error)
     try:
-        return ChildSagaResult.model_validate(result.root if isinstance(result, _UncheckedResult) else result)
+        return _read_result(result)
     except ValidationError:
         await _fail_unrecorded_child(context, record, workflow_type, child_id)
 
@@ -201,7 +199,7 @@ async def _check_child(context: SagaContext, record: Record, params: CheckChildI
 
 
 async def _execute_child_workflow(
-    header: Payload, workflow_type: str, arg: object, child_id: str, summary: str
+    context: SagaContext, header: Payload, workflow_type: str, arg: object, child_id: str, *, summary: str
 ) -> object:
     pending_child_header.set(header)
     handle = await workflow.start_child_workflow(
@@ -211,7 +209,24 @@ async def _execute_child_workflow(
         result_type=_UncheckedResult,
         static_summary=truncate_summary(escape_markdown(summary)),
     )
+    handle.add_done_callback(functools.partial(_add_child_report, context))
     return await wait_for_child(handle)
+
+
+def _add_child_report(context: SagaContext, child: asyncio.Future[Any]) -> None:
+    """Take over a closed child's calls without an undo, and the grades of its own undos.
+
+    The caller cannot do that, because it never sees the outcome if it is cancelled in the same workflow task.
+    """
+    with suppress(asyncio.CancelledError, ValidationError):
+        error = child.exception()
+        if report := _read_report(error.__cause__) if error else _read_result(child.result()).part:
+            context.add_untracked_calls(report.beside)
+            context.unlisted_grades.update(report.grades)
+
+
+def _read_result(result: object) -> ChildSagaResult:
+    return ChildSagaResult.model_validate(result.root if isinstance(result, _UncheckedResult) else result)
 
 
 async def _record_child_failure(context: SagaContext, record: Record, error: ChildWorkflowError) -> None:
@@ -220,8 +235,6 @@ async def _record_child_failure(context: SagaContext, record: Record, error: Chi
     if isinstance(error.cause, TerminatedError | exceptions.TimeoutError):
         context.interruption = "the workflow of a child saga was terminated or timed out"
     report = _read_report(error.cause)
-    context.add_untracked_calls(report.beside if report else ())
-    context.unlisted_grades.update(report.grades if report else ())
     failure_type = get_failure_type(error.cause) if error.cause else None
     nothing_left = failure_type == "SagaUndone" or is_cancelled_exception(error)
     state = RecordState.ABSENT if nothing_left else RecordState.IN_DOUBT

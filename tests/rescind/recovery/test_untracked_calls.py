@@ -257,6 +257,17 @@ async def test_termination_of_a_child_saga_alerts(sagas: Sagas, world: World) ->
 
 
 @ci
+@pytest.mark.parametrize("iterations", range(6))
+async def test_child_saga_that_completes_as_its_caller_is_cancelled_keeps_its_calls_in_the_report(
+    sagas: Sagas, world: World, iterations: int
+) -> None:
+    child = ["spawn", ["child", saga(PAY, SHIP, COMMIT)]]
+    handle = await start(sagas, world, saga(child, ["after_result", iterations], ["cancel"], FAIL))
+    await get_outcome(handle)
+    await check_views(sagas, handle, [NAME], alerts=0)
+
+
+@ci
 async def test_run_that_fails_after_a_reset_reports_the_calls_of_the_run_before_it(
     sagas: Sagas, world: World
 ) -> None:

@@ -251,7 +251,7 @@ class Interpreter:
         """Continue this many iterations of the event loop after the SDK has resolved the only pending command."""
         await workflow.wait_condition(lambda: True)
         run: Any = asyncio.get_running_loop()
-        [handle] = run._pending_activities.values()
+        [handle] = [*run._pending_activities.values(), *run._pending_child_workflows.values()]
         await handle._result_fut
         await self.idle(iterations)
 
