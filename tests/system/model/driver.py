@@ -251,6 +251,10 @@ class Driver:
             async with self._interrupting:
                 runs = len(self._runs)
             await self._send_messages(self._first, program)
+            if program.shape == "update handlers":
+                async with self._interrupting:
+                    if runs != len(self._runs):  # a reset drops the Updates that were not yet accepted
+                        continue
             outcomes, failure = await self._wait_for_outcomes(self._first, program)
             async with self._interrupting:
                 self._has_first_closed = runs == len(self._runs)
