@@ -165,7 +165,7 @@ def main() -> None:
     parser.add_argument(
         "--minutes",
         type=float,
-        default=8,
+        default=20,
         help="time limit of the throughput rounds; the first always finishes",
     )
     parser.add_argument("--only", nargs="+", default=[], metavar="TEXT", help="select variants by title")
