@@ -74,8 +74,8 @@ class Histories:
                 person has told the result in short.
             quick: The names of the steps that can be quick. After a reset, one of them can have the key of another
                 step, without a trace in any history.
-            optional: The names of the steps that the block may roll back, or give up after its own timeout. If an earlier
-                run has undone one, a reset run finds nothing to do, and leaves no undo in its history.
+            optional: The names of the steps that the block may roll back, or give up after its own timeout. If an
+                earlier run has undone one, a reset run finds nothing to do, and leaves no undo in its history.
         """
         by_key = {row.key: row for row in rows}
         for key, row in by_key.items():
