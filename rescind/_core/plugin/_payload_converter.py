@@ -170,7 +170,8 @@ class _PydanticTypeConverter(JSONTypeConverter):
 
     def to_typed_value(self, hint: type, value: Any) -> Any:
         # The SDK asks about every field of every value, and these are the usual ones.
-        if hint in (str, int, float, bool) or is_dataclass(hint):
+        checked: object = hint  # narrowing `hint` itself would make its type unknown to Pyright
+        if checked in (str, int, float, bool) or is_dataclass(checked):
             return JSONTypeConverter.Unhandled
         if not (_is_decoded_as_plain_container(hint) or _is_union_with_model(hint)):
             return JSONTypeConverter.Unhandled
