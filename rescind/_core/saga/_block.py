@@ -144,6 +144,7 @@ class SagaBlock:
         owner: The `Saga`, or None if this run never entered the block.
         handler: The signal or Update that entered the block, or None for the workflow's run method.
         on_ended: Called when the saga has ended.
+        on_exited: Called when the code has left the block.
         has_exited: Whether the code has left the block.
         is_ending: Whether a seal or unwind has begun.
         has_ended: Whether it has finished, or the saga was taken over.
@@ -164,6 +165,7 @@ class SagaBlock:
         self.owner: object = None
         self.handler: object = None
         self.on_ended: list[Callable[[], None]] = []
+        self.on_exited: list[Callable[[], None]] = []
         self.has_exited = self.is_ending = self.has_ended = self.is_sealed = False
         self.is_outcome_unreported = self.is_commit_held = self.is_once = False
         self._handover_reason: str | None = None
@@ -231,6 +233,8 @@ class SagaBlock:
                     await self._seal_or_unwind(action, error)
         finally:
             self.has_exited = True
+            while self.on_exited:
+                self.on_exited.pop()()
 
     def _leave(self, error: BaseException | None) -> None:
         if self.is_commit_held:  # if nothing catches the error, Temporal discards this task's commands

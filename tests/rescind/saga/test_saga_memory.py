@@ -8,7 +8,19 @@ import pytest
 
 from rescind._core.saga._state import SagaContext
 from tests.rescind.conftest import NewWorker
-from tests.rescind.saga.scripted import BUG, COMMIT, FAIL, ROLLBACK, WAIT, WORKER, finish, saga, start, step
+from tests.rescind.saga.scripted import (
+    BUG,
+    COMMIT,
+    FAIL,
+    FINAL_COMMIT,
+    ROLLBACK,
+    WAIT,
+    WORKER,
+    finish,
+    saga,
+    start,
+    step,
+)
 from tests.rescind.sagas import Handle, Sagas, eventually
 from tests.rescind.toy_world import World
 
@@ -58,3 +70,14 @@ async def test_no_saga_outlives_its_workflow(
         assert count_live_sagas(handle) == 1
         await finish(handle)
         await eventually(lambda: not count_live_sagas(handle))
+
+
+@pytest.mark.ci
+async def test_keyed_saga_is_released_when_its_block_exits_after_the_commit(
+    sagas: Sagas, world: World, new_worker: NewWorker
+) -> None:
+    async with new_worker(**WORKER, max_cached_workflows=10):
+        handle = await start(sagas, world, WAIT)
+        await handle.execute_update("update", [saga(step("a"), FINAL_COMMIT, ["log", "after"], key="a")])
+        assert count_live_sagas(handle) == 0
+        await finish(handle)
