@@ -288,6 +288,23 @@ async def test_timeout_that_expires_before_a_later_step_is_declined_needs_no_ope
     assert not any(alert.saga == desk.saga(handle) for alert in desk.pager.alerts)
 
 
+@pytest.mark.ci
+async def test_undo_of_a_later_step_that_is_then_declined_needs_no_operator(
+    desk: ReconciliationDriver, world: World
+) -> None:
+    world.plan["make bill"] = ["held_refusal"]
+    withdrawn = ["gather", catch(BILL), ["run", WAIT, ["undo", "bill#1"]]]
+    script = order(withdrawn, firm_step("invoice"), COMMIT, approval_within=20)
+    handle = await start(desk, world, script)
+    await until_called(world, "make bill")
+    await resume(handle)
+    await desk.until(handle, "activity_task_cancel_requested")
+    world.release("make bill")
+    assert await get_outcome(handle) == ["StepFailed (absent)"]
+    assert list(world.things) == ["hold", "ship", "invoice"]
+    assert not any(alert.saga == desk.saga(handle) for alert in desk.pager.alerts)
+
+
 async def wait_until_queued(handle: Handle, task_queue: str) -> None:
     async def is_queued() -> bool:
         events = (await handle.fetch_history()).events
