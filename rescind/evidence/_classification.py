@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 from temporalio.exceptions import ApplicationError
 
-from rescind.evidence._exception_utils import error_message, iter_leaf_errors, iter_wrapped
+from rescind.evidence._exception_utils import error_message, is_stand_in, iter_leaf_errors, iter_wrapped
 
 _LOG = logging.getLogger(__name__)
 
@@ -52,6 +52,10 @@ class Evidence:
     def after(self, seconds: float | None) -> "Evidence":
         """Return a copy with `retry_after` set to `seconds`."""
         return replace(self, retry_after=seconds)
+
+
+class MockEvidence(Evidence):
+    """The classification of a mock's error. It also covers an interrupted call, because a mock has no provider."""
 
 
 REFUSED = Evidence(nothing_happened=True, try_again=False)
@@ -136,6 +140,9 @@ def classify_error(error: BaseException, proves: Proves | None) -> Evidence:
         try_again = all(member.try_again for member in classifications)
         return Evidence(nothing_happened=False, try_again=try_again, retry_after=max(waits, default=None))
     evidence = run_classifier(error, proves) if proves else None
+    # A classifier takes Rescind's own timeout for the client's OSError, so it decides only about the retry.
+    if evidence and is_stand_in(error) and not isinstance(evidence, MockEvidence):
+        return replace(evidence, nothing_happened=False)
     if evidence is None and isinstance(error, ApplicationError):
         wait = error.next_retry_delay
         retry_after = None if wait is None else wait.total_seconds()

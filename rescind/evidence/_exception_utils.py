@@ -11,7 +11,7 @@ _STAND_IN_ATTRIBUTE = "rescind_is_stand_in"
 
 
 def mark_stand_in(error: ErrorT) -> ErrorT:
-    """Mark an error with which Rescind reports an interrupted call. Its built-in type stays, for retry policies."""
+    """Mark an error that takes the place of a call's outcome, such as a timeout. Its type stays, for retry policies."""
     vars(error)[_STAND_IN_ATTRIBUTE] = True
     return error
 

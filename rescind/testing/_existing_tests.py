@@ -34,6 +34,7 @@ from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.worker._application_calls import WrapperInterceptor
 from rescind._temporal_compat import get_activity_name
 from rescind.evidence import Evidence, Refused
+from rescind.evidence._classification import MockEvidence
 from rescind.testing.saga._interceptor import FaultInterceptor
 
 
@@ -128,7 +129,7 @@ def _build_tool(name: str, bound: Mapping[str, Callable[..., Any]]) -> AnyTool:
 
 def _classify_mock_error(error: BaseException) -> Evidence:
     is_final = isinstance(error, ApplicationError) and error.non_retryable
-    return Evidence(nothing_happened=True, try_again=not is_final)
+    return MockEvidence(nothing_happened=True, try_again=not is_final)
 
 
 class _TestInterceptor(Interceptor):

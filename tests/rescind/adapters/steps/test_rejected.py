@@ -11,6 +11,7 @@ from temporalio.exceptions import ActivityError, ApplicationError, RetryState
 
 from rescind import Outcome, RecordState, ToolRefused, get_saga_report, undoable, undoable_remote
 from rescind.cli._tables import format_attempts_by_step
+from rescind.evidence import NOTHING, Evidence
 from rescind.ledger import Ledger
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, retries
 from tests.rescind.sagas import Sagas, eventually
@@ -124,6 +125,36 @@ async def test_listed_error_type_does_not_cover_an_interruption(
 
     async with app.serve(*tenants.activities):
         assert await app.run(in_saga(body)) == "UndoIncomplete"
+    assert (tenants.attempts, tenants.rows) == (1, {"acme"})
+
+
+@pytest.mark.parametrize("fault", ["cut off", pytest.param("hangs", marks=pytest.mark.ci)])
+async def test_classifier_cannot_rule_out_an_interrupted_call(app: App, fault: str) -> None:
+    def classify(error: BaseException) -> Evidence | None:
+        return NOTHING if isinstance(error, OSError | RuntimeError) else None
+
+    tenants = Tenants(fault)
+    undoable(Tenants.insert, undo=Tenants.delete, idempotent=False, classify_error=classify)
+
+    async def body() -> None:
+        await call("insert", "acme", retry_policy=retries(2), start_to_close_timeout=SECOND)
+
+    async with app.serve(*tenants.activities):
+        assert await app.run(in_saga(body)) == "UndoIncomplete"
+    assert (tenants.attempts, tenants.rows) == (1, {"acme"})
+
+
+async def test_listed_error_type_does_not_cover_a_result_that_cannot_be_serialized(app: App) -> None:
+    tenants = Tenants("")
+
+    @activity.defn(name="insert")
+    async def return_client_object(name: str) -> Any:
+        await tenants.insert(name)
+        return object()
+
+    undoable(return_client_object, undo=Tenants.delete, idempotent=False, rejected=[TypeError, ValueError])
+    async with app.serve(return_client_object, tenants.delete):
+        assert await app.run(in_saga(insert)) == "UndoIncomplete"
     assert (tenants.attempts, tenants.rows) == (1, {"acme"})
 
 
