@@ -1,4 +1,5 @@
 # Run it with: python starter.py plan plans/machine.yaml
+# A rollback terminates the machine at once, but takes five minutes to confirm that, because EC2's reads can lag.
 goal: "Launch a build machine for the repository; terminate it if the repository is unavailable"
 steps:
   - id: machine

@@ -7,7 +7,9 @@ goes to the same endpoint.
 The tool allows for reads that are 300 seconds stale, whatever `RESCIND_AWS_SHOWN_WITHIN` is. It relies on EC2
 remembering idempotency keys permanently.
 
-The undo waits for the shutdown. It is a conflict if it would delete a volume that was attached later.
+The undo terminates the instance at once, and waits for the shutdown. Because reads can be stale, it counts as done no
+earlier than five minutes after the launch, and the rollback of earlier steps waits for that. It is a conflict if it
+would delete a volume that was attached later.
 
 The tool needs the IAM permissions `ec2:RunInstances`, `CreateTags`, `DescribeInstances`, `ModifyInstanceAttribute` and
 `TerminateInstances`.
