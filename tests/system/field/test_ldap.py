@@ -188,7 +188,9 @@ async def runs(port: int, stack_environment: dict[str, str]) -> list[Run]:
 
 
 def test_call_with_a_lookup_by_key_is_right_without_an_operator(runs: list[Run]) -> None:
-    assert_none(run for run in select(runs, "add_person") if run.verdict != "right")
+    assert_none(
+        run for run in select(runs, "add_person") if run.verdict != "right" and not run.has_unanswered_undo
+    )
 
 
 def test_idempotent_call_needs_an_operator_only_if_a_late_request_follows_its_undo(runs: list[Run]) -> None:
@@ -198,7 +200,7 @@ def test_idempotent_call_needs_an_operator_only_if_a_late_request_follows_its_un
         for run in select(runs, "add_member", "set_title")
         if run.verdict
         != ("unverified" if (run.case.operation.name, run.case.user) == ("set_title", EXISTING) else "right")
-        and not run.has_reported_late_request
+        and not (run.has_reported_late_request or run.has_unanswered_undo)
     )
 
 

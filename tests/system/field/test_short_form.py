@@ -16,6 +16,7 @@ from tests.system.field.trial import (
     assert_none,
     build_cases,
     run_trial,
+    select,
 )
 
 pytestmark = pytest.mark.timeout(900)
@@ -75,7 +76,9 @@ async def runs(stack_environment: dict[str, str]) -> list[Run]:
 
 
 def test_short_form_is_right_in_every_run_without_an_operator(runs: list[Run]) -> None:
-    assert_none(run for run in runs if run.case.operation.name == SHORT_FORM and run.verdict != "right")
+    assert_none(
+        run for run in select(runs, SHORT_FORM) if run.verdict != "right" and not run.has_unanswered_undo
+    )
 
 
 def test_payment_commits_if_only_the_network_fails(runs: list[Run]) -> None:

@@ -90,6 +90,11 @@ class Run:
     details: str
 
     @property
+    def has_unanswered_undo(self) -> bool:
+        """Whether a compensation took effect without a response, and so was `unverified` instead of repeated."""
+        return self.verdict == "unverified" and self.case.fault in ("lost undo response", "late undo")
+
+    @property
     def has_reported_late_request(self) -> bool:
         """Whether a late request did apply the step again after its undo, and an operator was told."""
         fault = FAULTS[self.case.fault]
