@@ -70,6 +70,12 @@ async def sweep_until(desk: ReconciliationDriver, handle: Handle, status: str) -
     await until(has_status)
 
 
+async def sweep_until_in_doubt(desk: ReconciliationDriver, handle: Handle) -> None:
+    """The ledger shows the step a moment before the reconciliation has read it and accepts a decision."""
+    await sweep_until(desk, handle, "needs_a_person")
+    await until(lambda: desk.list_unresolved_steps(handle))
+
+
 async def interrupt(handle: Handle, event: str) -> None:
     await (handle.signal("signal", [["set", "fail"]]) if event == "raise" else getattr(handle, event)())
 
@@ -96,7 +102,7 @@ async def test_interrupted_saga_is_undone_only_before_its_pivot(
         world.release("make ship")
     outcome = await get_outcome(handle)
     if stage == "in doubt":
-        await sweep_until(desk, handle, "needs_a_person")
+        await sweep_until_in_doubt(desk, handle)
         await confirm(desk, handle)
 
     status, things = {"before": ("undone", []), "committed": ("done", ALL)}.get(stage, ("stalled", ALL[:2]))
@@ -159,7 +165,7 @@ async def test_pivot_that_reports_after_absent_is_undone_before_the_earlier_step
     await handle.terminate()
     ship = (await desk.view(handle)).effects[-1]
     advance_in_flight_deadline(stack_environment["RESCIND_LEDGER_ADMIN_DSN"], ship, 3600)
-    await sweep_until(desk, handle, "needs_a_person")
+    await sweep_until_in_doubt(desk, handle)
     await desk.send_action(handle, "absent", "ship#1")
     await sweep_until(desk, handle, "being_undone")
     await until_called(world, "unmake gift")
