@@ -76,7 +76,6 @@ undoable(
     lookup=find_reservation,
     idempotent=True,
     classify_error=postgres.proves,
-    max_provider_delay=timedelta(seconds=10),
     system=lambda _: "stock",
 )
 TRANSACTION = undoable_transaction(POOL, take_item, undo=return_item)
