@@ -65,6 +65,7 @@ def declare_activity(collection: str, offer: VendorCapabilities) -> Callable[...
         idempotent=offer.keys,
         refused=[vendor.Refused],
         max_provider_delay=timedelta(seconds=IN_FLIGHT_SECONDS),
+        undoes_remainder=True,
         undo_timeout=TIMEOUT,
         undo_retries=Retries(maximum_attempts=MAX_ATTEMPTS, initial_interval=INTERVAL),
     )
