@@ -11,13 +11,10 @@ from dataclasses import replace
 from typing import Any, cast
 from unittest import mock
 
-from temporalio import activity
 from temporalio.client import Client
-from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import (
     ActivityInboundInterceptor,
-    ActivityOutboundInterceptor,
     ExecuteActivityInput,
     Interceptor,
     Replayer,
@@ -30,7 +27,6 @@ from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._tool import AnyTool, ToolOptions
 from rescind._core.ledger._values import resource_scope
 from rescind._core.plugin import _housekeeping, _plugin
-from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.worker._application_calls import WrapperInterceptor
 from rescind._temporal_compat import get_activity_name
 from rescind.evidence import Evidence, Refused
@@ -91,8 +87,7 @@ class _TestPlugin(_plugin.RescindPlugin):
     def configure_worker(self, config: WorkerConfig) -> WorkerConfig:
         """See base class."""
         if not _is_check_saga(config):
-            interceptor = _TestInterceptor(cast("Client", config.get("client")))
-            config["interceptors"] = [*config.get("interceptors", ()), interceptor]
+            config["interceptors"] = [*config.get("interceptors", ()), _TestInterceptor()]
         return super().configure_worker(config)
 
     def _adapt_activities(
@@ -133,45 +128,15 @@ def _classify_mock_error(error: BaseException) -> Evidence:
 
 
 class _TestInterceptor(Interceptor):
-    def __init__(self, client: Client) -> None:
-        self._client = client
-
     def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:  # noqa: A002  (Temporal's own parameter name)
         """See base class."""
-        return _TestActivityInbound(next, self._client)
+        return _TestActivityInbound(next)
 
 
 class _TestActivityInbound(WrapperInterceptor):
     can_be_late = False
 
-    def __init__(self, following: ActivityInboundInterceptor, client: Client) -> None:
-        super().__init__(following)
-        self._client = client
-
-    def init(self, outbound: ActivityOutboundInterceptor) -> None:
-        self._outbound = _RetryPolicyOutbound(outbound)
-        super().init(self._outbound)
-
     async def intercept(self, call: ExecuteActivityInput) -> Any:
         # Two tests on one server whose fakes both return "payment-1" must not share that payment, or its lock.
         resource_scope.set(os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0])
-        # The time-skipping server sends no retry policy with a task, but `NON_RETRYABLE` depends on its error types.
-        if activity.info().retry_policy is None and isinstance(next(iter(call.args), None), ForwardInput):
-            self._outbound.policy = await _fetch_retry_policy(self._client, activity.info())
         return await self.proceed(call)
-
-
-class _RetryPolicyOutbound(ActivityOutboundInterceptor):
-    policy: RetryPolicy | None = None
-
-    def info(self) -> activity.Info:
-        info = super().info()
-        return replace(info, retry_policy=info.retry_policy or self.policy)
-
-
-async def _fetch_retry_policy(client: Client, info: activity.Info) -> RetryPolicy | None:
-    handle = client.get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id)
-    events = reversed((await handle.fetch_history()).events)
-    calls = (event.activity_task_scheduled_event_attributes for event in events)
-    policies = (call.retry_policy for call in calls if call.activity_id == info.activity_id)
-    return next(map(RetryPolicy.from_proto, policies), None)

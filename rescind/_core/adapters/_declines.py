@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Sequence
-from typing import Final, NamedTuple
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
 
-from pydantic import JsonValue
+from pydantic import JsonValue, ValidationError
 from temporalio.exceptions import ApplicationError
 
 from rescind._core.adapters._step_kind import TOOL_KIND, get_step_kind, is_remote_tool
@@ -18,8 +19,10 @@ NON_RETRYABLE: Final[str] = "rescind.NON_RETRYABLE"
 
 That is an `ApplicationError` with `non_retryable=True`, or a type in the call's `non_retryable_error_types`. Declare it
 only if the activity raises none of them after it has written something. It does not cover an error that `refused` or
-`classify_error` knows, nor a timeout, a cancellation, a lost connection or an error raised from one of those. Rescind
-knows the last by the names that common HTTP and database clients use, so keep a client's other errors retryable.
+`classify_error` knows, nor a timeout, a cancellation, a lost connection, a 5xx response or an error raised from one of
+those. Rescind knows them as common HTTP and database clients report them, so keep a client's other errors retryable.
+If the activity may only have failed to read a response, as with a `KeyError` that the retry policy lists, the step's
+lookup decides.
 """
 
 ADVICE_PREFIX = ". To prevent this doubt, "
@@ -36,6 +39,13 @@ _INTERRUPTION = re.compile(
 A remote error has only a name. Matching too much is safe, because the lookup or an operator then decides.
 """
 
+_SERVER_ERROR_MESSAGE = re.compile(
+    r"Server error '5\d\d |\b5\d\d Server Error: |\b5\d\d, message=|HTTP Error 5\d\d: |failed with status code 5\d\d\b"
+)
+"""How httpx, requests, aiohttp, urllib and axios word a 5xx response. A remote error has no status attribute."""
+
+_DECODING_ERROR = re.compile(r"Decod(e|ing)Error$|^(ContentType|Parse|Expat|XMLSyntax)Error$")
+
 _MAX_ADVISED_TYPES, _MAX_TYPE_CHARS = 3, 100
 
 
@@ -50,21 +60,68 @@ class OwnError(NamedTuple):
         return {f"error_{attempt}": [self.type[:_MAX_TYPE_CHARS], self.is_final]}
 
 
+def is_inconclusive(error: BaseException | None, *, has_lookup: bool = True) -> bool:
+    """Return whether an error leaves open what the provider did, even if it is labelled non-retryable.
+
+    A gateway's 504 says nothing about the payment behind it, which may even be made later. A `KeyError` may come from
+    reading a successful response, but also from a price list before any request. So it counts only if a lookup can
+    tell which it was, and otherwise the author's declaration stands.
+    """
+    has_server_error = any(map(_is_server_error, _iter_chain(error)))
+    return is_interruption(error) or has_server_error or (has_lookup and _may_be_unread_response(error))
+
+
 def is_interruption(error: BaseException | None) -> bool:
     """Return whether a call was cut short, so that its error is no answer of the provider.
 
     For example, `raise ApplicationError(..., non_retryable=True) from timeout` prevents a second charge, but the first
     may have been made.
     """
+    return any(
+        isinstance(each, TimeoutError | ExceptionGroup)
+        or not isinstance(each, Exception)
+        or _INTERRUPTION.search(_get_type_name(each))
+        for each in _iter_chain(error)
+    )
+
+
+def _is_server_error(error: BaseException) -> bool:
+    if isinstance(error, ApplicationError) and _SERVER_ERROR_MESSAGE.search(str(error)):
+        return True
+    # `code` is left out, because SMTP's 550 is a real decline.
+    names = ("status_code", "status", "http_status")
+    with suppress(
+        Exception
+    ):  # a client's property may raise anything, and only botocore's response is a mapping
+        response: Any = getattr(error, "response", None)
+        if any(getattr(each, name, None) in range(500, 600) for each in (error, response) for name in names):
+            return True
+        return response["ResponseMetadata"]["HTTPStatusCode"] in range(500, 600)
+    return False
+
+
+def _may_be_unread_response(error: BaseException | None) -> bool:
+    # `except KeyError: raise ApplicationError("no such item", non_retryable=True)` is the author's own verdict.
+    if isinstance(error, ApplicationError):
+        is_missing_field = not error.non_retryable and error.type in ("LookupError", "KeyError", "IndexError")
+    else:
+        is_missing_field = isinstance(error, LookupError | ValidationError)
+    return is_missing_field or any(
+        _DECODING_ERROR.search(_get_type_name(each)) for each in _iter_chain(error)
+    )
+
+
+def _iter_chain(error: BaseException | None) -> Iterator[BaseException]:
+    """Yield the error and what led to it. Unlike `iter_causes`, this sees through a missing `from`, or `from None`."""
     seen = set[int]()
     while error is not None and id(error) not in seen:
         seen.add(id(error))
-        name = (isinstance(error, ApplicationError) and error.type) or type(error).__name__
-        is_unanswered = isinstance(error, TimeoutError | ExceptionGroup) or not isinstance(error, Exception)
-        if is_unanswered or _INTERRUPTION.search(name):
-            return True
+        yield error
         error = error.__cause__ or error.__context__
-    return False
+
+
+def _get_type_name(error: BaseException) -> str:
+    return (isinstance(error, ApplicationError) and error.type) or type(error).__name__
 
 
 def format_advice(tool: AnyTool, errors: Sequence[OwnError | None]) -> str:

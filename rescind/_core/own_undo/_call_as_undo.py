@@ -131,6 +131,7 @@ def _start_with_call_options(
     options = activities.CallOptions(
         tries=policy.maximum_attempts,
         has_own_heartbeats=heartbeat is not None,
+        final_types=tuple(policy.non_retryable_error_types or ()),
         schedule_to_close=total,
         activity_id=call.activity_id,
     )

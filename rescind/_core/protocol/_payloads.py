@@ -262,6 +262,8 @@ class ForwardInput(StepRef):
         labels: What operators find the saga by.
         sensitive: See `UndoSpec`. Only the workflow sees the types that the request's values had.
         priority: The workflow's priority, for a local activity, to which Temporal gives none.
+        final_types: The call's `non_retryable_error_types`. Temporal before 1.32 sends an eager attempt no retry
+            policy, and neither does the time-skipping server.
     """
 
     model_config = ConfigDict(validate_by_name=True, serialize_by_alias=True)
@@ -284,6 +286,7 @@ class ForwardInput(StepRef):
     labels: SagaLabels | None = None
     sensitive: tuple[str, ...] = ()
     priority: Priority | None = None
+    final_types: tuple[str, ...] = ()
 
 
 class SettleInput(StepRef):

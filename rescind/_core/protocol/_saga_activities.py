@@ -142,12 +142,13 @@ class MatchCompensationResult(FrozenModel):
 
 
 class CallOptions(FrozenModel):
-    """The options of a workflow's own call that its activity does not carry. See `ForwardInput` for the first two."""
+    """The options of a workflow's own call that its activity does not carry. See `ForwardInput` for the first three."""
 
     model_config = ConfigDict(validate_by_name=True, serialize_by_alias=True)
 
     tries: int
     has_own_heartbeats: bool = Field(validation_alias="beats_itself", serialization_alias="beats_itself")
+    final_types: tuple[str, ...] = ()
     schedule_to_close: timedelta | None
     activity_id: str | None
 

@@ -94,6 +94,7 @@ def _apply_call_options(step: ActivityCallInput, call: ActivityCallInput) -> Act
     heartbeat = getattr(call, "heartbeat_timeout", None)
     overrides = {
         "tries": policy.maximum_attempts,
+        "final_types": tuple(policy.non_retryable_error_types or ()),
         "parameters": tuple(UNDOABLE_ACTIVITIES[call.activity].tool.request_type.model_fields),
         "has_own_heartbeats": heartbeat is not None,
         "has_total_timeout": call.schedule_to_close_timeout is not None,

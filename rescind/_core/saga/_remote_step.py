@@ -31,7 +31,7 @@ from temporalio.workflow import NexusOperationHandle
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import FIRST_RUN_PREFIX
-from rescind._core.adapters._declines import OwnError, is_interruption
+from rescind._core.adapters._declines import OwnError, is_inconclusive
 from rescind._core.adapters._remote import RemoteDeclaration
 from rescind._core.adapters._signature import decode_value, encode_value
 from rescind._core.contract._errors import SagaRefused, StepFailed, get_failure_type, truncate_and_escape
@@ -266,11 +266,16 @@ class RemoteStep:
         )
 
     @property
+    def _is_inconclusive(self) -> bool:
+        cause = self._error and self._error.__cause__
+        return is_inconclusive(cause, has_lookup=self._declared.lookup is not None)
+
+    @property
     def _own_error(self) -> OwnError | None:
         """The other service's own error, unless an earlier attempt may have failed in another way."""
         error = self._error
         cause = next((each for each in iter_causes(error) if isinstance(each, ApplicationError)), None)
-        if cause is None or is_interruption(error and error.__cause__):
+        if cause is None or self._is_inconclusive:
             return None
         is_final = self._activity is not None and self._has_failed_definitely
         can_be_listed = is_final or (self._has_one_attempt if self._activity else not self._declared.lookup)
@@ -278,10 +283,10 @@ class RemoteStep:
 
     @property
     def _failed_event_id(self) -> int:
-        """The event that started an attempt which raised a non-retryable `ApplicationError` itself, or 0."""
+        """The event that started an attempt which ended with the provider's final answer, or 0."""
         error = self._error
         if isinstance(error, ActivityError) and isinstance(error.cause, ApplicationError):
-            return error.started_event_id if error.cause.non_retryable else 0
+            return error.started_event_id if error.cause.non_retryable and not self._is_inconclusive else 0
         return 0
 
     def _bound_earlier_attempts(self, duration: timedelta) -> timedelta:
@@ -367,7 +372,9 @@ class RemoteStep:
             saga=params.saga,
             epoch=params.epoch,
             step=StepRef(**step),
-            contradicts_lookup=self._declared.needs_baseline and self._has_failed_definitely,
+            contradicts_lookup=self._declared.needs_baseline
+            and self._has_failed_definitely
+            and not self._is_inconclusive,
             rejected_event_id=self._rejected_event_id,
             failed_event_id=self._failed_event_id,
             own_error=self._own_error,

@@ -14,7 +14,6 @@ from typing import Any
 
 from temporalio import activity, exceptions
 from temporalio.api.failure.v1 import Failure
-from temporalio.common import RetryPolicy
 from temporalio.converter import ActivitySerializationContext
 from temporalio.exceptions import ApplicationError, RetryState, TimeoutType
 from temporalio.service import RPCError
@@ -114,11 +113,12 @@ def timeout_error(
     return error
 
 
-def is_definite_failure(error: Exception) -> bool:
+def is_definite_failure(error: Exception, params: ForwardInput) -> bool:
     """Return whether an activity's error is non-retryable, by its own flag or by the call's retry policy."""
     if isinstance(error, StatedEvidence):
         return False
-    final_types = (activity.info().retry_policy or RetryPolicy()).non_retryable_error_types or ()
+    policy = activity.info().retry_policy
+    final_types = (policy.non_retryable_error_types or ()) if policy else params.final_types
     return get_tool_error_type(error) in final_types or (
         isinstance(error, ApplicationError) and error.non_retryable
     )

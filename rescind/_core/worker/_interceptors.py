@@ -168,6 +168,12 @@ class _InnerInbound(WrapperInterceptor):
         state = get_activity_state()
         state.headers = call.headers
         params, memory = call.args[0] if call.args else None, self._root.memory
+        if (
+            isinstance(params, ForwardInput)
+            and params.tries is not None
+            and activity.info().retry_policy is None
+        ):
+            self._added_types = set(UNREGISTERED_FAILURE_TYPES) - set(params.final_types)  # an eager attempt
         try:
             with (
                 memory.track(params) if isinstance(params, ForwardInput) and params.seq else nullcontext(),

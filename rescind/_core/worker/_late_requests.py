@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 
-from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._results import UndoGo
 from rescind._core.worker._attempt import get_activity_state
@@ -34,11 +33,9 @@ def compute_undo_wait(tool: AnyTool, admission: UndoGo) -> float:
 def get_repeat_delay(tool: AnyTool) -> float:
     """Return the seconds for which a compensation with an unknown outcome counts as still on its way.
 
-    As for the step's own retries, the default delay applies only if the author stated that a repeat does harm.
+    The step's own idempotence does not shorten this, because a provider may take keys for charges but not for refunds.
     """
-    kind = get_step_kind(tool)
-    delay = tool.late_for if kind.is_idempotent(tool) or kind.is_idempotence_unknown else tool.provider_delay
-    return delay.total_seconds() if get_activity_state().can_be_late else 0
+    return tool.provider_delay.total_seconds() if get_activity_state().can_be_late else 0
 
 
 def describe_wait(seconds: float) -> str:

@@ -9,8 +9,10 @@ import functools
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import timedelta
+from json import JSONDecodeError
 from typing import Any
 
+import httpx
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
@@ -35,9 +37,14 @@ from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.evidence import REFUSED, Conflict, NothingHappened, Refused, Unproven
 
 
-def _raised_from(cause: Exception, error: Exception) -> Exception:
+def _wrap(cause: Exception, error_type: str | None = None) -> Exception:
+    error = ApplicationError("failed", type=error_type, non_retryable=True)
     error.__cause__ = cause
     return error
+
+
+def _build_http_error(status: int) -> Exception:
+    return httpx.HTTPStatusError("failed", request=None, response=httpx.Response(status))
 
 
 ERRORS = {
@@ -49,7 +56,13 @@ ERRORS = {
     "conflict": lambda: Conflict("changed by another writer"),
     "final": lambda: ApplicationError("failed", type="Final", non_retryable=True),
     "untyped": lambda: ApplicationError("failed", non_retryable=True),
-    "gave_up": lambda: _raised_from(TimeoutError(), ApplicationError("timed out", non_retryable=True)),
+    "gave_up": lambda: _wrap(TimeoutError()),
+    "wrapped_402": lambda: _wrap(_build_http_error(402)),
+    "wrapped_504": lambda: _wrap(_build_http_error(504)),
+    "declined_504": lambda: _wrap(_build_http_error(504), "PermissionError"),
+    "wrapped_json": lambda: _wrap(JSONDecodeError("no JSON", "", 0)),
+    "wrapped_key": lambda: _wrap(KeyError("no such item")),
+    "no_field": lambda: KeyError("listed in the retry policy"),
     "timeout": lambda: TimeoutError("listed in the retry policy"),
     "odd": lambda: ValueError("not declared"),
     "declined": lambda: PermissionError("listed in `rejected`"),

@@ -70,6 +70,9 @@ class WorkerScript(Script):
         self.runtime.broken_lookups = set()
         self.attempts, self.scheduled, self.held = Counter(), {}, []
         self.memory, self.headers = AttemptMemory(), {}
+        self.policy = RetryPolicy(
+            non_retryable_error_types=["EOFError", "KeyError", "RuntimeError", "TimeoutError"]
+        )
 
     async def run(self, script: str) -> None:
         """Run the script, and then end the attempts that are still held."""
@@ -100,6 +103,10 @@ class WorkerScript(Script):
 
     async def default_delay(self, hours: float) -> None:
         TIMINGS.default_provider_delay_seconds = hours * HOUR
+
+    async def start_eagerly(self) -> None:
+        """Send no retry policy with the attempts, like Temporal before 1.32."""
+        self.policy = None
 
     async def send_header(self, name: str) -> None:
         self.headers[name] = Payload(data=b"tenant")
@@ -209,9 +216,7 @@ class WorkerScript(Script):
             started_time=now,
             start_to_close_timeout=self.declared.start_to_close,
             schedule_to_close_timeout=timedelta(hours=total),
-            retry_policy=RetryPolicy(
-                non_retryable_error_types=["EOFError", "KeyError", "RuntimeError", "TimeoutError"]
-            ),
+            retry_policy=self.policy,
         )
 
         async def run() -> Any:
