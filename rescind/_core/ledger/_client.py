@@ -15,6 +15,7 @@ from rescind._core.ledger._connection import (
     tagged_union_decoder,
 )
 from rescind._core.ledger._errors import LedgerError
+from rescind._core.ledger._facts import ENCRYPTED_FACT_OPTIONS, encode_fact
 from rescind._core.ledger._labels import ENCRYPTED_LABEL, dump_labels
 from rescind._core.ledger._locks import LockCalls, dump_isolation
 from rescind._core.ledger._operator_calls import ApprovalMethods, IdentityCalls, UnresolvedCalls
@@ -292,7 +293,7 @@ class Ledger(
             is_answered: The outcome is unknown, but the attempt has no request that is still on its way.
             error: A human-readable error message.
             fingerprint: A hash of the result, if an equal call with an equal result is the same external effect.
-            facts: Evidence to keep for the undo. It is not encrypted.
+            facts: Evidence to keep for the undo. Members that Rescind does not declare are not encrypted.
             is_unchecked: The fingerprint is of an ID that no lookup can check, so record if a saga has undone it.
         """
         args = (outcome.value, encode_optional_jsonb(result), changed, found, late, truncate_message(error))
@@ -360,8 +361,7 @@ class Ledger(
 
     async def record_fact(self, at: EffectAddress, name: str, value: JsonValue) -> RecordState:
         """Set a member of the facts of an effect that is being undone. The epoch is ignored."""
-        # SQL adds a time to `unknown_undo`, so it cannot be encrypted. It holds only a flag.
-        stored = JsonDocument(value) if name == "unknown_undo" else encode_jsonb(value)
+        stored = encode_fact(name, value)
         return await self._call_function(_DECODE_EFFECT_STATE, "record_facts", at.saga, at.key, name, stored)
 
     async def undo_begin(
@@ -522,5 +522,11 @@ def _encode_options(**options: JsonValue) -> JsonDocument:
     given: dict[str, JsonValue] = {name: value for name, value in options.items() if value is not None}
     return JsonDocument(
         given,
-        encrypt=[*ENCRYPTED_ORIGIN_MEMBERS, "isolation.locks.*", "reason.message", ENCRYPTED_LABEL],
+        encrypt=[
+            *ENCRYPTED_ORIGIN_MEMBERS,
+            *ENCRYPTED_FACT_OPTIONS,
+            "isolation.locks.*",
+            "reason.message",
+            ENCRYPTED_LABEL,
+        ],
     )

@@ -3,8 +3,9 @@
 from collections.abc import Sequence
 
 from rescind._core.ledger._connection import LedgerConnection, ResultDecoder, tagged_union_decoder
+from rescind._core.ledger._facts import encode_fact
 from rescind._core.ledger._results import EffectAddress, LedgerRefusal, Sealed
-from rescind._core.ledger._values import JsonDocument, truncate_message
+from rescind._core.ledger._values import truncate_message
 from rescind._core.protocol._operator_input import ResultField
 from rescind._core.protocol._states import RecordState
 
@@ -36,7 +37,7 @@ class PivotCalls(LedgerConnection):
 
     async def record_result_fields(self, saga: str, key: str, fields: Sequence[ResultField]) -> None:
         """Record the fields of the result with which an operator can confirm a failed step."""
-        value = JsonDocument([field.model_dump() for field in fields])
+        value = encode_fact("result_fields", [field.model_dump() for field in fields])
         await self._call_for_value(RecordState, "record_facts", saga, key, "result_fields", value)
 
     async def is_undecided(self, at: EffectAddress) -> bool:

@@ -8,6 +8,7 @@ import pytest
 
 from rescind._core.contract._models import Repeat
 from rescind._core.encryption._config import EncryptionConfig
+from rescind._core.ledger._facts import FACTS
 from rescind._core.worker._ledger import WorkerLedger
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Go, Ledger, LedgerKeyUnavailable, Refusal, Replay, install
@@ -124,3 +125,34 @@ async def test_stored_headers_are_encrypted_and_origin_stays_readable(dsn: str, 
         )
         assert (await ledger.fence(at)).origin == origin
     assert read_row(dsn, at, "origin ->> 'task_queue', strpos(e::text, 'PLANTED')") == ("orders", 0)
+
+
+@pytest.mark.parametrize("call", ["finish", "record_fact"])
+async def test_facts_from_workers_are_encrypted_as_declared(dsn: str, address: At, call: str) -> None:
+    facts: dict[str, Any] = {
+        name: {"text": "card 1"} for name, fact in FACTS.items() if ".py" in fact.writers
+    }
+    async with Ledger(dsn, keys=KEYS) as ledger:
+        await begin(ledger, at := address())
+        await ledger.finish(at, 1, AttemptOutcome.APPLIED, facts=facts if call == "finish" else None)
+        if call == "record_fact":
+            await undoing(ledger, at)
+            for name, value in facts.items():
+                await ledger.record_fact(at, name, value)
+    (stored,) = read_row(dsn, at, "facts")
+    encrypted = {name for name in facts if "card 1" not in str(stored[name])}
+    assert encrypted == {name for name in facts if FACTS[name].encrypted}
+    assert "undo" in encrypted
+
+
+async def test_facts_that_sql_copies_stay_encrypted(dsn: str, address: At) -> None:
+    async with Ledger(dsn, keys=KEYS) as ledger:
+        await begin(ledger, at := address(), Repeat.LOOKED_UP, ttl=0)
+        await begin(ledger, at, Repeat.LOOKED_UP, ttl=0)
+        for attempt in (2, 1):
+            await ledger.finish(at, attempt, AttemptOutcome.APPLIED, result=f"card {attempt}")
+        await ledger.undo_begin(at, ttl=1, whole=False, reason={"kind": "failed", "message": "card 3"})
+    (stored,) = read_row(dsn, at, "facts")
+    encrypted = {name for name, value in stored.items() if "<rescind-encrypted:" in str(value)}
+    assert encrypted == {name for name, fact in FACTS.items() if fact.encrypted and ".sql" in fact.writers}
+    assert "card " not in str(stored)
