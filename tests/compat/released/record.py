@@ -25,6 +25,7 @@ from tests.compat.released.record_application import record_application
 from tests.compat.released.samples import dump_database, write_compressed
 from tests.compat.released.samples.mcp_folder import record_mcp_folder
 from tests.compat.released.samples.record_examples import record_examples
+from tests.compat.released.samples.record_ferry import record_ferry
 from tests.compat.released.samples.record_gallery import record_gallery
 from tests.compat.released.samples.record_migration import record_migration
 from tests.compat.released.samples.record_pantry import record_pantry
@@ -98,6 +99,7 @@ def record_release(folder: Path) -> None:
         "gallery_ledger.sql.gz": record_gallery,
         "workshop_ledger.sql.gz": record_workshop,
         "pantry_ledger.sql.gz": record_pantry,
+        "ferry_ledger.sql.gz": record_ferry,
     }
     for name, record in samples.items():
         if not (folder / name).exists():

@@ -69,7 +69,7 @@ class PantrySession:
     async def run_sagas(self) -> None:
         async with run_pantry(*self.servers) as client:
             for name, meal in _FINISHED.items():
-                await _wait_for_end(await _start_meal(client, name, meal))
+                await wait_for_end(await _start_meal(client, name, meal))
             for name, meal in _INTERRUPTED.items():
                 cancelled, given_up, _ = [
                     await _start_waiting_meal(client, f"{name}-{ending}", meal)
@@ -77,9 +77,9 @@ class PantrySession:
                 ]
                 await cancelled.cancel()
                 await given_up.signal("give_up")
-                await asyncio.gather(_wait_for_end(cancelled), _wait_for_end(given_up))
+                await asyncio.gather(wait_for_end(cancelled), wait_for_end(given_up))
         async with run_pantry(*self.servers, keys=TEST_KEYS) as client:
-            await _wait_for_end(await _start_meal(client, "encrypted", _FINISHED["committed"]))
+            await wait_for_end(await _start_meal(client, "encrypted", _FINISHED["committed"]))
         with psycopg.connect(self.database) as db:
             assert db.execute("delete from rescind_steps where key = %s", [await self._find_key()]).rowcount
 
@@ -87,7 +87,7 @@ class PantrySession:
         """Leave one stuck step held, one reopened and one disputed."""
         async with run_pantry(*self.servers) as client:
             for name in _FROZEN:
-                await _wait_for_end(await _start_meal(client, name, Meal(["label", "fail"])))
+                await wait_for_end(await _start_meal(client, name, Meal(["label", "fail"])))
             for command in (
                 "hold held add_label#1 --for 7d --note thawing --who anna",
                 "waive reopened add_label#1 --note negligible --who anna",
@@ -121,7 +121,11 @@ async def _start_meal(client: Client, name: str, meal: Meal) -> Handle:
 
 
 async def _start_waiting_meal(client: Client, name: str, meal: Meal) -> Handle:
-    handle = await _start_meal(client, name, meal)
+    return await wait_for_pause(await _start_meal(client, name, meal))
+
+
+async def wait_for_pause(handle: Handle) -> Handle:
+    """Return the handle once its workflow has reached the action `wait`."""
 
     async def is_waiting() -> bool:
         return await (await handle.describe()).memo_value("is_waiting", False)
@@ -130,7 +134,7 @@ async def _start_waiting_meal(client: Client, name: str, meal: Meal) -> Handle:
     return handle
 
 
-async def _wait_for_end(handle: Handle) -> None:
+async def wait_for_end(handle: Handle) -> None:
     with suppress(WorkflowFailureError):
         await handle.result()
 

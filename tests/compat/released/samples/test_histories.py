@@ -13,6 +13,7 @@ from rescind import RescindPlugin
 from tests.compat.discovery import find_product_workflows
 from tests.compat.released.compare import FOLDER, list_releases, load_snapshot
 from tests.compat.released.samples import TEST_KEYS, read_compressed
+from tests.compat.released.samples.ferry import Cross
 from tests.compat.released.samples.gallery import PAINT, Exhibit
 from tests.compat.released.samples.pantry import Cook
 from tests.compat.released.samples.workshop import REPRICE, Framing
@@ -23,6 +24,7 @@ PLUGIN_OPTIONS: dict[str, dict[str, Any]] = {
     "encrypted": {"tools": [PAINT], "keys": TEST_KEYS},
     "workshop": {"tools": [REPRICE], "keys": TEST_KEYS},
     "pantry": {"keys": TEST_KEYS},
+    "ferry": {"quick_steps": True},
     "mcp": {"keys": TEST_KEYS},
 }
 RECORDINGS = [
@@ -50,7 +52,12 @@ async def test_recorded_histories_replay(release: str, session: str) -> None:
             started = history["events"][0]["workflowExecutionStartedEventAttributes"]
             yield WorkflowHistory.from_json(started["workflowId"], history)
 
-    classes = find_product_workflows() | {"Exhibit": Exhibit, "Framing": Framing, "Cook": Cook}
+    classes = find_product_workflows() | {
+        "Exhibit": Exhibit,
+        "Framing": Framing,
+        "Cook": Cook,
+        "Cross": Cross,
+    }
     workflows = [classes[name] for name in list_workflow_types(release, session)]
     plugin = RescindPlugin(**PLUGIN_OPTIONS[session], ledger="dbname=never_opened")
     # debug_mode lifts the 2 s wall-clock limit per task, which a busy machine exceeds.
