@@ -319,6 +319,18 @@ class ExplicitUndoResult(Restoration):
     value: JsonValue = None
 
 
+class NoticeText(FrozenModel):
+    """A notice in its sender's words, with the fields of `SweepFinding`. A saga gets one alert for each `key`.
+
+    The text is not redacted, so it may contain names, but no requests, results or errors.
+    """
+
+    key: str = ""
+    what: str = ""
+    world: str = ""
+    to_do: str = ""
+
+
 class Notice(FrozenModel):
     """Something that operators are told once, and need not resolve.
 
@@ -327,7 +339,9 @@ class Notice(FrozenModel):
         task_queue: The task queue whose workers have the application's alert channels, or None if unknown.
         reference: The saga's business reference, if it is known.
         untracked_calls: The calls without an undo that a rollback has passed.
-        cause: What caused that rollback, in Rescind's own words.
+        cause: What caused that rollback, in Rescind's own words, or the text of any further kind of notice. A
+            worker of 0.6.0 cannot decode such a text, so Temporal retries its task until a newer worker takes it. It
+            would ignore a new field, and send the alert about `undone_results` instead.
         can_grow: Whether the block or its undo is still running, and may add to those calls.
         undone_results: For a commit, each step that has an `undone_by`, with that saga.
     """
@@ -336,7 +350,7 @@ class Notice(FrozenModel):
     task_queue: str | None = None
     reference: str | None = None
     untracked_calls: tuple[str, ...] = ()
-    cause: str = ""
+    cause: str | NoticeText = ""
     can_grow: bool = False
     undone_results: tuple[tuple[str, str], ...] = ()
 

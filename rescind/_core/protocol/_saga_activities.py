@@ -18,6 +18,7 @@ from rescind._core.protocol._payloads import (
     BeginUnwindResult,
     ChildWorkflowRef,
     FinalStepTable,
+    Notice,
     OutstandingEffect,
     ReadUndoOrderInput,
     ReadUndoOrderResult,
@@ -52,6 +53,7 @@ IS_KEY_USED_ACTIVITY = ActivitySpec("rescind.is_key_used", SagaRef, bool, wait_f
 FIND_UNCLAIMED_STEPS_ACTIVITY = ActivitySpec(
     "rescind.find_unclaimed_steps", BeginUnwindInput, BeginUnwindResult
 )
+SEND_NOTICE_ACTIVITY: ActivitySpec[Notice, None] = ActivitySpec("rescind.send_notice", Notice, None)
 
 SEAL_ACTIVITY_NAME = "rescind.seal"
 SEAL_ACTIVITY = ActivitySpec(SEAL_ACTIVITY_NAME, SealInput, FinalStepTable)

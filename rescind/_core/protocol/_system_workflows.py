@@ -12,7 +12,7 @@ from rescind._core.contract._models import FrozenModel
 from rescind._core.protocol._formatting import escape_markdown
 from rescind._core.protocol._keys import MAX_ID_BYTES, parse_saga_id, split_saga_id
 from rescind._core.protocol._operator_input import MAX_NOTE_CHARS, OperatorName, OperatorReason, Proof
-from rescind._core.protocol._payloads import Notice, truncate_summary
+from rescind._core.protocol._payloads import Notice, NoticeText, truncate_summary
 from rescind._core.protocol._report import StepCounts
 
 OPERATIONS_QUEUE = "rescind-operations"
@@ -155,10 +155,10 @@ def undo_id(saga: str, longest: int = MAX_ID_BYTES) -> str:
 
 
 def notice_id(notice: Notice) -> str:
-    """Return the ID of the workflow that sends a notice. It changes only if the notice names other calls or steps."""
-    subject = hashlib.sha256(
-        repr((sorted(notice.untracked_calls), notice.undone_results)).encode()
-    ).hexdigest()
+    """Return the ID of the workflow that sends a notice. It changes only with the calls, the steps or the key."""
+    names = repr((sorted(notice.untracked_calls), notice.undone_results))
+    key = notice.cause.key if isinstance(notice.cause, NoticeText) else names
+    subject = hashlib.sha256(key.encode()).hexdigest()
     return make_system_workflow_id(f"rescind-notify-{subject[:8]}", notice.saga)
 
 

@@ -10,7 +10,7 @@ from temporalio import activity, workflow
 from rescind._core._timings import TIMINGS
 from rescind._core.protocol._formatting import format_untracked_calls
 from rescind._core.protocol._keys import parse_saga_id, provider_key
-from rescind._core.protocol._payloads import ActivitySpec, Notice
+from rescind._core.protocol._payloads import ActivitySpec, Notice, NoticeText
 from rescind._core.protocol._report import format_undone_result
 from rescind._core.protocol._system_workflows import NOTIFY_WORKFLOW, SEND_NOW_SIGNAL, notice_id
 from rescind._core.reconciliation._alerts import Alert, AlertConfig, Severity, SweepFinding
@@ -63,9 +63,6 @@ async def build_notice_alert(
     If the rollback's report has named further calls meanwhile, their notice replaces this one, which gets no channels.
     """
     severity = Severity.LOW if notice.untracked_calls else Severity.HIGH
-    finding = (
-        _describe_untracked_calls(notice) if notice.untracked_calls else _describe_undone_results(notice)
-    )
     alert = Alert(
         key=provider_key(notice_id(notice)),
         number=1,
@@ -73,7 +70,7 @@ async def build_notice_alert(
         reference=notice.reference or parse_saga_id(notice.saga).short_name,
         saga=notice.saga,
         total=1,
-        questions=[finding],
+        questions=[_describe_notice(notice)],
     )
     saga = (
         await runtime.ledger.outline(runtime.ledger_saga_id(notice.saga), keys=[])
@@ -85,6 +82,12 @@ async def build_notice_alert(
     activity.logger.log(logging.WARNING if severity is Severity.LOW else logging.ERROR, alert.text)
     channels = [channel.name for channel in alerting.channels]
     return SweepAlertInput(alert=alert, channels=channels, limit=alerting.pace.alert_for)
+
+
+def _describe_notice(notice: Notice) -> SweepFinding:
+    if isinstance(notice.cause, NoticeText):
+        return SweepFinding(**notice.cause.model_dump())
+    return _describe_untracked_calls(notice) if notice.untracked_calls else _describe_undone_results(notice)
 
 
 def _describe_untracked_calls(notice: Notice) -> SweepFinding:

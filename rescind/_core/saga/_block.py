@@ -39,6 +39,7 @@ from rescind._core.saga._concurrency import (
     run_shielded,
     wait_shielded,
 )
+from rescind._core.saga._kept_commit import KeptCommitAlert, wait_for_kept_commit_alerts
 from rescind._core.saga._locks import acquire_declared_locks
 from rescind._core.saga._patches import Marker, Patch
 from rescind._core.saga._state import SagaContext
@@ -152,6 +153,7 @@ class SagaBlock:
         is_once: Whether the saga sets `once`.
         is_commit_held: Whether code has run after a final commit, so that the seal began without waiting for the exit.
         is_outcome_unreported: Whether the block exited before its unwind, and so could not raise the outcome.
+        kept_commit: The alert about a rollback or failure that follows a held commit.
     """
 
     def __init__(
@@ -168,6 +170,7 @@ class SagaBlock:
         self.on_exited: list[Callable[[], None]] = []
         self.has_exited = self.is_ending = self.has_ended = self.is_sealed = False
         self.is_outcome_unreported = self.is_commit_held = self.is_once = False
+        self.kept_commit = KeptCommitAlert(context, self._wait_for_seal)
         self._handover_reason: str | None = None
         self._unwound: tuple[SagaReport, BaseException] | None = None
         self._background_task: asyncio.Task[None] | None = None
@@ -217,8 +220,8 @@ class SagaBlock:
             # Earlier releases mistook an exception being handled around the block for its own.
             error = sys.exception()
         action = _exit.classify_exit(error, committed=context.committed)
-        if error is not None:
-            self.hold_commit()
+        if error is not None and self.hold_commit() and not _exit.is_takeover(error):
+            self.kept_commit.note_failure(error)
         try:
             with redeliver_cancellation(
                 when=lambda: bool(context.key) or (context.has_recorded_seal and self.is_sealed)
@@ -279,6 +282,7 @@ class SagaBlock:
             and self._is_hold_patched()
         ):
             self.is_commit_held = self.is_ending = context.closed = True
+            self.kept_commit.is_from_old_release = self._patch_checks > 1
             self._background_task = asyncio.ensure_future(self._seal_in_background())
         return self.is_commit_held
 
@@ -296,6 +300,10 @@ class SagaBlock:
                 await self._unwind(cause)
                 await self._send_notices()
 
+    async def _wait_for_seal(self) -> bool:
+        await wait_shielded(lambda: self.has_ended)
+        return self.is_sealed
+
     async def _release_locks(self) -> None:
         await self.wait_until_ended()
         # A call that nothing awaits would be lost if the workflow closed in the task that schedules it.
@@ -307,6 +315,7 @@ class SagaBlock:
     ) -> None:
         """Leave the block after a final commit. An error propagates as it would without a saga."""
         await run_shielded(self._release_locks())
+        await wait_for_kept_commit_alerts()
         self.raise_outcome(error)
         if isinstance(action, BaseException) and action is not error:
             raise action  # out of an exception group, which would fail the workflow task indefinitely
@@ -424,13 +433,11 @@ class SagaBlock:
         """Implement `Saga.rollback`."""
         self.context.reject_past_pivot("the rollback")
         if self.hold_commit():
+            rejection = self.kept_commit.note_rollback()
             with redeliver_cancellation():
                 await self.wait_until_ended()
             if self.is_sealed:
-                raise SagaRefused(
-                    "the saga can't be rolled back after its final commit; nothing was changed. Use `saga.undo` for "
-                    "single steps, or `rescind undo` for the whole saga"
-                )
+                raise rejection
         if self._background_task is None:
             if self.context.task is None or self.has_exited or self.is_ending:
                 raise SagaRefused(

@@ -41,6 +41,7 @@ from rescind._core.saga._block import (
 from rescind._core.saga._child import ChildSagaResult
 from rescind._core.saga._concurrency import is_cancellation_handled, raise_if_evicted, wait_shielded
 from rescind._core.saga._exit import find_dropped_steps
+from rescind._core.saga._kept_commit import wait_for_kept_commit_alerts
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._preconditions import log_paused_saga, measure_json_bytes
 from rescind._core.saga._registry import (
@@ -218,12 +219,15 @@ async def _abort_sagas(registry: SagaRegistry, cause: BaseException) -> list[Sag
     for key in list(registry.inherited.resumable):
         registry.add(SagaBlock(registry.make_keyed_context(key)))
     blocks = registry.get_unfinished()
-    if not blocks or not Patch.END_SAGAS_WITH_WORKFLOW.is_active():
-        return []
-    registry.is_closing = True
+    blocks = blocks if blocks and Patch.END_SAGAS_WITH_WORKFLOW.is_active() else []
     for block in blocks:
+        registry.is_closing = True
         block.abort(cause)
     await wait_for_blocks(blocks)
+    for block in registry.list_blocks_after_commit():
+        if not block.context.starting_steps.has_block_exited:
+            block.kept_commit.note_failure(cause)
+    await wait_for_kept_commit_alerts()
     return blocks
 
 

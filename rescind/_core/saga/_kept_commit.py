@@ -1,0 +1,114 @@
+"""Alerts an operator if a final commit keeps steps that the workflow may have expected to be undone.
+
+Until 0.5.0, a final commit took effect when its block exited, so a block could still refund a guest who withdrew.
+
+| In the block, after the commit | An operator is alerted |
+|---|---|
+| `rollback()` | Yes, unless another task calls it after `commit(final=True)`, as a late cancellation request does |
+| Its rejection ends the block or the workflow | Yes |
+| Any other error, or a cancellation | Only if the history shows a commit under the earlier rule |
+
+A failed mail must alert nobody, and in a new run nothing tells it from an error that was raised to get a refund.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from weakref import WeakKeyDictionary
+
+from temporalio import workflow
+from temporalio.exceptions import ActivityError
+
+from rescind._core.contract._errors import SagaRefused
+from rescind._core.protocol._formatting import format_command
+from rescind._core.protocol._payloads import Notice, NoticeText
+from rescind._core.protocol._saga_activities import SEND_NOTICE_ACTIVITY
+from rescind._core.saga._concurrency import wait_shielded
+from rescind._core.saga._patches import Marker, Patch
+from rescind._core.saga._scheduling import start_internal_activity
+from rescind._core.saga._state import SagaContext
+
+_unsent_by_run = WeakKeyDictionary[asyncio.AbstractEventLoop, set[str]]()
+"""The sagas whose alert would be lost if their run closed now."""
+
+_ROLLBACK_EVENT = "the workflow called rollback()"
+
+
+class KeptCommitAlert:
+    """Sends at most one alert about a saga's final commit.
+
+    Attributes:
+        is_declared_final: Whether the workflow passed `final=True`, which a saga with a key need not do.
+        is_from_old_release: Whether the block continued after this commit on 0.5.0 or earlier.
+    """
+
+    def __init__(self, context: SagaContext, wait_for_seal: Callable[[], Awaitable[bool]]) -> None:
+        self._context, self._wait_for_seal = context, wait_for_seal
+        self.is_declared_final = self.is_from_old_release = False
+        self._rejection: SagaRefused | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._events = 0
+
+    def note_rollback(self) -> SagaRefused:
+        """Alert if this call to `rollback` needs it, and return its error. No release allowed one after the block."""
+        error = SagaRefused(
+            "the saga can't be rolled back after its final commit; nothing was changed. Use `saga.undo` for single "
+            "steps, or `rescind undo` for the whole saga. To allow a rollback, commit at the end of the block"
+        )
+        if not self._context.starting_steps.has_block_exited:
+            self._rejection = error
+            is_own = asyncio.current_task() is self._context.task
+            self._start(_ROLLBACK_EVENT, is_needed=is_own or not self.is_declared_final)
+        return error
+
+    def note_failure(self, error: BaseException) -> None:
+        """Alert if the error that ends the block needs it."""
+        if error is self._rejection:
+            self._start(_ROLLBACK_EVENT, is_needed=True)
+        else:
+            is_old_run = not Patch.HOLD_FINAL_COMMIT.is_active()
+            self._start(
+                "the block failed or was cancelled", is_needed=is_old_run and not self.is_declared_final
+            )
+
+    def _start(self, event: str, *, is_needed: bool) -> None:
+        self._events += 1
+        # On replay only the marker counts, so that adding `final=True` stays a compatible change.
+        is_possible = is_needed or self.is_from_old_release or workflow.unsafe.is_replaying()
+        if (
+            is_possible
+            and not self._task
+            and Marker.KEPT_COMMIT.is_active(f"{self._context.key}-{self._events}")
+        ):
+            _unsent_by_run.setdefault(asyncio.get_running_loop(), set()).add(self._context.saga)
+            self._task = asyncio.ensure_future(self._send(event))
+
+    async def _send(self, event: str) -> None:
+        if await self._wait_for_seal() and self._context.get_applied_keys():
+            notice = _build_notice(self._context, event)
+            with suppress(ActivityError):  # it is retried until an operator fails it
+                await start_internal_activity(SEND_NOTICE_ACTIVITY, notice, None, "alert an operator")
+        _unsent_by_run[asyncio.get_running_loop()].remove(self._context.saga)
+
+
+async def wait_for_kept_commit_alerts() -> None:
+    """Wait until this run's alerts no longer depend on it, ignoring cancellation."""
+    if unsent := _unsent_by_run.get(asyncio.get_running_loop()):
+        await wait_shielded(lambda: not unsent)
+
+
+def _build_notice(context: SagaContext, event: str) -> Notice:
+    text = NoticeText(
+        key="kept-commit",
+        what=f"{event} after the saga's final commit, so nothing was undone",
+        world="the saga is committed, and its steps stay applied. Rescind 0.5.0 and earlier undid them in this case",
+        to_do=(
+            f"if the steps should be undone, run `{format_command('rescind', 'undo', context.saga)}`, and move "
+            "`saga.commit()` to the end of the block. If they should stay, write `commit(final=True)`, call no "
+            "`rollback()` after it in the block, and catch `SagaRefused` in a handler that calls it. Nothing has to "
+            "be resolved"
+        ),
+    )
+    return Notice(saga=context.saga, task_queue=context.task_queue, reference=context.reference, cause=text)
