@@ -16,6 +16,7 @@ from rescind._operator._connection import Server
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._mcp_changes import is_mcp_change, run_upstream_worker
 from rescind._operator._submit import send_resolution
+from rescind._operator._unresolved import is_unrepeated
 from rescind.ledger import Ledger, LedgerError, OpenEffect, SagaView
 from rescind.reconciliation import Action
 
@@ -145,4 +146,7 @@ class BulkRetry:
                 raise
             message = str(stopped)
         state = (await self._ledger.effect_states([target.effect.key])).get(target.effect.key, state)
-        return RetryResult(target, "unresolved" if state in OUTSTANDING_STATES else "cleared", message)
+        is_listed = state in OUTSTANDING_STATES or is_unrepeated(
+            await self._ledger.show(view.id), target.step
+        )
+        return RetryResult(target, "unresolved" if is_listed else "cleared", message)

@@ -8,7 +8,7 @@ from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._formatting import format_command
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
 from rescind._operator._errors import ExitCode, Stopped
-from rescind.ledger import OpenEffect, OpenSaga, UnresolvedReason
+from rescind.ledger import OpenEffect, OpenSaga, SagaView, UnresolvedReason
 from rescind.parsing import Unreadable, parse_document
 from rescind.reconciliation import Action, Answer
 
@@ -27,6 +27,13 @@ def get_step_name(saga: OpenSaga, effect: OpenEffect) -> str:
     return effect.key.removeprefix(f"{strip_namespace(saga.id)}/")
 
 
+def is_unrepeated(view: SagaView | None, step: str) -> bool:
+    """Return whether a step counts as undone, although its compensation never returned."""
+    return view is not None and any(
+        effect.is_unrepeated and effect.key == f"{strip_namespace(view.id)}/{step}" for effect in view.effects
+    )
+
+
 def list_suggested_verbs(effect: OpenEffect) -> tuple[str, ...]:
     """Return the decisions that suit the reason why a step is unresolved."""
     verbs = _COMMANDS_BY_CAUSE.get(effect.how, ("retry", "resolve", "waive"))
@@ -42,7 +49,7 @@ def suggest_commands(saga: OpenSaga, effect: OpenEffect, command: str) -> list[s
     to_fill_in = {**_OPTIONS_TO_FILL_IN, "confirm": ("--result", effect.result_template)}
     to_fill_in["hold"] = ("--for", "0" if effect.hold else "30m")
     verbs = list_suggested_verbs(effect)
-    verbs = (*verbs, "hold") if effect.hold or "retry" in verbs else verbs
+    verbs = (*verbs, "hold") if effect.hold or ("retry" in verbs and not effect.is_unrepeated) else verbs
     return [format_command(command, verb, *target, options=to_fill_in.get(verb, ())) for verb in verbs]
 
 

@@ -44,7 +44,7 @@ from rescind.cli._retry_tool import RetryToolCommand
 from rescind.cli._step_decision import parse_decision, submit_decision
 from rescind.cli._tables import render_options
 from rescind.cli._terminal import Facts, Text
-from rescind.ledger import OpenSaga
+from rescind.ledger import OpenEffect, OpenSaga
 from rescind.reconciliation import Action
 
 _MAX_FACT_CHARS = 1_000
@@ -84,7 +84,8 @@ def add_reconciliation_commands(
     ) -> None:
         """List the steps that need an operator, and sagas that are unfinished or make no progress.
 
-        A resolved step is listed as disputed if its lookup still found the effect.
+        A resolved step is listed as disputed if its lookup still found the effect. An undone step is listed if its
+        compensation never returned and was not repeated.
         """
         has_cases = asyncio.run(_print_unresolved_sagas(ledger(), limit, command, as_json=as_json))
         raise typer.Exit(ExitCode.NOT_CLEAN if check and has_cases else ExitCode.DONE)
@@ -114,6 +115,7 @@ def add_reconciliation_commands(
 
         Exits with 3 if a step is still unresolved. With --tool, exits with 4 if a retry got no answer, and sends no
         more after eight such retries in a row. A held step is not retried. A disputed one is retried only by its name.
+        So is an undo that was not repeated, for which the command warns, and asks first on a terminal.
         """
         if saga is not None and step is not None and tool is None and not dry_run:
             submit(Action.RETRY, saga, step, who, key, as_json=as_json, note=note)
@@ -337,6 +339,12 @@ def _print_unresolved_steps(console: Console, saga: OpenSaga, command: str) -> N
     console.print()
 
 
+def _get_current_state(effect: OpenEffect) -> RecordState:
+    if effect.is_unrepeated:
+        return RecordState.UNDONE
+    return RecordState.RESOLVED if effect.is_disputed else effect.state
+
+
 def _unresolved_saga_to_json(saga: OpenSaga) -> dict[str, JsonValue]:
     return {
         "saga": strip_namespace(saga.id),
@@ -348,12 +356,13 @@ def _unresolved_saga_to_json(saga: OpenSaga) -> dict[str, JsonValue]:
             {
                 "step": get_step_name(saga, effect),
                 "tool": effect.tool,
-                "state": (RecordState.RESOLVED if effect.is_disputed else effect.state).value,
+                "state": _get_current_state(effect).value,
                 "how": effect.how.value,
                 "since": effect.since.isoformat(),
                 "known": effect.error,
                 "to_do": advise_on_step(saga, effect).text,
                 "has_failed": effect.has_failed,
+                "is_unrepeated": effect.is_unrepeated,
                 "hold": effect.hold.model_dump(mode="json") if effect.hold else None,
             }
             for effect in saga.effects

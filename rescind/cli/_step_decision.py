@@ -3,6 +3,7 @@
 import asyncio
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 
 import typer
@@ -13,6 +14,8 @@ from temporalio.service import RPCError
 
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
 from rescind._core.protocol._report import StepReport
+from rescind._core.protocol._states import RecordState
+from rescind._core.protocol._undo_rules import REPEAT_WARNING
 from rescind._core.reconciliation._payloads import parse_operator_action
 from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
 from rescind._operator._errors import ExitCode, Stopped
@@ -26,7 +29,7 @@ from rescind._operator._submit import (
     format_disagreement,
     send_resolution,
 )
-from rescind._operator._unresolved import get_step_name, is_decision_complete
+from rescind._operator._unresolved import get_step_name, is_decision_complete, is_unrepeated
 from rescind.cli._options import print_json
 from rescind.cli._signing import sign_if_required
 from rescind.cli._terminal import Text
@@ -71,9 +74,13 @@ async def submit_decision(
     parsed = parse_decision(verb, decision)
     server = await connect()
     view, step = await _require_decidable_step(server, dsn, saga, verb, parsed.step)
-    if verb is Action.RESOLVE and not as_json and sys.stdin.isatty() and sys.stdout.isatty():
+    can_ask = not as_json and sys.stdin.isatty() and sys.stdout.isatty()
+    if verb is Action.RESOLVE and can_ask:
         await _confirm_against_lookup(server, view, parsed)
-    if verb.needs_proof(is_disputed=step.is_disputed) and (
+    if is_repeat := verb is Action.RETRY and is_unrepeated(view, step.step):
+        await _warn_of_repeat(step.step, can_ask=can_ask)
+        decision["repeat"] = True
+    if verb.needs_proof(is_disputed=step.is_disputed or is_repeat) and (
         proof := await sign_if_required(dsn, parsed.build_statement(verb, view.id), key)
     ):
         decision["proof"] = proof.model_dump()
@@ -83,6 +90,12 @@ async def submit_decision(
     is_done = is_decision_complete(verb, result)
     if isinstance(parsed, HoldInput) and parsed.seconds:
         result, is_done = await _wait_for_attempt_in_flight(dsn, view.id, result)
+    if result.state is RecordState.UNDONE:
+        with suppress(
+            Stopped
+        ):  # the decision was applied, so its result is printed even if the ledger is down
+            async with open_ledger(dsn) as ledger:
+                is_done &= not is_unrepeated(await ledger.show(view.id), step.step)
     report = await load_ledger_report(dsn, view.id)
     if as_json:
         outcome = {"state": result.state.value, "message": result.words, "disagreement": result.disagreement}
@@ -95,6 +108,13 @@ async def submit_decision(
     if report:
         console.print(Text(f"{get_short_name(view.id)}: {format_headline(report)}"), soft_wrap=True)
     return ExitCode.DONE if is_done else ExitCode.NOT_CLEAN
+
+
+async def _warn_of_repeat(step: str, *, can_ask: bool) -> None:
+    warning = f"Warning: this calls the compensation of {step} again. {REPEAT_WARNING}."
+    Console(stderr=True).print(Text(warning, "yellow"), soft_wrap=True)
+    if can_ask and not await asyncio.to_thread(typer.confirm, "Call it again?"):
+        raise Stopped("Nothing was changed.", ExitCode.BAD_INPUT)
 
 
 async def _confirm_against_lookup(server: Server, view: SagaView, decision: OperatorInput) -> None:
@@ -135,13 +155,17 @@ async def _require_decidable_step(
             view = await find_saga(ledger, saga, await fetch_namespace_id(server.client))
         except RPCError as error:
             raise build_decision_rpc_error(server, error) from None
-        unresolved = await ledger.open_effects(view.id) if view and view.pivot else None
+        unresolved = (
+            await ledger.open_effects(view.id, with_disputed=True)
+            if view and (view.pivot or any(effect.is_unrepeated for effect in view.effects))
+            else None
+        )
     if view is None:
         raise Stopped(f"The ledger has no saga {saga!r}. Nothing was sent.", ExitCode.BAD_INPUT)
     steps = build_report_from_ledger(view).steps
-    failed = [get_step_name(unresolved, effect) for effect in unresolved.effects] if unresolved else []
+    listed = [get_step_name(unresolved, effect) for effect in unresolved.effects] if unresolved else []
     names = [
-        each.step for each in steps if each.state.is_unresolved or each.is_disputed or each.step in failed
+        each.step for each in steps if each.state.is_unresolved or each.is_disputed or each.step in listed
     ]
     problem, advice = f"The saga has no step {step!r}", ""
     if target := next((report for report in steps if report.step == step), None):

@@ -11,6 +11,7 @@ from pydantic_core import to_json
 from rescind._core.ledger._locks import LockEntry
 from rescind._core.protocol._operator_input import OperatorName, OperatorNote
 from rescind._core.protocol._states import RecordState
+from rescind._core.protocol._undo_rules import REPEAT_WARNING
 from rescind._core.reconciliation._payloads import advise_on_step
 from rescind._core.recovery._preview_workflow import SagaUndoPreview
 from rescind._operator._unresolved import (
@@ -29,6 +30,11 @@ _EXPLANATIONS: Mapping[Action, str] = {
     Action.RETRY: "The cause is fixed. Repeat the undo or the lookup.",
     Action.RESOLVE: "I undid the step manually.",
     Action.WAIVE: "The effect should stay. The saga is reported as not fully undone.",
+}
+_UNREPEATED_EXPLANATIONS: Mapping[Action, str] = {
+    Action.RESOLVE: "The compensation did all of its work, or I did the rest manually.",
+    Action.RETRY: f"Call the compensation again. {REPEAT_WARNING}.",
+    Action.WAIVE: "The rest should stay. The saga is reported as not fully undone.",
 }
 
 
@@ -97,7 +103,7 @@ def compute_fingerprint(subject: OpenGate | OpenEffect | LockEntry | SagaUndoPre
     elif isinstance(subject, LockEntry):
         facts = (subject.path, subject.state, subject.since.timestamp())
     elif isinstance(subject, OpenEffect):
-        facts = (subject.key, subject.state, subject.how)
+        facts = (subject.key, subject.state, subject.how, subject.is_unrepeated)
     else:
         steps = [
             (step.step, step.state, bool(step.left), step.stays, step.conflict) for step in subject.steps
@@ -135,7 +141,8 @@ class UnresolvedCase:
             return [(option.verb, f"{option.text}.") for option in options]
         is_in_doubt = self.effect.state is RecordState.IN_DOUBT and not self.effect.hold
         verbs = list_suggested_verbs(self.effect)
-        return [(action, text) for action, text in _EXPLANATIONS.items() if is_in_doubt or action in verbs]
+        texts = _UNREPEATED_EXPLANATIONS if self.effect.is_unrepeated else _EXPLANATIONS
+        return [(action, text) for action, text in texts.items() if is_in_doubt or action in verbs]
 
     def list_commands(self, command: str) -> list[str]:
         """Return the commands that make the suggested decisions."""

@@ -6,6 +6,7 @@ from rescind._core.adapters._declaration import get_adapter
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.contract._models import Repeat
 from rescind._core.contract._tool import AnyTool
+from rescind._core.protocol._undo_rules import UNREPEATED_ADVICE
 
 _NARROW_UNDO = "make the compensation remove only what its own call wrote"
 _SEARCH_BY_KEY = "make the lookup search by the idempotency key"
@@ -59,6 +60,14 @@ def explain_undeclared_failure() -> str:
     return (
         "An ordinary failure, such as a declined card, alerts an operator. If the activity's non-retryable errors mean "
         "that it had no effect, declare `rejected=NON_RETRYABLE`, or list their types in `rejected=[...]`"
+    )
+
+
+def explain_unrepeated_undo() -> str:
+    """Advise on a compensation that was not repeated after its response was lost."""
+    return (
+        "The compensation never returned and was not repeated, so an operator is alerted to check its work. "
+        + UNREPEATED_ADVICE
     )
 
 

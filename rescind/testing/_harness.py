@@ -182,6 +182,7 @@ class CrashingRuntime(WorkerRuntime):
     converter: PayloadConverter = PayloadConverter.default
     lookup_watch: LookupWatch | None = None
     has_failed_verification = False
+    can_alert = False
 
     @cached_property
     def crashes(self) -> CrashingStore:

@@ -60,7 +60,7 @@ class OwnError(NamedTuple):
         return {f"error_{attempt}": [self.type[:_MAX_TYPE_CHARS], self.is_final]}
 
 
-def is_inconclusive(error: BaseException | None, *, has_lookup: bool = True) -> bool:
+def is_inconclusive(error: BaseException | None, *, has_lookup: bool) -> bool:
     """Return whether an error leaves open what the provider did, even if it is labelled non-retryable.
 
     A gateway's 504 says nothing about the payment behind it, which may even be made later. A `KeyError` may come from

@@ -216,9 +216,10 @@ class Tool(
         verify_within: How long the lookup may still find the effect after the compensation returned, one minute by
             default, or `max_provider_delay` if that is longer. Setting it also has the lookup verify a `Tool` whose
             compensation only starts the undo.
-        undoes_remainder: The compensation undoes only what remains, so it may follow the workflow's own call to it.
+        undoes_remainder: The compensation undoes only what remains, so it may be repeated, or follow the workflow's
+            own call to it.
         authoritative_lookup: The lookup neither lags nor forgets. If it does not find the effect just before the undo,
-            the compensation is skipped.
+            the compensation is skipped. Declare it only if the compensation makes a single write.
         undo_if_unsure: If a call's outcome is unknown and no lookup finds its effect, run the compensation. It must
             be harmless if nothing happened, and accept a result with default field values.
         stands_if: A `(field, value)` pair that marks a request's effect as permanent. Such a request counts as approved

@@ -58,6 +58,7 @@ class OpenEffect:
     `is_conflict_cleared` means that `conflict_saga` and all other sagas in the way of the undo have been undone.
     `is_committed_duplicate` means that the step took effect twice, and that its saga has committed one effect.
     If the effect `is_disputed`, it is resolved, and `state` is the one to which a new decision returns it.
+    Likewise, one that `is_unrepeated` is undone, but its compensation never returned and may have stopped halfway.
     `is_confirmed` means that its result is from an operator, and `result_fields` are those that a `confirm` takes.
     `is_reopened` means that an operator has withdrawn a decision and not yet made another, whatever `how` says.
 
@@ -90,6 +91,7 @@ class OpenEffect:
     goes_forward: bool = False
     has_failed: bool = False
     waits_for_pivot: bool = False
+    is_unrepeated: bool = False
 
     @property
     def remains(self) -> Remains:
@@ -237,12 +239,15 @@ class UnresolvedCalls(LedgerConnection):
     async def open_effects(
         self, saga: str, limit: int = 100, *, with_disputed: bool = False
     ) -> OpenSaga | None:
-        """Return a saga's stuck and in-doubt effects, or None if the saga does not exist."""
-        options = JsonDocument({"with_disputed": True} if with_disputed else {})
+        """Return a saga's stuck and in-doubt effects, or None if the saga does not exist.
+
+        `with_disputed` adds the closed ones that accept a decision: disputed steps and unrepeated undos.
+        """
+        options = JsonDocument({"with_disputed": True, "with_unrepeated": True} if with_disputed else {})
         return await self._call_for_value(OpenSaga | None, "open_effects", saga, limit, options)
 
     async def desk(self, prefix: str = "", limit: int = 100) -> list[OpenSaga]:
-        """Return the sagas with unresolved or disputed steps whose ID starts with `prefix`, oldest first."""
+        """Return the sagas with steps for an operator whose ID starts with `prefix`, oldest first."""
         return await self._call_for_value(list[OpenSaga], "desk", prefix, limit)
 
     async def resolve(
@@ -270,7 +275,7 @@ class UnresolvedCalls(LedgerConnection):
             word: The decision ID. A decision that is resent with the same ID is applied only once.
             seen: The lookup's finding. If it contradicts the verdict `done`, the effect is resolved with residue.
             seconds: How long a hold lasts. Zero ends the current hold, whoever has it.
-            corrects: Whether the decision may replace a `done` that the lookup contradicted.
+            corrects: Whether the decision may replace a `done` that the lookup contradicted, or an unrepeated undo.
             fingerprint: The fingerprint of the confirmed result, as for `settle`.
         """
         lookup: JsonValue = (

@@ -41,7 +41,7 @@ class OpenTool:
 
 @dataclass(frozen=True, slots=True)
 class EffectView:
-    """An effect's row in the ledger. `schema.sql` describes the columns, and `OpenEffect` a hold and a dispute."""
+    """An effect's row in the ledger. `schema.sql` describes the columns, and `OpenEffect` what operators see."""
 
     key: str
     seq: tuple[int, ...]
@@ -68,6 +68,7 @@ class EffectView:
     can_reopen: bool = False
     has_possible_duplicate: bool = False
     undone_by: str | None = None
+    is_unrepeated: bool = False
 
     def mask_values(self) -> tuple[JsonValue, JsonValue]:
         """Return the request and the result, masked together because each may quote the other's sensitive values."""

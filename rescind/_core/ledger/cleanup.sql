@@ -1,4 +1,4 @@
--- Completes an upgrade: drops the renamed or removed internal functions of Rescind 0.4.0 and earlier, which no client
+-- Completes an upgrade: drops the renamed or removed internal functions of earlier releases, which no client
 -- calls, and indexes the existing sagas.
 --
 -- This needs a transaction of its own. A call that waited for the installation's locks continues in the old body of its
@@ -11,7 +11,7 @@ declare
         'last_landing', 'line_hash', 'listed', 'may_be_asked', 'may_land', 'nothing_stands', 'open_saga',
         'refuse_change', 'refuse_left', 'refused', 'reopened', 'sibling_in_doubt', 'start_unwind', 'store_gate',
         'undo_busy', 'undo_question', 'use_gate', 'word_taken', 'words_on', 'grant_access', 'refresh_grants',
-        'resolved_state', 'describe_unresolved', 'find_step_blocker'];
+        'resolved_state', 'describe_unresolved', 'find_step_blocker', 'list_open_effects'];
     deadline timestamptz := clock_timestamp() + interval '10 seconds';  -- a worker's default limit for one call
     earlier text[];
     signature regprocedure;

@@ -117,8 +117,9 @@ end $$;
 create or replace function reason_to_keep(s saga, contested text[]) returns text language plpgsql stable as $$
 begin
     return case
-        when exists (select from effect as e where saga = s.id and (state in ('stuck', 'in_doubt') or is_disputed(e)))
-            then 'unresolved'
+        when exists (
+            select from effect as e where saga = s.id and (state in ('stuck', 'in_doubt') or is_disputed(e) or is_unrepeated(e))
+        ) then 'unresolved'
         when is_unfinished(s) or exists (select from effect where saga = s.id and state in ('intended', 'undoing'))
             then 'unfinished'
         when exists (select from effect as e where e.saga = s.id and e.unproven <> '{}' and may_still_report(e))

@@ -18,6 +18,12 @@ create or replace function is_disputed(e effect) returns boolean language sql im
     select e.state = 'resolved' and e.facts ? 'is_disputed'
 $$;
 
+-- Whether the step counts as undone although its compensation never returned. It may have cancelled a booking, which is
+-- all that the lookup sees, and then failed to refund it. Operators see the step until they decide, but nothing waits.
+create or replace function is_unrepeated(e effect) returns boolean language sql immutable as $$
+    select e.state = 'undone' and coalesce(e.facts ? 'is_unrepeated', false)
+$$;
+
 -- The `Hold` that keeps every undo attempt from starting, or null.
 create or replace function current_hold(e effect) returns jsonb language sql stable as $$
     select case when e.state in ('applied', 'stuck', 'in_doubt') and (e.facts #>> '{hold,until}')::timestamptz > now()
@@ -40,7 +46,7 @@ $$;
 
 -- The facts that concern the compensation's calls for one effect, and not for a second or a corrected one.
 create or replace function undo_call_facts() returns text[] language sql immutable as $$
-    select '{undo,was_seen,unknown_undo,may_be_half_undone}'::text[]
+    select '{undo,was_seen,unknown_undo,may_be_half_undone,is_repeat_requested}'::text[]
 $$;
 
 -- A workflow that does not know of an operator's waiver, as after a reset, must not report the saga as undone.
@@ -193,6 +199,7 @@ begin
         locked := case when locks is not null then grant_locks(saga_id, 'undo', locks) end;
         become.state := 'undoing';
         become.conflict_saga := other_saga;
+        become.facts := become.facts - 'is_unrepeated';  -- each attempt decides that again
         if isfinite(was.undo_landing) then  -- the previous attempt never reported, as when its worker was killed
             become := with_unknown_undo(become, was.undo_landing, '{}');
         end if;
@@ -290,6 +297,9 @@ begin
         end if;
         become.restoration := restoration_body;
         become.error := null;
+        if is_unrepeated(become) then
+            insert into unrepeated_undo values (effect_key) on conflict do nothing;
+        end if;
     elsif try_outcome in ('conflict', 'final') and is_last and was.state = 'undoing' then
         become.state := 'stuck';
         become.restoration := restoration_body;

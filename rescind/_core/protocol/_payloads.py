@@ -611,6 +611,7 @@ class StepFacts(FrozenModel):
     was_seen: bool = False
     unknown_undo: UnknownCompensation | None = None
     may_be_half_undone: bool = False
+    is_repeat_requested: bool = False
     is_early_retry: bool = False
     copy_deadline: datetime | None = None
     was_with_operator: bool = False

@@ -176,6 +176,7 @@ RECORD_TRANSITIONS: tuple[RecordTransition, ...] = (
         "in_doubt", "resolved", "resolve keep", "an operator handled the effect manually or waived it"
     ),
     _make_step_transition("undone", "applied", "finish", "stray: an attempt took effect after the undo"),
+    _make_step_transition("undone", "stuck", "resolve", "an operator decides about an unrepeated undo"),
     _make_step_transition("undone", "in_doubt", "finish", "an attempt may have taken effect after the undo"),
     _make_step_transition(
         "resolved", "applied", "finish", "stray: an attempt took effect after an operator's decision"

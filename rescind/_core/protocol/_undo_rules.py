@@ -9,11 +9,12 @@ cancelled a booking, which is all that the lookup sees, and then failed to refun
 | After an unknown outcome | The compensation | The grade |
 |---|---|---|
 | A repeat is harmless, as with an idempotency key | is repeated | as usual |
-| The lookup saw the effect, and no longer does | is not repeated | `unverified`: half may remain |
-| The lookup still finds the effect | is repeated, after the provider's delay if that counts | as usual |
-| No lookup can tell | is repeated, likewise | `unverified`: it may have run twice |
+| The lookup saw the effect, and no longer does | is not repeated | `unverified`, with an alert: half may remain |
+| The lookup still finds the effect | is repeated after the provider's delay | as usual |
+| No lookup can tell | is repeated | `unverified`: it may have run twice |
 
-An error which proves that the request had no effect, and a final failure, are not unknown outcomes.
+An error which proves that the request had no effect, and the provider's final answer, are not unknown outcomes. A
+timeout is one, even if it is wrapped as non-retryable.
 """
 
 from dataclasses import dataclass, replace
@@ -22,6 +23,22 @@ from rescind._core.adapters._lookup import Baseline
 from rescind._core.contract._models import Grade, Restoration
 from rescind._core.protocol._evidence import Action, Declared, Facts, Finding, Stage, decide
 from rescind._core.protocol._payloads import ReturnedCompensation, StepFacts, UnknownCompensation
+
+UNREPEATED_NOTE = (
+    "the lookup no longer finds the effect, so the compensation was not called again. It never returned, so check "
+    "that it did all of its work"
+)
+
+REPEAT_WARNING = (
+    "It runs from its start, so anything that it has already done, such as a refund, may happen twice"
+)
+
+UNREPEATED_ADVICE = (
+    "To prevent this alert, send idempotency_key() with each request of the compensation, declare idempotent=True if "
+    "the step's call sends it too, and let the compensation return normally if its work is already done. If the "
+    "provider has no keys, declare undoes_remainder=True only if the compensation undoes just what remains, or "
+    "authoritative_lookup=True only if it makes a single write and the lookup is always current"
+)
 
 _REPEAT_NOTE = (
     "the compensation was repeated after an attempt with an unknown outcome, so it may have run twice"
@@ -140,6 +157,18 @@ class UndoFacts:
         return self.stored.was_seen or self.is_transactional or not self.is_adapted
 
     @property
+    def is_repeat_harmless(self) -> bool:
+        """Whether a second call of the compensation is known to do nothing twice."""
+        # A provider without keys may store the key as a reference and still refund twice, so both are needed.
+        is_deduplicated = self.is_transactional or (self.declared.is_idempotent and self.sends_key)
+        return is_deduplicated or self.declared.undoes_remainder
+
+    @property
+    def is_replaced(self) -> bool:
+        """Whether an operator's repeat would hit another effect, as when the cancelled order was booked again."""
+        return self.stored.is_repeat_requested and self.sees_effect and self.before is not None
+
+    @property
     def was_recreated(self) -> bool:
         """Whether another saga undid what the baseline shows, so that the equal effect found now is the step's."""
         return _attribute(self) is Finding.EARLIER_EFFECT and self.is_baseline_stale and self.is_unchanged
@@ -148,7 +177,11 @@ class UndoFacts:
 def decide_undo(facts: UndoFacts) -> Action:
     """Return what the undo attempt does next. `RETRY` means that it fails, so that the next one repeats the lookup."""
     # A lookup that is down must not turn into a second refund.
-    needs_lookup = _may_have_worked(facts) or (facts.is_authoritative and not facts.is_explicit)
+    needs_lookup = (
+        _may_have_worked(facts)
+        or facts.stored.is_repeat_requested
+        or (facts.is_authoritative and not facts.is_explicit)
+    )
     if needs_lookup and facts.finding is Finding.FAILED and not facts.stored.undo:
         return Action.RETRY
     # `undo_if_unsure` allows a refund of a payment that was never made, but not of one that is already refunded.
@@ -164,11 +197,7 @@ def decide_undo(facts: UndoFacts) -> Action:
 
 def _get_unsafe_call(facts: UndoFacts) -> UnknownCompensation | None:
     """Return the earlier call of the compensation with an unknown outcome, unless a repeat of it is harmless."""
-    declared = facts.declared
-    # A provider without keys may store the key as a reference and still refund twice, so both are needed.
-    is_deduplicated = facts.is_transactional or (declared.is_idempotent and facts.sends_key)
-    is_harmless = is_deduplicated or declared.undoes_remainder
-    return None if is_harmless else facts.stored.unknown_undo
+    return None if facts.is_repeat_harmless else facts.stored.unknown_undo
 
 
 def _may_have_worked(facts: UndoFacts) -> bool:
@@ -206,13 +235,18 @@ def interpret_undo(facts: UndoFacts) -> Facts:
             may_land=facts.may_land,
             is_overdue=facts.is_overdue,
         )
-    may_be_manual = facts.was_escalated or (stored.was_with_operator and facts.is_adapted)
+    # The booking was gone while its refund still failed, so its absence is no sign that an operator has refunded it.
+    is_unfinished = stored.may_be_half_undone and facts.is_repeat_harmless
+    may_be_manual = (facts.was_escalated and not is_unfinished) or (
+        stored.was_with_operator and facts.is_adapted
+    )
     has_vanished = _may_have_worked(facts) and (facts.is_gone or facts.is_empty)
     return Facts(
         stage=Stage.UNDO_DUE,
         finding=Finding.NOTHING if has_vanished else _compare_with_result(facts),
         has_conflict=facts.has_conflict,
-        has_overlap=stored.overlapping_call is not None and not facts.is_explicit,
+        has_overlap=stored.overlapping_call is not None
+        and not (facts.is_explicit or stored.is_repeat_requested),
         may_be_gone=(may_be_manual or has_vanished or _trusts_absence(facts)) and not facts.is_system_unknown,
         may_land=facts.may_land,
     )
@@ -229,6 +263,8 @@ def _attribute(facts: UndoFacts) -> Finding:
 
 
 def _compare_with_result(facts: UndoFacts) -> Finding:
+    if facts.stored.is_repeat_requested and (facts.is_gone or facts.is_replaced):
+        return Finding.UNCLEAR_OWNER if facts.is_replaced else Finding.NOTHING
     finding = facts.finding if facts.was_recreated else _attribute(facts)
     may_lag = facts.states_delay and not facts.was_seen
     is_stale = finding is Finding.EARLIER_EFFECT and facts.is_baseline_stale  # that effect has been undone
@@ -257,6 +293,19 @@ def _can_have_second(facts: UndoFacts, returned: ReturnedCompensation) -> bool:
     if len(returned.effects) > facts.extra_attempts or facts.declared.is_idempotent:
         return False
     return facts.may_have_duplicate or facts.has_effect_id or not facts.is_adapted
+
+
+def is_unrepeated(facts: UndoFacts) -> bool:
+    """Return whether a step that `decide_undo` has found undone may lack part of its compensation's work."""
+    stored = facts.stored
+    if stored.undo or not facts.is_adapted or facts.is_authoritative or facts.is_transactional:
+        return False
+    # The first call cancelled the booking and failed to refund it, and the second was told "already cancelled". If
+    # no lookup ever saw the booking, somebody else had removed it.
+    if facts.rejection:
+        return stored.was_seen
+    # An effect that disappears while an operator holds the step is that operator's work.
+    return stored.may_be_half_undone or (stored.unknown_undo is not None and not stored.was_with_operator)
 
 
 def grade_undo(facts: UndoFacts) -> Restoration:
@@ -295,17 +344,8 @@ def _grade_returned(facts: UndoFacts, returned: ReturnedCompensation) -> Restora
 
 def _grade_absence(facts: UndoFacts) -> Restoration:
     """Grade a step whose effect the lookup does not find, although no compensation has returned."""
-    stored = facts.stored
-    is_finished = facts.is_authoritative or facts.is_transactional or stored.was_with_operator
-    if (
-        stored.was_seen
-        and (stored.unknown_undo or stored.may_be_half_undone)
-        and not (is_finished or facts.rejection)
-    ):
-        return Restoration.unverified(
-            "the lookup no longer finds the effect, so the compensation was not called again. It never returned, so "
-            "check that it did all of its work. If a repeat is harmless, declare undoes_remainder=True"
-        )
+    if is_unrepeated(facts) and not facts.rejection:
+        return Restoration.unverified(UNREPEATED_NOTE)
     # After a rejection, an earlier attempt may have done only the part that the lookup covers.
     if (facts.was_seen or facts.is_authoritative) and not facts.rejection:
         return Restoration.nothing("the lookup no longer finds the effect")

@@ -101,7 +101,8 @@ class Alert(FrozenModel):
 
     Attributes:
         key: An idempotency key, the same for every delivery attempt of this alert.
-        number: The sequence number, from 1. The final all-clear has number 0, and `effects` only if they are disputed.
+        number: The sequence number, from 1. The final all-clear has number 0, and `effects` only if they are disputed
+            or their undo was not repeated.
         severity: The alert's severity.
         reference: The saga's business reference, by default the workflow ID.
         saga: `<workflow ID>/<first run ID>`, as accepted by the CLI. None for sweep findings.
@@ -142,6 +143,8 @@ class Alert(FrozenModel):
         return _join_lines(self._summarize().replace("\n", " "))
 
     def _summarize(self) -> str:
+        if not self.number and any(line.how != "disputed" for line in self.effects):
+            return f"{self.reference}: no step is stuck, but an undo may have stopped halfway"
         if not self.number and self.effects:
             return f"{self.reference}: marked as resolved, but the lookup still finds an effect"
         if not self.number:

@@ -13,9 +13,11 @@ from typing import Any
 from pydantic import JsonValue
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
+from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import ExplicitUndoCall, ProvidedKey
+from rescind._core.adapters._declines import is_inconclusive
 from rescind._core.adapters._lookup import Baseline
 from rescind._core.adapters._signature import encode_value, get_payload_converter
 from rescind._core.adapters._step_kind import TOOL_KIND, can_duplicate, get_step_kind, states_sharing
@@ -34,6 +36,7 @@ from rescind._core.protocol._undo_rules import (
     grade_undo,
     interpret_undo,
     is_blind_repeat,
+    is_unrepeated,
 )
 from rescind._core.worker import _late_requests, _lookup
 from rescind._core.worker._attempt import AttemptContext, create_read_only_attempt
@@ -43,6 +46,7 @@ from rescind._core.worker._lookup import NO_SIGHTING, Sighting
 from rescind._core.worker._outages import wait_for_lookup
 from rescind._core.worker._runtime import WorkerRuntime, with_fault_injection
 from rescind._core.worker._threads import keep_in_flight, wait_for_threads
+from rescind._core.worker._unrepeated_undo import report_unrepeated_undo
 from rescind._core.worker._versions import add_version_note
 from rescind.evidence import Conflict, Refused, Unproven, classify_error
 from rescind.evidence._classification import StatedEvidence
@@ -54,6 +58,11 @@ _LEDGER_WRITE_RESERVE = timedelta(seconds=1)
 _MIN_CALL_TIMEOUT = timedelta(milliseconds=100)
 
 _RESOLVE_ADVICE = "Check the provider, undo by hand what the step left, and run `rescind resolve`"
+
+_REPLACED_MESSAGE = (
+    "the step's effect was gone, but the lookup finds one again, which a repeat of the compensation would remove. "
+    "Finish the undo by hand, and run `rescind waive` to keep the new effect"
+)
 
 
 class EffectRemains(Exception):
@@ -86,7 +95,7 @@ class PossibleDuplicate(Refused):
         )
 
 
-def is_non_retryable(tool: AnyTool, error: Exception) -> bool:
+def _is_non_retryable(tool: AnyTool, error: Exception) -> bool:
     """Return True if the tool explicitly ruled out a retry. Client library errors may be transient and do not."""
     leaves = list(iter_leaf_errors(error))
     if any(map(get_step_kind(tool).is_rejection, leaves)):
@@ -95,11 +104,19 @@ def is_non_retryable(tool: AnyTool, error: Exception) -> bool:
     return any(not classify_error(leaf, None).try_again for leaf in explicit)
 
 
+def _is_wrapped_unknown(tool: AnyTool, error: Exception) -> bool:
+    """Return whether only its label makes an error final, as for a timeout that is raised again as non-retryable."""
+    is_labelled = isinstance(error, ApplicationError) and error.non_retryable
+    # A compensation's unreadable response counts even without a lookup, because the step would otherwise be stuck.
+    is_unknown = is_labelled and is_inconclusive(error, has_lookup=True)
+    return is_unknown and not classify_error(error, tool.proves).nothing_happened
+
+
 def _is_rejection(tool: AnyTool, error: Exception) -> bool:
     """Return whether the provider has declined the compensation, for another reason than a conflict."""
     evidence = classify_error(error, tool.proves)
-    is_declined = is_non_retryable(tool, error) or (evidence.nothing_happened and not evidence.try_again)
-    return is_declined and not isinstance(error, Conflict | Unproven)
+    is_declined = _is_non_retryable(tool, error) or (evidence.nothing_happened and not evidence.try_again)
+    return is_declined and not (isinstance(error, Conflict | Unproven) or _is_wrapped_unknown(tool, error))
 
 
 def _has_unknown_outcome(tool: AnyTool, error: Exception) -> bool:
@@ -128,6 +145,18 @@ class UndoCalls:
     def has_read_key(self) -> bool:
         """Whether the compensation has called `idempotency_key()` in this attempt."""
         return any(key.was_read for key in self._keys)
+
+    def is_final(self, error: Exception) -> bool:
+        """Return whether an error ends the retries. The workflow's own call keeps the meaning of its errors.
+
+        A client that wraps every error also wraps a refund's timeout, which is retried if the refund sent its key. The
+        author has asked for no retry, so a key that the compensation's code only mentions is not enough here. An
+        authoritative lookup would skip that retry, and so hide a failure after the compensation's first request.
+        """
+        tool = self.tool
+        is_harmless = tool.undoes_remainder or (get_step_kind(tool).is_idempotent(tool) and self.has_read_key)
+        can_retry = is_harmless and self.params.arguments is None and not tool.authoritative_lookup
+        return _is_non_retryable(tool, error) and not (can_retry and _is_wrapped_unknown(tool, error))
 
     async def check_system(self, call: Call[Any]) -> Sighting | None:
         """Return a sighting if this worker reaches another system than the step did."""
@@ -228,6 +257,8 @@ class Compensation:
     def __init__(self, calls: UndoCalls, admission: UndoGo, receipt: Receipt[Any, Any]) -> None:
         self._calls, self._admission, self._receipt, self._tool = calls, admission, receipt, calls.tool
         self._stored = StepFacts.model_validate(admission.facts or {})
+        if self._stored.is_repeat_requested:  # the ledger dropped these facts when the step counted as undone
+            self._stored = self._stored.model_copy(update={"was_seen": True, "may_be_half_undone": True})
         self._origin = parse_origin(admission.origin)
         self._is_adapted = get_step_kind(self._tool).lookup is not None
         self._is_explicit = calls.params.arguments is not None
@@ -261,6 +292,7 @@ class Compensation:
                 case Action.NO_EFFECT:
                     return Restoration.nothing("the effect existed before the call, so it was left in place")
                 case Action.UNDONE:
+                    await self._report_if_unrepeated(facts)
                     return await self._grade(facts)
                 case Action.VERIFY_LATER:
                     raise EffectRemains(self._describe_remains(sighting), self._compute_delay()) from (
@@ -272,7 +304,7 @@ class Compensation:
                     message = f"the compensation was not called, because {sighting.reason}"
                     raise RuntimeError(message) from sighting.error
                 case _:
-                    raise self._build_escalation(sighting, interpret_undo(facts).finding)
+                    raise self._build_escalation(sighting, facts)
 
     def _collect_facts(self, sighting: Sighting) -> UndoFacts:
         tool, admission, origin, receipt = self._tool, self._admission, self._origin, self._receipt
@@ -443,8 +475,16 @@ class Compensation:
                 "unknown_undo",
                 {"has_read_key": self._calls.has_read_key or bool(earlier and earlier.has_read_key)},
             )
-        elif self._stored.was_seen and facts.is_gone:
+        if self._stored.was_seen and facts.is_gone:
             await self._calls.record_fact("may_be_half_undone", value=True)
+
+    async def _report_if_unrepeated(self, facts: UndoFacts) -> None:
+        try:
+            if is_unrepeated(facts):
+                await report_unrepeated_undo(self._calls.runtime, self._calls.params)
+        except (LedgerUnavailable, RPCError) as error:
+            message = f"the compensation is not repeated, but operators could not be told yet: {error}"
+            raise EffectRemains(message, timedelta(seconds=TIMINGS.min_verify_poll_seconds)) from error
 
     async def _grade(self, facts: UndoFacts) -> Restoration:
         """Search the ledger for another saga's equal call only if that would change the grade."""
@@ -473,7 +513,8 @@ class Compensation:
         problem = truncate_and_escape(why or "the lookup still finds the effect")
         return f"the compensation reported success and is not called again, but {problem}"
 
-    def _build_escalation(self, sighting: Sighting, finding: Finding) -> Exception:
+    def _build_escalation(self, sighting: Sighting, facts: UndoFacts) -> Exception:
+        finding = interpret_undo(facts).finding
         if finding is Finding.OTHER_SYSTEM:
             return UndoBlocked(sighting.reason)
         if self._stored.undo:
@@ -483,8 +524,8 @@ class Compensation:
                 f"{self._describe_remains(sighting)} after {self._verify_within:g} s. The lookup is repeated. "
                 f"{_RESOLVE_ADVICE}; if the provider only needs longer, raise verify_within"
             )
-        if self._admission.conflict:
-            return Conflict(format_conflict(self._admission.conflict, self._tool))
+        if (other := self._admission.conflict) or facts.is_replaced:
+            return Conflict(format_conflict(other, self._tool) if other else _REPLACED_MESSAGE)
         if finding is Finding.UNCLEAR_OWNER:
             return sighting.error or UnclearEffect(
                 "the lookup found an effect before the call, and nothing shows that the call added one of its own, so "

@@ -30,7 +30,6 @@ from rescind._core.worker._compensation import (
     EffectRemains,
     UndoBlocked,
     UndoCalls,
-    is_non_retryable,
 )
 from rescind._core.worker._failures import (
     TooLate,
@@ -145,7 +144,7 @@ class _UndoAttempt:
             )
             raise failure from error_if_serializable(error)
         except Exception as error:  # noqa: BLE001  (every compensation error is recorded, and most are retried)
-            if is_non_retryable(self.tool, error):
+            if self._calls.is_final(error):
                 message = _name_versions(truncated_message(error))
                 await self._record_outcome(admission, UndoOutcome.FINAL, error=message)
                 failure = permanent_error(message, RecordState.STUCK, type=get_tool_error_type(error))

@@ -117,6 +117,8 @@ class FaultRunEvaluator:
         for key, fault in plan.items():
             if fault is Fault.FAILS and (step := self._get_step_name(result, key)) in doubts:
                 return f"{step}: {_advice.explain_undeclared_failure()}"
+        if steps := ", ".join(sorted(result.sagas.unrepeated)):
+            return f"{steps}: {_advice.explain_unrepeated_undo()}"
         return next((f"{step}: {advice}" for step, advice in doubts.items() if advice), "")
 
     def _find_inconclusive_verdict(self, result: RunResult) -> tuple[RunVerdict, str] | None:

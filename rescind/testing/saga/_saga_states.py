@@ -37,7 +37,8 @@ class SagaStates:
         committed_steps: The steps that a commit keeps.
         undone_steps: The steps that the ledger considers undone or absent.
         absent_steps: Those that it considers absent.
-        unresolved: The steps that are stuck or in doubt. Only these raise an alert.
+        unresolved: The steps that are stuck or in doubt. They raise an alert.
+        unrepeated: The undone steps whose compensation never returned. Their alert excuses no remaining effect.
         doubts: The steps that are in doubt, each with the advice that its alert gives, if any.
         unfinished_steps: The applied steps of a saga that is left to an operator past its pivot. It raises an alert.
         pivot: That saga's pivot, or an empty string.
@@ -50,6 +51,7 @@ class SagaStates:
     undone_steps: frozenset[str] = frozenset()
     absent_steps: frozenset[str] = frozenset()
     unresolved: frozenset[str] = frozenset()
+    unrepeated: frozenset[str] = frozenset()
     doubts: tuple[tuple[str, str], ...] = ()
     unfinished_steps: frozenset[str] = frozenset()
     pivot: str = ""
@@ -81,6 +83,12 @@ async def recover_sagas(client: Client, run: FaultInjector, seconds: float) -> S
         pivot=next((str(view.pivot).removesuffix("#1") for view in unfinished), ""),
         absent_steps=_select_steps(run, views, {RecordState.ABSENT}),
         unresolved=_select_steps(run, views, {RecordState.STUCK, RecordState.IN_DOUBT}),
+        unrepeated=frozenset(
+            run.steps_by_effect[effect.key]
+            for view in views
+            for effect in view.effects
+            if effect.is_unrepeated and effect.key in run.steps_by_effect
+        ),
         doubts=tuple(
             (run.steps_by_effect[effect.key], "".join(_ADVICE.findall(effect.error or "")))
             for view in views

@@ -10,13 +10,16 @@ from dataclasses import dataclass
 
 import pytest
 from temporalio import activity
+from temporalio.client import WorkflowUpdateFailedError
 
 from rescind import Retries, idempotency_key, undoable
 from rescind._core.reconciliation._alerts import format_saga_path
+from rescind._operator._submit import _start_decision_update
 from rescind.cli._app import app as rescind
 from rescind.console._backend import Backend
 from rescind.ledger import Ledger, SagaStatus, install
-from tests.rescind.adapters.steps.app import App, call, retries
+from rescind.reconciliation import Action
+from tests.rescind.adapters.steps.app import App, call, get_outcome, retries
 from tests.rescind.cli.views import Case, Views, case
 from tests.rescind.console.site import connect_to, find_link, open_client, read_notice, run_console, submit
 from tests.rescind.namespaces import new_namespace
@@ -32,7 +35,8 @@ CHARGE, BOOK = "debit#1", "book_table#1"
 PAYMENTS = dict[str, str]()
 REFUNDS = Counter[str]()
 FAULTS = dict[str, str]()
-"""What the refund of an order does instead: `decline`, `fail`, or `wait` until the entry is removed."""
+"""What the refund of an order does instead: `decline`, `fail`, or `wait` until the entry is removed. With `half`,
+it closes the payment and then fails to return the money."""
 CANCELLED = list[str]()
 
 
@@ -54,6 +58,9 @@ async def find_debit(order: str) -> str | None:
 async def credit(order: str) -> None:
     if FAULTS.get(order) in ("decline", "fail"):
         raise DeclinedError("blocked") if FAULTS[order] == "decline" else ConnectionError("down")
+    if FAULTS.get(order) == "half":
+        PAYMENTS.pop(order, None)
+        raise ConnectionError("down")
     REFUNDS[order] += 1
     await eventually(lambda: order not in FAULTS, within=600)
     PAYMENTS.pop(order, None)
@@ -149,6 +156,51 @@ async def test_disputed_resolve_stays_listed_until_the_payment_is_refunded_once(
     await case.run(*words)
     await case.expect(SagaStatus.UNDONE)
     assert (order in PAYMENTS, REFUNDS[order], await is_listed(case)) == (False, not was_refunded, False)
+
+
+async def start_half_refunded_order(case: Case) -> str:
+    order = await start_order(case, "half")
+    assert await get_outcome(case.handle) == "ApplicationError"
+    await eventually(lambda: case.views.inbox.was_alerted(case.handle))
+    await case.expect(SagaStatus.UNDONE, "unverified")
+    assert await is_listed(case)
+    return order
+
+
+async def test_unrepeated_undo_alerts_once_and_only_a_warned_retry_repeats_it(case: Case) -> None:
+    order, views = await start_half_refunded_order(case), case.views
+    await case.run("retry", CHARGE, code=3)  # the provider is still down
+    del FAULTS[order]
+    words = ("retry", case.handle.id, CHARGE)
+
+    await views.sweep()
+    await views.run("retry", "--tool", "debit", "--yes")
+    await views.run("undo", case.handle.id, "--yes")
+    await asyncio.to_thread(invoke, rescind, *words, stdin="n\n", is_terminal=True, has_screen=True)
+    view = await views.ledger.show((await views.ledger.sagas_of(case.handle.id))[0].id)
+    late_bulk_retry = await _start_decision_update(
+        views.app.client, view, Action.RETRY, {"step": CHARGE, "who": "cron"}
+    )
+    with pytest.raises(WorkflowUpdateFailedError):
+        await late_bulk_retry.result()
+    assert (REFUNDS[order], await is_listed(case)) == (0, True)
+
+    retried = await views.run(*words)
+
+    assert (retried.code, "twice" in retried.err) == (0, True), retried.out
+    assert (REFUNDS[order], await is_listed(case)) == (1, False)
+    assert len([each for each in views.inbox.alerts if each.number and case.handle.id in each.text]) == 1
+
+
+@pytest.mark.parametrize(("action", "refunds"), [("retry", 1), ("resolve", 0), ("waive", 0)])
+async def test_console_closes_an_unrepeated_undo(case: Case, action: str, refunds: int) -> None:
+    order, web = await start_half_refunded_order(case), case.views.web
+    del FAULTS[order]
+
+    await submit(web, await web.get(await get_page_path(case)), action=action, who="cleo", note="checked")
+
+    await case.expect(SagaStatus.NOT_CLEAN if action == "waive" else SagaStatus.UNDONE)
+    assert (REFUNDS[order], await is_listed(case)) == (refunds, False)
 
 
 async def test_show_gives_the_cause_and_action_of_the_alert(case: Case) -> None:

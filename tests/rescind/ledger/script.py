@@ -59,6 +59,7 @@ STATES = {
     "resolved": "given stuck; resolve done",
     "waived": "given stuck; resolve waive",
     "disputed": "given stuck; dispute",
+    "unrepeated": "given undoing; record_fact is_unrepeated true; undo_finish undone",
     "held": "given stuck; resolve hold seconds=1",
 }
 """How `given` brings a step into each state. The saga stays open."""

@@ -67,7 +67,7 @@ class WorkerScript(Script):
         super().__init__(*ledgers)
         self.client, self.clock, self.runtime = client, clock, copy.copy(runtime)
         self.runtime._resources = replace(runtime._resources, namespace_id=self.namespace)
-        self.runtime.broken_lookups = set()
+        self.runtime.broken_lookups, self.runtime.can_alert = set(), False
         self.attempts, self.scheduled, self.held = Counter(), {}, []
         self.memory, self.headers = AttemptMemory(), {}
         self.policy = RetryPolicy(

@@ -1,17 +1,28 @@
 """`rejected=NON_RETRYABLE` on a real server, and the advice for a step that lacks it."""
 
 from http.client import IncompleteRead, RemoteDisconnected
+from io import BytesIO
 from typing import Any
+from urllib.error import HTTPError
 
+import aiosmtplib
 import httpx
 import psycopg
 import pytest
+import requests
+import stripe
+from botocore.exceptions import ClientError
 from temporalio import activity
+from temporalio.api.failure.v1 import Failure
+from temporalio.converter import DataConverter
 from temporalio.exceptions import ApplicationError
+from temporalio.testing import WorkflowEnvironment
 
 from rescind import NON_RETRYABLE, RecordState, ToolRefused, get_saga_report, undoable, undoable_remote
-from rescind._core.adapters._declines import ADVICE_PREFIX, is_interruption
+from rescind._core._timings import TIMINGS
+from rescind._core.adapters._declines import ADVICE_PREFIX, is_inconclusive, is_interruption
 from rescind._core.reconciliation._alerts import Alert, OpenLine, Severity, redact_alert
+from rescind_dev.temporal import find_program
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, retries
 
 ERRORS = {
@@ -67,6 +78,107 @@ def test_error_raised_from_a_lost_connection_is_no_decline(cause: Exception, is_
     error = ApplicationError("the payment failed", non_retryable=True)
     error.__cause__ = cause
     assert is_interruption(error) is is_lost
+
+
+def raise_http_error(client: str, status: int) -> None:
+    if client == "httpx":
+        httpx.Response(status, request=httpx.Request("POST", "/payments")).raise_for_status()
+    if client == "requests":
+        response = requests.Response()
+        response.status_code = status
+        response.raise_for_status()
+    if client == "urllib":
+        with HTTPError("/payments", status, "failed", {}, BytesIO()) as error:
+            raise error
+    if client == "stripe":
+        raise stripe.StripeError("failed", http_status=status)
+    raise ClientError({"ResponseMetadata": {"HTTPStatusCode": status}}, "PutItem")
+
+
+def wrap_http_error(client: str, status: int) -> None:
+    try:
+        raise_http_error(client, status)
+    except Exception as error:
+        raise ApplicationError("the payment failed", non_retryable=True) from error
+
+
+@pytest.mark.parametrize("client", ["httpx", "requests", "urllib", "stripe", "boto3"])
+@pytest.mark.parametrize("status", [402, 504])
+async def test_wrapped_response_is_inconclusive_only_if_the_server_failed(client: str, status: int) -> None:
+    with pytest.raises(ApplicationError) as caught:
+        wrap_http_error(client, status)
+    assert is_inconclusive(caught.value, has_lookup=True) is (status == 504)
+    if client not in (
+        "stripe",
+        "boto3",
+    ):  # their messages, which are all that a remote step gets, have no status
+        await DataConverter.default.encode_failure(caught.value, failure := Failure())
+        assert is_inconclusive(await DataConverter.default.decode_failure(failure), has_lookup=True) is (
+            status == 504
+        )
+
+
+def test_smtp_rejection_is_no_server_error() -> None:
+    assert not is_inconclusive(aiosmtplib.SMTPDataError(550, "no such mailbox"), has_lookup=True)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("fault", ["timeout", "504", "missing field"])
+async def test_remote_charge_that_lands_after_its_first_lookup_is_refunded(
+    app: App, fault: str, monkeypatch
+) -> None:
+    monkeypatch.setattr(TIMINGS, "default_provider_delay_seconds", 5)
+    books = []
+
+    @activity.defn
+    async def charge() -> str:
+        if fault == "timeout":
+            raise ApplicationError("no answer", non_retryable=True) from httpx.ReadTimeout("")
+        return wrap_http_error("httpx", 504) if fault == "504" else {}["id"]
+
+    @activity.defn
+    async def find_charge() -> str | None:
+        found = "payment" if sum(books) else None
+        books[:] = books or [30]
+        return found
+
+    @activity.defn
+    async def refund() -> None:
+        books.append(-30)
+
+    options = {"lookup": find_charge, "lookup_by_key": True, "idempotent": False, "rejected": NON_RETRYABLE}
+    undoable_remote(charge, undo=refund, **options)
+    policy = retries(1, non_retryable_error_types=["KeyError"])
+    async with app.serve(charge, find_charge, refund, operations=True):
+        body = in_saga(lambda: call(charge, retry_policy=policy, schedule_to_close_timeout=60 * SECOND))
+        assert (await app.run(body), books) == ("ActivityError", [30, -30])
+
+
+@pytest.mark.release
+async def test_eager_attempt_is_retried_as_its_policy_says(ledger_dsn: str) -> None:
+    """Only a server before 1.32 withholds the policy."""
+
+    @activity.defn
+    async def charge(error_type: str) -> str:
+        if activity.info().attempt == 1:
+            raise ApplicationError("failed", type=error_type)
+        return "paid"
+
+    undoable(charge, undo=lambda: None, idempotent=True, rejected=NON_RETRYABLE)
+    policy = retries(2, non_retryable_error_types=["Declined"])
+    async with await WorkflowEnvironment.start_local(
+        dev_server_existing_path=str(find_program({}).path),
+        dev_server_extra_args=["--dynamic-config-value=system.enableActivityEagerExecution=true"],
+    ) as server:
+        app = App(server.client.service_client.config.target_host, "default", ledger_dsn)
+        async with app.serve(charge, cache=10):
+            assert (
+                await app.run(in_saga(lambda: call(charge, "Declined", retry_policy=policy)))
+                == "ActivityError"
+            )
+            assert (
+                await app.run(in_saga(lambda: call(charge, "NotFoundError", retry_policy=policy))) == "paid"
+            )
 
 
 def test_value_is_refused_where_it_could_not_hold() -> None:
