@@ -3,6 +3,11 @@
 
 as_root() { if [ "$(id -u)" = 0 ]; then "$@"; else sudo -n "$@"; fi; }
 
+apt_install() {
+  as_root apt-get update -qq
+  as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >/dev/null
+}
+
 # Install the Debian packages that the tests need, if they are missing.
 install_packages() {
   local missing=()
@@ -13,7 +18,7 @@ install_packages() {
   command -v chromium >/dev/null || missing+=(chromium fonts-noto-color-emoji)
   command -v docker-compose >/dev/null || missing+=(docker-compose)
   [ -x /usr/bin/busybox ] || [ -x /bin/busybox ] || missing+=(busybox-static)
-  [ -d /usr/lib/postgresql ] || missing+=(postgresql)
+  compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || missing+=(postgresql)
   [ -x /usr/sbin/pgbouncer ] || missing+=(pgbouncer)
   command -v promtool >/dev/null || missing+=(prometheus)
   command -v npm >/dev/null || missing+=(nodejs npm)
@@ -22,9 +27,12 @@ install_packages() {
     command -v redis-server >/dev/null || missing+=(redis-server)
     [ -x /usr/sbin/slapd ] || missing+=(slapd)
   fi
-  [ ${#missing[@]} -eq 0 ] && return
-  as_root apt-get update -qq
-  as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
+  [ ${#missing[@]} -eq 0 ] || apt_install "${missing[@]}"
+
+  # An extension is built for one major version, which is known only once the server is installed.
+  local major
+  major=$(printf '%s\n' /usr/lib/postgresql/*/bin/postgres | cut -d/ -f5 | sort -n | tail -n 1)
+  [ -e "/usr/lib/postgresql/$major/lib/plpgsql_check.so" ] || apt_install "postgresql-$major-plpgsql-check"
 }
 
 # Start a Docker engine for this run alone, and name it to the tests. The machine's own engine is never contacted.

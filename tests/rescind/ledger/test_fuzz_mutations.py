@@ -53,8 +53,8 @@ STEP_RULES: dict[str, Rule] = {
     ),
     "a seal does not look at what is unsettled": (
         "saga.sql",
-        "where saga = saga_id and (may_be_duplicated(e) or state in ('intended', 'undoing', 'stuck', 'in_doubt'))",
-        "where false",
+        "may_be_duplicated(e) or state in ('intended', 'undoing', 'stuck', 'in_doubt')",
+        "false",
     ),
     "an undo may be followed by a begin": (
         "forward.sql",
