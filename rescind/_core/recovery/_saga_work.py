@@ -3,34 +3,31 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import Any
 
 from temporalio.api.common.v1 import Payload
 from temporalio.api.history.v1 import HistoryEvent
 from temporalio.api.workflow.v1 import PendingActivityInfo
 from temporalio.client import Client, WorkflowExecutionDescription
-from temporalio.converter import ActivitySerializationContext, DataConverter
+from temporalio.converter import DataConverter
 from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
 from rescind._core.encryption._config import get_workflow_converter
 from rescind._core.protocol._checkpoint import SAGA_HEADER
-from rescind._core.protocol._keys import parse_saga_id, prefix_with_saga_key
-from rescind._core.protocol._payloads import is_internal_activity
+from rescind._core.protocol._keys import parse_saga_id
+from rescind._core.protocol._payloads import SagaRef, is_internal_activity
 from rescind._core.protocol._states import SagaState
 from rescind._core.protocol._system_workflows import RECONCILE_WORKFLOW, UNDO_SAGA_WORKFLOW
-
-STEP_ACTIVITY_ID_PATTERN = re.compile(r"(?P<step>.*#\d+)(?:/(?P<action>[a-z]+)[^#]*)?", re.DOTALL)
-
-_KEYED_STEP_PATTERN = re.compile(r"[\w.:=+-]+~.*#\d+", re.DOTALL)
+from rescind._core.worker._run_events import STEP_ACTIVITY_ID, make_activity_context, parse_or_none
 
 
 @dataclass(frozen=True)
 class SagaWork:
-    """Work belongs to the saga that its ID, input or header names.
+    """Work belongs to the saga that its input or header names.
 
     Nothing records which block started any other work, so that counts for each saga of the workflow until its seal.
 
@@ -53,37 +50,29 @@ class SagaWork:
         """Return whether a run can have other work than this saga's."""
         return run.id == parse_saga_id(self.saga).workflow_id
 
-    def decide_by_id(self, activity_id: str) -> bool | None:
-        """Return whether an activity is this saga's, or None if a key in its ID does not settle that."""
-        prefix = prefix_with_saga_key(self.saga, "")
-        if prefix and activity_id.startswith(prefix):
-            return True
-        return False if prefix and _KEYED_STEP_PATTERN.match(activity_id) else None
-
-    async def includes_activity(
-        self, run: WorkflowExecutionDescription, pending: PendingActivityInfo, scheduled: HistoryEvent | None
-    ) -> bool:
-        """Decide about an activity by the input in its event, if that was read."""
-        name = pending.activity_type.name
-        if scheduled:
-            attributes = scheduled.activity_task_scheduled_event_attributes
-            context = ActivitySerializationContext(
-                namespace=self.client.namespace,
-                workflow_id=run.id,
-                workflow_type=run.workflow_type,
-                activity_id=pending.activity_id,
-                activity_type=name,
-                activity_task_queue=attributes.task_queue.name,
-                is_local=False,
+    async def read_input(
+        self, run: WorkflowExecutionDescription, scheduled: HistoryEvent
+    ) -> dict[str, Any] | None:
+        """Return an activity's input if it names a saga, an empty one if it does not, or None if it is unreadable."""
+        attributes = scheduled.activity_task_scheduled_event_attributes
+        context = make_activity_context(self.client.namespace, run.id, run.workflow_type, attributes)
+        with suppress(Exception):  # an application's codec may raise anything
+            values = await self.client.data_converter.with_context(context).decode(
+                attributes.input.payloads[:1]
             )
-            converter = self.client.data_converter.with_context(context)
-            match await _decode_first(converter, attributes.input.payloads):
-                case {"saga": str(named), "epoch": int()}:
-                    return parse_saga_id(named).key == parse_saga_id(self.saga).key
-                case _:
-                    pass
-        is_rescinds = is_internal_activity(name) or STEP_ACTIVITY_ID_PATTERN.fullmatch(pending.activity_id)
-        return self.includes_unnamed or bool(is_rescinds and not parse_saga_id(self.saga).key)
+            return dict(values[0]) if values and parse_or_none(values[0], SagaRef) else {}
+        return None
+
+    def includes_activity(self, pending: PendingActivityInfo, params: dict[str, Any] | None) -> bool:
+        """Decide about an activity by the result of `read_input`. Its ID counts only if its input names no saga."""
+        key, activity_id = parse_saga_id(self.saga).key, pending.activity_id
+        if params:
+            return parse_saga_id(params["saga"]).key == key
+        may_be_step = params is None and STEP_ACTIVITY_ID.fullmatch(activity_id) is not None
+        if not key:
+            return self.includes_unnamed or may_be_step or is_internal_activity(pending.activity_type.name)
+        is_of_other_key = may_be_step and "~" in activity_id
+        return activity_id.startswith(f"{key}~") or (self.includes_unnamed and not is_of_other_key)
 
     async def includes_child(self, child: WorkflowExecutionDescription) -> bool:
         """Decide about a child of the saga's workflow by its first event."""

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from datetime import UTC, datetime
 from enum import StrEnum
-from typing import cast
+from typing import Any, cast
 
 from google.protobuf.timestamp_pb2 import Timestamp
 from temporalio.api.common.v1 import WorkflowExecution
@@ -31,13 +31,15 @@ from rescind._core.encryption._config import decode_failure_messages, get_workfl
 from rescind._core.ledger._views import EffectView
 from rescind._core.protocol import _keys
 from rescind._core.protocol._locks import CHECK_ONCE_ACTIVITY, WAIT_FOR_LOCKS_ACTIVITY
+from rescind._core.protocol._payloads import is_internal_activity
 from rescind._core.protocol._remote_calls import CALL_NOT_ENDED_FAILURE_TYPE
 from rescind._core.protocol._saga_activities import AWAIT_DECISION_ACTIVITY
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.protocol._system_workflows import reconciliation_id, undo_id
 from rescind._core.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY
 from rescind._core.reconciliation._alerts import LAST_ERROR_PREFIX
-from rescind._core.recovery._saga_work import STEP_ACTIVITY_ID_PATTERN, SagaWork
+from rescind._core.recovery._saga_work import SagaWork
+from rescind._core.worker._run_events import STEP_ACTIVITY_ID
 from rescind._core.worker._workflow_status import (
     describe_owner_workflow,
     describe_workflow_or_none,
@@ -294,7 +296,7 @@ def _to_local_wait(saga: str, step: str, effect: EffectView) -> Wait | None:
 
 
 class _RunReader:
-    """Reads one run's pending work. It reads the end of the history only for work that has failed."""
+    """Reads one run's pending work. It reads the end of the history only for work that is delayed."""
 
     def __init__(self, work: SagaWork, run: WorkflowExecutionDescription) -> None:
         self._work, self._client, self._run = work, work.client, run
@@ -307,20 +309,22 @@ class _RunReader:
             return [Wait(kind=WaitKind.WORKFLOW_TASK, state=WaitState.PAUSED, workflow_id=self._run.id)]
         description = self._run.raw_description
         waits = [await self._read_workflow_task()] if description.HasField("pending_workflow_task") else []
-        activities = description.pending_activities
-        waits += [await self._read_activity(each) for each in activities if await self._is_own(each)]
+        for pending in description.pending_activities:
+            if pending.activity_type.name not in (SEND_ALERT_ACTIVITY.name, AWAIT_DECISION_ACTIVITY.name):
+                params = await self._read_input(pending)
+                if not self._work.is_shared(self._run) or self._work.includes_activity(pending, params):
+                    waits.append(await self._read_activity(pending, params))
         if self._work.includes_unnamed or not self._work.is_shared(self._run):
             waits += [await self._read_operation(each) for each in description.pending_nexus_operations]
         return waits
 
-    async def _is_own(self, pending: PendingActivityInfo) -> bool:
-        if pending.activity_type.name in (SEND_ALERT_ACTIVITY.name, AWAIT_DECISION_ACTIVITY.name):
-            return False
-        is_own = self._work.decide_by_id(pending.activity_id) if self._work.is_shared(self._run) else True
-        if is_own is not None:
-            return is_own
-        event = await self._find_schedule_event(pending.activity_id) if pending.attempt > 1 else None
-        return await self._work.includes_activity(self._run, pending, event)
+    async def _read_input(self, pending: PendingActivityInfo) -> dict[str, Any] | None:
+        state, age = _get_activity_state(pending), count_seconds_since(_to_datetime(pending.scheduled_time))
+        is_delayed = pending.attempt > 1 or (
+            state is not WaitState.RUNNING and age >= TIMINGS.progress_poll_seconds
+        )
+        event = await self._find_schedule_event(pending.activity_id) if is_delayed else None
+        return await self._work.read_input(self._run, event) if event else None
 
     async def _read_workflow_task(self) -> Wait:
         task = self._run.raw_description.pending_workflow_task
@@ -345,8 +349,14 @@ class _RunReader:
             if event or not await self._fetch_page():
                 return event
 
-    async def _read_activity(self, pending: PendingActivityInfo) -> Wait:
-        parts = STEP_ACTIVITY_ID_PATTERN.fullmatch(pending.activity_id.removeprefix(self._prefix))
+    async def _read_activity(self, pending: PendingActivityInfo, params: dict[str, Any] | None) -> Wait:
+        step_id, is_internal = (
+            pending.activity_id.removeprefix(self._prefix),
+            is_internal_activity(pending.activity_type.name),
+        )
+        if params is not None and not is_internal and (not params or "request" in params):
+            step_id = params.get("step", "")  # the application may have chosen the activity's ID
+        parts = STEP_ACTIVITY_ID.fullmatch(step_id)
         failure_type = _unwrap(pending.last_failure).application_failure_info.type
         kind = (
             _KINDS_BY_FAILURE_TYPE.get(failure_type)

@@ -9,10 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
 from datetime import timedelta
 
 from temporalio import activity
@@ -20,7 +18,6 @@ from temporalio.api.common.v1 import Payload
 from temporalio.api.history.v1 import HistoryEvent
 from temporalio.client import Client, WorkflowQueryFailedError, WorkflowQueryRejectedError
 from temporalio.common import QueryRejectCondition
-from temporalio.converter import ActivitySerializationContext
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core._timings import TIMINGS
@@ -32,33 +29,34 @@ from rescind._core.protocol._checkpoint import (
     SagaCheckpoint,
     make_untracked_header,
 )
-from rescind._core.protocol._keys import parse_saga_id
+from rescind._core.protocol._keys import parse_saga_id, prefix_with_saga_key, shorten_activity_id
 from rescind._core.protocol._payloads import SealInput, StepRef, is_internal_activity, parse_origin
 from rescind._core.protocol._saga_activities import DECLARE_PIVOT_ACTIVITY, SEAL_ACTIVITY_NAME
-from rescind._core.worker._workflow_status import LOCAL_ACTIVITY_MARKER, describe_owner_workflow
+from rescind._core.worker._run_events import ActivityEvents, RunEvents
+from rescind._core.worker._workflow_status import describe_owner_workflow
 
 _MAX_READ_ATTEMPTS = 3
 
-_STEP_ACTIVITY_ID = re.compile(r"#\d+|~[0-9a-f]{32}")
 
-
-@dataclass
-class _Run:
+class _Run(RunEvents):
     """One run of the saga's workflow, or of a child saga.
 
     Attributes:
         calls: The names of the application's calls, whether or not they belong to the saga.
-        local_calls: Those that were local activities, and followed one of Rescind's activities.
+        local_calls: Those that were local activities, and followed one of Rescind's activities. With each comes the
+            step that it belongs to if that step is on record elsewhere, as after a quick step's timeout.
+        steps: The steps that the history shows, as they are named in activity IDs.
+        step_types: Whether regular activities of a type and form of ID are steps. A codec may be too slow to ask
+            about each.
         was_stopped: Whether the run was terminated or timed out.
     """
 
-    workflow_id: str
-    run_id: str
-    workflow_type: str = ""
-    calls: set[str] = field(default_factory=set[str])
-    local_calls: list[str] = field(default_factory=list[str])
-    has_begun: bool = False
-    was_stopped: bool = False
+    def __init__(self, namespace: str, workflow_id: str, run_id: str) -> None:
+        super().__init__(namespace, workflow_id, run_id)
+        self.calls, self.steps = set[str](), set[str]()
+        self.local_calls: list[tuple[str, str]] = []
+        self.step_types: dict[tuple[str, bool], bool | None] = {}
+        self.has_begun = self.was_stopped = False
 
 
 class SagaHistory:
@@ -66,8 +64,8 @@ class SagaHistory:
 
     Attributes:
         untracked_calls: The calls without an undo, including those of child sagas and of runs that a reset discarded.
+        ledger_steps: The steps that the ledger has, as they are named in activity IDs, if the caller has set them.
         has_completed: Whether a run of the workflow has completed, even if it was reset afterwards.
-        pivots: The calls to the pivot whose announcement the ledger has accepted.
         reset_options: The options with which Temporal's CLI resets the first run read to its last announcement. Nothing
             before that is repeated, and no cancellation or failure after it is kept.
     """
@@ -76,17 +74,22 @@ class SagaHistory:
         self._client, self._saga, self._query_timeout = client, saga, query_timeout
         self._id, self._header_prefix = parse_saga_id(saga), make_untracked_header(saga, "")
         self._runs: list[tuple[str, str]] = []
-        self._final_seals: dict[int, SealInput] = {}
+        self._final_seals: list[tuple[ActivityEvents, SealInput]] = []
         self.untracked_calls: list[str] = []
+        self.ledger_steps: set[str] = set()
         self.has_completed = False
-        self.pivots: list[StepRef] = []
         self.reset_options: tuple[str, ...] = ()
-        self._announcements: dict[tuple[str, int], StepRef] = {}
+        self._announcements: list[tuple[ActivityEvents, StepRef]] = []
+
+    @property
+    def pivots(self) -> list[StepRef]:
+        """The calls to the pivot whose announcement the ledger has accepted."""
+        return [step for call, step in self._announcements if call.has_succeeded]
 
     @property
     def final_seal(self) -> SealInput | None:
         """The final commit that the workflow has scheduled, unless the ledger rejected it."""
-        return next(reversed(self._final_seals.values()), None)
+        return next((seal for call, seal in self._final_seals if call.ending != "failed"), None)
 
     async def read(self, run_ids: Iterable[str]) -> None:
         """Read these runs of the saga's workflow, and those that they lead to. Skip any that Temporal has deleted.
@@ -99,7 +102,7 @@ class SagaHistory:
         for address in self._runs:  # the list grows
             if address not in seen:
                 seen.add(address)
-                await self._read_run(_Run(*address))
+                await self._read_run(_Run(self._client.namespace, *address))
 
     def add_calls(self, names: Iterable[str]) -> None:
         """Add calls without an undo."""
@@ -109,18 +112,24 @@ class SagaHistory:
         handle = self._client.get_workflow_handle(run.workflow_id, run_id=run.run_id)
         try:
             async for event in handle.fetch_history_events():
-                await self._read_event(run, event)
+                if call := run.add_event(event):
+                    await self._read_activity(run, call)
+                else:
+                    self._read_event(run, event)
         except RPCError as error:
             if error.status not in (RPCStatusCode.NOT_FOUND, RPCStatusCode.INVALID_ARGUMENT):
                 raise
             return
+        self._runs += [(run.workflow_id, base) for base in run.reset_run_ids]
         # Only the query knows a tool that an agent ran in the workflow itself after the last activity.
         is_known = run.calls <= set(self.untracked_calls) and (run.was_stopped or not self._is_root(run))
         if not (is_known or self.final_seal):  # a seal lists the calls before it
             names = await self._query_calls(run)
             # If a step completed just before a termination, the query runs on to a next call that was never made.
             made = (name for name in names or () if name in run.calls or not run.was_stopped)
-            self.add_calls(run.local_calls if names is None else made)
+            steps = run.steps | self.ledger_steps
+            local = (name for name, step in run.local_calls if step not in steps)
+            self.add_calls(local if names is None else made)
 
     async def _query_calls(self, run: _Run) -> list[str] | None:
         """Return the calls that the workflow reports, or None if it does not answer."""
@@ -141,28 +150,18 @@ class SagaHistory:
     def _is_root(self, run: _Run) -> bool:
         return run.workflow_id == self._id.workflow_id
 
-    async def _read_event(self, run: _Run, event: HistoryEvent) -> None:
+    def _read_event(self, run: _Run, event: HistoryEvent) -> None:
         kind = str(event.WhichOneof("attributes"))
         is_root = self._is_root(run)
         match kind.removesuffix("_event_attributes"):
             case "workflow_execution_started":
-                run.workflow_type = event.workflow_execution_started_event_attributes.workflow_type.name
                 self._add_inherited_calls(event.workflow_execution_started_event_attributes.header.fields)
-            case "activity_task_scheduled":
-                await self._read_activity(run, event)
-            case "activity_task_completed":
-                scheduled_id = event.activity_task_completed_event_attributes.scheduled_event_id
-                self.pivots += filter(None, [self._announcements.get((run.run_id, scheduled_id))])
-            case "activity_task_failed":
-                self._final_seals.pop(event.activity_task_failed_event_attributes.scheduled_event_id, None)
-            case "marker_recorded" | "nexus_operation_scheduled" | "child_workflow_execution_started":
+            case "nexus_operation_scheduled" | "child_workflow_execution_started":
                 self._read_other_call(run, event)
             case "start_child_workflow_execution_initiated":
                 self._add_marked_calls(
                     event.start_child_workflow_execution_initiated_event_attributes.header.fields
                 )
-            case "workflow_task_failed" if base := event.workflow_task_failed_event_attributes.base_run_id:
-                self._runs.append((run.workflow_id, base))
             case "workflow_execution_continued_as_new" if not is_root:
                 following = event.workflow_execution_continued_as_new_event_attributes.new_execution_run_id
                 self._runs.append((run.workflow_id, following))
@@ -188,11 +187,27 @@ class SagaHistory:
                 if keyed.execution == self._id.execution and self._id.key in passed:
                     self.add_calls(passed[self._id.key].beside)
 
-    async def _read_activity(self, run: _Run, event: HistoryEvent) -> None:
-        scheduled = event.activity_task_scheduled_event_attributes
-        name = scheduled.activity_type.name
+    async def _note_activity(self, run: _Run, call: ActivityEvents) -> None:
+        """Count an activity as Rescind's or as the application's own."""
+        name, is_local = call.scheduled.activity_type.name, call.context.is_local
+        step = parts["step"] if (parts := call.id_parts) else ""
+        known = dict[tuple[str, bool], bool | None]() if is_local else run.step_types
+        if (kind := (name, bool(step))) not in known:
+            known[kind] = is_internal_activity(name) or await call.is_of_step(self._client.data_converter)
+        if known[kind]:
+            run.steps.update(filter(None, [step]))
+        else:
+            run.calls.add(name)
+            if is_local and run.has_begun:
+                run.local_calls.append((name, step if known[kind] is None else ""))
+        run.has_begun |= known[kind] is not False
+
+    async def _read_activity(self, run: _Run, call: ActivityEvents) -> None:
+        scheduled, name = call.scheduled, call.scheduled.activity_type.name
         self._add_marked_calls(scheduled.header.fields)
-        _note_activity(run, name, scheduled.activity_id)
+        await self._note_activity(run, call)
+        if call.context.is_local:  # the history does not have its input
+            return
         is_pivot = name == DECLARE_PIVOT_ACTIVITY.name and not self._id.key
         if is_pivot and self._is_root(run) and (not self.reset_options or run.run_id in self.reset_options):
             self.reset_options = (
@@ -203,39 +218,23 @@ class SagaHistory:
             name != SEAL_ACTIVITY_NAME or scheduled.activity_id.rpartition("~")[0] != self._id.key
         ):
             return
-        context = ActivitySerializationContext(
-            namespace=self._client.namespace,
-            workflow_id=run.workflow_id,
-            workflow_type=run.workflow_type,
-            activity_id=scheduled.activity_id,
-            activity_type=name,
-            activity_task_queue=scheduled.task_queue.name,
-            is_local=False,
-        )
         with suppress(Exception):  # an application's codec may raise anything
-            converter = self._client.data_converter.with_context(context)
+            converter = self._client.data_converter.with_context(call.context)
             params = (await converter.decode(scheduled.input.payloads))[0]
             if is_pivot:
-                self._announcements[run.run_id, event.event_id] = StepRef.model_validate(params)
+                self._announcements.append((call, StepRef.model_validate(params)))
                 return
             seal = SealInput.model_validate(params)
             if seal.saga == self._saga and (seal.final or seal.is_provisional) and not self.final_seal:
-                self._final_seals[event.event_id] = seal.model_copy(
-                    update={"final": True, "keeps_locks": False}
+                self._final_seals.append(
+                    (call, seal.model_copy(update={"final": True, "keeps_locks": False}))
                 )
                 self.add_calls(seal.untracked_calls)
 
     def _read_other_call(self, run: _Run, event: HistoryEvent) -> None:
-        marker, operation = (
-            event.marker_recorded_event_attributes,
-            event.nexus_operation_scheduled_event_attributes,
-        )
+        operation = event.nexus_operation_scheduled_event_attributes
         child = event.child_workflow_execution_started_event_attributes
-        if marker.marker_name == LOCAL_ACTIVITY_MARKER:
-            data = json.loads(marker.details["data"].payloads[0].data)
-            if _note_activity(run, data["activity_type"], data["activity_id"]) and run.has_begun:
-                run.local_calls.append(data["activity_type"])
-        elif operation.endpoint:
+        if operation.endpoint:
             run.calls.add(f"{operation.endpoint}/{operation.service}/{operation.operation}")
         elif SAGA_HEADER in child.header.fields:
             with suppress(ValueError, KeyError):  # a codec may cover the value
@@ -244,15 +243,6 @@ class SagaHistory:
             self._runs.append((child.workflow_execution.workflow_id, child.workflow_execution.run_id))
         elif child.workflow_type.name and not is_internal_activity(child.workflow_type.name):
             run.calls.add(child.workflow_type.name)
-
-
-def _note_activity(run: _Run, name: str, activity_id: str) -> bool:
-    """Return whether the activity is the application's own, and not Rescind's or a step's."""
-    is_rescinds = is_internal_activity(name) or bool(_STEP_ACTIVITY_ID.search(activity_id))
-    run.has_begun |= is_rescinds
-    if not is_rescinds:
-        run.calls.add(name)
-    return not is_rescinds
 
 
 async def read_saga_history(
@@ -268,6 +258,10 @@ async def read_saga_history(
     """
     history, workflow_id = SagaHistory(client, saga, query_timeout), parse_saga_id(saga).workflow_id
     history.add_calls(outline.untracked_calls if outline else ())
+    history.ledger_steps = {
+        shorten_activity_id(prefix_with_saga_key(saga, effect.key.removeprefix(f"{saga}/")))
+        for effect in (outline.effects if outline else ())
+    }
     # After a workflow retry, or a later continue-as-new, the last run is not the one that had the saga.
     origins = (parse_origin(effect.origin) for effect in reversed(outline.effects if outline else ()))
     step_run = next(

@@ -34,6 +34,7 @@ from temporalio.service import RPCError, RPCStatusCode
 from rescind._core._timings import TIMINGS
 from rescind._core.ledger._recovery import Unfinished
 from rescind._core.protocol._keys import parse_saga_id, split_saga_id
+from rescind._core.protocol._locks import CHECK_ONCE_ACTIVITY
 from rescind._core.protocol._saga_activities import (
     CHILD_SAGA_MARKER,
     OPEN_SAGA_HEADER_PREFIX,
@@ -262,7 +263,7 @@ async def describe_saga_owner(
     if owner.run is None or owner.state is not SagaWorkflowState.RUNNING or not can_be_forgotten:
         return owner
     if is_undoing_steps or row.keeps_locks or row.state not in (SagaState.COMMITTED, SagaState.CLOSED):
-        if not await is_saga_forgotten(client, saga):
+        if not await is_saga_forgotten(client, saga, owner.run):
             return owner
         # Past a pivot, nothing is undone, so a run that enters the block later can still continue.
         can_resume = (
@@ -273,11 +274,14 @@ async def describe_saga_owner(
     return replace(owner, state=SagaWorkflowState.CLOSED, status_text="running without this saga")
 
 
-async def is_saga_forgotten(client: Client, saga: str) -> bool:
+async def is_saga_forgotten(
+    client: Client, saga: str, run: WorkflowExecutionDescription | None = None
+) -> bool:
     """Return whether the saga's running workflow is proven not to have it open. Without an answer, return False.
 
     A workflow forgets a saga through a discarded workflow task, a reset, a retry or the next cron run. The result is
-    also True for a saga that has just ended, so read the ledger again before acting on it.
+    also True for a saga that has just ended, so read the ledger again before acting on it. `run` is a description of
+    the workflow that is newer than the saga's row.
     """
     parts = parse_saga_id(saga)
     handle = client.get_workflow_handle(parts.workflow_id)
@@ -290,9 +294,24 @@ async def is_saga_forgotten(client: Client, saga: str) -> bool:
             is_new_execution = started.initiator in _NEW_EXECUTION_INITIATORS
             if is_new_execution and started.continued_execution_run_id != parts.execution:
                 return True
+            # A worker before 0.7.0 denies a saga during its check for `once`. The check of a later retry or cron run
+            # has the same ID, but waits for this saga's undo.
+            can_repeat = started.cron_schedule or started.HasField("retry_policy")
+            is_same_execution = started.continued_execution_run_id == parts.execution or not (
+                can_repeat or parts.execution
+            )
+            if run and is_same_execution and _is_checking_once(run, parts.key):
+                return False
         return await _query_open_saga(client, parts.workflow_id, saga) == [False]
     except RPCError:
         return False
+
+
+def _is_checking_once(run: WorkflowExecutionDescription, key: str) -> bool:
+    return any(
+        each.activity_type.name == CHECK_ONCE_ACTIVITY.name and each.activity_id.startswith(f"{key}~")
+        for each in run.raw_description.pending_activities
+    )
 
 
 async def _query_open_saga(client: Client, workflow_id: str, saga: str) -> list[object]:
