@@ -16,13 +16,18 @@ PAGE = "docs/webhooks.md"
 
 async def test_orders_get_the_shown_responses(project: Path, stack_environment: dict[str, str]) -> None:
     write_files(PAGE, project)
+    await assert_responses(text(PAGE), project, stack_environment)
+
+
+async def assert_responses(transcript: str, project: Path, servers: dict[str, str]) -> None:
+    """Run the shop and the provider, and compare their responses with those of the transcript's `curl` commands."""
     with socket.create_server(("127.0.0.1", 0)) as first, socket.create_server(("127.0.0.1", 0)) as second:
         ports = {"provider": first.getsockname()[1], "shop": second.getsockname()[1]}
     urls = {
         "PAYMENTS_URL": f"http://127.0.0.1:{ports['provider']}",
         "SHOP_URL": f"http://127.0.0.1:{ports['shop']}",
     }
-    environment = stack_environment | urls | {"PYTHONPATH": str(ROOT), "NO_PROXY": "*"}
+    environment = servers | urls | {"PYTHONPATH": str(ROOT), "NO_PROXY": "*"}
     provider, shop = (
         Process(
             [sys.executable, "-m", "uvicorn", f"{name}:app", f"--port={port}"],
@@ -32,7 +37,7 @@ async def test_orders_get_the_shown_responses(project: Path, stack_environment: 
         )
         for name, port in ports.items()
     )
-    shown = dict(re.findall(r"\$ curl -X POST \$SHOP_URL(\S+)\n(.*)", text(PAGE)))
+    shown = dict(re.findall(r"\$ curl -X POST \$SHOP_URL(\S+)\n(.*)", transcript))
     async with (
         provider,
         shop,

@@ -12,6 +12,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import psycopg
@@ -25,6 +26,8 @@ from tests.compat.discovery import ROOT
 from tests.compat.released.workers import create_environment
 from tests.docs.conftest import project
 from tests.docs.pages import run_pytest, run_python
+from tests.docs.test_existing_application_page import CONFTEST, assert_passes
+from tests.docs.test_webhooks_page import assert_responses
 from tests.rescind.ledger.conftest import server
 from tests.rescind.ledger.postgres import Server
 from tests.support.forked import kill_on_exit, read_until, start
@@ -71,17 +74,44 @@ def own_environment(server: Server, tmp_path: Path) -> Iterator[dict[str, str]]:
         yield environment
 
 
-def test_first_saga_refunds_its_charge(own_environment: dict[str, str], tmp_path: Path) -> None:
-    shutil.copytree(PROGRAMS / "readme_0_5", tmp_path, dirs_exist_ok=True)
+@pytest.mark.parametrize("program", ["readme_0_5", "readme_0_6"])
+def test_first_saga_refunds_its_charge(program: str, own_environment: dict[str, str], tmp_path: Path) -> None:
+    shutil.copytree(PROGRAMS / program, tmp_path, dirs_exist_ok=True)
     assert run_python(tmp_path, own_environment, "order.py") == (tmp_path / "printed.txt").read_text()
 
 
+def test_transfer_goes_forward_past_its_pivot(own_environment: dict[str, str], tmp_path: Path) -> None:
+    command, rescind = (
+        [sys.executable, "transfer.py"],
+        partial(run_python, tmp_path, own_environment, "-m", "rescind"),
+    )
+    shutil.copytree(PROGRAMS / "pivot_0_6", tmp_path, dirs_exist_ok=True)
+    program = subprocess.Popen(command, cwd=tmp_path, env=own_environment, stdout=subprocess.PIPE, text=True)
+    with program, kill_on_exit(program):
+        wait_until(lambda: "transfer-ben" in rescind("unresolved"), 150)
+        rescind("approve", "transfer-ben")
+        assert program.communicate(timeout=150)[0] == (tmp_path / "printed.txt").read_text()
+
+
+async def test_orders_wait_for_their_payments(own_environment: dict[str, str], tmp_path: Path) -> None:
+    shutil.copytree(PROGRAMS / "webhooks_0_6", tmp_path, dirs_exist_ok=True)
+    await assert_responses((tmp_path / "printed.txt").read_text(), tmp_path, own_environment)
+
+
+@pytest.mark.timeout(600)
+def test_adopted_transfer_passes_its_own_tests(tmp_path: Path) -> None:
+    shutil.copytree(PROGRAMS / "transfer_0_6", tmp_path, dirs_exist_ok=True)
+    (tmp_path / "conftest.py").write_text(CONFTEST)
+    assert_passes(tmp_path, server_binary_variables() | {"TEMPORAL_VERSION_CHECK_DISABLED": "1"})
+
+
+@pytest.mark.parametrize("program", ["recipe_0_5", "recipe_0_6"])
 def test_recipe_returns_the_payment_and_the_stock(
-    own_environment: dict[str, str], server: Server, tmp_path: Path
+    program: str, own_environment: dict[str, str], server: Server, tmp_path: Path
 ) -> None:
-    shutil.copytree(PROGRAMS / "recipe_0_5", tmp_path, dirs_exist_ok=True)
+    shutil.copytree(PROGRAMS / program, tmp_path, dirs_exist_ok=True)
     command, log = [sys.executable, "-m", "uvicorn", "provider:app", "--port=0"], tmp_path / "uvicorn.log"
-    dsn = server.create_database("recipe_stock")
+    dsn = server.create_database(program)
     with log.open("w") as out, kill_on_exit(subprocess.Popen(command, cwd=tmp_path, stdout=out, stderr=out)):
         wait_until(lambda: "running on" in log.read_text(), 150)
         environment = own_environment | {
