@@ -83,6 +83,7 @@ BOOK_BLIND_STAY = undoable(
     book_blind_stay,
     undo=cancel_blind_stay,
     idempotent=False,  # a retry could book twice and there is no lookup, so a lost response goes to an operator
+    undoes_remainder=True,  # the supplier cancels a booking only once, so the cancellation can be retried
     name="hotels.book_blind_stay",
     classify_error=classify_booking_error,
     system=identify_by_url("hotels_url"),

@@ -20,9 +20,24 @@ with workflow.unsafe.imports_passed_through():
     )
 
 # If an activity's outcome is unknown, `lookup` finds its result. `release` is safe to call either way.
-undoable(reserve, undo=release, undo_if_unsure=True, idempotent=True)
-undoable(charge, undo=refund, undo_args=lambda _, payment: [payment], lookup=find_payment, idempotent=True)
-undoable(ship, undo=call_back, undo_args=lambda _, parcel: [parcel], lookup=find_parcel, idempotent=True)
+# Each compensation deletes only what still exists, so it can be retried.
+undoable(reserve, undo=release, undo_if_unsure=True, idempotent=True, undoes_remainder=True)
+undoable(
+    charge,
+    undo=refund,
+    undo_args=lambda _, payment: [payment],
+    lookup=find_payment,
+    idempotent=True,
+    undoes_remainder=True,
+)
+undoable(
+    ship,
+    undo=call_back,
+    undo_args=lambda _, parcel: [parcel],
+    lookup=find_parcel,
+    idempotent=True,
+    undoes_remainder=True,
+)
 
 SOON = timedelta(seconds=10)
 TRIES = RetryPolicy(maximum_attempts=3)

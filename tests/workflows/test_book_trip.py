@@ -31,6 +31,18 @@ async def test_hotel_timeout_without_booking_cancels_flight(business: Business) 
     assert len((await business.notices(wanted.trip))[0]) == 1
 
 
+async def test_cancellation_without_a_key_is_retried_after_a_lost_response(business: Business) -> None:
+    wanted = new_trip(blind=("Plaza", "Astoria"))
+    await business.sandbox.inject_fault("blind.book", "hang", contains="Astoria")
+    await business.sandbox.inject_fault("blind.cancel", "drop_after")
+    cancelled = len(await business.sandbox.calls("blind.cancel"))
+    report = report_of(await business.failure(BookTrip.run, wanted))
+    assert len(await business.sandbox.calls("blind.cancel")) == cancelled + 2
+    assert await business.count_bookings(wanted) == {"flights": 0, "hotels": 0, "blind": 0}
+    assert states(report)["book_blind_stay#1"] == "undone"
+    assert "twice" not in report.steps[1].restoration.detail
+
+
 @pytest.mark.parametrize("fault", ["hang", "drop_after"])
 async def test_supplier_without_lookup_is_called_once_and_left_in_doubt(
     business: Business, fault: str

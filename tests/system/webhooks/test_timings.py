@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from temporalio.client import Client
 
+from rescind import get_saga_report
 from rescind.ledger import Ledger, install
 from tests.docs.pages import ROOT, write_files
 from tests.rescind.namespaces import client_with_sweeper, new_namespace
@@ -190,6 +191,10 @@ class Order:
 
     async def killed_during_the_void(self):
         await self.provider.confirm(await self.start(voided=self.wait_for_crash), "declined")
+        await wait_for_outcome(self.handle)
+        report = await get_saga_report(self.handle)
+        if self.recipe != "PayByCompletion":  # Rescind cannot see whether a remote compensation sent its key
+            assert report.is_fully_undone, str(report.steps[0].restoration)
 
     async def play(self):
         """Return whether the order shipped, the states of its steps, and the status and refunds of each payment."""
