@@ -167,11 +167,8 @@ class Driver:
                     taken_over=view is not None and view.epoch > 0,
                     lossy=self.has_met_database_outage,
                     quick=[step.name for step in saga.steps if step.can_be_quick],
-                    optional=[
-                        step.name
-                        for group in saga.groups
-                        for step in group.steps
-                        if group.is_savepoint or step.timeout
+                    in_savepoints=[
+                        step.name for group in saga.groups if group.is_savepoint for step in group.steps
                     ],
                 )
             self._contradictions += [

@@ -53,6 +53,10 @@ class Histories:
             self.undone[key] = answer
         elif kind in ("", "settle") and answer["state"] == RecordState.APPLIED:
             self.applied[key] = answer
+        elif kind == "settle" and answer["state"] == RecordState.UNDONE and key in self.undone:
+            # The step's result arrived together with its timeout, so the workflow dropped it. After a reset, the new
+            # run asks for the outcome, and learns that the earlier run has already undone the step.
+            self.applied.pop(key, None)
 
     def wrong(
         self,
@@ -62,7 +66,7 @@ class Histories:
         taken_over: bool,
         lossy: bool = False,
         quick: Collection[str] = (),
-        optional: Collection[str] = (),
+        in_savepoints: Collection[str] = (),
     ) -> Iterator[str]:
         """Where these rows say something else, in words.
 
@@ -74,8 +78,8 @@ class Histories:
                 person has told the result in short.
             quick: The names of the steps that can be quick. After a reset, one of them can have the key of another
                 step, without a trace in any history.
-            optional: The names of the steps that the block may roll back, or give up after its own timeout. If an
-                earlier run has undone one, a reset run finds nothing to do, and leaves no undo in its history.
+            in_savepoints: The names of the steps that the block may roll back. If an earlier run has undone one, the
+                rollback of a reset run finds nothing to do, and leaves no undo in its history.
         """
         by_key = {row.key: row for row in rows}
         for key, row in by_key.items():
@@ -99,7 +103,7 @@ class Histories:
             changed -= {
                 key
                 for key in self.undone.keys() & by_key.keys()
-                if any(name in optional for name in find_step_names(by_key[key].request))
+                if any(name in in_savepoints for name in find_step_names(by_key[key].request))
             }
             yield from (f"{key} is done by its history, and does not stand" for key in changed - standing)
 

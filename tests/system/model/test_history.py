@@ -21,6 +21,7 @@ ASKED: Told = ("make_thing#1", {**ORDER, "request": REQUEST}, None)
 APPLIED: Told = ("make_thing#1", ORDER, {"state": "applied", "result": RESULT, "changed": True})
 SETTLED: Told = ("make_thing#1/settle-1", ORDER, {"state": "applied", "result": RESULT, "changed": True})
 UNDONE: Told = ("make_thing#1/undo-2", ORDER, EXACT)
+FOUND_UNDONE: Told = ("make_thing#1/settle-1", ORDER, {"state": "undone", "result": None})
 
 
 @pytest.mark.parametrize(
@@ -37,6 +38,15 @@ UNDONE: Told = ("make_thing#1/undo-2", ORDER, EXACT)
         ),
         ([APPLIED], RecordState.UNDONE, True, ["is done by its history, and does not stand"]),
         ([APPLIED, UNDONE], RecordState.APPLIED, True, ["is committed, and its history has not done it"]),
+        # A reset run may commit without a step that the earlier run has undone, but only if it has learned of that.
+        ([APPLIED, UNDONE, APPLIED, FOUND_UNDONE], RecordState.UNDONE, True, []),
+        (
+            [APPLIED, UNDONE, APPLIED],
+            RecordState.UNDONE,
+            True,
+            ["is done by its history, and does not stand"],
+        ),
+        ([APPLIED, FOUND_UNDONE], RecordState.UNDONE, True, ["is done by its history, and does not stand"]),
         ([], RecordState.APPLIED, True, ["is committed, and its history has not done it"]),
     ],
 )
