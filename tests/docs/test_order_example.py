@@ -132,6 +132,14 @@ async def test_route_does_not_call_residue_a_rollback(client, monkeypatch):
         response = await web.post("/orders/fee", params={"item": "piano"})
     assert (await get_saga_report(client.get_workflow_handle("order-fee"))).outcome is Outcome.UNDONE
     assert response.status_code == 500
+
+async def test_route_says_that_an_undo_is_unverified(client, monkeypatch):
+    monkeypatch.setattr(shop.Service, "find", lambda service, *, key: None)  # as a lagging search does
+    async with lifespan(app), httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop") as web:
+        response = await web.post("/orders/unseen", params={"item": "piano"})
+    assert (await get_saga_report(client.get_workflow_handle("order-unseen"))).grades == ["unverified"]
+    assert (response.status_code, shop.list_records()) == (422, [])
+    assert "not be verified" in response.text and "rolled back" not in response.text
 """
 
 
@@ -159,4 +167,4 @@ def test_example_over_http_survives_faults_and_duplicate_orders(tmp_path: Path) 
     (tmp_path / "conftest.py").write_text(CONFTEST)
     (tmp_path / "test_submissions.py").write_text(TESTS)
     process = run_pytest(tmp_path, "--tb=short", NO_PROXY="*")
-    assert "6 passed" in process.stdout, process.stdout + process.stderr
+    assert "7 passed" in process.stdout, process.stdout + process.stderr

@@ -7,7 +7,7 @@ from django.urls import path
 from django.views.decorators.http import require_POST
 from temporalio.client import WorkflowFailureError
 
-from rescind import get_saga_report
+from rescind import Grade, get_saga_report
 from rescind.cli import connect
 from shop.workflows import Buy
 
@@ -20,7 +20,9 @@ async def buy(request, item: str) -> JsonResponse:
         return JsonResponse({"order": await handle.result()})
     except WorkflowFailureError:
         report = await get_saga_report(handle)
-        return JsonResponse({}, status=422 if report and report.is_fully_undone else 500)
+        if report and report.status == "undone" and not report.beside and Grade.RESIDUE not in report.grades:
+            return JsonResponse({"undo": "verified" if report.is_fully_undone else "unverified"}, status=422)
+        return JsonResponse({}, status=500)
 
 
 urlpatterns = [path("buy/<item>", buy)]
