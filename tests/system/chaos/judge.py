@@ -23,6 +23,7 @@ class Verdict(StrEnum):
     FALSE_COMMIT = "wrong: committed, but an effect is missing"
     FALSE_CLEAN = "wrong: reported as undone while an effect remained"
     UNREPORTED = "wrong: an effect remains without an alert"
+    UNREPEATED = "wrong: an undo was left to an operator, although its declaration settles it"
     DISAGREEMENT = "wrong: the ledger disagrees with the workflow or the providers"
 
     @property
@@ -48,6 +49,7 @@ class Evidence:
         alerts: The causes of its own alerts.
         recovered_steps: How many of its steps took their result from a lookup.
         doubted_steps: How many of its steps were in doubt at any time. Every step has a lookup.
+        has_unrepeated_undo: Whether the ledger lists a compensation that never returned and was not repeated.
     """
 
     order: Order
@@ -63,6 +65,7 @@ class Evidence:
     alerts: set[str] = field(default_factory=set)
     recovered_steps: int = 0
     doubted_steps: int = 0
+    has_unrepeated_undo: bool = False
 
     @property
     def remaining(self) -> set[str]:
@@ -80,7 +83,19 @@ class Evidence:
 
 def judge(evidence: Evidence) -> Verdict:
     """Return the first way in which the order went wrong, or else how it ended."""
-    return _find_harm(evidence) or _find_false_claim(evidence) or _judge_ending(evidence)
+    return (
+        _find_harm(evidence)
+        or _find_false_claim(evidence)
+        or _find_unrepeated_undo(evidence)
+        or _judge_ending(evidence)
+    )
+
+
+def _find_unrepeated_undo(evidence: Evidence) -> Verdict | None:
+    """Each compensation is repeatable, or a single write with an authoritative lookup, so this never has a cause."""
+    return (
+        Verdict.UNREPEATED if evidence.has_unrepeated_undo or "unrepeated-undo" in evidence.alerts else None
+    )
 
 
 def _find_harm(evidence: Evidence) -> Verdict | None:

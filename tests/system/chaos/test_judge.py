@@ -40,6 +40,8 @@ UNDONE_REPORT = {"report": SagaReport(saga="order/run", outcome=Outcome.UNDONE)}
         ("+stock +address +payment", "TERMINATED", "stalled", PIVOT, Verdict.UNREPORTED),
         (ALL, "TERMINATED", "done", {}, Verdict.UNREPORTED),
         ("+stock -stock", "FAILED", "needs_a_person", ALERT, Verdict.DISAGREEMENT),
+        ("+payment -payment", "FAILED", "undone", {"alerts": {"unrepeated-undo"}}, Verdict.UNREPEATED),
+        ("+payment -payment", "FAILED", "undone", {"has_unrepeated_undo": True}, Verdict.UNREPEATED),
         (ALL, "COMPLETED", "partly_undone", {}, Verdict.DISAGREEMENT),
     ],
 )

@@ -40,7 +40,8 @@ _SAGAS = """
         exists (select from history where saga = s.id and body #>> '{saga,state}' = 'sealed'),
         (select count(distinct body ->> 'key') from history where saga = s.id and recovered_by_lookup),
         (select count(distinct body ->> 'key') from history
-         where saga = s.id and body #>> '{effect,state}' = 'in_doubt')
+         where saga = s.id and body #>> '{effect,state}' = 'in_doubt'),
+        exists (select from effect as e where saga = s.id and is_unrepeated(e))
     from saga as s"""
 _UNCOMMITTED_SAGAS = """
     select split_part(s.id, '/', 2), saga_status(s) from saga as s where state not in ('committed', 'closed')"""
@@ -205,7 +206,7 @@ class Trial:
             assert not (await ledger.verify()).differences
         rows, alerts = await self._query_ledger(_SAGAS), self.read_alerts()
         assert max(Counter(name for name, *_ in rows).values(), default=1) == 1, "an order has several sagas"
-        fields = ("status", "grades", "was_sealed", "recovered_steps", "doubted_steps")
+        fields = ("status", "grades", "was_sealed", "recovered_steps", "doubted_steps", "has_unrepeated_undo")
         sagas = {name: dict(zip(fields, values, strict=True)) for name, *values in rows}
         return [replace(e, alerts=alerts[e.order.name], **sagas.get(e.order.name, {})) for e in evidence]
 

@@ -92,6 +92,7 @@ def count_events(drivers: Sequence[Driver]) -> Counter[str]:
     counts["compensations"] = sum(effect.removed_at is not None for effect in effects)
     counts["by a later release"] = sum(effect.removed_by_release > effect.call.release for effect in effects)
     counts["alerted sagas"] = sum(len(driver.provider.alerts) for driver in drivers)
+    counts["unrepeated undos"] = sum(len(driver.provider.unrepeated) for driver in drivers)
     for driver in drivers:
         counts += driver.operator.accepted + driver.disruptions
     return counts

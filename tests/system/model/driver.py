@@ -36,6 +36,7 @@ from tests.system.model.oracle import PENDING_RULES, Observation, Rule, Violatio
 from tests.system.model.provider import Provider, ProviderCall
 from tests.system.model.reference_model import (
     FINAL_STATES,
+    check_unrepeated_undos,
     compare_outcome,
     compare_rows,
     find_unlisted_calls,
@@ -53,6 +54,7 @@ from tests.system.model.scenarios import (
     classify_failure,
 )
 from tests.system.model.simulated_operator import Operator
+from tests.system.unrepeated import wait_for_unrepeated_alerts
 
 STALL_SECONDS = 150
 """How long a scenario may go without an entry in the provider's log."""
@@ -156,6 +158,7 @@ class Driver:
         for saga in self.scenario.sagas:
             saga_id = self._saga_ids.get(saga.name)  # a retry may never have started
             view = await self._servers.fetch_saga(saga_id) if saga_id else None
+            await self._audit_unrepeated_undos(view)
             state, rows = (view.state, view.effects) if view else (None, ())
             outcome = self.observations[saga.name].outcome
             found = [*compare_rows(self.provider, saga, rows, state), *compare_outcome(outcome, state)]
@@ -181,6 +184,11 @@ class Driver:
             self._contradictions.append(Violation(Rule.LEDGER_DISAGREES, f"journal: {difference}"))
         if (await self._first.describe()).status is WorkflowExecutionStatus.RUNNING:
             self._contradictions.append(Violation(Rule.STALL, "a run that no reset reported is still open"))
+
+    async def _audit_unrepeated_undos(self, view: SagaView | None) -> None:
+        if view:
+            await wait_for_unrepeated_alerts(self._client, view)
+            self._contradictions += check_unrepeated_undos(self.provider, view.effects)
 
     def judge(self) -> list[Violation]:
         """Return the current violations."""

@@ -177,6 +177,9 @@ class _Oracle:
         """A saga gets one notice if it commits on an undone effect, or if others roll it back past a call."""
         provider = self._provider
         notices = list(provider.notices.get(provider.saga_ids.get(saga.name, ""), {}).values())
+        kept = [notice for notice in notices if notice.questions[0].key == "kept-commit"]
+        yield from self._check_rejected_rollback(saga, len(kept))
+        notices = [notice for notice in notices if notice not in kept]
         text = " ".join(notice.text for notice in notices)
         # If every step is optional, the provider cannot show how a saga with an unknown outcome has ended.
         is_undecided = self._observations[saga.name].outcome == "unknown" and not saga.kept_steps
@@ -194,6 +197,16 @@ class _Oracle:
             yield Violation(Rule.WRONG_ALERT, f"{saga.name} got {len(notices)} notices")
         if READ_ONLY_CALL in text:
             yield Violation(Rule.WRONG_ALERT, f"the notice for {saga.name} names a read-only call")
+
+    def _check_rejected_rollback(self, saga: SagaProgram, alerts: int) -> Iterator[Violation]:
+        """Only a block's own rollback after its final commit alerts. Others can end the block before it gets there."""
+        scenario = self._scenario
+        is_allowed = saga.is_final and any(work.kind == "rollback" for work in saga.after_commit)
+        is_undisturbed = scenario.first.sagas == [saga] and not scenario.interruption
+        if alerts > is_allowed:
+            yield Violation(Rule.WRONG_ALERT, f"{saga.name} got {alerts} alerts about a rejected rollback")
+        if is_allowed and is_undisturbed and self._has_final_commit(saga) and saga.kept_steps and not alerts:
+            yield Violation(Rule.UNREPORTED, f"no alert says that the rollback of {saga.name} was rejected")
 
     def _was_undone_by_others(self, saga: SagaProgram) -> bool:
         """Return True only if the block's own failure cannot have come first."""

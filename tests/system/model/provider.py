@@ -21,6 +21,7 @@ from tests.system.model.scenarios import (
     find_step_names,
     get_scenario_name,
 )
+from tests.system.unrepeated import find_unrepeated_effect
 
 LATE_SECONDS = 0.7
 OUTSIDE_WRITER = "outside"
@@ -82,8 +83,10 @@ class Provider:
     Attributes:
         no_ops: For each step, when it last found that the record already had its value.
         alerts: For each saga ID, the steps named in alerts since its last all-clear.
-        received: Each alert and all-clear, with the length of the log at its arrival.
+        received: Each alert and all-clear that is not in `unrepeated`, with the length of the log at its arrival.
         notices: For each saga ID, the alerts that need no resolving, by their keys.
+        unrepeated: For each effect's key, the keys of the alerts which say that its compensation was not repeated.
+        answered_undos: The steps for which a compensation was told that it had succeeded.
         saga_ids: The ID of each saga that may have begun, by its name.
         work: For each piece of work, when the workflow was first seen to do it.
         reported_commits: The sagas whose workflow has reported a commit, in any run.
@@ -113,6 +116,8 @@ class Provider:
     received: list[tuple[int, Alert]] = field(default_factory=list[tuple[int, Alert]])
     unblocked: set[str] = field(default_factory=set[str])
     notices: dict[str, dict[str, Alert]] = field(default_factory=dict[str, dict[str, Alert]])
+    unrepeated: dict[str, set[str]] = field(default_factory=dict[str, set[str]])
+    answered_undos: set[str] = field(default_factory=set[str])
     saga_ids: dict[str, str] = field(default_factory=dict[str, str])
     work: dict[str, int] = field(default_factory=dict[str, int])
     reported_commits: set[str] = field(default_factory=set[str])
@@ -157,6 +162,10 @@ class Provider:
 
     def receive_alert(self, alert: Alert) -> None:
         """Record an alert or an all-clear."""
+        if effect := find_unrepeated_effect(alert):
+            self.unrepeated.setdefault(effect, set()).add(alert.key)
+            self.append_log(f"alert: the compensation of {effect} was not repeated")
+            return
         self.received.append((len(self.log), alert))
         if is_about_unfinished_saga(alert):
             if alert.number not in (earlier.number for _, earlier in self.received[:-1]) and alert.number < 5:
@@ -215,6 +224,7 @@ class Provider:
             response = "rejected" if self.scenario.work[call.step].kind == "failing activity" else "ok"
         else:
             response = self._look_up(call) if call.action == "find" else self._change_with_fault(call)
+        self.answered_undos.update([call.step] if (call.action, response) == ("remove", "ok") else [])
         if interrupt and timing == "after effect":
             await interrupt()
         return response

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from rescind import RecordState, SagaState
 from rescind._core.ledger._report import build_report_from_ledger
 from rescind.ledger import EffectView, SagaView
-from tests.system.model.oracle import list_passed_calls
+from tests.system.model.oracle import Rule, Violation, list_passed_calls
 from tests.system.model.provider import Provider
 from tests.system.model.scenarios import Outcome, SagaProgram, find_step_names
 
@@ -14,6 +14,9 @@ FINAL_STATES = (SagaState.CLOSED, SagaState.COMMITTED, None)
 """None means that the saga never recorded a step."""
 
 _REPEAT_NOTE = "may have run twice"
+
+_UNSAFE_TO_REPEAT = (None, "lagging reads", "retrying client", "keyless undo", "pending, no keys")
+"""The providers whose declaration does not say that a compensation is deduplicated."""
 
 _STATES_BY_OUTCOME: dict[Outcome, tuple[SagaState | None, ...]] = {
     "committed": (SagaState.COMMITTED,),
@@ -44,6 +47,33 @@ def find_unnoted_repeats(provider: Provider, rows: Sequence[EffectView]) -> Iter
         for step in find_step_names(row.request):
             if refunds.get(step, 0) > 1 and is_silent:
                 yield f"{step} was refunded {refunds[step]} times, and is undone as {row.restoration}"
+
+
+def check_unrepeated_undos(provider: Provider, rows: Sequence[EffectView]) -> Iterator[Violation]:
+    """A step that is undone although its compensation never returned has one alert, and no other step has any.
+
+    The lookup of a `Tool` covers all of its work by contract. The provider cannot see that a killed worker has lost
+    a response, so an alert is also accepted after a second attempt that was not allowed to repeat the call.
+    """
+    for row in rows:
+        alerts, is_required, is_allowed = len(provider.unrepeated.get(row.key, ())), False, False
+        for name in find_step_names(row.request)[:1]:
+            step = provider.scenario.steps[name]
+            if step.kind in ("undoable", "remote") and step.has_lookup and provider.calls["remove", name]:
+                is_dropped = row.state is RecordState.UNDONE and name not in provider.answered_undos
+                was_removed = any(each.call.step == name and each.removed_at for each in provider.effects)
+                is_required = is_dropped and was_removed and name not in provider.repaired
+                is_allowed = is_dropped or (row.undo_try > 1 and step.provider in _UNSAFE_TO_REPEAT)
+        if is_required and not alerts:
+            yield Violation(Rule.UNREPORTED, f"the compensation of {row.key} was dropped without an alert")
+        elif alerts > is_allowed:
+            yield Violation(
+                Rule.WRONG_ALERT, f"{alerts} alerts say that the undo of {row.key} was not repeated"
+            )
+        elif alerts != row.is_unrepeated:
+            yield Violation(
+                Rule.LEDGER_DISAGREES, f"{row.key} has {alerts} alerts, and is listed: {row.is_unrepeated}"
+            )
 
 
 def find_unlisted_calls(provider: Provider, saga: SagaProgram, view: SagaView) -> Iterator[str]:

@@ -15,6 +15,7 @@ from tests.system.model.scenarios import (
     Scenario,
     Step,
     Work,
+    WorkKind,
 )
 
 
@@ -25,8 +26,8 @@ def _build_program(saga: str, *steps: Step) -> Program:
     )
 
 
-def _build_notice(saga: str, number: int, text: str) -> Alert:
-    finding = Question(key="calls", what=text, world="", to_do="")
+def _build_notice(saga: str, number: int, text: str, key: str = "calls") -> Alert:
+    finding = Question(key=key, what=text, world="", to_do="")
     return Alert(
         key=str(number), number=1, severity=Severity.LOW, reference=saga, saga=saga, questions=[finding]
     )
@@ -38,6 +39,8 @@ async def _play(provider: Provider, event: str) -> None:  # noqa: C901  (one cas
             provider.alerts["a"] = {step}
         case ["notice", saga, *names]:
             provider.receive_alert(_build_notice(saga, len(provider.log), " ".join(names)))
+        case ["kept", saga]:
+            provider.receive_alert(_build_notice(saga, len(provider.log), "", "kept-commit"))
         case ["reopen", step]:
             provider.left_to_operator.add(step)
         case ["reset", saga]:
@@ -260,3 +263,27 @@ async def test_oracle_for_a_restart_on_a_refunded_payment_names_the_broken_rules
     scenario = Scenario(name="n", first=first, second=second, neighbour="restart", interruption="terminate")
     outcomes: dict[str, Outcome] = {"a": "abandoned", "b": outcome}
     assert await _judge(scenario, f"pay a-1, remove a-1, {events}", outcomes) == rules
+
+
+@pytest.mark.parametrize(
+    ("last", "events", "rule"),
+    [
+        ("rollback", "kept a", None),
+        ("rollback", "", Rule.UNREPORTED),
+        ("rollback", "kept a, kept a", Rule.WRONG_ALERT),
+        ("error", "kept a", Rule.WRONG_ALERT),
+    ],
+)
+async def test_oracle_requires_one_alert_for_a_rollback_after_a_final_commit(
+    last: WorkKind, events: str, rule: Rule | None
+) -> None:
+    program = _build_program("a", Step(name="a-1", kind="tool"))
+    [saga] = program.sagas
+    saga.is_final, saga.after_commit = (
+        True,
+        [Work(name="a-w1", kind="activity"), Work(name="a-w2", kind=last)],
+    )
+    found = await _judge(
+        Scenario(name="n", first=program), f"apply a-1, work a-w1, {events}", {"a": "committed"}
+    )
+    assert found == {rule} - {None}

@@ -6,8 +6,9 @@ import pytest
 
 from rescind import RecordState, SagaState
 from rescind.ledger import EffectView
+from tests.system.model.oracle import Rule
 from tests.system.model.provider import Provider, ProviderCall
-from tests.system.model.reference_model import compare_outcome, compare_rows
+from tests.system.model.reference_model import check_unrepeated_undos, compare_outcome, compare_rows
 from tests.system.model.scenarios import Group, Outcome, Program, SagaProgram, Scenario, Step
 
 STEP = "n1-a-0-0"
@@ -84,3 +85,31 @@ def test_outcome_that_contradicts_the_ledger_is_named(
 ) -> None:
     """Only an outcome that is not clean can precede the saga's final state."""
     assert (not list(compare_outcome(outcome, state))) == agrees
+
+
+@pytest.mark.parametrize(
+    ("kind", "requests", "alerts", "is_listed", "rule"),
+    [
+        ("keyless undo", 1, 1, True, None),
+        ("keyless undo", 1, 0, False, Rule.UNREPORTED),
+        ("keyless undo", 1, 2, True, Rule.WRONG_ALERT),
+        ("keyless undo", 1, 1, False, Rule.LEDGER_DISAGREES),
+        ("keyless undo", 0, 1, True, Rule.WRONG_ALERT),
+        ("keyless undo, no lookup", 2, 1, True, Rule.WRONG_ALERT),
+        ("keys", 2, 0, False, None),
+        ("keys", 2, 1, True, Rule.WRONG_ALERT),
+        ("keys", 1, 0, False, Rule.UNREPORTED),
+    ],
+)
+async def test_only_a_compensation_that_never_returned_has_one_alert(
+    kind, requests: int, alerts: int, is_listed: bool, rule: Rule | None
+) -> None:
+    """The response to the compensation's first request is lost."""
+    step = Step(name=STEP, kind="undoable", provider=kind, undo_faults=["lost response"])
+    saga = SagaProgram(name="n1-a-0", groups=[Group(kind="sequence", members=[step])], ending="failure")
+    scenario = Scenario(name="n1", first=Program(shape="one saga", layout="single", sagas=[saga]))
+    provider = Provider(scenario, unrepeated={"k": set(map(str, range(alerts)))})
+    for action in ("apply", *["remove"] * requests):
+        await provider.handle(ProviderCall(action=action, step=STEP))
+    undone = replace(row(RecordState.UNDONE), request={"step": STEP}, undo_try=2, is_unrepeated=is_listed)
+    assert {each.rule for each in check_unrepeated_undos(provider, [undone])} == {rule} - {None}

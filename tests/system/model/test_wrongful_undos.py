@@ -75,7 +75,9 @@ _STUCK = {"kind": "deduplicated", "undo_faults": ["rejected"], "is_reopened": Tr
 
 CASES = {
     "final-commit-then-error": Case(_one_saga(_FINAL, after_commit=["activity", "failing activity"]), live=1),
-    "final-commit-then-rollback": Case(_one_saga(_FINAL, after_commit=["activity", "rollback"]), live=1),
+    "final-commit-then-rollback": Case(
+        _one_saga(_FINAL, after_commit=["activity", "rollback"]), live=1, notices=1
+    ),
     "final-commit-then-cancel": Case(_one_saga(_FINAL, scenario=_CANCEL, after_commit=["child"]), live=1),
     "final-commit-then-handler": Case(
         _one_saga(_FINAL, scenario=_ROLLBACK, after_commit=["activity"]), live=1
@@ -97,10 +99,10 @@ CASES = {
         _one_saga(scenario=_ROLLBACK, before_commit=["wait", "activity"]), live=0, notices=1
     ),
     "refund-response-lost": Case(
-        _one_saga(_FAILS, {"provider": "keyless undo", "undo_faults": ["lost response"]}), live=0
+        _one_saga(_FAILS, {"provider": "keyless undo", "undo_faults": ["lost response"]}), live=0, notices=1
     ),
     "refund-arrives-late": Case(
-        _one_saga(_FAILS, {"provider": "keyless undo", "undo_faults": ["late call"]}), live=0
+        _one_saga(_FAILS, {"provider": "keyless undo", "undo_faults": ["late call"]}), live=0, notices=1
     ),
     "refund-repeated-blindly": Case(
         _one_saga(_FAILS, {"provider": "keyless undo, no lookup", "undo_faults": ["lost response"]}), live=0
@@ -129,7 +131,7 @@ def test_small_scenario_has_no_unwanted_or_silent_undo(name: str, played: dict[s
     """The oracle accepts the run, and the provider ends in the stated condition."""
     case, driver = CASES[name], played[name]
     assert driver.judge() == [], driver.describe()
-    notices = sum(map(len, driver.provider.notices.values()))
+    notices = sum(map(len, driver.provider.notices.values())) + len(driver.provider.unrepeated)
     found = len(driver.provider.effects), len(driver.provider.live_effects), notices
     assert found == (1, case.live, case.notices), driver.describe()
     assert not case.event or (driver.disruptions + driver.operator.accepted)[case.event], driver.describe()

@@ -49,6 +49,7 @@ class Provider:
         deduplicates: A request with a known key has no further effect.
         parts: The number of writes in one call.
         excess_undos: For each party, the compensations that took something although nothing was left to undo.
+        unanswered_undos: The parties whose compensation was carried out, but has never got a response.
         mishaps: What happens to the own saga's next requests.
         hooks: Awaited once, before or after the own saga's first request of that action.
     """
@@ -59,6 +60,7 @@ class Provider:
     def __init__(self) -> None:
         self.entries: list[Entry] = []
         self.excess_undos = Counter[Party]()
+        self.unanswered_undos = set[Party]()
         self.account = "first"
         self.mishaps: dict[Action, list[Mishap]] = {"write": [], "undo": []}
         self.hooks: dict[str, Callable[[], Awaitable[None]]] = {}
@@ -78,12 +80,15 @@ class Provider:
         """Undo the effect with this `result` or `key`, or else the one that the arguments name."""
 
         def apply(_parts: int) -> None:
+            self.unanswered_undos.add(party)
             if self.deduplicates and undo_key in self._undo_keys:
                 return
             self._undo_keys.update([undo_key] if undo_key else [])
             self._erase(party, target)
 
-        return await self._send("undo", party, apply)
+        response = await self._send("undo", party, apply)
+        self.unanswered_undos.discard(party)
+        return response
 
     def search(self, key: str | None) -> list[Entry]:
         """Return the visible entries with this key, or all of them."""

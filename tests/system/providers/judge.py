@@ -15,12 +15,14 @@ class Claim:
     Attributes:
         is_unverified: An undo is graded `unverified` or `residue`.
         may_be_duplicate: A step has the note that it may have taken effect twice.
+        unrepeated_alerts: The number of alerts which say that its compensation was not repeated.
     """
 
     is_committed: bool = False
     is_escalated: bool = False
     is_unverified: bool = False
     may_be_duplicate: bool = False
+    unrepeated_alerts: int = 0
 
 
 class Kind(StrEnum):
@@ -32,6 +34,8 @@ class Kind(StrEnum):
     LOST_WORK = "another party's work was removed"
     NEEDLESS_ESCALATION = "an operator was called needlessly"
     NEEDLESS_FAILURE = "a saga failed needlessly"
+    DROPPED_UNDO = "a compensation never returned, and no operator was told"
+    WRONG_ALERT = "an alert about a compensation had no cause, or came twice"
     STALL = "a saga did not end"
 
 
@@ -93,7 +97,7 @@ def _is_undecidable(cell: Cell) -> bool:
 def find_violations(cell: Cell, provider: Provider, claims: Mapping[Party, Claim]) -> set[Kind]:
     """Any declaration must admit the harm that it does. A recommended one must do none."""
     may_escalate = needs_operator(cell, provider, claims)
-    violations = set[Kind]()
+    violations = set(_check_unrepeated_undos(provider, claims))
     for harm in find_harms(provider, claims):
         claim = claims[harm.party]
         if cell.declared.is_recommended:
@@ -108,6 +112,14 @@ def find_violations(cell: Cell, provider: Provider, claims: Mapping[Party, Claim
     if _must_commit(cell) and not claims["own"].is_committed:
         violations.add(Kind.NEEDLESS_FAILURE)
     return violations
+
+
+def _check_unrepeated_undos(provider: Provider, claims: Mapping[Party, Claim]) -> Iterator[Kind]:
+    """No declaration here says that its compensation makes a single write, so one that never returned must alert."""
+    for party, claim in claims.items():
+        expected = int(party in provider.unanswered_undos and not claim.is_escalated)
+        if claim.unrepeated_alerts != expected:
+            yield Kind.WRONG_ALERT if claim.unrepeated_alerts else Kind.DROPPED_UNDO
 
 
 def _must_commit(cell: Cell) -> bool:

@@ -18,6 +18,7 @@ from rescind.reconciliation import Pace
 from rescind.recovery import Sweeping
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.recovery.conftest import look_once
+from tests.rescind.recovery.notices import Channel
 from tests.rescind.sagas import Handle, until
 from tests.support.application import LEDGER_LOGIN
 from tests.support.databases import create_database
@@ -35,6 +36,7 @@ from tests.system.providers.declarations import (
 )
 from tests.system.providers.fakes import Party, Provider
 from tests.system.providers.judge import Claim, Kind
+from tests.system.unrepeated import find_unrepeated_effect, wait_for_unrepeated_alerts
 
 _QUEUE = "providers"
 _CONCURRENT_CELLS = 40
@@ -109,8 +111,13 @@ async def run_cells(cells: Sequence[Cell], environment: dict[str, str]) -> list[
     admin_dsn, dsn = create_database(environment)
     install(admin_dsn, workers=[LEDGER_LOGIN])
     address, day = environment["TEMPORAL_ADDRESS"], timedelta(days=1)
+    channel = Channel()
     plugin = RescindPlugin(
-        _TOOLS.values(), ledger=dsn, sweeping=None, pace=Pace(retries=(day,), retry_every=day)
+        _TOOLS.values(),
+        ledger=dsn,
+        sweeping=None,
+        alerts=[channel],
+        pace=Pace(retries=(day,), retry_every=day),
     )
     namespace = await new_namespace(address, "providers")
     client = await Client.connect(address, namespace=namespace, plugins=[plugin])
@@ -123,7 +130,7 @@ async def run_cells(cells: Sequence[Cell], environment: dict[str, str]) -> list[
     )
     slots = asyncio.Semaphore(_CONCURRENT_CELLS)
     async with worker, Ledger(dsn, connections=2) as ledger:
-        reader = _Reader(client, ledger, await fetch_namespace_id(client))
+        reader = _Reader(client, ledger, await fetch_namespace_id(client), channel)
 
         async def play(cell: Cell) -> Run:
             async with slots:
@@ -137,7 +144,8 @@ async def run_cells(cells: Sequence[Cell], environment: dict[str, str]) -> list[
 class _Reader:
     """Waits for sagas, and reads their reports. The steps come from the ledger, as in `rescind show`."""
 
-    def __init__(self, client: Client, ledger: Ledger, namespace_id: str) -> None:
+    def __init__(self, client: Client, ledger: Ledger, namespace_id: str, channel: Channel) -> None:
+        self._channel = channel
         self._client, self._ledger, self._namespace_id = client, ledger, namespace_id
         self._sweep: asyncio.Task[None] | None = None
 
@@ -153,7 +161,10 @@ class _Reader:
             view = await self._fetch_saga(handle)
             is_escalated = any(row.state in _UNRESOLVED for row in view.effects)
         grades = [row.restoration["grade"] for row in view.effects if isinstance(row.restoration, dict)]
+        await wait_for_unrepeated_alerts(self._client, view)
+        alerts = [alert for alert in self._channel.alerts if alert.saga == get_saga_id(handle)]
         claim = Claim(
+            unrepeated_alerts=len({alert.key for alert in alerts if find_unrepeated_effect(alert)}),
             is_committed=outcome == "COMPLETED",
             is_escalated=is_escalated,
             is_unverified=any(grade in _UNCHECKED for grade in grades),

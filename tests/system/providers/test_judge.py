@@ -25,6 +25,10 @@ async def _judge(cell: Cell, events: str, own: Claim) -> set[Kind]:
                 provider.store("own", None, 2)
             case "undo":
                 await provider.undo("own", None)
+            case "lost":
+                provider.mishaps["undo"].append("lost response")
+                with pytest.raises(ConnectionResetError):
+                    await provider.undo("own", None)
             case "neighbour":
                 await provider.write("neighbour", None)
             case _:
@@ -46,6 +50,11 @@ async def _judge(cell: Cell, events: str, own: Claim) -> set[Kind]:
         (fakes.NoKeys, "write write", NOTED, None),
         (fakes.NoKeys, "neighbour", NOTED, Kind.MISSING),
         (fakes.NoKeys, "write undo", COMMITTED, Kind.MISSING),
+        (fakes.NoKeys, "write lost", UNVERIFIED, Kind.DROPPED_UNDO),
+        (fakes.NoKeys, "write lost", Claim(unrepeated_alerts=1), None),
+        (fakes.NoKeys, "write lost", Claim(unrepeated_alerts=2), Kind.WRONG_ALERT),
+        (fakes.GetOrCreate, "write lost undo", UNDONE, None),
+        (fakes.GetOrCreate, "write lost undo", Claim(unrepeated_alerts=1), Kind.WRONG_ALERT),
         (fakes.Tally, "write undo undo", UNDONE, Kind.DUPLICATE),
         (fakes.Tally, "neighbour write undo", UNDONE, None),
         (fakes.Tally, "neighbour write undo undo", UNDONE, Kind.LOST_WORK),

@@ -53,6 +53,7 @@ class PivotDriver(Driver):
     async def audit_ledger(self) -> None:
         """Compare the ledger with the provider and with its journal."""
         view = await self._fetch_saga()
+        await self._audit_unrepeated_undos(view)
         if self._have_all_closed and self._get_end(view) != self._end:
             self._contradict(Rule.LEDGER_DISAGREES, f"the saga was {self._end}, and has changed since")
         for step in self.scenario.steps if self._have_all_closed else ():
