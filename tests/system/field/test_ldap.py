@@ -187,20 +187,22 @@ async def runs(port: int, stack_environment: dict[str, str]) -> list[Run]:
         return await run_trial(cases, activities, stack_environment)
 
 
-def test_call_with_a_lookup_by_key_is_right_without_an_operator(runs: list[Run]) -> None:
+def test_call_with_a_lookup_by_key_is_verified_or_alerts_of_an_unanswered_undo(runs: list[Run]) -> None:
     assert_none(
-        run for run in select(runs, "add_person") if run.verdict != "right" and not run.has_unanswered_undo
+        run
+        for run in select(runs, "add_person")
+        if run.verdict != "right" and not run.has_reported_unanswered_undo
     )
 
 
-def test_idempotent_call_needs_an_operator_only_if_a_late_request_follows_its_undo(runs: list[Run]) -> None:
+def test_idempotent_call_is_verified_or_alerts_of_a_late_request_or_unanswered_undo(runs: list[Run]) -> None:
     """No lookup can verify the undo of a setter that wrote the value which was already there."""
     assert_none(
         run
         for run in select(runs, "add_member", "set_title")
         if run.verdict
         != ("unverified" if (run.case.operation.name, run.case.user) == ("set_title", EXISTING) else "right")
-        and not (run.has_reported_late_request or run.has_unanswered_undo)
+        and not (run.has_reported_late_request or run.has_reported_unanswered_undo)
     )
 
 

@@ -220,10 +220,10 @@ def test_no_run_is_wrong_or_hangs(runs: list[Run]) -> None:
     )
 
 
-def test_lookup_by_key_needs_no_operator(runs: list[Run]) -> None:
+def test_lookup_by_key_is_verified_or_alerts_of_an_unanswered_undo(runs: list[Run]) -> None:
     keyed = select(runs, "add_credits", "queue_job")
     assert_none(run for run in select(runs, "add_credits") if run.verdict != "right")
-    assert_none(run for run in keyed if run.verdict != "right" and not run.has_unanswered_undo)
+    assert_none(run for run in keyed if run.verdict != "right" and not run.has_reported_unanswered_undo)
     assert_none(
         run
         for run in keyed

@@ -75,9 +75,11 @@ async def runs(stack_environment: dict[str, str]) -> list[Run]:
             return await run_trial(build_cases(operations), activities, stack_environment)
 
 
-def test_short_form_is_right_in_every_run_without_an_operator(runs: list[Run]) -> None:
+def test_short_form_is_verified_or_alerts_of_an_unanswered_undo(runs: list[Run]) -> None:
     assert_none(
-        run for run in select(runs, SHORT_FORM) if run.verdict != "right" and not run.has_unanswered_undo
+        run
+        for run in select(runs, SHORT_FORM)
+        if run.verdict != "right" and not run.has_reported_unanswered_undo
     )
 
 

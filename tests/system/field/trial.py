@@ -6,6 +6,7 @@ import random
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Literal, get_args
@@ -21,7 +22,8 @@ from rescind._core.protocol._status import SagaStatus
 from rescind.ledger import Ledger, SagaView, install
 from rescind.recovery import Sweeping
 from tests.rescind.namespaces import client_with_sweeper, new_namespace
-from tests.rescind.sagas import Handle
+from tests.rescind.reconciliation.pager import Pager
+from tests.rescind.sagas import Handle, eventually
 from tests.support.application import LEDGER_LOGIN
 from tests.support.databases import create_database
 from tests.system.field.proxy import Fault, FaultyProxy, Injection
@@ -45,9 +47,11 @@ FAULTS = {
     "late undo": Fault(late_seconds=20, write=2),
 }
 
+_UNANSWERED_UNDOS = ("lost undo response", "late undo")
 _QUEUE = "field"
 _CONCURRENT_SAGAS = 60
 _HANG_SECONDS = 600
+_ALERT_SECONDS = 90
 _FINAL = (SagaStatus.DONE, SagaStatus.UNDONE, SagaStatus.NEEDS_A_PERSON, SagaStatus.NOT_CLEAN)
 _numbers = itertools.count()
 
@@ -87,12 +91,13 @@ class Run:
     has_committed: bool
     is_as_claimed: bool
     was_injected: bool
+    was_alerted: bool
     details: str
 
     @property
-    def has_unanswered_undo(self) -> bool:
-        """Whether a compensation took effect without a response, and so was `unverified` instead of repeated."""
-        return self.verdict == "unverified" and self.case.fault in ("lost undo response", "late undo")
+    def has_reported_unanswered_undo(self) -> bool:
+        """Whether a compensation took effect without a response, was not repeated, and an operator was told."""
+        return self.verdict == "unverified" and self.case.fault in _UNANSWERED_UNDOS and self.was_alerted
 
     @property
     def has_reported_late_request(self) -> bool:
@@ -147,13 +152,14 @@ async def run_trial(cases: Sequence[Case], activities: list[Any], environment: d
     admin_dsn, dsn = create_database(environment)
     install(admin_dsn, workers=[LEDGER_LOGIN])
     address = environment["TEMPORAL_ADDRESS"]
-    plugin = RescindPlugin(ledger=dsn, sweeping=Sweeping(every=timedelta(seconds=5)))
+    pager = Pager()
+    plugin = RescindPlugin(ledger=dsn, alerts=[pager], sweeping=Sweeping(every=timedelta(seconds=5)))
     client = await Client.connect(address, namespace=await new_namespace(address, "field"), plugins=[plugin])
     slots = asyncio.Semaphore(_CONCURRENT_SAGAS)
 
     async def run(case: Case) -> Run:
         async with slots:
-            return await _run_case(client, ledger, case)
+            return await _run_case(client, ledger, pager, case)
 
     with ThreadPoolExecutor(100) as threads:
         worker = Worker(
@@ -170,7 +176,7 @@ async def run_trial(cases: Sequence[Case], activities: list[Any], environment: d
     return runs
 
 
-async def _run_case(client: Client, ledger: Ledger, case: Case) -> Run:
+async def _run_case(client: Client, ledger: Ledger, pager: Pager, case: Case) -> Run:
     steps = {f"usr{next(_numbers):06}{ORDINARY}": operation for operation in case.earlier}
     user = f"usr{next(_numbers):06}{case.user}"
     steps[user] = case.operation
@@ -207,12 +213,17 @@ async def _run_case(client: Client, ledger: Ledger, case: Case) -> Run:
     rows = [
         (row.state.value, row.attempt, row.restoration, row.error) for row in (view.effects if view else ())
     ]
+    verdict = _judge(view, has_committed, is_as_claimed)
+    if verdict == "unverified" and case.fault in _UNANSWERED_UNDOS:
+        with suppress(TimeoutError):
+            await eventually(lambda: pager.was_alerted(handle), within=_ALERT_SECONDS)
     return Run(
         case,
-        _judge(view, has_committed, is_as_claimed),
+        verdict,
         has_committed,
         is_as_claimed,
         was_injected=injection.has_arrived and bool(injection.response) == needs_response,
+        was_alerted=pager.was_alerted(handle),
         details=f"{user} {outcome}, {view and view.status.value}, from {before} to {after}, {rows}",
     )
 
