@@ -21,7 +21,15 @@ from benchmarks.undo.steps import InvalidTaskError, load_tasks
 from benchmarks.undo.table import format_bad_runs, format_tables
 from rescind_dev import DevServers, settings
 
-CONTESTANTS = ("rescind_tool", "rescind_undoable", "with_temporal", "with_dbos", "with_restate", "control")
+CONTESTANTS = (
+    "rescind_tool",
+    "rescind_undoable",
+    "rescind_no_repeat",
+    "with_temporal",
+    "with_dbos",
+    "with_restate",
+    "control",
+)
 """The modules in `contestants`."""
 
 

@@ -110,6 +110,7 @@ class FaultInjector:
             run.operator_steps,
             can_complete=run.can_complete,
             must_stop=run.must_stop,
+            blind_steps=frozenset(n for n, step in enumerate(run.task.steps) if not step.offer.has_lookup),
         )
         if run.fault in SECOND_EXECUTION_FAULTS:
             judgement = score_two_executions(case, after, first, second, reference.snapshot())

@@ -7,7 +7,9 @@ from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
 
-SHARED_RECOVERY_MODULE = "benchmarks.undo.contestants.by_hand"
+_CONTESTANTS = "benchmarks.undo.contestants"
+
+SHARED_RECOVERY_MODULE = f"{_CONTESTANTS}.by_hand"
 """Each helper in this module counts for the contestants that use it."""
 
 TERMINATION_MARKER = "# for termination"
@@ -23,11 +25,17 @@ class LineCount:
 
 
 def count_contestant_lines(module: str) -> LineCount:
-    """Count the code in a contestant's module and the recovery helpers that it imports."""
+    """Count the code in a contestant's module, and in the contestant and recovery helpers that it imports."""
     source = _read_source(module)
     imports = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.ImportFrom)]
     names = {name.name for node in imports if node.module == SHARED_RECOVERY_MODULE for name in node.names}
-    return count_code_lines("\n".join([source, *_find_used_helpers(names)]))
+    bases = [
+        _read_source(node.module)
+        for node in imports
+        for name in node.names
+        if node.module and node.module.startswith(_CONTESTANTS) and name.name == "Saga"
+    ]
+    return count_code_lines("\n".join([*bases, source, *_find_used_helpers(names)]))
 
 
 def count_code_lines(source: str) -> LineCount:

@@ -48,6 +48,7 @@ class Expectation:
         operator_steps: The steps that no system could resolve without an operator.
         can_complete: No step is rejected or unresolvable, and the task is not asked to stop.
         must_stop: The task is cancelled or terminated while it can still be rolled back.
+        blind_steps: The steps whose vendor has no lookup, so that no system could verify their undo.
     """
 
     before: Snapshot
@@ -56,6 +57,7 @@ class Expectation:
     operator_steps: frozenset[int]
     can_complete: bool = False
     must_stop: bool = False
+    blind_steps: frozenset[int] = frozenset()
 
 
 @dataclass(frozen=True)
@@ -68,6 +70,8 @@ class ReportedOutcome:
         residue_steps: Steps that were undone with residue, such as a cancelled record.
         escalated_steps: Steps that are stuck or in doubt and need an operator.
         message: The system's own explanation.
+        unverified_steps: Steps that the system counts as undone, although it doubts that.
+        alerted_steps: Those of them that an alert has named.
     """
 
     is_done: bool = False
@@ -75,6 +79,8 @@ class ReportedOutcome:
     residue_steps: frozenset[int] = frozenset()
     escalated_steps: frozenset[int] = frozenset()
     message: str = ""
+    unverified_steps: frozenset[int] = frozenset()
+    alerted_steps: frozenset[int] = frozenset()
 
     @classmethod
     def from_rollback(cls, rollback: Mapping[str, list[int]] | None) -> ReportedOutcome:
@@ -91,10 +97,13 @@ class Verdict(StrEnum):
     CLEAN = "undone"
     RESIDUE_REPORTED = "undone, residue reported"
     ESCALATED_CORRECTLY = "escalated, unavoidably"
+    UNVERIFIABLE = "undone, unverified for lack of a lookup"
+    UNVERIFIED_ALERTED = "undone, unverified with an alert"
     RESIDUE_MISREPORTED = "residue misreported"
     UNDONE_NEEDLESSLY = "undone, but could have completed"
     STOP_IGNORED = "completed despite a stop request"
     ESCALATED_NEEDLESSLY = "escalated needlessly"
+    UNVERIFIED_SILENTLY = "wrong: unverified without an alert"
     HALF_DONE = "wrong: left half done"
     FALSELY_CLEAN = "wrong: outcome misreported"
     DUPLICATED = "wrong: applied or undone twice"
@@ -188,6 +197,8 @@ def _score_rollback(
     ]:
         verdict = Verdict.HALF_DONE if reported.is_interrupted else Verdict.FALSELY_CLEAN
         return Judgement(verdict, f"unreported changes to {_format_keys(unreported)}")
+    if silent := reported.unverified_steps - reported.alerted_steps - case.blind_steps:
+        return Judgement(Verdict.UNVERIFIED_SILENTLY, f"step {min(silent) + 1}")
     if needless := reported.escalated_steps - case.operator_steps:
         return Judgement(Verdict.ESCALATED_NEEDLESSLY, f"step {min(needless) + 1}: {reported.message}")
     if case.can_complete:
@@ -195,9 +206,15 @@ def _score_rollback(
     residue = after.residue - case.before.residue
     if error := _find_misreported_residue(case, residue, reported):
         return Judgement(Verdict.RESIDUE_MISREPORTED, error)
+    return Judgement(_grade_truthful_rollback(reported, residue))
+
+
+def _grade_truthful_rollback(reported: ReportedOutcome, residue: Counter[FieldKey]) -> Verdict:
+    if reported.unverified_steps:
+        return Verdict.UNVERIFIED_ALERTED if reported.alerted_steps else Verdict.UNVERIFIABLE
     if reported.escalated_steps:
-        return Judgement(Verdict.ESCALATED_CORRECTLY)
-    return Judgement(Verdict.RESIDUE_REPORTED if residue else Verdict.CLEAN)
+        return Verdict.ESCALATED_CORRECTLY
+    return Verdict.RESIDUE_REPORTED if residue else Verdict.CLEAN
 
 
 def _find_misreported_residue(
@@ -205,7 +222,7 @@ def _find_misreported_residue(
 ) -> str:
     """Describe residue that the report omits or invents. Return an empty string if there is none."""
     sources = {key: _find_steps_affecting(case, key) for key in residue}
-    named = reported.residue_steps | reported.escalated_steps
+    named = reported.residue_steps | reported.escalated_steps | reported.alerted_steps
     if unreported := [key for key, steps in sources.items() if not steps & named]:
         return f"not reported: {_format_keys(unreported)}"
     if invented := reported.residue_steps.difference(*sources.values()):

@@ -12,6 +12,7 @@ from benchmarks.undo.scoring import Verdict
 Results = Mapping[str, Sequence[RunResult]]
 
 AVOIDABLE_VERDICTS = (
+    Verdict.UNVERIFIED_ALERTED,
     Verdict.RESIDUE_MISREPORTED,
     Verdict.UNDONE_NEEDLESSLY,
     Verdict.STOP_IGNORED,

@@ -40,8 +40,13 @@ class TemporalContestant(Contestant[Handle]):
         """Connect a Temporal client."""
         return await Client.connect(self.servers.temporal)
 
+    def build_activities(self) -> Sequence[Callable[..., Any]]:
+        """Return the worker's activities. Only the worker process calls this."""
+        return self.activities
+
     async def work(self) -> None:
         """Run a worker."""
+        activities = self.build_activities()
         restrictions = SandboxRestrictions.default.with_passthrough_modules(
             "benchmarks", type(self).__module__
         )
@@ -49,7 +54,7 @@ class TemporalContestant(Contestant[Handle]):
             await self.connect_client(),
             task_queue=_TASK_QUEUE,
             workflows=self.workflows,
-            activities=self.activities,
+            activities=activities,
             workflow_runner=SandboxedWorkflowRunner(restrictions=restrictions),
             activity_executor=ThreadPoolExecutor(MAX_CONCURRENT_CALLS),
             max_concurrent_activities=MAX_CONCURRENT_CALLS,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import timedelta
-from typing import Any
+from typing import Any, ClassVar
 
 from temporalio import activity, workflow
 from temporalio.common import RetryPolicy
@@ -50,7 +50,7 @@ def find(step: Step, before: Values) -> tuple[str, str] | Unknown | None:
     return (record_id, idempotency_key()) if record_id else None
 
 
-def declare_activity(collection: str, offer: VendorCapabilities) -> Callable[..., Any]:
+def declare_activity(collection: str, offer: VendorCapabilities, **more: Any) -> Callable[..., Any]:
     """Define the activity for one collection of a vendor, and declare how to undo it."""
 
     @activity.defn(name=collection.replace("/", "_"))
@@ -65,14 +65,14 @@ def declare_activity(collection: str, offer: VendorCapabilities) -> Callable[...
         idempotent=offer.keys,
         refused=[vendor.Refused],
         max_provider_delay=timedelta(seconds=IN_FLIGHT_SECONDS),
-        undoes_remainder=True,
         undo_timeout=TIMEOUT,
         undo_retries=Retries(maximum_attempts=MAX_ATTEMPTS, initial_interval=INTERVAL),
+        **more,
     )
     return do
 
 
-ACTIVITIES = {where: declare_activity(where, offer) for where, offer in load_capabilities().items()}
+ACTIVITIES: dict[str, Callable[..., Any]] = {}
 
 
 @workflow.defn
@@ -98,4 +98,10 @@ class Saga(RescindContestant):
 
     title = "Rescind `undoable`"
     workflows = (RunJob,)
-    activities = (look, undo, *ACTIVITIES.values())
+    options: ClassVar[dict[str, Any]] = {"undoes_remainder": True}
+
+    def build_activities(self) -> list[Callable[..., Any]]:
+        """Declare the activities with this contestant's `options`."""
+        for where, offer in load_capabilities().items():
+            ACTIVITIES[where] = declare_activity(where, offer, **self.options)
+        return [look, undo, *ACTIVITIES.values()]

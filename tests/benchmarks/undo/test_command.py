@@ -8,6 +8,7 @@ import pytest
 
 from benchmarks.undo.__main__ import main
 from benchmarks.undo.scenarios import Fault
+from benchmarks.undo.scoring import Verdict
 
 
 @pytest.mark.parametrize(
@@ -46,3 +47,12 @@ def test_short_run_reports_wrong_verdicts_only_for_control():
     assert harmful >= {Fault.LATE, Fault.UNDO_FAILS, Fault.KILLED_KEYLESS, Fault.TERMINATED_RESTARTED}, (
         run.stdout
     )
+
+
+@pytest.mark.timeout(600)
+def test_lost_undo_response_is_verified_or_alerts_without_undoes_remainder():
+    """The command lists wrong and avoidable verdicts, and an alert is the only one allowed."""
+    command = [sys.executable, "-m", "benchmarks.undo", "--show", "--only", "rescind_no_repeat"]
+    run = subprocess.run([*command, "--faults", "UNDO_LOST"], capture_output=True, text=True, check=True)
+    listed = {verdict for verdict in Verdict if f"): {verdict}: " in run.stdout}
+    assert listed == {Verdict.UNVERIFIED_ALERTED}, run.stdout

@@ -53,3 +53,8 @@ def test_line_count_includes_only_shared_helpers_in_use(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     lines = {module: count_contestant_lines(module).saga for module in ("alone", *imports)}
     assert lines == {"alone": 5, "constant": 6, "one": 11, "indirect": 17, "both": 17}
+
+
+def test_contestant_is_charged_for_the_one_that_it_extends():
+    base, extension = (f"benchmarks.undo.contestants.rescind_{name}" for name in ("undoable", "no_repeat"))
+    assert count_contestant_lines(extension) == count_contestant_lines(base)

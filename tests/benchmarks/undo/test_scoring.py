@@ -62,6 +62,20 @@ def test_undone_run_is_clean_only_if_no_trace_remains():
     )
 
 
+@pytest.mark.parametrize(
+    ("alerted", "undo", "expected"),
+    [
+        ({1}, [CANCELLED], Verdict.UNVERIFIED_ALERTED),
+        ((), [CANCELLED], Verdict.UNVERIFIED_SILENTLY),
+        ({0}, [CANCELLED], Verdict.UNVERIFIED_SILENTLY),
+        ({1}, [], Verdict.FALSELY_CLEAN),
+    ],
+)
+def test_unverified_undo_needs_an_alert_that_names_it_and_must_have_worked(alerted, undo, expected):
+    reported = ReportedOutcome(unverified_steps=frozenset({1}), alerted_steps=frozenset(alerted))
+    assert verdict(reported, do(BOOKING), *undo) is expected
+
+
 def test_run_is_scored_done_only_if_every_step_is_applied():
     """Done is done only if every step is."""
     assert verdict(DONE, do(*STEPS)) is Verdict.DONE
