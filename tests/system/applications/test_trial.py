@@ -114,7 +114,9 @@ def test_alert_names_a_declaration_where_the_hand_written_saga_is_right(
         each
         for each in comparisons
         if each.judge(each.by_hand) == "right" and each.current.alerts
-        if not re.search(rf"\b({options})=|idempotency_key\(\)", "\n".join(each.current.alerts))
+        if not re.search(
+            rf"\b({options})=|declare `({options})`|idempotency_key\(\)", "\n".join(each.current.alerts)
+        )
     )
 
 

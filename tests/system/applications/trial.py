@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import get_args
 
-from temporalio.client import Client
+from temporalio.client import Client, ScheduleOverlapPolicy
 
 from rescind._core.protocol._system_workflows import NOTIFY_WORKFLOW, RECONCILE_WORKFLOW
 from rescind.recovery import SWEEP_ID
@@ -136,6 +136,7 @@ class _Trial:
                 [self._list_alerts(each.id.split("/")[1]) async for each in client.list_workflows(senders)]
             )
 
+        await client.get_schedule_handle(SWEEP_ID).trigger(overlap=ScheduleOverlapPolicy.BUFFER_ONE)
         await until(has_sent_all, within=STALL_SECONDS)
         for run in system.runs.values():
             run.alerts = self._list_alerts(run.order)

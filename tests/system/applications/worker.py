@@ -4,7 +4,6 @@ import asyncio
 import os
 import sys
 from contextlib import AsyncExitStack
-from datetime import timedelta
 from pathlib import Path
 
 from temporalio.client import Client
@@ -14,7 +13,6 @@ from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner, SandboxR
 import rescind
 from rescind.ledger import install
 from rescind.reconciliation import Alert
-from rescind.recovery import Sweeping
 from tests.system.applications.program import get_client, load_program
 
 
@@ -35,7 +33,7 @@ async def serve(names: list[str], declarations: str | None) -> None:
         for program in programs:
             program.declarations[declarations]()
         install(os.environ["RESCIND_LEDGER_DSN"])
-        plugins = [rescind.RescindPlugin(alerts=[Webhook()], sweeping=Sweeping(every=timedelta(seconds=5)))]
+        plugins = [rescind.RescindPlugin(alerts=[Webhook()])]
     client = await Client.connect(
         os.environ["TEMPORAL_ADDRESS"], namespace=os.environ["TEMPORAL_NAMESPACE"], plugins=plugins
     )
