@@ -13,6 +13,8 @@ import httpx
 
 from tests.system.applications import programs
 
+CLIENT_TIMEOUT_SECONDS = 5
+
 Declarations = Literal["first", "manual"]
 """What a user plausibly declares at first, or what the manual advises for the same activities."""
 
@@ -76,9 +78,11 @@ class Declined(Exception):
 
 @cache
 def get_client() -> httpx.AsyncClient:
-    """Return a client with httpx's default timeout of five seconds, and no retries."""
+    """Return the worker's client, which does not retry."""
     limits = httpx.Limits(max_connections=None)
-    return httpx.AsyncClient(base_url=os.environ["PROVIDER_URL"], limits=limits, trust_env=False)
+    return httpx.AsyncClient(
+        base_url=os.environ["PROVIDER_URL"], timeout=CLIENT_TIMEOUT_SECONDS, limits=limits, trust_env=False
+    )
 
 
 async def post(order: str, collection: str, *, key: str | None = None, **fields: Any) -> str:

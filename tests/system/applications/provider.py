@@ -12,7 +12,7 @@ from http import HTTPStatus
 from urllib.parse import parse_qsl, urlsplit
 
 from tests.support.faults.script import Script
-from tests.system.applications.program import Entry
+from tests.system.applications.program import CLIENT_TIMEOUT_SECONDS, Entry
 
 
 def _build_response(status: int, body: object) -> bytes:
@@ -141,10 +141,8 @@ class RequestProxy(Script):
                 writer.write(await self._forward(request))
                 return
             traffic.arrived.set()
-            if fault.late_seconds:
-                with suppress(ConnectionError):
-                    await reader.read()  # until the client gives up
-                await asyncio.sleep(fault.late_seconds)
+            if fault.late_seconds:  # httpx leaves its socket open if it is cancelled while it times out
+                await asyncio.sleep(CLIENT_TIMEOUT_SECONDS + fault.late_seconds)
             if fault.is_delivered:
                 await self._forward(request)
             traffic.done.set()

@@ -16,7 +16,7 @@ from tests.system.applications.program import list_programs, load_program
 from tests.system.applications.trial import run_trial
 from tests.system.field.trial import assert_none
 
-pytestmark = pytest.mark.timeout(2400)
+pytestmark = pytest.mark.timeout(3600)
 
 LAST_RELEASE = [*LEDGER_VERSIONS][-1]
 SAMPLE_SIZE = 24
