@@ -31,6 +31,8 @@ from tests.system.harness import STALL_SECONDS, wait_for_outcome
 
 _STARTING_RUNS = 8
 """Runs that have yet to meet their fault. The others mostly wait, so this keeps the load from causing timeouts."""
+_MAX_POLLS = 3
+"""How many equal reads of a run get faults. The number of later ones depends on timing."""
 _SECONDS_AFTER_ALERT = 45
 """A workflow that is still running this long after its alert waits for an operator."""
 
@@ -50,6 +52,7 @@ class _System:
             for case, run in self.runs.items()
             if case.fault is None
             for request, fault in itertools.product(run.requests, FAULTS)
+            if request.startswith("POST") or int(request.rpartition("#")[2]) <= _MAX_POLLS
         ]
 
     def get_run(self, case: Case) -> Run:
