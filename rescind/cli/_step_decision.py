@@ -90,12 +90,11 @@ async def submit_decision(
     is_done = is_decision_complete(verb, result)
     if isinstance(parsed, HoldInput) and parsed.seconds:
         result, is_done = await _wait_for_attempt_in_flight(dsn, view.id, result)
-    if result.state is RecordState.UNDONE:
-        with suppress(
-            Stopped
-        ):  # the decision was applied, so its result is printed even if the ledger is down
-            async with open_ledger(dsn) as ledger:
-                is_done &= not is_unrepeated(await ledger.show(view.id), step.step)
+    if result.state is RecordState.UNDONE and await _is_listed_as_unrepeated(dsn, view.id, step.step):
+        advice = (
+            "The step stays listed: run resolve if the work is done, or retry again to call the compensation"
+        )
+        result, is_done = result.model_copy(update={"words": f"{result.words}. {advice}"}), False
     report = await load_ledger_report(dsn, view.id)
     if as_json:
         outcome = {"state": result.state.value, "message": result.words, "disagreement": result.disagreement}
@@ -108,6 +107,13 @@ async def submit_decision(
     if report:
         console.print(Text(f"{get_short_name(view.id)}: {format_headline(report)}"), soft_wrap=True)
     return ExitCode.DONE if is_done else ExitCode.NOT_CLEAN
+
+
+async def _is_listed_as_unrepeated(dsn: str | None, saga: str, step: str) -> bool:
+    with suppress(Stopped):  # the decision was applied, so its result is printed even if the ledger is down
+        async with open_ledger(dsn) as ledger:
+            return is_unrepeated(await ledger.show(saga), step)
+    return False
 
 
 async def _warn_of_repeat(step: str, *, can_ask: bool) -> None:

@@ -8,11 +8,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from pydantic import JsonValue, ValidationError
+from pydantic import JsonValue
 from temporalio.exceptions import ApplicationError
 
 from rescind._core.adapters._step_kind import TOOL_KIND, get_step_kind, is_remote_tool
 from rescind._core.contract._tool import AnyTool
+from rescind.evidence._exception_utils import error_message
 
 NON_RETRYABLE: Final[str] = "rescind.NON_RETRYABLE"
 """For `rejected=`, alone or in a list: every non-retryable error that the activity itself raises had no effect.
@@ -41,8 +42,9 @@ A remote error has only a name. Matching too much is safe, because the lookup or
 
 _SERVER_ERROR_MESSAGE = re.compile(
     r"Server error '5\d\d |\b5\d\d Server Error: |\b5\d\d, message=|HTTP Error 5\d\d: |failed with status code 5\d\d\b"
+    r"|too many 5\d\d error responses"
 )
-"""How httpx, requests, aiohttp, urllib and axios word a 5xx response. A remote error has no status attribute."""
+"""How httpx, requests, aiohttp, urllib, axios and urllib3 word a 5xx response, for errors without a status."""
 
 _DECODING_ERROR = re.compile(r"Decod(e|ing)Error$|^(ContentType|Parse|Expat|XMLSyntax)Error$")
 
@@ -86,7 +88,7 @@ def is_interruption(error: BaseException | None) -> bool:
 
 
 def _is_server_error(error: BaseException) -> bool:
-    if isinstance(error, ApplicationError) and _SERVER_ERROR_MESSAGE.search(str(error)):
+    if _SERVER_ERROR_MESSAGE.search(error_message(error)):
         return True
     # `code` is left out, because SMTP's 550 is a real decline.
     names = ("status_code", "status", "http_status")
@@ -101,14 +103,26 @@ def _is_server_error(error: BaseException) -> bool:
 
 
 def _may_be_unread_response(error: BaseException | None) -> bool:
+    if any(map(_is_decoding_error, _iter_chain(error))):
+        return True
     # `except KeyError: raise ApplicationError("no such item", non_retryable=True)` is the author's own verdict.
-    if isinstance(error, ApplicationError):
-        is_missing_field = not error.non_retryable and error.type in ("LookupError", "KeyError", "IndexError")
-    else:
-        is_missing_field = isinstance(error, LookupError | ValidationError)
-    return is_missing_field or any(
-        _DECODING_ERROR.search(_get_type_name(each)) for each in _iter_chain(error)
+    if error is None or (isinstance(error, ApplicationError) and error.non_retryable):
+        return False
+    is_lookup_error = isinstance(error, LookupError) or _get_type_name(error) in (
+        "LookupError",
+        "KeyError",
+        "IndexError",
     )
+    return is_lookup_error or _is_pydantic_error(error)
+
+
+def _is_decoding_error(error: BaseException) -> bool:
+    return bool(_DECODING_ERROR.search(_get_type_name(error))) or _is_pydantic_error(error, "json_invalid")
+
+
+def _is_pydantic_error(error: BaseException, kind: str = "") -> bool:
+    """Many applications have a `ValidationError` of their own, and a remote error shows only its name and message."""
+    return _get_type_name(error) == "ValidationError" and f"[type={kind}" in error_message(error)
 
 
 def _iter_chain(error: BaseException | None) -> Iterator[BaseException]:

@@ -589,20 +589,7 @@ class UnknownCompensation(FrozenModel):
 class StepFacts(FrozenModel):
     """Evidence for a step's undo, which the ledger keeps apart from its before-image and result.
 
-    The SQL functions keep further members for themselves.
-
-    Attributes:
-        is_keyless: The call found an earlier effect in place, and sent no idempotency key.
-        is_confirmed: An operator has confirmed that the step took effect.
-        overlapping_call: The compensation's name, if the workflow called it in a way that may overlap the step.
-        was_seen: The lookup found the effect just before a call of the compensation.
-        unknown_undo: Set once a call of the compensation has had an unknown outcome.
-        may_be_half_undone: The compensation failed again after the effect had disappeared from the lookup.
-        is_early_retry: The call was repeated while an earlier request could still arrive.
-        copy_deadline: When a stated provider delay ends, counted from the moment when the call returned.
-        was_with_operator: An operator has held or reopened the step, and so may have undone it manually.
-        lookup_outage: Set once the step has waited for a lookup that failed. Only the ledger reads its members.
-        undo: Set once the compensation has returned.
+    `ledger/_facts.py` describes each member.
     """
 
     is_keyless: bool = False

@@ -30,7 +30,8 @@ UNREPEATED_NOTE = (
 )
 
 REPEAT_WARNING = (
-    "It runs from its start, so anything that it has already done, such as a refund, may happen twice"
+    "It runs from its start, so a refund that it has already made may happen twice, and it may remove what has since "
+    "been created under the same name"
 )
 
 UNREPEATED_ADVICE = (
@@ -254,7 +255,13 @@ def interpret_undo(facts: UndoFacts) -> Facts:
 
 def _trusts_absence(facts: UndoFacts) -> bool:
     """Return whether the author or the provider confirms a lookup that finds nothing. The workflow's own call runs."""
-    return facts.rejection is not None or (facts.is_authoritative and not facts.is_explicit)
+    # The compensation's own first request may be why the effect is gone, so a harmless repeat still finishes its work.
+    is_interrupted = (
+        facts.stored.unknown_undo is not None and facts.is_repeat_harmless and not facts.is_transactional
+    )
+    return facts.rejection is not None or (
+        facts.is_authoritative and not (facts.is_explicit or is_interrupted)
+    )
 
 
 def _attribute(facts: UndoFacts) -> Finding:
@@ -298,12 +305,15 @@ def _can_have_second(facts: UndoFacts, returned: ReturnedCompensation) -> bool:
 def is_unrepeated(facts: UndoFacts) -> bool:
     """Return whether a step that `decide_undo` has found undone may lack part of its compensation's work."""
     stored = facts.stored
-    if stored.undo or not facts.is_adapted or facts.is_authoritative or facts.is_transactional:
+    if stored.undo or facts.is_authoritative or facts.is_transactional:
         return False
+    # A `Tool` is repeated until its attempts run out, and rejects its undo only if it has done none of the work.
+    if not facts.is_adapted:
+        return stored.may_be_half_undone and not facts.rejection
     # The first call cancelled the booking and failed to refund it, and the second was told "already cancelled". If
-    # no lookup ever saw the booking, somebody else had removed it.
+    # the first call was told so too, somebody else had removed the booking.
     if facts.rejection:
-        return stored.was_seen
+        return stored.was_seen or stored.unknown_undo is not None
     # An effect that disappears while an operator holds the step is that operator's work.
     return stored.may_be_half_undone or (stored.unknown_undo is not None and not stored.was_with_operator)
 

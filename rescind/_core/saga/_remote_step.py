@@ -372,9 +372,7 @@ class RemoteStep:
             saga=params.saga,
             epoch=params.epoch,
             step=StepRef(**step),
-            contradicts_lookup=self._declared.needs_baseline
-            and self._has_failed_definitely
-            and not self._is_inconclusive,
+            contradicts_lookup=self._declared.needs_baseline and self._has_failed_definitely,
             rejected_event_id=self._rejected_event_id,
             failed_event_id=self._failed_event_id,
             own_error=self._own_error,

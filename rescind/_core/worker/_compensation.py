@@ -95,7 +95,7 @@ class PossibleDuplicate(Refused):
         )
 
 
-def _is_non_retryable(tool: AnyTool, error: Exception) -> bool:
+def is_non_retryable(tool: AnyTool, error: Exception) -> bool:
     """Return True if the tool explicitly ruled out a retry. Client library errors may be transient and do not."""
     leaves = list(iter_leaf_errors(error))
     if any(map(get_step_kind(tool).is_rejection, leaves)):
@@ -104,7 +104,7 @@ def _is_non_retryable(tool: AnyTool, error: Exception) -> bool:
     return any(not classify_error(leaf, None).try_again for leaf in explicit)
 
 
-def _is_wrapped_unknown(tool: AnyTool, error: Exception) -> bool:
+def is_wrapped_unknown(tool: AnyTool, error: Exception) -> bool:
     """Return whether only its label makes an error final, as for a timeout that is raised again as non-retryable."""
     is_labelled = isinstance(error, ApplicationError) and error.non_retryable
     # A compensation's unreadable response counts even without a lookup, because the step would otherwise be stuck.
@@ -115,8 +115,8 @@ def _is_wrapped_unknown(tool: AnyTool, error: Exception) -> bool:
 def _is_rejection(tool: AnyTool, error: Exception) -> bool:
     """Return whether the provider has declined the compensation, for another reason than a conflict."""
     evidence = classify_error(error, tool.proves)
-    is_declined = _is_non_retryable(tool, error) or (evidence.nothing_happened and not evidence.try_again)
-    return is_declined and not (isinstance(error, Conflict | Unproven) or _is_wrapped_unknown(tool, error))
+    is_declined = is_non_retryable(tool, error) or (evidence.nothing_happened and not evidence.try_again)
+    return is_declined and not (isinstance(error, Conflict | Unproven) or is_wrapped_unknown(tool, error))
 
 
 def _has_unknown_outcome(tool: AnyTool, error: Exception) -> bool:
@@ -145,18 +145,6 @@ class UndoCalls:
     def has_read_key(self) -> bool:
         """Whether the compensation has called `idempotency_key()` in this attempt."""
         return any(key.was_read for key in self._keys)
-
-    def is_final(self, error: Exception) -> bool:
-        """Return whether an error ends the retries. The workflow's own call keeps the meaning of its errors.
-
-        A client that wraps every error also wraps a refund's timeout, which is retried if the refund sent its key. The
-        author has asked for no retry, so a key that the compensation's code only mentions is not enough here. An
-        authoritative lookup would skip that retry, and so hide a failure after the compensation's first request.
-        """
-        tool = self.tool
-        is_harmless = tool.undoes_remainder or (get_step_kind(tool).is_idempotent(tool) and self.has_read_key)
-        can_retry = is_harmless and self.params.arguments is None and not tool.authoritative_lookup
-        return _is_non_retryable(tool, error) and not (can_retry and _is_wrapped_unknown(tool, error))
 
     async def check_system(self, call: Call[Any]) -> Sighting | None:
         """Return a sighting if this worker reaches another system than the step did."""
@@ -475,7 +463,7 @@ class Compensation:
                 "unknown_undo",
                 {"has_read_key": self._calls.has_read_key or bool(earlier and earlier.has_read_key)},
             )
-        if self._stored.was_seen and facts.is_gone:
+        if facts.was_seen and facts.is_gone:
             await self._calls.record_fact("may_be_half_undone", value=True)
 
     async def _report_if_unrepeated(self, facts: UndoFacts) -> None:

@@ -10,6 +10,7 @@ from pydantic import JsonValue
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
+from rescind._core.adapters._declines import ADVICE_PREFIX
 from rescind._core.contract._errors import error_if_serializable
 from rescind._core.contract._models import Applied, Receipt, Restoration, UndoReason
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool, get_activity_names
@@ -30,6 +31,8 @@ from rescind._core.worker._compensation import (
     EffectRemains,
     UndoBlocked,
     UndoCalls,
+    is_non_retryable,
+    is_wrapped_unknown,
 )
 from rescind._core.worker._failures import (
     TooLate,
@@ -41,6 +44,7 @@ from rescind._core.worker._failures import (
     truncated_message,
 )
 from rescind._core.worker._isolation import admit_undo, attribute_conflict
+from rescind._core.worker._late_requests import get_repeat_delay
 from rescind._core.worker._outages import LookupFailed
 from rescind._core.worker._versions import add_version_note
 from rescind.evidence import Conflict, classify_error
@@ -48,8 +52,13 @@ from rescind.evidence import Conflict, classify_error
 _KEEP_EFFECT_MESSAGE = "the request specifies that the effect is kept, so no compensation was run"
 
 _NOT_FOUND_ADVICE = (
-    ". The lookup does not find the effect. If it can neither lag nor forget, declare authoritative_lookup=True, so "
-    "that such an undo is skipped"
+    ". The lookup does not find the effect. Only if it can neither lag nor forget, and the compensation makes a single "
+    "write, declare authoritative_lookup=True, so that such an undo is skipped"
+)
+
+_WRAPPED_ADVICE = (
+    f". The request may have taken effect{ADVICE_PREFIX}send idempotency_key() with each request of the compensation "
+    "and keep such errors retryable, or declare undoes_remainder=True if a repeat does nothing twice"
 )
 
 
@@ -144,8 +153,12 @@ class _UndoAttempt:
             )
             raise failure from error_if_serializable(error)
         except Exception as error:  # noqa: BLE001  (every compensation error is recorded, and most are retried)
-            if self._calls.is_final(error):
-                message = _name_versions(truncated_message(error))
+            # The author asked for no retry, perhaps because one request has no key. Only a declaration overrides that.
+            is_wrapped = self.params.arguments is None and is_wrapped_unknown(self.tool, error)
+            if is_wrapped and self.tool.undoes_remainder:
+                await self._handle_failure(admission, error, wait=get_repeat_delay(self.tool))
+            if is_non_retryable(self.tool, error):
+                message = _name_versions(truncated_message(error)) + (_WRAPPED_ADVICE if is_wrapped else "")
                 await self._record_outcome(admission, UndoOutcome.FINAL, error=message)
                 failure = permanent_error(message, RecordState.STUCK, type=get_tool_error_type(error))
                 raise failure from error_if_serializable(error)
@@ -176,7 +189,7 @@ class _UndoAttempt:
                 raise _tool_values.UnreadableStepError(f"{error} (no lookup could recover it)") from error
             return _tool_values.make_receipt(self.tool, call, stored.before, sighting.result.result)
 
-    async def _handle_failure(self, admission: UndoGo, error: Exception) -> NoReturn:
+    async def _handle_failure(self, admission: UndoGo, error: Exception, *, wait: float = 0) -> NoReturn:
         message = f"{type(error).__name__}: {truncated_message(error)}"
         not_sent = isinstance(error, LookupFailed if self._calls.has_compensated else TooLate)
         outcome = UndoOutcome.UNMADE if not_sent else UndoOutcome.FAILED
@@ -193,7 +206,8 @@ class _UndoAttempt:
             await self._mark_stuck(
                 reason + (_NOT_FOUND_ADVICE if self._calls.has_found_nothing else ""), error
             )
-        delay = None if evidence.retry_after is None else timedelta(seconds=evidence.retry_after)
+        seconds = wait or evidence.retry_after
+        delay = None if seconds is None else timedelta(seconds=seconds)
         raise ApplicationError(
             truncated_message(error),
             FailedAttempt(state=RecordState.UNDOING),

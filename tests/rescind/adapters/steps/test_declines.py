@@ -12,11 +12,13 @@ import pytest
 import requests
 import stripe
 from botocore.exceptions import ClientError
+from pydantic import TypeAdapter, ValidationError
 from temporalio import activity
 from temporalio.api.failure.v1 import Failure
 from temporalio.converter import DataConverter
 from temporalio.exceptions import ApplicationError
 from temporalio.testing import WorkflowEnvironment
+from urllib3.exceptions import ResponseError
 
 from rescind import NON_RETRYABLE, RecordState, ToolRefused, get_saga_report, undoable, undoable_remote
 from rescind._core._timings import TIMINGS
@@ -116,6 +118,27 @@ async def test_wrapped_response_is_inconclusive_only_if_the_server_failed(client
         assert is_inconclusive(await DataConverter.default.decode_failure(failure), has_lookup=True) is (
             status == 504
         )
+
+
+@pytest.mark.parametrize(("body", "is_undecodable"), [("<html>", True), ("{}", False)])
+def test_wrapped_validation_error_is_inconclusive_only_for_invalid_json(
+    body: str, is_undecodable: bool
+) -> None:
+    with pytest.raises(ValidationError) as caught:
+        TypeAdapter(int).validate_json(body)
+    wrapped = ApplicationError("the payment failed", non_retryable=True)
+    wrapped.__cause__ = caught.value
+    remote, own = (
+        ApplicationError(text, type="ValidationError") for text in (str(caught.value), "no such item")
+    )
+    found = [is_inconclusive(error, has_lookup=True) for error in (wrapped, caught.value, remote, own)]
+    assert found == [is_undecodable, True, True, False]
+
+
+def test_clients_exhausted_retries_of_a_5xx_response_are_inconclusive() -> None:
+    assert is_inconclusive(
+        ResponseError(ResponseError.SPECIFIC_ERROR.format(status_code=504)), has_lookup=False
+    )
 
 
 def test_smtp_rejection_is_no_server_error() -> None:

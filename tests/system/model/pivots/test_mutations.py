@@ -79,7 +79,7 @@ CASES = {
         scenario={"late_reset": "after recovery"},
     ),
     "an unfinished saga has no alert": Case(
-        "list_open_effects",
+        "describe_open_effects",
         "'has_stopped', has_stopped(s)",
         "'has_stopped', has_stopped(s) and s.id !~ %s",
         Rule.UNREPORTED,
