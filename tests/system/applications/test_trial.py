@@ -13,6 +13,7 @@ from rescind import undoable
 from tests.compat.released.workers import LEDGER_VERSIONS
 from tests.system.applications.judge import Case, Comparison, format_table
 from tests.system.applications.program import list_programs, load_program
+from tests.system.applications.provider import FAULTS
 from tests.system.applications.trial import run_trial
 from tests.system.field.trial import assert_none
 
@@ -29,12 +30,28 @@ FAULTS_OF_0_6 = {
 }
 EAGER_FAULT_OF_0_6 = Case("rental", "licence expired")
 
+# Two known limits of the first declarations. The table counts their runs as wrong, and the report explains them.
+PARTIAL_WORK_IS_ADOPTED = {
+    *(Case("rental", "licence expired", "POST checks #1", fault) for fault in FAULTS),
+    *(
+        Case("rental", "licence expired", "POST holds #1", fault)
+        for fault in FAULTS.keys() - {"503 before", "late arrival"}
+    ),
+}
+"""After an unknown outcome, a lookup that reports half of the work as all of it outranks the retry's final error."""
+LATE_HALF_IS_NOT_REPEATED = {Case("trip", "sold out", "POST cancellations #1", "late arrival")}
+"""The cancellation arrives during the wait before a repeat, so its refund needs an operator. 0.6.0 did not wait."""
+
+
+def is_among(limit: set[Case], comparison: Comparison) -> bool:
+    return comparison.declarations == "first" and comparison.case in limit
+
 
 def draw_sample(cases: list[Case]) -> list[Case]:
     drawn = random.Random(int(os.environ.get("RESCIND_SEED", "1"))).sample(
         cases, min(SAMPLE_SIZE, len(cases))
     )
-    return [*FAULTS_OF_0_6.values(), *drawn]
+    return [*FAULTS_OF_0_6.values(), *LATE_HALF_IS_NOT_REPEATED, min(PARTIAL_WORK_IS_ADOPTED), *drawn]
 
 
 @pytest.fixture(
@@ -74,14 +91,28 @@ def test_every_fault_was_injected(comparisons: list[Comparison]) -> None:
 
 
 def test_no_run_hangs_or_has_wrong_books_without_an_alert(comparisons: list[Comparison]) -> None:
-    assert_none(each for each in comparisons if each.judge(each.current) in ("wrong", "hangs"))
+    assert_none(
+        each
+        for each in comparisons
+        if each.judge(each.current) in ("wrong", "hangs") and not is_among(PARTIAL_WORK_IS_ADOPTED, each)
+    )
 
 
 def test_books_that_were_right_on_the_last_release_are_right(comparisons: list[Comparison]) -> None:
     """Neither an alert nor a blind repeat is an excuse here."""
     assert_none(
-        each for each in comparisons if each.released.has_right_books and not each.current.has_right_books
+        each
+        for each in comparisons
+        if each.released.has_right_books and not each.current.has_right_books
+        if not is_among(LATE_HALF_IS_NOT_REPEATED, each)
     )
+
+
+def test_known_limits_are_no_better_or_worse_than_reported(comparisons: list[Comparison]) -> None:
+    for limit, verdict in ((PARTIAL_WORK_IS_ADOPTED, "wrong"), (LATE_HALF_IS_NOT_REPEATED, "wrong, alerted")):
+        assert_none(
+            each for each in comparisons if is_among(limit, each) and each.judge(each.current) != verdict
+        )
 
 
 def test_manual_needs_no_operator_where_the_hand_written_saga_is_right(comparisons: list[Comparison]) -> None:

@@ -64,9 +64,9 @@ async def find_shipment(order: str) -> str | None:
         return await find(order, "shipments", key=idempotency_key(), status="active")
 
 
-def declare(rejected: Any) -> None:
-    undoable(charge_card, undo=refund_card, lookup=find_charge, idempotent=True, rejected=rejected)
-    undoable(create_shipment, undo=recall_shipment, lookup=find_shipment, idempotent=True, rejected=rejected)
+def declare(**options: Any) -> None:
+    undoable(charge_card, undo=refund_card, lookup=find_charge, idempotent=True, **options)
+    undoable(create_shipment, undo=recall_shipment, lookup=find_shipment, idempotent=True, **options)
 
 
 @workflow.defn
@@ -99,7 +99,10 @@ PROGRAM = Program(
     activities=[charge_card, refund_card, create_shipment, recall_shipment],
     by_hand=CheckoutByHand,
     with_rescind=Checkout,
-    declarations={"first": partial(declare, NON_RETRYABLE), "manual": partial(declare, ["Declined"])},
+    declarations={
+        "first": partial(declare, rejected=NON_RETRYABLE),
+        "manual": partial(declare, rejected=["Declined"], undoes_remainder=True),
+    },
     stories={"shipped": Story(("book",), completes=True), "out of stock": Story(("piano",), completes=False)},
     declines=lambda entry: entry.get("item") == "piano",
     is_right=all_or_nothing(charges="refunds", shipments="recalls"),
