@@ -1,0 +1,74 @@
+"""Readers copy the examples, so their compensations must be simply retried after an unknown outcome."""
+
+import json
+import os
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.docs.pages import ROOT, find_blocks, run_python, text, write_files, write_project
+from tests.docs.test_pages import PAGES
+
+DECLARATION = re.compile(r"\bundoable(_remote|_tool)?\(")
+FRAGMENTS = {"docs/errors.md"}
+"""These pages show a declaration without its functions."""
+
+EXCEPTIONS: dict[str, dict[str, str]] = {
+    "docs/evidence.md": {
+        "activity.open_ticket": "The help desk has no keys.",
+        "activity.add_member": "The directory has no keys.",
+    },
+}
+"""By page and tool, the reason why a compensation cannot be simply retried."""
+
+
+def list_quoted_samples(page: str) -> set[str]:
+    return {
+        path
+        for path, _ in find_blocks(page, "quoted")
+        if re.fullmatch(r"tests/docs/samples/\w+.py.txt", path)
+    }
+
+
+def has_declaration(page: str) -> bool:
+    linked = re.findall(r"\(\.\./(tests/docs/samples/\w+.py.txt)\)", text(page))
+    sources = [code for _, code in find_blocks(page, "file")] + [
+        *map(text, [*linked, *list_quoted_samples(page)])
+    ]
+    return any(map(DECLARATION.search, sources))
+
+
+def list_unretried(folder: Path, *patterns: str) -> set[str]:
+    """Return the tools in these files whose compensation is not simply retried."""
+    paths = [
+        path for pattern in patterns for path in folder.glob(pattern) if DECLARATION.search(path.read_text())
+    ]
+    modules = [".".join(path.relative_to(folder).with_suffix("").parts) for path in paths]
+    environment = os.environ | {"BOOKINGS_URL": "sqlite://"}
+    verdicts = json.loads(run_python(folder, environment, "-m", "tests.docs.compensations", *modules))
+    assert verdicts
+    return {tool for tool, is_retried in verdicts.items() if not is_retried}
+
+
+@pytest.mark.parametrize("page", [page for page in PAGES if has_declaration(page) and page not in FRAGMENTS])
+def test_compensations_of_a_page_are_simply_retried(page: str, tmp_path: Path) -> None:
+    if page in ("docs/agents.md", "docs/approvals.md"):  # they extend the generated project
+        write_project(tmp_path)
+        steps = tmp_path / "activities.py"
+        steps.write_text(
+            re.sub(r"(?m)^undoable\((\w+)", lambda call: f"{call[1].upper()} = {call[0]}", steps.read_text())
+        )
+    for path in ("tests/docs/samples/bank.py.txt", *list_quoted_samples(page)):
+        (tmp_path / Path(path).stem).write_text(text(path))
+    write_files(page, tmp_path)
+    assert list_unretried(tmp_path, "*.py") == set(EXCEPTIONS.get(page, ()))
+
+
+def test_compensations_of_the_generated_project_are_simply_retried(tmp_path: Path) -> None:
+    write_project(tmp_path)
+    assert list_unretried(tmp_path, "*.py") == set()
+
+
+def test_compensations_of_the_example_application_are_simply_retried() -> None:
+    assert list_unretried(ROOT, "activities/**/*.py", "workflows/**/*.py", "demo/**/*.py") == set()
