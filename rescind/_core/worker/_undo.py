@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from typing import Any, NoReturn
@@ -110,6 +111,9 @@ class _UndoAttempt:
             case LedgerRefused():
                 raise ledger_rejection_error(admission, self.params.step)
             case UndoGo():
+                # The ledger has the declaration from the time of the call. A retry follows one that was corrected.
+                if self.params.last_try and self.tool.detect_conflicts is False:
+                    admission = replace(admission, conflict=None)
                 return await self._validate_and_compensate(drop_unrelated_overlap(self.tool, admission))
 
     async def _validate_and_compensate(self, admission: UndoGo) -> Restoration:
