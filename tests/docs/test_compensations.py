@@ -14,12 +14,7 @@ DECLARATION = re.compile(r"\bundoable(_remote|_tool)?\(")
 FRAGMENTS = {"docs/errors.md"}
 """These pages show a declaration without its functions."""
 
-EXCEPTIONS: dict[str, dict[str, str]] = {
-    "docs/evidence.md": {
-        "activity.open_ticket": "The help desk has no keys.",
-        "activity.add_member": "The directory has no keys.",
-    },
-}
+EXCEPTIONS: dict[str, dict[str, str]] = {}
 """By page and tool, the reason why a compensation cannot be simply retried."""
 
 

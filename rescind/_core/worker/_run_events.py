@@ -96,7 +96,7 @@ class ActivityEvents:
         if not self.has_succeeded:
             return True if parse_or_none(output, FailedAttempt) else None
         match output:
-            case {"state": "applied", "result": _, "changed": bool()}:
+            case {"state": "applied", "result": object(), "changed": bool()}:
                 return True
             case {"grade": str()} if self.id_parts:
                 return self.id_parts["action"] == "undo"
