@@ -255,10 +255,9 @@ def interpret_undo(facts: UndoFacts) -> Facts:
 
 def _trusts_absence(facts: UndoFacts) -> bool:
     """Return whether the author or the provider confirms a lookup that finds nothing. The workflow's own call runs."""
-    # The compensation's own first request may be why the effect is gone, so a harmless repeat still finishes its work.
-    is_interrupted = (
-        facts.stored.unknown_undo is not None and facts.is_repeat_harmless and not facts.is_transactional
-    )
+    # The compensation's own first request may be why the effect is gone. A key does not allow a repeat here, because
+    # support may have refunded the payment without it.
+    is_interrupted = facts.stored.unknown_undo is not None and facts.declared.undoes_remainder
     return facts.rejection is not None or (
         facts.is_authoritative and not (facts.is_explicit or is_interrupted)
     )

@@ -45,8 +45,8 @@ from rescind._core.worker._isolation import format_conflict
 from rescind._core.worker._lookup import NO_SIGHTING, Sighting
 from rescind._core.worker._outages import wait_for_lookup
 from rescind._core.worker._runtime import WorkerRuntime, with_fault_injection
+from rescind._core.worker._step_notices import report_unrepeated_undo
 from rescind._core.worker._threads import keep_in_flight, wait_for_threads
-from rescind._core.worker._unrepeated_undo import report_unrepeated_undo
 from rescind._core.worker._versions import add_version_note
 from rescind.evidence import Conflict, Refused, Unproven, classify_error
 from rescind.evidence._classification import StatedEvidence
@@ -463,6 +463,11 @@ class Compensation:
                 "unknown_undo",
                 {"has_read_key": self._calls.has_read_key or bool(earlier and earlier.has_read_key)},
             )
+        # After the escalation, a booking that this call has cancelled would pass for an operator's manual undo.
+        is_last = self._admission.tries >= (self._calls.params.last_try or self._tool.undo_retries.tries)
+        is_retried_later = is_last and not (self._is_explicit or is_non_retryable(self._tool, error))
+        if is_retried_later and facts.sees_effect:
+            facts = self._collect_facts(await self._calls.look_up(self._receipt.call, share=0.5))
         if facts.was_seen and facts.is_gone:
             await self._calls.record_fact("may_be_half_undone", value=True)
 

@@ -58,8 +58,8 @@ _NOT_FOUND_ADVICE = (
 )
 
 _WRAPPED_ADVICE = (
-    f". The request may have taken effect{ADVICE_PREFIX}send idempotency_key() with each request of the compensation "
-    "and keep such errors retryable, or declare undoes_remainder=True if a repeat does nothing twice"
+    f" (the request may have taken effect){ADVICE_PREFIX}send idempotency_key() with each request of the compensation "
+    "and keep such errors retryable, or declare undoes_remainder=True only if it undoes just what remains"
 )
 
 

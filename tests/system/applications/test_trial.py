@@ -30,7 +30,7 @@ FAULTS_OF_0_6 = {
 }
 EAGER_FAULT_OF_0_6 = Case("rental", "licence expired")
 
-# Two known limits of the first declarations. The table counts their runs as wrong, and the report explains them.
+# Two known limits of the first declarations. Their runs must alert, and the report explains them.
 PARTIAL_WORK_IS_ADOPTED = {
     *(Case("rental", "licence expired", "POST checks #1", fault) for fault in FAULTS),
     *(
@@ -91,11 +91,7 @@ def test_every_fault_was_injected(comparisons: list[Comparison]) -> None:
 
 
 def test_no_run_hangs_or_has_wrong_books_without_an_alert(comparisons: list[Comparison]) -> None:
-    assert_none(
-        each
-        for each in comparisons
-        if each.judge(each.current) in ("wrong", "hangs") and not is_among(PARTIAL_WORK_IS_ADOPTED, each)
-    )
+    assert_none(each for each in comparisons if each.judge(each.current) in ("wrong", "hangs"))
 
 
 def test_books_that_were_right_on_the_last_release_are_right(comparisons: list[Comparison]) -> None:
@@ -109,10 +105,12 @@ def test_books_that_were_right_on_the_last_release_are_right(comparisons: list[C
 
 
 def test_known_limits_are_no_better_or_worse_than_reported(comparisons: list[Comparison]) -> None:
-    for limit, verdict in ((PARTIAL_WORK_IS_ADOPTED, "wrong"), (LATE_HALF_IS_NOT_REPEATED, "wrong, alerted")):
-        assert_none(
-            each for each in comparisons if is_among(limit, each) and each.judge(each.current) != verdict
-        )
+    limits = PARTIAL_WORK_IS_ADOPTED | LATE_HALF_IS_NOT_REPEATED
+    assert_none(
+        each
+        for each in comparisons
+        if is_among(limits, each) and each.judge(each.current) != "wrong, alerted"
+    )
 
 
 def test_manual_needs_no_operator_where_the_hand_written_saga_is_right(comparisons: list[Comparison]) -> None:
@@ -157,10 +155,8 @@ async def test_trial_finds_the_faults_of_0_6(servers, tmp_path) -> None:
     known = set(FAULTS_OF_0_6.values())
     client = await Client.connect(servers["TEMPORAL_ADDRESS"])
     version = (await client.workflow_service.get_system_info(GetSystemInfoRequest())).server_version
-    if tuple(map(int, version.split(".")[:2])) < (
-        1,
-        32,
-    ):  # later servers send an eager attempt its retry policy
+    # Later servers send an eager attempt its retry policy.
+    if tuple(map(int, version.split(".")[:2])) < (1, 32):
         known.add(EAGER_FAULT_OF_0_6)
     found = await run_trial(
         servers, tmp_path, sorted({case.program for case in known}), "0.6.0", known.intersection

@@ -1,8 +1,4 @@
-"""Tells operators of a compensation that never returned and is not repeated. `protocol/_undo_rules.py` says when.
-
-The step counts as undone, so no reconciliation follows and nothing waits for it. The ledger lists it until an operator
-retries, resolves or waives it.
-"""
+"""Alerts about a step that is settled on doubtful evidence. Each is sent once, and nothing waits for an answer."""
 
 from temporalio import activity
 
@@ -18,25 +14,49 @@ from rescind._core.worker._workflow_status import describe_workflow_or_none
 
 
 async def report_unrepeated_undo(runtime: WorkerRuntime, step: StepRef) -> None:
-    """Mark the step and send its one alert. Call this before the undo is recorded, so that a crash loses neither.
+    """Alert to a compensation that never returned, and have the ledger list its step until an operator decides.
+
+    Call this before the undo is recorded, so that a crash loses neither. `protocol/_undo_rules.py` says when.
 
     Raises:
         LedgerUnavailable: The ledger is unavailable. The call can be repeated.
         temporalio.service.RPCError: The same for Temporal.
     """
-    address = runtime.effect_address(step)
-    await runtime.steps.record_fact(address, "is_unrepeated", value=True)
+    await runtime.steps.record_fact(runtime.effect_address(step), "is_unrepeated", value=True)
+    await _send(runtime, step, _describe_unrepeated_undo(step))
+
+
+async def report_overruled_error(runtime: WorkerRuntime, step: StepRef, error_type: str) -> None:
+    """Alert to a step that succeeds with an earlier attempt's effect, although its retry raised a final error.
+
+    That is right if the error says "already exists". It is wrong if the activity holds a deposit, which is all that the
+    lookup sees, and then declines the customer. Only a declaration tells these apart.
+    """
+    text = NoticeText(
+        key=f"overruled-error/{step.step}",
+        what=f"the retry of {step.step} failed with {error_type}, but the lookup finds an earlier attempt's effect",
+        world="the step counts as successful, and its saga continues",
+        to_do=(
+            "check whether the step should have failed, and if so run `rescind undo`. Nothing has to be resolved. To "
+            "prevent this alert, list the error in rejected= if it only refuses a repeat. Otherwise let lookup= return "
+            "Applied(partial=True) until all of the activity's work is done"
+        ),
+    )
+    await _send(runtime, step, text)
+
+
+async def _send(runtime: WorkerRuntime, step: StepRef, text: NoticeText) -> None:
     if not runtime.can_alert:
         return
-    [saga] = await SagaSearch(runtime.ledger).describe([address.saga])
+    [saga] = await SagaSearch(runtime.ledger).describe([runtime.ledger_saga_id(step.saga)])
     # The step may have run on another service's queue, whose workers lack the application's alert channels.
     run = await describe_workflow_or_none(get_client(), *split_saga_id(step.saga))
     queue = get_application_queue((run or activity.info()).task_queue)
-    notice = Notice(saga=step.saga, task_queue=queue, reference=saga.reference, cause=_describe_step(step))
+    notice = Notice(saga=step.saga, task_queue=queue, reference=saga.reference, cause=text)
     await send_notice(get_client(), notice)
 
 
-def _describe_step(step: StepRef) -> NoticeText:
+def _describe_unrepeated_undo(step: StepRef) -> NoticeText:
     resolve = format_command("rescind", "resolve", step.saga, step.step, options=("--note", "WHAT WAS DONE"))
     retry = format_command("rescind", "retry", step.saga, step.step)
     return NoticeText(
