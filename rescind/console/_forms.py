@@ -11,7 +11,6 @@ from pydantic_core import to_json
 from rescind._core.ledger._locks import LockEntry
 from rescind._core.protocol._operator_input import OperatorName, OperatorNote
 from rescind._core.protocol._states import RecordState
-from rescind._core.protocol._undo_rules import REPEAT_WARNING
 from rescind._core.reconciliation._payloads import advise_on_step
 from rescind._core.recovery._preview_workflow import SagaUndoPreview
 from rescind._operator._unresolved import (
@@ -33,7 +32,7 @@ _EXPLANATIONS: Mapping[Action, str] = {
 }
 _UNREPEATED_EXPLANATIONS: Mapping[Action, str] = {
     Action.RESOLVE: "The compensation did all of its work, or I did the rest manually.",
-    Action.RETRY: f"Call the compensation again. {REPEAT_WARNING}.",
+    Action.RETRY: "Call the whole compensation again. What it has already done may happen twice.",
     Action.WAIVE: "The rest should stay. The saga is reported as not fully undone.",
 }
 

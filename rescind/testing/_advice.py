@@ -6,7 +6,6 @@ from rescind._core.adapters._declaration import get_adapter
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.contract._models import Repeat
 from rescind._core.contract._tool import AnyTool
-from rescind._core.protocol._undo_rules import UNREPEATED_ADVICE
 
 _NARROW_UNDO = "make the compensation remove only what its own call wrote"
 _SEARCH_BY_KEY = "make the lookup search by the idempotency key"
@@ -67,7 +66,9 @@ def explain_unrepeated_undo() -> str:
     """Advise on a compensation that was not repeated after its response was lost."""
     return (
         "The compensation never returned and was not repeated, so an operator is alerted to check its work. "
-        + UNREPEATED_ADVICE
+        "Send `idempotency_key()` from the compensation of an `idempotent=True` step. Otherwise declare "
+        "`undoes_remainder=True` if it undoes only what remains, or `authoritative_lookup=True` if it makes a single "
+        "write and the lookup is always current"
     )
 
 

@@ -24,7 +24,7 @@ from rescind._core.contract._models import Grade, Restoration
 from rescind._core.protocol._evidence import Action, Declared, Facts, Finding, Stage, decide
 from rescind._core.protocol._payloads import ReturnedCompensation, StepFacts, UnknownCompensation
 
-UNREPEATED_NOTE = (
+_UNREPEATED_NOTE = (
     "the lookup no longer finds the effect, so the compensation was not called again. It never returned, so check "
     "that it did all of its work"
 )
@@ -32,13 +32,6 @@ UNREPEATED_NOTE = (
 REPEAT_WARNING = (
     "It runs from its start, so a refund that it has already made may happen twice, and it may remove what has since "
     "been created under the same name"
-)
-
-UNREPEATED_ADVICE = (
-    "To prevent this alert, send idempotency_key() with each request of the compensation, declare idempotent=True if "
-    "the step's call sends it too, and let the compensation return normally if its work is already done. If the "
-    "provider has no keys, declare undoes_remainder=True only if the compensation undoes just what remains, or "
-    "authoritative_lookup=True only if it makes a single write and the lookup is always current"
 )
 
 _REPEAT_NOTE = (
@@ -354,7 +347,7 @@ def _grade_returned(facts: UndoFacts, returned: ReturnedCompensation) -> Restora
 def _grade_absence(facts: UndoFacts) -> Restoration:
     """Grade a step whose effect the lookup does not find, although no compensation has returned."""
     if is_unrepeated(facts) and not facts.rejection:
-        return Restoration.unverified(UNREPEATED_NOTE)
+        return Restoration.unverified(_UNREPEATED_NOTE)
     # After a rejection, an earlier attempt may have done only the part that the lookup covers.
     if (facts.was_seen or facts.is_authoritative) and not facts.rejection:
         return Restoration.nothing("the lookup no longer finds the effect")

@@ -6,11 +6,18 @@ from rescind._core.ledger._search import SagaSearch
 from rescind._core.protocol._formatting import format_command
 from rescind._core.protocol._keys import get_application_queue, split_saga_id
 from rescind._core.protocol._payloads import Notice, NoticeText, StepRef
-from rescind._core.protocol._undo_rules import REPEAT_WARNING, UNREPEATED_ADVICE
+from rescind._core.protocol._undo_rules import REPEAT_WARNING
 from rescind._core.worker._attempt import get_client
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._start_recovery import send_notice
 from rescind._core.worker._workflow_status import describe_workflow_or_none
+
+_UNREPEATED_ADVICE = (
+    "To prevent this alert, send idempotency_key() with each request of the compensation, declare idempotent=True if "
+    "the step's call sends it too, and let the compensation return normally if its work is already done. If the "
+    "provider has no keys, declare undoes_remainder=True only if the compensation undoes just what remains, or "
+    "authoritative_lookup=True only if it makes a single write and the lookup is always current"
+)
 
 
 async def report_unrepeated_undo(runtime: WorkerRuntime, step: StepRef) -> None:
@@ -68,6 +75,6 @@ def _describe_unrepeated_undo(step: StepRef) -> NoticeText:
         ),
         to_do=(
             "check with the provider that the compensation did all of its work, finish any rest manually, and run:\n"
-            f"{resolve}\nOr call the compensation again. {REPEAT_WARNING}:\n{retry}\n{UNREPEATED_ADVICE}"
+            f"{resolve}\nOr call the compensation again. {REPEAT_WARNING}:\n{retry}\n{_UNREPEATED_ADVICE}"
         ),
     )
