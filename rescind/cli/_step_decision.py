@@ -15,7 +15,6 @@ from temporalio.service import RPCError
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
 from rescind._core.protocol._report import StepReport
 from rescind._core.protocol._states import RecordState
-from rescind._core.protocol._undo_rules import REPEAT_WARNING
 from rescind._core.reconciliation._payloads import parse_operator_action
 from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
 from rescind._operator._errors import ExitCode, Stopped
@@ -117,7 +116,10 @@ async def _is_listed_as_unrepeated(dsn: str | None, saga: str, step: str) -> boo
 
 
 async def _warn_of_repeat(step: str, *, can_ask: bool) -> None:
-    warning = f"Warning: this calls the compensation of {step} again. {REPEAT_WARNING}."
+    warning = (
+        f"Warning: this calls the whole compensation of {step} again. A refund that it has already made may happen "
+        "twice, and it may remove what has since been created under the same name."
+    )
     Console(stderr=True).print(Text(warning, "yellow"), soft_wrap=True)
     if can_ask and not await asyncio.to_thread(typer.confirm, "Call it again?"):
         raise Stopped("Nothing was changed.", ExitCode.BAD_INPUT)

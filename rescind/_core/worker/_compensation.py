@@ -466,9 +466,12 @@ class Compensation:
         # After the escalation, a booking that this call has cancelled would pass for an operator's manual undo.
         is_last = self._admission.tries >= (self._calls.params.last_try or self._tool.undo_retries.tries)
         is_retried_later = is_last and not (self._is_explicit or is_non_retryable(self._tool, error))
+        may_be_gone = facts.is_gone
         if is_retried_later and facts.sees_effect:
-            facts = self._collect_facts(await self._calls.look_up(self._receipt.call, share=0.5))
-        if facts.was_seen and facts.is_gone:
+            after = await self._calls.look_up(self._receipt.call, share=0.5)
+            # Without this fact, a `Tool` would later be graded clean. Any other step has `unknown_undo` for that.
+            may_be_gone = self._collect_facts(after).is_gone or bool(after.error and not self._is_adapted)
+        if (facts.was_seen or facts.sees_effect) and may_be_gone:
             await self._calls.record_fact("may_be_half_undone", value=True)
 
     async def _report_if_unrepeated(self, facts: UndoFacts) -> None:

@@ -1,7 +1,9 @@
 """Alerts about a step that is settled on doubtful evidence. Each is sent once, and nothing waits for an answer."""
 
 from temporalio import activity
+from temporalio.service import RPCError
 
+from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.protocol._formatting import format_command
 from rescind._core.protocol._keys import get_application_queue, split_saga_id
@@ -49,7 +51,13 @@ async def report_overruled_error(runtime: WorkerRuntime, step: StepRef, error_ty
             "Applied(partial=True) until all of the activity's work is done"
         ),
     )
-    await _send(runtime, step, text)
+    try:
+        await _send(runtime, step, text)
+    except (
+        LedgerUnavailable,
+        RPCError,
+    ) as error:  # failing the attempt would retry a call after its final error
+        activity.logger.error(f"an alert was not sent ({error}): {text.what}; {text.to_do}")
 
 
 async def _send(runtime: WorkerRuntime, step: StepRef, text: NoticeText) -> None:

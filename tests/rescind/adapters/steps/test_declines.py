@@ -26,6 +26,8 @@ from rescind._core.adapters._declines import ADVICE_PREFIX, is_inconclusive, is_
 from rescind._core.reconciliation._alerts import Alert, OpenLine, Severity, redact_alert
 from rescind_dev.temporal import find_program
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, retries
+from tests.rescind.reconciliation.pager import Pager
+from tests.rescind.sagas import eventually
 
 ERRORS = {
     "flagged": lambda: ApplicationError("declined", type="Declined", non_retryable=True),
@@ -175,6 +177,28 @@ async def test_remote_charge_that_lands_after_its_first_lookup_is_refunded(
     async with app.serve(charge, find_charge, refund, operations=True):
         body = in_saga(lambda: call(charge, retry_policy=policy, schedule_to_close_timeout=60 * SECOND))
         assert (await app.run(body), books) == ("ActivityError", [30, -30])
+
+
+@pytest.mark.ci
+async def test_final_error_that_the_lookup_overrules_alerts_unless_it_is_listed(app: App) -> None:
+    @activity.defn
+    async def hold_deposit(error_type: str) -> str:
+        if activity.info().attempt == 1:
+            raise ConnectionResetError
+        raise ApplicationError("failed", type=error_type, non_retryable=True)
+
+    async def find_deposit(error_type: str) -> str:
+        return f"deposit-{error_type}"
+
+    options = {"lookup": find_deposit, "lookup_by_key": True, "idempotent": True, "rejected": ["Exists"]}
+    undoable(hold_deposit, undo=lambda: None, **options)
+    async with app.serve(hold_deposit, operations=True, alerts=[pager := Pager()]):
+        listed = await app.start(in_saga(lambda: call(hold_deposit, "Exists")))
+        assert await listed.result() == "deposit-Exists"
+        unlisted = await app.start(in_saga(lambda: call(hold_deposit, "Declined")))
+        assert await unlisted.result() == "deposit-Declined"
+        await eventually(lambda: pager.was_alerted(unlisted))
+    assert not pager.was_alerted(listed)
 
 
 @pytest.mark.release
