@@ -457,22 +457,29 @@ class Compensation:
         self._stored = self._stored.model_copy(update={"was_seen": True})
 
     async def _record_failure(self, facts: UndoFacts, error: Exception) -> None:
-        if _has_unknown_outcome(self._tool, error):
-            earlier = self._stored.unknown_undo
-            await self._calls.record_fact(
-                "unknown_undo",
-                {"has_read_key": self._calls.has_read_key or bool(earlier and earlier.has_read_key)},
-            )
+        is_unknown = _has_unknown_outcome(self._tool, error)
+        if is_unknown:
+            await self._record_unknown_call()
+        if not (facts.was_seen or facts.sees_effect):
+            return
         # After the escalation, a booking that this call has cancelled would pass for an operator's manual undo.
         is_last = self._admission.tries >= (self._calls.params.last_try or self._tool.undo_retries.tries)
         is_retried_later = is_last and not (self._is_explicit or is_non_retryable(self._tool, error))
-        may_be_gone = facts.is_gone
         if is_retried_later and facts.sees_effect:
-            after = await self._calls.look_up(self._receipt.call, share=0.5)
-            # Without this fact, a `Tool` would later be graded clean. Any other step has `unknown_undo` for that.
-            may_be_gone = self._collect_facts(after).is_gone or bool(after.error and not self._is_adapted)
-        if (facts.was_seen or facts.sees_effect) and may_be_gone:
+            facts = self._collect_facts(await self._calls.look_up(self._receipt.call, share=0.5))
+        # The outage that failed the refund can fail the lookup too. Each fact below then leads to an alert if the
+        # booking is gone later. For an activity with a key, `may_be_half_undone` would allow a repeat instead, which
+        # could follow a refund by hand.
+        has_no_answer = is_retried_later and facts.finding in (Finding.FAILED, Finding.INCONCLUSIVE)
+        if facts.is_gone or (has_no_answer and not self._is_adapted):
             await self._calls.record_fact("may_be_half_undone", value=True)
+        elif has_no_answer and not is_unknown:
+            await self._record_unknown_call()
+
+    async def _record_unknown_call(self) -> None:
+        earlier = self._stored.unknown_undo
+        has_read_key = self._calls.has_read_key or bool(earlier and earlier.has_read_key)
+        await self._calls.record_fact("unknown_undo", {"has_read_key": has_read_key})
 
     async def _report_if_unrepeated(self, facts: UndoFacts) -> None:
         try:

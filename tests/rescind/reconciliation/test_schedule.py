@@ -30,7 +30,8 @@ async def test_failed_undo_is_retried_after_its_lookup_but_a_conflict_is_not(
     await desk.send_action(handle, "waive", A, note="they keep it")
 
     assert (await desk.wait_until_closed(handle)).closed[B].startswith("undone;")
-    assert world.log[-4:] == ["find b", "unmake b"] * 2
+    failed = ["find b", "unmake b", "find b"]  # the second lookup shows whether the retry stopped halfway
+    assert world.log[-6:] == ["unmake a", *failed, "find b", "unmake b"]
     assert (world.log.count("unmake a"), world.log.count("unmake b")) == (1, 5)
 
 
