@@ -129,6 +129,9 @@ def undoable_tool(
     with_defaults.update(options)
     if "effect_id" in options:
         with_defaults["effect_id"] = results.adapt_callback("effect_id", options["effect_id"])
+    vars(do)["rescind_source"] = _get_source(tool)  # shows that this tool is another's compensation
+    if undo_function:
+        vars(undo_function)["rescind_source"] = _get_source(undo)
     if undo is tool:
         setattr(undo_function, OWN_UNDO_ATTRIBUTE, True)
     vars(do)["adapt_undo_args"] = partial(results.adapt_callback, "undo_args")  # for the default `undo_args`
@@ -171,6 +174,15 @@ def get_wrapped_function(tool: AnyTool) -> WrappedFunction | None:
     """Return what the model knows about a tool that `undoable_tool` built, or None for any other tool."""
     adapter = get_adapter(tool)
     return getattr(adapter.declared.do, _WRAPPED_ATTRIBUTE, None) if adapter else None
+
+
+def _get_source(tool: Any) -> object:
+    """Return the application's function, which is the same in each framework's tool for it."""
+    if hasattr(tool, "tool_call_schema"):  # LangChain
+        return getattr(tool, "coroutine", None) or getattr(tool, "func", None) or tool
+    if hasattr(tool, "function_schema"):  # pydantic-ai
+        return tool.function
+    return tool.__wrapped__ if hasattr(tool, "on_invoke_tool") else tool
 
 
 def _keep_value(_args: Sequence[Any], value: Any) -> Any:

@@ -9,7 +9,7 @@ from typing import TypedDict, Unpack, cast
 
 from pydantic import JsonValue
 
-from rescind._core.contract._models import Restoration
+from rescind._core.contract._models import Grade, Restoration
 from rescind._core.ledger._connection import LedgerConnection, ResultDecoder, tagged_union_decoder
 from rescind._core.ledger._operator_calls import dump_author
 from rescind._core.ledger._results import Blocked, LedgerRefusal, OutstandingEffectRow
@@ -174,6 +174,7 @@ class WorkflowEffect(OutstandingEffectRow):
     saga: str
     request: StoredJson
     result: StoredJson
+    grade: Grade | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,13 +244,14 @@ class RecoveryCalls(LedgerConnection):
         )
 
     async def list_workflow_effects(
-        self, root: str, tools: Iterable[str], *, after: str = ""
+        self, root: str, tools: Iterable[str], *, after: str = "", selection: JsonValue = None
     ) -> list[WorkflowEffect]:
         """Return the next effects of these tools, by key, in all sagas of one workflow and its child sagas.
 
-        `root` is the ledger ID of the workflow's saga without a key, which need not exist.
+        `root` is the ledger ID of the workflow's saga without a key, which need not exist. `selection` may list the
+        wanted `states`, and have the keys of steps that they began `later_than` or `earlier_than`.
         """
-        args = (list(tools), after, _EFFECTS_PER_CALL)
+        args = (list(tools), after, _EFFECTS_PER_CALL, JsonDocument(selection))
         return await self._call_for_value(list[WorkflowEffect], "list_workflow_effects", root, *args)
 
     async def record_overlapping_call(

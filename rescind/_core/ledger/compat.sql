@@ -206,3 +206,10 @@ create or replace function record_overlapping_call(root text, keys text[], compe
 returns jsonb language sql as $$
     select record_overlapping_call(root, keys, compensation, repeated, '[null]'::jsonb)
 $$;
+
+-- Until `first` is 9 --------------------------------------------------------------------------------------------------
+
+create or replace function list_workflow_effects(root text, tools text[], after text, row_limit int) returns jsonb
+language sql stable as $$
+    select list_workflow_effects(root, tools, after, row_limit, '{}'::jsonb)
+$$;

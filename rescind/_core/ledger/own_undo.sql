@@ -9,14 +9,22 @@ language sql stable as $$
       and tool = any (tools) and workflow_of(saga) = workflow_of(root)
 $$;
 
-create or replace function list_workflow_effects(root text, tools text[], after text, row_limit int) returns jsonb
-language sql stable as $$
+-- `selection` may list the wanted `states`, and have the keys of steps that they began `later_than` or `earlier_than`.
+-- A step without a turn, from before version 5, passes both comparisons.
+create or replace function list_workflow_effects(root text, tools text[], after text, row_limit int, selection jsonb)
+returns jsonb language sql stable as $$
     select admit_writer(root, null);  -- the caller acts on the result
     select jsonb_build_object('effects', coalesce(jsonb_agg(
-        summarize_effect(e) || jsonb_build_object('saga', saga, 'request', request, 'result', result) order by key),
+        summarize_effect(e) || jsonb_build_object(
+            'saga', saga, 'request', request, 'result', result, 'grade', restoration ->> 'grade') order by key),
         '[]'))
     from effect as e
-    where key in (select key from workflow_effects(root, tools, after) order by key limit row_limit)
+    where key in (
+        select key from workflow_effects(root, tools, after)
+        where (selection -> 'states' ? state
+            and first_turn > (select first_turn from effect where key = selection ->> 'later_than')
+            and first_turn < (select first_turn from effect where key = selection ->> 'earlier_than')) is not false
+        order by key limit row_limit)
 $$;
 
 -- Record the workflow's own call to `compensation` for effects that it may undo. One that is already undone gets the

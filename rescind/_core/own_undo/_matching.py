@@ -82,6 +82,46 @@ def find_declaration(tool: str) -> Declaration | None:
     return REMOTE_DECLARATIONS.get(tool) or next(local, None)
 
 
+def find_reversed_tools(tool: str) -> dict[str, Declaration]:
+    """Return the declarations whose compensation an irreversible tool calls, by tool name."""
+    opposite = find_declaration(tool)
+    if opposite is None or opposite.tool.is_reversible:
+        return {}
+    if isinstance(opposite, RemoteDeclaration):
+        return find_compensated_tools(opposite.service, opposite.name)
+    # `undoable_tool` wraps the same function once as a tool and once as an undo, which is no activity.
+    return find_compensated_tools(None, opposite.name) | {
+        item.tool.name: item
+        for item in UNDOABLE_ACTIVITIES.values()
+        if getattr(item.declared.undo, "rescind_source", item.declared.undo)
+        == getattr(opposite.do, "rescind_source", opposite.do)
+    }
+
+
+def find_opposite_tools(declaration: Declaration) -> dict[str, Declaration]:
+    """Return the irreversible declarations that call this one's compensation, by tool name."""
+    every: list[Declaration] = [*UNDOABLE_ACTIVITIES.values(), *REMOTE_DECLARATIONS.values()]
+    return {
+        item.tool.name: item
+        for item in every
+        if not item.tool.is_reversible and declaration.tool.name in find_reversed_tools(item.tool.name)
+    }
+
+
+def rebuild_call(declaration: Declaration, request: Any) -> CompensationCall:
+    """Return the call of a step, given its stored request. If that is unreadable, the call rules out no step."""
+    arguments, target = list[JsonValue](), ""
+    with suppress(Exception):
+        if isinstance(declaration, RemoteDeclaration):
+            arguments = [request[name] for name in declaration.parameters if name in request]
+            target = request["remote_target"]
+        else:
+            values = declaration.declared.signature.to_positional(request)
+            arguments = [encode_value(value, get_payload_converter()) for value in values]
+    service = declaration.service if isinstance(declaration, RemoteDeclaration) else None
+    return CompensationCall(name=declaration.name, service=service, target=target, arguments=arguments)
+
+
 class StepUndo:
     """The call that a step's undo would make, given the step's stored request and result.
 

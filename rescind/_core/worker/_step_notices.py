@@ -51,12 +51,29 @@ async def report_overruled_error(runtime: WorkerRuntime, step: StepRef, error_ty
             "Applied(partial=True) until all of the activity's work is done"
         ),
     )
+    await _send_or_log(runtime, step, text)
+
+
+async def report_second_undo(runtime: WorkerRuntime, step: StepRef, undone_key: str) -> None:
+    """Alert to a step such as `refund(order)` after the undo of `charge(order)`. It may be for an older payment."""
+    text = NoticeText(
+        key=f"second-undo/{step.step}",
+        what=f"{step.step} calls the compensation of {undone_key} after the undo of that step",
+        world="the call runs as written, so that step may be undone twice",
+        to_do=(
+            "check with the provider, and correct a second undo by hand. Nothing has to be resolved. To prevent this "
+            "alert, pass the effect's ID in undo_args, declare effect_id= or acts_on= if such calls concern other "
+            "effects, or declare undoes_remainder=True if that is true of the compensation"
+        ),
+    )
+    await _send_or_log(runtime, step, text)
+
+
+async def _send_or_log(runtime: WorkerRuntime, step: StepRef, text: NoticeText) -> None:
+    """Failing a forward attempt instead would retry a call that has returned, or has raised a final error."""
     try:
         await _send(runtime, step, text)
-    except (
-        LedgerUnavailable,
-        RPCError,
-    ) as error:  # failing the attempt would retry a call after its final error
+    except (LedgerUnavailable, RPCError) as error:
         activity.logger.error(f"an alert was not sent ({error}): {text.what}; {text.to_do}")
 
 

@@ -20,6 +20,7 @@ from rescind._core.ledger._results import Busy, UndoDone, UndoGo
 from rescind._core.ledger._results import LedgerRefusal as LedgerRefused
 from rescind._core.own_undo._activities import add_overlap_doubt, drop_unrelated_overlap
 from rescind._core.own_undo._explicit_undo import ExplicitUndoCalls
+from rescind._core.own_undo._opposite_steps import find_overlap_facts
 from rescind._core.protocol._keys import make_effect_key
 from rescind._core.protocol._payloads import ExplicitUndoResult, FailedAttempt, StepFacts, UndoInput
 from rescind._core.protocol._saga_activities import CompensateInput
@@ -128,14 +129,16 @@ class _UndoAttempt:
             reason = f"{self.max_attempts} attempts were started and none reported success"
             await self._mark_stuck_without_call(admission, reason, None)
         try:
+            overlap = await find_overlap_facts(self.runtime, self.params, admission)
             receipt = await self._build_receipt(admission)
         except _tool_values.UnreadableStepError as error:
             await self._mark_stuck_without_call(admission, str(error), error)
-        except Exception as error:  # noqa: BLE001  (the lookup for an unreadable result failed)
+        except Exception as error:  # noqa: BLE001  (the ledger, or the lookup for an unreadable result, failed)
             await self._handle_failure(admission, error)
         if self.tool.stands(receipt.call.request):
             await self._mark_stuck_without_call(admission, _KEEP_EFFECT_MESSAGE, None)
-        return await self._compensate_and_record(receipt, admission)
+        facts = admission.facts | overlap if isinstance(admission.facts, dict) else overlap
+        return await self._compensate_and_record(receipt, replace(admission, facts=facts))
 
     async def _compensate_and_record(self, receipt: Receipt[Any, Any], admission: UndoGo) -> Restoration:
         try:

@@ -1,0 +1,132 @@
+"""An irreversible step that calls another step's compensation, such as an agent's `refund` tool beside `charge`.
+
+The step's own row in the ledger is the record of that overlapping call. So a refund that was not approved, was declined
+or is declared absent counts for nothing, and one that an earlier release made counts like any other.
+
+The refund and the undo of the charge each record their attempt before they read the other's row. If they run at the
+same time, at least one of them therefore sees the other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any, NamedTuple
+
+from pydantic import JsonValue
+
+from rescind._core.contract._models import Grade
+from rescind._core.ledger._errors import LedgerUnavailable
+from rescind._core.ledger._recovery import WorkflowEffect
+from rescind._core.ledger._results import RecordedStep, UndoGo
+from rescind._core.own_undo._matching import (
+    Overlap,
+    StepUndo,
+    find_declaration,
+    find_opposite_tools,
+    find_reversed_tools,
+    rebuild_call,
+)
+from rescind._core.protocol._keys import SagaId, split_saga_id
+from rescind._core.protocol._payloads import StepRef
+from rescind._core.protocol._states import RecordState
+from rescind._core.worker._failures import TooLate
+from rescind._core.worker._runtime import WorkerRuntime
+
+_UNDONE_STATES = (RecordState.UNDOING, RecordState.UNDONE, RecordState.RESOLVED)
+
+
+class EarlierUndo(NamedTuple):
+    """A step that a call may undo a second time. `is_certain` if the call names its effect, and none remains."""
+
+    step: WorkflowEffect
+    is_certain: bool
+
+
+async def find_overlap_facts(
+    runtime: WorkerRuntime, step: StepRef, stored: UndoGo | RecordedStep
+) -> dict[str, JsonValue]:
+    """Derive a step's `overlapping_call` or `doubtful_call` from later opposite steps. Neither is stored."""
+    declared, derived = find_declaration(step.tool), dict[str, JsonValue]()
+    if not (declared and (opposites := find_opposite_tools(declared))):
+        return derived
+    undo = StepUndo(declared, stored.request, stored.result, runtime.catalogue.get(step.tool))
+    for later in await _list_steps(runtime, step, opposites, later_than=step.key):
+        call = rebuild_call(opposites[later.tool], later.request)
+        if undo.matches(call, None, allow_further=True):
+            return {"overlapping_call": call.name}
+        if (overlap := undo.compare(call)) is not Overlap.NONE:
+            # After charges of 700 and 300 to one account, a refund of 300 concerns only the second.
+            others = await _list_undos(runtime, step, later.tool, earlier_than=later.key)
+            if not any(other.matches(call, None, allow_further=True) for _, other in others):
+                derived["overlapping_call" if overlap is Overlap.PRESUMED else "doubtful_call"] = call.name
+    return derived
+
+
+async def find_earlier_undo(runtime: WorkerRuntime, step: StepRef, request: JsonValue) -> EarlierUndo | None:
+    """Return the undo that a step's call may repeat, unless the call matches a step that is still applied."""
+    declared = find_declaration(step.tool)
+    if not (declared and (undone := await _list_undos(runtime, step, step.tool, states=_UNDONE_STATES))):
+        return None
+    call, tools = rebuild_call(declared, request), find_reversed_tools(step.tool)
+    found = [
+        EarlierUndo(effect, is_match and undo.passes_effect_id and _is_fully_compensated(effect))
+        for effect, undo in undone
+        if not (_is_standing(effect) or tools[effect.tool].tool.undoes_remainder)
+        if (is_match := undo.matches(call, None, allow_further=True))
+        or undo.compare(call) is Overlap.PRESUMED
+    ]
+    if not found:
+        return None
+    earlier = max(found, key=lambda each: each.is_certain)
+    standing = [
+        effect
+        for effect, undo in await _list_undos(runtime, step, step.tool)
+        if _is_standing(effect) and undo.matches(call, None, allow_further=True)
+    ]
+    if not standing:
+        return earlier
+    # An order was charged, refunded with the tool, charged again and undone. Its first charge only looks unrefunded.
+    calls = await _list_steps(runtime, step, [step.tool], later_than=standing[0].key, earlier_than=step.key)
+    is_repeat = sum(rebuild_call(declared, each.request) == call for each in calls) >= len(standing)
+    return EarlierUndo(earlier.step, is_certain=False) if is_repeat else None
+
+
+def _is_standing(step: WorkflowEffect) -> bool:
+    """An effect that an operator has waived is resolved, but remains."""
+    return step.state not in _UNDONE_STATES or (step.state, step.grade) == (
+        RecordState.RESOLVED,
+        Grade.RESIDUE,
+    )
+
+
+def _is_fully_compensated(step: WorkflowEffect) -> bool:
+    """Otherwise a call may be for the fee that the undo left, or for an effect that existed before the step."""
+    return step.state is RecordState.UNDONE and step.grade not in (Grade.RESIDUE, Grade.NOTHING)
+
+
+async def _list_undos(
+    runtime: WorkerRuntime, step: StepRef, opposite: str, **selection: Any
+) -> list[tuple[WorkflowEffect, StepUndo]]:
+    """Return the workflow's steps whose compensation the tool `opposite` calls, each with its undo."""
+    tools = find_reversed_tools(opposite)
+    return [
+        (each, StepUndo(tools[each.tool], each.request, each.result, runtime.catalogue.get(each.tool)))
+        for each in await _list_steps(runtime, step, tools, **selection)
+    ]
+
+
+async def _list_steps(
+    runtime: WorkerRuntime, step: StepRef, tools: Collection[str], **selection: Any
+) -> list[WorkflowEffect]:
+    """Return the steps that may have taken effect, in all sagas of the workflow that `step` belongs to."""
+    root, found = runtime.ledger_saga_id(str(SagaId(*split_saga_id(step.saga)))), list[WorkflowEffect]()
+    try:
+        while tools and (
+            page := await runtime.ledger.list_workflow_effects(
+                root, tools, after=found[-1].key if found else "", selection=selection
+            )
+        ):
+            found += page
+    except LedgerUnavailable as error:
+        raise TooLate(f"the ledger is unavailable, so the call was not made: {error}") from None
+    return [each for each in found if each.changed and each.state is not RecordState.ABSENT]
