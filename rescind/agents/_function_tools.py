@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import logging
 import re
-from collections.abc import Callable, Collection, Generator, Sequence
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 from datetime import timedelta
@@ -14,12 +14,15 @@ from typing import Any
 
 from pydantic import ValidationError
 from temporalio import activity
+from temporalio.exceptions import ApplicationError
 from typing_extensions import Unpack
 
 from rescind._core.adapters._activity_context import wait_if_awaitable
 from rescind._core.adapters._declaration import OWN_UNDO_ATTRIBUTE, ErrorTypes, get_adapter
+from rescind._core.adapters._declines import NON_RETRYABLE
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, undoable
 from rescind._core.contract._errors import ToolRefused, format_validation_errors
+from rescind._core.contract._models import Repeat
 from rescind._core.contract._tool import AnyTool, Risk, ToolOptions
 from rescind.agents._framework_tools import FrameworkFunction, read_framework_tool
 from rescind.agents._snapshots import Callback, ResultStore
@@ -31,6 +34,8 @@ _LOG = logging.getLogger(__name__)
 _WRAPPED_ATTRIBUTE = "rescind_wrapped_function"
 _FUNCTION_NAME_PATTERN = re.compile(r"[A-Za-z_][A-Za-z0-9_-]{0,63}")
 _DEFAULT_TIMEOUT = timedelta(minutes=1)
+
+_UNDO_OPTIONS = ("authoritative_lookup", "undo_within", "undoes_remainder", "verify_within")
 
 _ERRORS_FOR_THE_MODEL = frozenset({"ModelRetry", "ToolFailed", "ToolException"})
 """With these, tools of pydantic-ai and LangChain reject a call. If one wraps another error, it proves nothing."""
@@ -93,12 +98,13 @@ def undoable_tool(
         idempotent: Whether the tool is safe to retry after a lost response.
         refused: Exception types, or their names, which guarantee that the call had no effect. The model receives their
             message. So it does for a `ModelRetry`, `ToolFailed` or `ToolException` that no other error caused. After
-            any other exception, the outcome is unknown.
+            any other exception, the outcome is unknown. `NON_RETRYABLE` works as in `undoable(rejected=...)`.
         deps: What a function that takes the run's context finds in `ctx.deps` or `ctx.context`. It belongs to the
             worker, because a compensation may run after the agent has ended.
         name: The tool name, stored permanently in the ledger. Defaults to `function.` plus the tool's name.
         risk: How much damage a wrong call can do.
         options: Other `Tool` options. Both timeouts default to one minute, and `acts_on` turns on conflict detection.
+            A warning is logged for an option that has no effect on this tool.
 
     Raises:
         ToolRefused: The tool needs something that an activity cannot provide, or `undo` does not match it.
@@ -123,10 +129,13 @@ def undoable_tool(
         _WRAPPED_ATTRIBUTE,
         WrappedFunction(function.name, function.build_schema(), function.flattened, function.has_artifact),
     )
-    with_defaults: ToolOptions = {"timeout": _DEFAULT_TIMEOUT}
+    with_defaults: dict[str, Any] = {"timeout": _DEFAULT_TIMEOUT}
     if options.get("acts_on") and undo is not None:
         with_defaults["detect_conflicts"] = True
     with_defaults.update(options)
+    rejected = with_defaults.get("rejected", ())
+    if refusals.has_non_retryable and not ErrorTypes.read(name, "rejected", rejected).has_non_retryable:
+        with_defaults["rejected"] = [*rejected, NON_RETRYABLE]  # the worker tells it from a wrapped timeout
     if "effect_id" in options:
         with_defaults["effect_id"] = results.adapt_callback("effect_id", options["effect_id"])
     vars(do)["rescind_source"] = _get_source(tool)  # shows that this tool is another's compensation
@@ -154,6 +163,12 @@ def undoable_tool(
         **with_defaults,
     )
     results.tool = declared
+    if is_first:
+        given = {**options, "idempotent": idempotent, "deps": deps}
+        for option, reason in _find_unused_options(declared, given, (tool, undo, state, lookup)):
+            _LOG.warning(
+                "The option %s of the tool %s has no effect, because %s", option, function.name, reason
+            )
     if (
         is_first
         and (failed_if, state, lookup) == (None, None, None)
@@ -174,6 +189,34 @@ def get_wrapped_function(tool: AnyTool) -> WrappedFunction | None:
     """Return what the model knows about a tool that `undoable_tool` built, or None for any other tool."""
     adapter = get_adapter(tool)
     return getattr(adapter.declared.do, _WRAPPED_ATTRIBUTE, None) if adapter else None
+
+
+def _find_unused_options(
+    tool: AnyTool, options: Mapping[str, object], functions: Sequence[object]
+) -> Iterator[tuple[str, str]]:
+    """Yield each option that `undoable` accepts although it does nothing for this tool, with the reason and a fix."""
+    if not tool.is_reversible:
+        lookup_limits = () if tool.lookup else ("undo_timeout", "undo_retries")
+        for option in filter(options.get, (*_UNDO_OPTIONS, *lookup_limits)):
+            yield option, "the tool has no undo. Remove it, or set it on the tool that this one undoes"
+    if options.get("retired"):
+        yield (
+            "retired",
+            "an agent's calls are always steps. Remove the tool from the agent, but not from the plugin",
+        )
+    if options["idempotent"] and options.get("repeat", Repeat.DEDUPLICATED) != Repeat.DEDUPLICATED:
+        yield "idempotent", "repeat overrides it. Remove one of them"
+    if options["deps"] is not None and not any(map(_takes_context, filter(None, functions))):
+        yield "deps", "none of its functions takes the run's context. Remove it, or annotate that parameter"
+
+
+def _takes_context(function: object) -> bool:
+    """The function has been read with `deps`, so only their absence can make it unreadable."""
+    try:
+        read_framework_tool(function, None, is_irreversible=True)
+    except ToolRefused:
+        return True
+    return False
 
 
 def _get_source(tool: Any) -> object:
@@ -253,6 +296,7 @@ def _check_call(
         types = {base.__name__ for base in type(error).__mro__}
         is_own_rejection = types & _ERRORS_FOR_THE_MODEL and not (error.__cause__ or error.__context__)
         bases = (base for each in iter_wrapped(error) for base in type(each).__mro__)
-        if is_own_rejection or any(map(refusals.has_class, bases)):
+        has_listed_type = isinstance(error, ApplicationError) and error.type in refusals
+        if is_own_rejection or has_listed_type or any(map(refusals.has_class, bases)):
             raise Refused(error_message(error) or type(error).__name__) from None
         raise

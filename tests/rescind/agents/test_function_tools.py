@@ -6,7 +6,7 @@ import sqlite3
 import uuid
 from contextlib import closing
 from dataclasses import dataclass
-from datetime import date
+from datetime import date, timedelta
 from typing import Annotated, Any
 
 import pytest
@@ -15,9 +15,11 @@ from langchain_core.tools import InjectedToolArg, ToolException, tool
 from pydantic import BaseModel, Field
 from pydantic_ai import ModelRetry, RunContext
 from pydantic_ai import Tool as PydanticTool
+from temporalio.exceptions import ApplicationError
 from temporalio.testing import ActivityEnvironment
 
-from rescind import Call, Receipt, ToolRefused
+from rescind import Call, Receipt, Repeat, Risk, ToolRefused
+from rescind._core.own_undo._matching import find_reversed_tools
 from rescind._core.plugin._payload_converter import MixedPayloadConverter
 from rescind.agents import undoable_tool
 from rescind.agents._functions import build_function_definitions
@@ -189,6 +191,50 @@ def test_tool_without_result_check_logs_one_warning(
     for option in ("failed_if", "state", "lookup"):
         wrap(book, acts_on=("days/{day}",), **{option: lambda day: None})
     assert ["failed_if=" in message for message in caplog.messages] == [True]
+
+
+IRREVERSIBLE = {"undo": None, "undo_args": None, "risk": Risk.HIGH}
+
+
+@pytest.mark.parametrize(
+    ("options", "unused"),
+    [
+        ({"undoes_remainder": True, "idempotent": True}, []),
+        ({"undoes_remainder": True, **IRREVERSIBLE}, ["undoes_remainder"]),
+        ({"undo_timeout": timedelta(1), **IRREVERSIBLE}, ["undo_timeout"]),
+        ({"undo_timeout": timedelta(1), "lookup": lambda day: None, **IRREVERSIBLE}, []),
+        ({"retired": True}, ["retired"]),
+        ({"idempotent": True, "repeat": Repeat.NEVER}, ["idempotent"]),
+        ({"deps": "client"}, ["deps"]),
+        ({"deps": "client", "lookup": with_deps}, []),
+    ],
+)
+def test_option_without_effect_logs_a_warning(
+    options: dict[str, Any], unused: list[str], caplog: pytest.LogCaptureFixture
+) -> None:
+    wrap(book, failed_if=lambda _: False, **options)
+    assert [record.args[0] for record in caplog.records] == unused
+
+
+async def test_refused_names_the_type_of_an_application_error() -> None:
+    async def pay(day: date) -> None:
+        raise ApplicationError("no funds", type="Declined")
+
+    with pytest.raises(Refused):
+        await run(wrap(pay, refused=["Declined"]), day="2027-01-10")
+    with pytest.raises(ApplicationError, check=lambda error: error.type == "Declined"):
+        await run(wrap(pay, refused=["Busy"]), day="2027-01-10")
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_irreversible_tool_is_the_opposite_of_those_that_its_function_undoes(form: str) -> None:
+    def release(booking: str, day: date) -> None:
+        """Release a room."""
+
+    undone = {wrap(book, undo=other(release)).name for other in FORMS.values()}
+    wrap(book)
+    assert find_reversed_tools(wrap(FORMS[form](release), **IRREVERSIBLE).name).keys() == undone
+    assert not find_reversed_tools(wrap(FORMS[form](release)).name)
 
 
 async def test_callbacks_receive_an_unread_cursor() -> None:

@@ -12,7 +12,7 @@ from temporalio.client import Client
 from temporalio.exceptions import ActivityError, ApplicationError
 from temporalio.worker import Worker
 
-from rescind import Risk, Saga, StepFailed, undoable, undoable_remote
+from rescind import NON_RETRYABLE, Risk, Saga, StepFailed, undoable, undoable_remote
 from rescind.agents import AgentCalls, ChatTurn, undoable_tool
 from tests.rescind.adapters.steps.accounts import get_account, run_child
 from tests.rescind.adapters.steps.app import SECOND, App, Body, call, get_outcome
@@ -24,10 +24,6 @@ pytestmark = pytest.mark.ci
 INCOMPLETE = "UndoIncomplete"
 ONCE, TWICE = [100, -100], [100, -100, -100]
 KINDS = ["activity", *(pytest.param(kind, marks=pytest.mark.release) for kind in ("function", "remote"))]
-
-
-class Declined(Exception):
-    """The provider has booked nothing."""
 
 
 class Shop:
@@ -48,11 +44,11 @@ class Shop:
 
         async def refund(payment: str, cents: int = 100, fault: str = "") -> str:
             if fault == "declined":
-                raise Declined
+                raise ApplicationError("too late", type="Declined", non_retryable=True)
             book = self.books[payment.partition(":")[0]]
             book.append(-min(cents, sum(book)) if options.get("undoes_remainder") else -cents)
             if fault == "lost":
-                raise ConnectionError
+                raise ApplicationError("no response", non_retryable=True) from TimeoutError()
             return "refunded"
 
         async def find(account: str, cents: int = 100) -> str | None:
@@ -62,9 +58,10 @@ class Shop:
         options = {"undo_args": lambda _, payment: [payment], **shared, **options}
         declare: Any = {"activity": undoable, "function": undoable_tool, "remote": undoable_remote}[kind]
         self.activities = [] if kind == "function" else [*map(activity.defn, (charge, refund, find))]
+        declines = {"refused": NON_RETRYABLE} if kind == "function" else {"rejected": ["Declined"]}
         self.tools = [
             declare(charge, undo=refund, lookup=find if has_lookup else None, **options),
-            declare(refund, undo=None, risk=Risk.HIGH, rejected=["Declined"], **shared),
+            declare(refund, undo=None, risk=Risk.HIGH, **declines, **shared),
         ]
         self.approved = [f"{kind}.refund"]
 
