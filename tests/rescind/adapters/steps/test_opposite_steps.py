@@ -13,9 +13,11 @@ from temporalio.exceptions import ActivityError, ApplicationError
 from temporalio.worker import Worker
 
 from rescind import NON_RETRYABLE, Risk, Saga, StepFailed, undoable, undoable_remote
+from rescind._core.ledger._errors import LedgerUnavailable
 from rescind.agents import AgentCalls, ChatTurn, undoable_tool
+from rescind.ledger import Ledger
 from tests.rescind.adapters.steps.accounts import get_account, run_child
-from tests.rescind.adapters.steps.app import SECOND, App, Body, call, get_outcome
+from tests.rescind.adapters.steps.app import SECOND, App, Body, call, get_outcome, pause
 from tests.rescind.approvals.conftest import People
 from tests.rescind.sagas import eventually
 
@@ -106,6 +108,8 @@ class Shop:
                                     raise ApplicationError("sold out")
                         case "child's charge":
                             await run_child(saga, lambda: self.call(saga, "charge", account))
+                        case "pause":
+                            await pause()
                         case (suffix, *rest):
                             result = "failed"
                             with suppress(ActivityError, StepFailed):
@@ -231,3 +235,30 @@ async def test_charge_is_undone_if_its_refund_is_not_approved(app: App) -> None:
         await people.asked("refund#1")
         await people.say("reject", step="refund#1", who="anna", note="not due")
         assert (await get_outcome(handle), shop.books[handle.id]) == ("Later", ONCE)
+
+
+@pytest.mark.release
+async def test_undo_of_a_terminated_workflow_refunds_only_the_other_charge(app: App) -> None:
+    shop = Shop(app)
+    async with shop.serve():
+        handle = await app.start_paused(shop.script(100, (":1", 30), 100, "pause"))
+        await handle.terminate()
+        states = [step.state for step in (await app.undo(handle)).steps]
+    assert (states[0], states[2], shop.books[handle.id]) == ("stuck", "undone", [100, -30, *ONCE])
+
+
+@pytest.mark.release
+async def test_ledger_outage_during_the_comparison_only_delays_the_call(
+    app: App, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop, list_effects, interrupted = Shop(app), Ledger.list_workflow_effects, set[str]()
+
+    async def fail_first_attempts(*args: Any, **options: Any) -> Any:
+        if activity.info().attempt == 1:
+            interrupted.add(activity.info().activity_type)
+            raise LedgerUnavailable("the database is restarting")
+        return await list_effects(*args, **options)
+
+    monkeypatch.setattr(Ledger, "list_workflow_effects", fail_first_attempts)
+    await shop.check({"outage": (shop.script("undone charge", (":7",), commit=True), "refunded", TWICE)})
+    assert interrupted == {"charge.undo", "refund.step"}
