@@ -87,7 +87,10 @@ def agent_command(
                 "savepoint. Use this when the next step depends on the previous result.",
             ),
         ] = False,
-        yes: Annotated[bool, typer.Option("--yes", help="Run plans and replans without confirming.")] = False,
+        yes: Annotated[
+            bool,
+            typer.Option("--yes", help="Run plans and replans without confirming. This approves no step."),
+        ] = False,
         dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan without running it.")] = False,
         save: Annotated[Path | None, typer.Option(help="Write the plan to this new file, as JSON.")] = None,
         continuations: Annotated[
@@ -106,7 +109,8 @@ def agent_command(
     ) -> None:
         """Have an LLM plan a goal, then review the plan and run it as a saga.
 
-        With --steps, irreversible steps still need `approve`, and the saga rolls back unless the model reports success.
+        An irreversible step waits up to a day for `approve` or `reject` from another terminal, unless --pre-approve
+        names its tool. With --steps, the saga rolls back unless the model reports success.
 
         Exit codes: 0 done or dry run; 1 undone; 2 invalid input, no valid plan or declined (nothing was started);
         3 needs an operator; 4 model, server or worker unreachable; 130 interrupted.
@@ -142,8 +146,11 @@ def agent_command(
             proposed = asyncio.run(proposing)
         plan = _require_proposed_plan(proposed)
         allowed = [tool for tool in catalogue if tool.name in request.tools]
-        check_result = plans.check(plan, allowed, pre_approved=request.pre_approved)
-        _print_proposed_plan(check_result, plan, allowed, request, grade_of)
+        check_result = plans.check(plan, allowed)
+        previews = plans.preview(check_result, allowed, pre_approved=request.pre_approved, grade_of=grade_of)
+        _print_proposed_plan(check_result, plan, previews)
+        if not dry_run:
+            _announce_approvals(previews, options)
         with _exit_on_ctrl_c():
             agreed = _save_and_confirm_plan(plan, options)
         if agreed:
@@ -202,19 +209,23 @@ def _exit_on_ctrl_c() -> Generator[None]:
 
 
 def _print_proposed_plan(
-    check_result: plans.Checked,
-    plan: plans.Plan,
-    allowed: Sequence[AnyTool],
-    request: plans.PlanRequest,
-    grade_of: plans.GradeOf,
+    check_result: plans.Checked, plan: plans.Plan, steps: Sequence[plans.StepPreview]
 ) -> None:
     """Print the full plan before its preview, which truncates arguments that the user needs to review."""
     console = Console()
     console.print(Text("Proposed plan:", "bold"))
     console.print(Text(escape_control_characters(_format_plan_json(plan))), soft_wrap=True)
     console.print(Text("\nPreview:\n", "bold"))
-    steps = plans.preview(check_result, allowed, pre_approved=request.pre_approved, grade_of=grade_of)
     console.print(render_plan_preview(plan, steps, check_result.warnings))
+
+
+def _announce_approvals(steps: Sequence[plans.StepPreview], options: _AgentOptions) -> None:
+    for step in steps:
+        if step.approvals and not step.pre_approved:
+            typer.echo(
+                f"\nThe run will stop before the step {step.step} ({step.tool}), and wait up to a day for approval. "
+                f"To see and decide the request then, run `{options.command} approvals` in another terminal."
+            )
 
 
 def _format_plan_json(plan: plans.Plan) -> str:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from rich.console import Console
 
 from rescind._core.contract._tool import AnyTool
+from rescind._core.protocol._formatting import format_command
 from rescind._operator._connection import ServerConnector
 from rescind._operator._errors import ExitCode
 from rescind.agents import AgentDone, RunAgent, RunAgentInput
@@ -44,6 +45,10 @@ async def run_agent_loop(
         result = await handle.result()
         console.print(Text(f"\n{request.model} says: {result.words}"), soft_wrap=True)
     if code is ExitCode.INTERRUPTED:
-        message = "Model calls stop with this command, so the agent's steps will be undone in 30 seconds."
+        message = (
+            "Model calls stop with this command, so the agent's steps will be undone in 30 seconds. A step that waits "
+            "for approval delays that. Do not approve it, because the agent cannot finish. To reject it: "
+            + format_command(command, "reject", workflow_id, options=("--note", "interrupted"))
+        )
         console.print(Text(message), soft_wrap=True)
     return code

@@ -79,7 +79,7 @@ def _validate_draft_steps(steps: JsonValue, params: Question, allowed: Iterable[
     request = params.ask
     if params.stand is not None:
         return validate_replan(steps, params.stand, allowed, pre_approved=request.pre_approved)
-    return check({"goal": request.goal, "steps": steps}, allowed, pre_approved=request.pre_approved)
+    return check({"goal": request.goal, "steps": steps}, allowed)
 
 
 def make_no_plan_result(message: str) -> PlanDraftResult:
@@ -132,8 +132,9 @@ result (see the tool's `result` schema), replace a value with {"$ref": "step.fie
 {"$join": ["text", {"$ref": "step.field"}]}. A reference implies a dependency. Wrap data that itself contains a \
 "$ref", "$join" or "$literal" key in {"$literal": value}.
 
-Tools with `approvals` above 0 cannot be undone. Use one only if the goal requires it and `pre_approved` lists it. \
-Use at most one per plan, and put it last.
+Tools with `approvals` above 0 cannot be undone. Use one only if the goal requires it. Use at most one per \
+plan, and put it last. Unless `pre_approved` lists the tool, the run stops before that step until a person approves \
+it. That is automatic, so do not plan a step for the approval, and do not decline because it is needed.
 
 Do not invent values: take them from the goal or from a step's result. Use as few steps as possible. If the tools \
 cannot achieve the goal, or the goal lacks information, return no steps and explain why in `declined`, in one or two \

@@ -35,7 +35,8 @@ class PlanRequest(FrozenModel, extra="forbid"):
         goal: The goal in natural language. Copied to the plan.
         model: A pydantic-ai model name, `provider:name`.
         tools: Names of the tools that the plan may use. The model sees no others.
-        pre_approved: Irreversible tools that may run without further approval.
+        pre_approved: Irreversible tools that may run without further approval. The plan may use others, whose steps
+            wait for approval.
         patience: Timeout for one model response, in seconds.
     """
 
@@ -74,6 +75,8 @@ class PlanProgress(FrozenModel):
         executed: Finished steps in completion order. Their effects are kept.
         not_begun: Steps that have not started and will not run.
         sensitive: The names of the arguments that the model must not see. Results are already masked.
+        waits_for_approval: Whether every irreversible tool that the request does not pre-approve would wait. If the
+            saga pre-approves more tools, new steps may use only the request's, so that none runs unapproved.
     """
 
     frame: PlanOptions
@@ -81,6 +84,7 @@ class PlanProgress(FrozenModel):
     failed: list[FailedStep]
     not_begun: list[Step]
     sensitive: tuple[str, ...] = ()
+    waits_for_approval: bool = False
 
 
 class Question(FrozenModel):

@@ -260,7 +260,7 @@ def validate_replan(
     """Validate a replan's steps against the original plan's options and finished steps."""
     data: JsonValue = {**progress.frame.model_dump(mode="json"), "steps": steps}
     done = [executed.step for executed in progress.executed]
-    return check(data, tools, pre_approved=pre_approved, done=done)
+    return check(data, tools, pre_approved=None if progress.waits_for_approval else pre_approved, done=done)
 
 
 def format_replan(

@@ -104,6 +104,7 @@ class Replanner:
 
     def __init__(self, saga: Saga, params: _payloads.ExecutePlanInput, executor: PlanExecutor) -> None:
         self._saga, self._options, self._executor = saga, params.continuing, executor
+        self._pre_approved = set(params.pre_approved)
         self._replan_count = 0
         self._first_failure: StepFailed | None = None
 
@@ -127,7 +128,10 @@ class Replanner:
         if not all(map(_can_replan_after, failures.values())):
             return []
         self._replan_count += 1
-        replan = await self._request_replan(options, self._executor.get_progress(failures))
+        progress = self._executor.get_progress(failures).model_copy(
+            update={"waits_for_approval": self._pre_approved.issubset(options.ask.pre_approved)}
+        )
+        replan = await self._request_replan(options, progress)
         return await self._record_and_approve(replan, failures, needs_approval=not options.approved)
 
     async def _request_replan(

@@ -158,14 +158,14 @@ async def test_orders_in_the_goal_and_in_a_description(model: Scripted, proposed
     assert WORLDS["toy"].log == []
 
 
-async def test_irreversible_tool_is_accepted_only_if_pre_approved(model: Scripted, proposed: Propose) -> None:
-    """A model may use it where a person has approved it beforehand, and only there."""
-    plan = {"steps": [make("a"), make("t", "a", tool="toy.tell_world")]}
-    allowed = [*ALLOWED, "toy.tell_world"]
-    model.answers = [plan] * 5
-    refused = await proposed(tools=allowed)
-    assert [problem.fault.value for problem in refused.problems] == ["not_approved"]
-    assert (await proposed(tools=allowed, pre_approved=["toy.tell_world"])).plan is not None
+@pytest.mark.parametrize("pre_approved", [[], ["toy.tell_world"]])
+async def test_irreversible_step_is_accepted_with_or_without_pre_approval(
+    pre_approved: list[str], model: Scripted, proposed: Propose
+) -> None:
+    model.answers = [{"steps": [make("a"), make("t", "a", tool="toy.tell_world")]}] * 4
+    proposal = await proposed(tools=[*ALLOWED, "toy.tell_world"], pre_approved=pre_approved)
+    assert (proposal.problems, proposal.answers) == ([], 1)
+    assert [step.id for step in proposal.plan.steps] == ["a", "t"]
 
 
 async def test_busy_endpoint_is_retried_after_requested_delay(model: Scripted, proposed: Propose) -> None:

@@ -275,6 +275,34 @@ async def test_irreversible_step_limit_spans_plan_and_replan(
     assert done.steps["v"].became.value == "done"
 
 
+async def test_irreversible_step_of_pre_approved_replan_waits_for_its_own_approval(
+    agent: Agent, plans: Plans, model: Scripted
+) -> None:
+    model.answers = [{"steps": [plans.named("t", "all", tool="toy.tell_world")]}]
+    handle = await agent.start(*await failing(plans), tools=[*ALLOWED, "toy.tell_world"])
+    await People(handle).asked("t#1")
+    await handle.execute_update("approve", {"step": "t#1", "who": "anna"})
+    assert (await handle.result()).steps["t"].became.value == "done"
+
+
+async def test_replan_cannot_use_pre_approval_that_only_the_first_plan_has(
+    agent: Agent, plans: Plans, model: Scripted
+) -> None:
+    """The step would not wait, although nobody has pre-approved it for the model."""
+    model.answers = [
+        {"steps": [plans.named("t", "all", tool="toy.tell_world")]},
+        {"steps": [plans.make("d")]},
+    ]
+    ask = PlanRequest(goal="make things", model="openai-chat:scripted", tools=[*ALLOWED, "toy.tell_world"])
+    params = ExecutePlanInput(
+        plan=Plan.model_validate({"steps": await failing(plans)}),
+        pre_approved=["toy.tell_world"],
+        continuing=ReplanOptions(ask=ask, task_queue=agent.queue, approved=True),
+    )
+    done = await (await plans.begin(params)).result()
+    assert set(done.steps) == {"a", "d"}
+
+
 async def asked_people(handle: Handle, plans: Plans) -> str:
     """Wait until people are asked whether it may go on; answer with what the Web UI shows."""
     await People(handle).asked("go_on#1")
