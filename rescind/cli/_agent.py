@@ -27,9 +27,10 @@ from rescind._operator._errors import ExitCode, Stopped
 from rescind.cli._agent_loop import run_agent_loop
 from rescind.cli._options import HelpPanel, PreApproveOption
 from rescind.cli._plan import format_plan_markdown, render_plan_preview
-from rescind.cli._start import StartOptions, require_worker, start
+from rescind.cli._start import StartOptions, require_worker, start_with_memo
 from rescind.cli._terminal import Text
 from rescind.cli._tools import ToolLoader, resolve_tool_names, select_tools
+from rescind.plans._payloads import PROPOSED_BY_MEMO
 
 _NO_MODEL_MESSAGE = """\
 No model is configured. Nothing was started. Pass --model, or set:
@@ -168,15 +169,16 @@ async def _run_proposed_plan(
 ) -> ExitCode:
     """Run and follow the plan, serving its replanning requests for as long as this process runs."""
     server, console = await connect(), Console()
+    start = partial(start_with_memo, command=options.command, memo={PROPOSED_BY_MEMO: request.model})
     if not options.continuations:
-        return await start(server, build_start(None), console, command=options.command)
+        return await start(server, build_start(None), console)
     from rescind.planner import planner_worker  # noqa: PLC0415  (optional extra)
 
     async with planner_worker(server.client, catalogue) as queue:
         continuing = plans.ReplanOptions(
             ask=request, task_queue=queue, times=options.continuations, approved=options.yes
         )
-        code = await start(server, build_start(continuing), console, command=options.command)
+        code = await start(server, build_start(continuing), console)
     if code is ExitCode.INTERRUPTED:
         typer.echo(
             "Replanning ran in this process, which is exiting. If a step fails now, the saga rolls back."

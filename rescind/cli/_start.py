@@ -57,6 +57,13 @@ async def start(server: Server, order: StartOptions, console: Console, *, comman
     Raises:
         Stopped: The workflow was not started, no worker picked it up, or the connection was lost.
     """
+    return await start_with_memo(server, order, console, command=command, memo=None)
+
+
+async def start_with_memo(
+    server: Server, order: StartOptions, console: Console, *, command: str, memo: dict[str, str] | None
+) -> ExitCode:
+    """Like `start`, and give the workflow a memo."""
 
     async def start_workflow() -> WorkflowHandle[Any, Any]:
         return await server.client.start_workflow(
@@ -66,6 +73,7 @@ async def start(server: Server, order: StartOptions, console: Console, *, comman
             task_queue=order.task_queue,
             static_summary=format_static_summary(order.summary),
             static_details=order.details,
+            memo=memo,
             rpc_timeout=RPC_TIMEOUT,
         )
 

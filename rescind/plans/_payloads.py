@@ -139,6 +139,9 @@ EXECUTE_PLAN_WORKFLOW = "rescind.ExecutePlan"
 PLAN_REFUSED = "PlanRefused"
 """Failure type for an invalid plan. The failure's details are the problems."""
 
+PROPOSED_BY_MEMO = "rescind_proposed_by"
+"""Names the model whose plan the `agent` command runs. Workers of earlier releases would reject an input field."""
+
 MAX_REPORTED_PROBLEMS = 100
 
 
