@@ -47,6 +47,8 @@ def _run_scenario(context: DemoContext, scenario: Scenario, name: str, console: 
     with scenario.setup(context, name) as extra_args:
         before, notices_before = _take_snapshot(context)
         _print_field(console, "Workflow", workflow_id)
+        if scenario.command == "agent":
+            _print_goal_and_plan(context, scenario, console)
         run = _SagaRun(context, workflow_id, before, console)
         code, output = asyncio.run(run.follow([*args, *extra_args], scenario.rejection_note))
         after, notices_after = _take_snapshot(context)
@@ -65,6 +67,15 @@ def _run_scenario(context: DemoContext, scenario: Scenario, name: str, console: 
         return bool(changes)
     _print_rollback(console, report, changes, notified=notices_after > notices_before)
     return not changes
+
+
+def _print_goal_and_plan(context: DemoContext, scenario: Scenario, console: Console) -> None:
+    _print_field(console, "Goal", scenario.options[0])
+    if "--steps" not in scenario.options:
+        plan = Table.grid(padding=(0, 2))
+        for number, step in enumerate(context.model.answers[0]["steps"], 1):
+            plan.add_row(f"{number}. {step['id']}", step["tool"])
+        console.print(_render_field("Plan", plan))
 
 
 class _SagaRun:

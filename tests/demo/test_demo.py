@@ -1,6 +1,7 @@
 """The demo passes on its own and fails if external state differs after a rollback."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -60,6 +61,10 @@ def test_demo_runs_every_scenario_and_exits_0(tmp_path: Path) -> None:
     assert output.count("\nVerified ") == 10
     assert "12.00 EUR" in output.partition("\n3/12 ")[2].partition("\n4/12 ")[0]
     assert "\nNotified " in output
+    planned = re.split(r"\n\d+/12 ", output.partition("plans five steps")[2])[0]
+    labels = ["Workflow", "Goal", "Plan", "Created", "Waiting", "Failed", "Steps", "Notified", "Verified"]
+    assert [label for label in re.findall(r"(?m)^\w+", planned) if label != "Residue"] == labels
+    assert (re.findall(r" (\d)\. ", planned), planned.count(" undone ")) == (list("12345"), 4)
     assert "make up" in output.splitlines()[-1]
     assert running(tmp_path) is None
     with fresh_stack(tmp_path) as again:
