@@ -1,10 +1,12 @@
 """The commands behind `make demo` and `make up`."""
 
+import asyncio
 import shlex
 import signal
 import time
 from collections.abc import Generator, Mapping
 from contextlib import ExitStack, contextmanager
+from importlib.util import find_spec
 from pathlib import Path
 from types import FrameType
 from typing import Annotated
@@ -17,6 +19,7 @@ from rich.text import Text
 
 from embedded import AlreadyRunningError, Description, Stack, StandInError, environment, running
 from embedded._fakes import find_fakes
+from embedded.found import use_running
 from rescind.cli import ExitCode, Stopped
 from rescind.cli._console import DEFAULT_PORT as CONSOLE_PORT
 from rescind.ledger import install
@@ -89,6 +92,27 @@ def schedule_fault(operation: str, fault: str, *, directory: DirectoryOption = D
         inject_fault(
             find_fakes(directory, "RESCIND_SANDBOX_ADMIN_URL"), {"operation": operation, "fault": fault}
         )
+
+
+@app.command("graph")
+def _run_graph(
+    name: Annotated[
+        str | None, typer.Argument(help="Environment name. Omit it to run only the worker.")
+    ] = None,
+    *,
+    directory: DirectoryOption = DEFAULT_DIRECTORY,
+) -> None:
+    """Provision an environment with a LangGraph agent, whose model is scripted."""
+    if not (find_spec("langgraph") and find_spec("temporalio.langgraph")):
+        raise Stopped("LangGraph is not installed. Nothing was started. Run `make venv`.", ExitCode.BAD_INPUT)
+    with _exit_on_service_error():
+        if not (services := use_running(directory, named=None)):
+            raise StandInError(
+                f"No local services are running in {directory}. Nothing was started. Run `make up`."
+            )
+    from demo._graph_worker import run_graph_worker  # noqa: PLC0415  (optional extra)
+
+    raise typer.Exit(asyncio.run(run_graph_worker(services, name)))
 
 
 def _raise_keyboard_interrupt(_number: int, _frame: FrameType | None) -> None:

@@ -29,19 +29,27 @@ EXIT_CODES = {
     "provision --name red": 1,
     "provision --name blue": 3,
     "undo provision-green": 3,
+    "demo graph violet": 1,
 }
-WAITING = ("provision --name red", "provision --name blue", "provision --name teal")
+WAITING = ("provision --name red", "provision --name blue", "provision --name teal", "demo graph violet")
 BRANCH = {"remote": "app", "from_ref": "main"}
 
 
-def list_commands(page: str) -> list[list[str]]:
-    own_text = re.sub(r"<!-- quoted: \S+ -->\n```.*?```", "", text(page), flags=re.DOTALL)
+def read_page(page: str, *, with_graph: bool) -> str:
+    """The example's LangGraph section needs packages that the image of Docker Compose lacks."""
+    return text(page) if with_graph else re.sub(r"(?ms)^## [^\n]*LangGraph.*?(?=^## )", "", text(page))
+
+
+def list_commands(page: str, *, with_graph: bool = True) -> list[list[str]]:
+    own_text = re.sub(
+        r"<!-- quoted: \S+ -->\n```.*?```", "", read_page(page, with_graph=with_graph), flags=re.DOTALL
+    )
     lines = re.findall(r"^\$ python ((?:starter\.py|-m) .*)$", own_text, re.MULTILINE)
     commands = [shlex.split(line.partition(" # ")[0]) for line in lines]
     return [
         command
         for command in commands
-        if command[0] == "starter.py" or command[2] in ("put", "take", "order", "fault")
+        if command[0] == "starter.py" or command[2] in ("put", "take", "order", "fault", "graph")
     ]
 
 
@@ -84,9 +92,9 @@ def check_exit_code(command: list[str], code: int, output: str) -> None:
     assert code == expected, (line, output)
 
 
-def check_documented_output(page: str, printed: str) -> None:
+def check_documented_output(page_text: str, printed: str) -> None:
     """The page's output was printed in the same order, apart from its line breaks and omissions."""
-    blocks = re.findall(r"^```(?:console|text)\n(.*?)^```", text(page), re.DOTALL | re.MULTILINE)
+    blocks = re.findall(r"^```(?:console|text)\n(.*?)^```", page_text, re.DOTALL | re.MULTILINE)
     remaining = " ".join(printed.split())
     for block in blocks:
         for passage in re.split(r"(?m)^\$ .*|\.\.\.", block):
@@ -96,7 +104,10 @@ def check_documented_output(page: str, printed: str) -> None:
 
 
 def follow_example_page(
-    launch: Callable[[list[str]], subprocess.Popen[str]], restart_worker: Callable[[], None]
+    launch: Callable[[list[str]], subprocess.Popen[str]],
+    restart_worker: Callable[[], None],
+    *,
+    with_graph: bool = False,
 ) -> None:
     """Run the page's commands with `launch`. One that waits for approval ends after another terminal's decision."""
 
@@ -107,7 +118,7 @@ def follow_example_page(
 
     printed = ""
     with ExitStack() as terminals:
-        commands = list_commands("docs/example.md")
+        commands = list_commands("docs/example.md", with_graph=with_graph)
         while commands:
             command = commands.pop(0)
             if command[1:3] == ["approve", "provision-teal"]:
@@ -123,13 +134,15 @@ def follow_example_page(
                 printed += finish(*waiting)
             elif command[1:3] == ["demo", "order"]:
                 commands.append(shlex.split(output.splitlines()[-1])[1:])
-    check_documented_output("docs/example.md", printed)
+    check_documented_output(read_page("docs/example.md", with_graph=with_graph), printed)
 
 
 @pytest.mark.release
 def test_example_page_commands_print_documented_output_and_exit_codes(tmp_path: Path) -> None:
     with make_up(tmp_path) as environment:
-        follow_example_page(lambda command: start(command, environment), lambda: kill_worker(tmp_path))
+        follow_example_page(
+            lambda command: start(command, environment), lambda: kill_worker(tmp_path), with_graph=True
+        )
 
 
 @pytest.mark.release
