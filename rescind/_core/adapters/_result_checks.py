@@ -15,7 +15,7 @@ import dataclasses
 import hashlib
 import json
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from typing import Any, cast
@@ -30,10 +30,12 @@ from rescind._core.adapters._application_calls import call_application
 from rescind._core.adapters._signature import (
     AdaptedSignature,
     AnyFunction,
+    can_take_arguments,
     count_accepted_arguments,
     encode_value,
     get_payload_converter,
     get_set_fields,
+    is_async,
 )
 from rescind._core.contract._errors import StepFailed, truncate_and_escape, truncate_text
 from rescind._core.contract._models import Call, Grade, Receipt, Restoration, Unknown
@@ -78,6 +80,16 @@ def find_returned_failure(error: BaseException) -> dict[str, JsonValue] | None:
             if isinstance(details, dict) and _RETURNED_KEY in details:
                 return {"value": cast("dict[str, JsonValue]", details)[_RETURNED_KEY]}
     return None
+
+
+def find_predicate_problems(**predicates: object) -> Iterator[str]:
+    """Describe each of these options that is set, but cannot judge a return value."""
+    return (
+        f"{option} must be a synchronous function such as `lambda result: ...`"
+        for option, test in predicates.items()
+        if test is not None
+        and (not callable(test) or is_async(test) or not can_take_arguments(test, range(1, 2)))
+    )
 
 
 def is_failure(option: str, failed_if: FailedIf | None, value: object) -> bool:

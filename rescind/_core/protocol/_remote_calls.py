@@ -57,7 +57,7 @@ class FinishRemoteInput(SagaRef):
     `own_error` is the type of an error that the declaration could list, and whether it was non-retryable.
     `begun_by` is the run for which the attempt was recorded, which a reset may have replaced. `cancelled_call` is
     the activity ID or Nexus key of a call that the workflow has cancelled, and `sent_after_event_id` precedes its
-    events.
+    events. `seconds_if_failed` replaces `seconds` if `failed_if` matches the result.
     """
 
     step: StepRef
@@ -70,6 +70,7 @@ class FinishRemoteInput(SagaRef):
     result: JsonValue = None
     error: str | None = None
     seconds: float = 0
+    seconds_if_failed: float = 0
     begun_by: str | None = None
     cancelled_call: str | None = None
     sent_after_event_id: int = 0

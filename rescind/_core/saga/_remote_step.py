@@ -33,6 +33,7 @@ from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import FIRST_RUN_PREFIX
 from rescind._core.adapters._declines import OwnError, is_inconclusive
 from rescind._core.adapters._remote import RemoteDeclaration
+from rescind._core.adapters._result_checks import ReturnedFailure, find_returned_failure
 from rescind._core.adapters._signature import decode_value, encode_value
 from rescind._core.contract._errors import SagaRefused, StepFailed, get_failure_type, truncate_and_escape
 from rescind._core.contract._sensitive import find_names_in_values, find_secrets, mask_text
@@ -151,14 +152,16 @@ class RemoteStep:
         start_forward.set(start)
         sensitive_in_call.set(self._sensitive)
         declared, call = self._declared, self._call
+        hint = call.ret_type if isinstance(call, StartActivityInput) else call.output_type
         try:
             result = await saga.step(declared.tool, self._request, ask=declared.ask)
-        except (StepFailed, asyncio.CancelledError):
+        except (StepFailed, asyncio.CancelledError) as failure:
             raise_if_evicted()
+            if returned := find_returned_failure(failure):
+                return decode_value(returned["value"], hint, workflow.payload_converter())
             if self._error is None:
                 raise
             raise self._error from self._error.__cause__
-        hint = call.ret_type if isinstance(call, StartActivityInput) else call.output_type
         return decode_value(result.value, hint, workflow.payload_converter())
 
     async def _execute(self, forward: StartActivityInput) -> StepResult:
@@ -185,9 +188,25 @@ class RemoteStep:
             too_large = ApplicationError("the result is too large to record; return a reference instead")
             await self._fail(params, began, too_large, AttemptOutcome.UNKNOWN)
         in_flight = self._bound_earlier_attempts(workflow.now() - sent_at)
-        return await self._record_outcome(
-            params, began, AttemptOutcome.APPLIED, result=value, in_flight=in_flight
+        recorded = await self._record_outcome(
+            params,
+            began,
+            AttemptOutcome.APPLIED,
+            result=value,
+            in_flight=in_flight,
+            in_flight_if_failed=self._bound_in_flight_time(
+                ApplicationError("returned"), sent_at + self._timeout - workflow.now()
+            ),
         )
+        if recorded.why:  # `failed_if` matches
+            cause = ApplicationError(
+                recorded.why, FailedAttempt(state=recorded.state).model_dump(mode="json")
+            )
+            cause.__cause__ = ReturnedFailure(recorded.why, value)
+            raise make_activity_error(
+                self._declared.name, recorded.why, RetryState.NON_RETRYABLE_FAILURE
+            ) from cause
+        return recorded
 
     async def _record_begin(self, forward: StartActivityInput) -> BeginRemoteResult:
         params, margin = forward.args[0], TIMINGS.remote_scheduling_margin
@@ -365,6 +384,7 @@ class RemoteStep:
         result: JsonValue = None,
         error: str | None = None,
         in_flight: timedelta = timedelta(),
+        in_flight_if_failed: timedelta = timedelta(),
     ) -> StepResult:
         step = {name: getattr(params, name) for name in StepRef.model_fields}
         is_cancelled = self._error is not None and exceptions.is_cancelled_exception(self._error)
@@ -384,6 +404,7 @@ class RemoteStep:
             result=result,
             error=error,
             seconds=(in_flight + self._declared.tool.late_for).total_seconds(),
+            seconds_if_failed=(in_flight_if_failed + self._declared.tool.late_for).total_seconds(),
         )
         handle = start_internal_activity(
             FINISH_REMOTE_ACTIVITY, finish, f"{params.step}/finish", f"record the outcome of {params.step}"
