@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar, copy_context
 from datetime import timedelta
-from typing import Any, cast
+from typing import Any, Literal, TypeAlias, cast
 from uuid import UUID
 
 from langchain_core.callbacks import AsyncCallbackHandler
@@ -21,7 +21,7 @@ from temporalio.langgraph import graph as registered
 
 from rescind._core.contract._errors import ToolRefused
 from rescind._core.contract._tool import AnyTool
-from rescind._core.saga._agent_frameworks import ActivityKind, activity_classifier
+from rescind._core.saga._agent_frameworks import activity_classifier, node_classifiers
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._saga import get_current_saga
 from rescind.agents._errors import GivenUp, agent_config_error
@@ -35,6 +35,8 @@ from rescind.agents._state import Limits, mark_agent_run
 from rescind.agents._tool_calls import AgentCalls, track_framework_tool
 from rescind.plans._call_arguments import replace_maps
 from rescind.saga import Saga
+
+_NodeKind: TypeAlias = Literal["model request", "tracked elsewhere"] | None
 
 _MODEL_NODE_KEY = "rescind_model_node"
 _SAGA_TOOL_TAG = "rescind"
@@ -181,7 +183,7 @@ def get_outcome(state: State) -> AgentOutcome:
     return AgentOutcome(success=False, summary=response.text if response else "")
 
 
-def _classify_node_activity(activity: str) -> ActivityKind:
+def _classify_node_activity(activity: str) -> _NodeKind:
     """Classify an activity named `<graph>.<node>`. It may belong to a graph that another graph's node runs."""
     name, _, node = activity.rpartition(".")
     try:
@@ -196,6 +198,8 @@ def _classify_node_activity(activity: str) -> ActivityKind:
     return "tracked elsewhere" if model and node == UNTRACKED_NODE else None
 
 
+node_classifiers.append(_classify_node_activity)
+
 _current_model_run = ContextVar[UUID | None]("rescind_model_run", default=None)
 
 
@@ -207,7 +211,7 @@ class _CallTracker(AsyncCallbackHandler):
     def __init__(self) -> None:
         self._model_runs = set[UUID | None]()
 
-    def classify_activity(self, activity: str) -> ActivityKind:
+    def classify_activity(self, activity: str) -> _NodeKind:
         is_in_chat_model = _current_model_run.get() in self._model_runs
         return "model request" if is_in_chat_model else _classify_node_activity(activity)
 

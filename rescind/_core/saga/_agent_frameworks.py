@@ -1,4 +1,4 @@
-"""Recognizes the activities and errors of third-party agent frameworks by their names.
+"""Recognizes the activities and errors of third-party agent frameworks by their names and modules.
 
 This is all that the core knows about agents. It cannot be registered by `rescind.agents`, because an application can
 run a framework's agent in a saga, with `undoable` activities as its tools, and never import that package.
@@ -9,15 +9,17 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Literal, TypeAlias
+from typing import Literal, TypeAlias, get_args
 from weakref import WeakKeyDictionary
 
+from temporalio import workflow
 from temporalio.api.common.v1 import Payload
 from temporalio.worker import StartActivityInput, StartLocalActivityInput
 
 from rescind._core.protocol._payloads import MODEL_REQUEST_HEADER
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._state import SagaContext
+from rescind.evidence._exception_utils import iter_causes
 
 _MODEL_REQUEST_PATTERN = re.compile(
     r"agent__.+__model_(request|request_stream|count_tokens|compact_messages|cancel_suspended_response)"
@@ -27,6 +29,13 @@ _DISCOVERY_PATTERN = re.compile(
     r"agent__.+__(get_tools|get_instructions|validate_args)|.+-state(less|ful)-(list-tools|list-prompts|get-prompt.*)"
 )
 _TOOL_CALL_PATTERN = re.compile(r"agent__.+__call_tool")
+_TYPED_READ_PATTERN = re.compile(
+    r"(?P<model>invoke_model(_streaming)?)|agent__.+__event_stream_handler|.+-list-tools"
+)
+"""An application may use these names too, so the call must also take or return a type of the framework."""
+_FRAMEWORK_MODULE_PATTERN = re.compile(
+    r"temporalio\.(contrib\.)?(strands|google_adk)|google\.adk\.models\.llm_request|pydantic_ai\.durable_exec"
+)
 AGENT_STOP_ERRORS = {"agents.exceptions.AgentsException", "langgraph.errors.GraphRecursionError"}
 """Raised when an agent hits a turn limit or guardrail. Temporal treats them as bugs. `rescind.agents` adds its own."""
 
@@ -37,6 +46,9 @@ activity_classifier = ContextVar[Callable[[str], ActivityKind]](
 )
 """Set by a framework whose activities have no fixed names."""
 
+node_classifiers: list[Callable[[str], ActivityKind]] = []
+"""These classify the activity of a LangGraph node, however its graph is run."""
+
 model_request_counts = WeakKeyDictionary[SagaContext, int]()
 """The number of recognized model requests of each saga that has made any."""
 
@@ -46,14 +58,53 @@ def is_agent_stop_error(error: BaseException) -> bool:
     return any(f"{base.__module__}.{base.__qualname__}" in AGENT_STOP_ERRORS for base in type(error).__mro__)
 
 
+def find_framework_failure(error: BaseException) -> BaseException | None:
+    """Return the failure behind an error of Strands, which Temporal would treat as a bug. Return None for a bug.
+
+    Strands wraps both a model's `ActivityError` and a hook's `KeyError` in its `EventLoopException`.
+    """
+    for cause in iter_causes(error):
+        name = f"{type(cause).__module__}.{type(cause).__qualname__}".removeprefix(
+            "strands.types.exceptions."
+        )
+        if name != "EventLoopException":
+            is_limit = name in ("MaxTokensReachedException", "StructuredOutputException")
+            return (
+                cause if is_limit or (cause is not error and workflow.is_failure_exception(cause)) else None
+            )
+    return None
+
+
+def _classify_call(call: StartActivityInput | StartLocalActivityInput) -> ActivityKind | Literal["read"]:
+    """Return the kind of a framework's own activity, or None for a call that may write."""
+    if _MODEL_REQUEST_PATTERN.fullmatch(call.activity):
+        return "model request"
+    if kind := activity_classifier.get()(call.activity):
+        return kind
+    if _DISCOVERY_PATTERN.fullmatch(call.activity):
+        return "read"
+    return found if (found := _classify_by_types(call)) and Patch.FRAMEWORK_READS.is_active() else None
+
+
+def _classify_by_types(call: StartActivityInput | StartLocalActivityInput) -> ActivityKind | Literal["read"]:
+    modules = [
+        getattr(kind, "__module__", "") for kind in (*map(type, call.args[:1]), *get_args(call.ret_type))
+    ]
+    if "temporalio.langgraph._activity" in modules:
+        return next(filter(None, (classify(call.activity) for classify in node_classifiers)), None)
+    if (match := _TYPED_READ_PATTERN.fullmatch(call.activity)) and any(
+        map(_FRAMEWORK_MODULE_PATTERN.match, modules)
+    ):
+        return "model request" if match["model"] else "read"
+    return None
+
+
 def track_activity_call(context: SagaContext, call: StartActivityInput | StartLocalActivityInput) -> None:
     """Note an activity that is not a step, unless it only reads. Mark a model request for the worker."""
     if name := get_untracked_name(call):
         context.track_call(name)
         return
-    if activity_classifier.get()(call.activity) == "model request" or _MODEL_REQUEST_PATTERN.fullmatch(
-        call.activity
-    ):
+    if _classify_call(call) == "model request":
         call.headers = {**call.headers, MODEL_REQUEST_HEADER: Payload(metadata={"encoding": b"binary/null"})}
         model_request_counts[context] = model_request_counts.get(context, 0) + 1
     if context.undoable_only and not Patch.AGENT_STATE.is_active():
@@ -65,8 +116,7 @@ def get_untracked_name(call: StartActivityInput | StartLocalActivityInput) -> st
 
     The toolsets of pydantic-ai share one activity, so their calls are listed by the tool's name.
     """
-    is_read = _MODEL_REQUEST_PATTERN.fullmatch(call.activity) or _DISCOVERY_PATTERN.fullmatch(call.activity)
-    if is_read or activity_classifier.get()(call.activity):
+    if _classify_call(call):
         return None
     if _TOOL_CALL_PATTERN.fullmatch(call.activity) and call.args:
         return str(getattr(call.args[0], "name", call.activity))

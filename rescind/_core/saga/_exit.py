@@ -11,7 +11,7 @@ from typing import Any, TypeAlias, cast
 
 from temporalio import workflow
 from temporalio.common import RetryPolicy
-from temporalio.exceptions import ActivityError, ApplicationError
+from temporalio.exceptions import ActivityError, ApplicationError, is_cancelled_exception
 from temporalio.workflow import ActivityCancellationType
 
 from rescind._core._timings import TIMINGS
@@ -35,7 +35,8 @@ from rescind._core.protocol._payloads import InternalName, SealInput, truncate_s
 from rescind._core.protocol._report import Outcome, SagaReport
 from rescind._core.protocol._saga_activities import FIND_UNCLAIMED_STEPS_ACTIVITY, SEAL_ACTIVITY
 from rescind._core.protocol._status import SagaStatus
-from rescind._core.saga._agent_frameworks import is_agent_stop_error
+from rescind._core.saga._agent_frameworks import find_framework_failure, is_agent_stop_error
+from rescind._core.saga._concurrency import is_workflow_cancelled
 from rescind._core.saga._patches import Marker, Patch
 from rescind._core.saga._scheduling import (
     WORKFLOW_CACHE_EXTERN_FUNCTION,
@@ -84,13 +85,26 @@ def classify_exit(error: BaseException | None, *, committed: bool) -> ExitAction
     """
     if error is None:
         return ExitAction.SEAL if committed else _make_not_committed_error()
-    errors = list(iter_leaf_errors(error))
+    errors = list(map(_unwrap_cancellation, iter_leaf_errors(error)))
     if not all(_is_failure_or_cancellation(leaf) for leaf in errors):
         return ExitAction.LEAVE
     if is_takeover(error):
         return ExitAction.LEAVE
     failures = [leaf for leaf in errors if not isinstance(leaf, asyncio.CancelledError)]
     return (failures or errors)[0]
+
+
+def _unwrap_cancellation(error: BaseException) -> BaseException:
+    """Return the workflow's cancellation if an agent framework has wrapped it, and otherwise the error."""
+    cause = find_framework_failure(error)
+    return (
+        cause
+        if cause
+        and is_cancelled_exception(cause)
+        and is_workflow_cancelled()
+        and Patch.FRAMEWORK_READS.is_active()
+        else error
+    )
 
 
 def should_undo_if_caught(error: BaseException) -> bool:
@@ -112,20 +126,30 @@ def is_takeover(error: BaseException) -> bool:
 def to_failure(error: BaseException) -> ApplicationError:
     """Describe an exception as a failure for the report. Its message alone may be empty."""
     leaf = next(iter(iter_leaf_errors(error)), error)
-    name = type(leaf).__name__
+    name, cause = type(leaf).__name__, find_framework_failure(leaf)
     return ApplicationError(
-        truncate_and_escape(f"{name}: {leaf}".removesuffix(": ")), type=name, non_retryable=True
+        truncate_and_escape(f"{name}: {get_cause_message(cause) if cause else leaf}".removesuffix(": ")),
+        type=name,
+        non_retryable=True,
     )
 
 
 def raise_takeover_from_group(error: BaseException | None) -> None:
-    """Raise a `SagaTakenOver` out of an exception group, which would fail the workflow task indefinitely."""
+    """Raise a failure out of a wrapper that would fail the workflow task indefinitely.
+
+    That is a `SagaTakenOver` in an exception group, or a model's failure in an agent framework's exception.
+    """
     errors = [] if error is None else list(iter_leaf_errors(error))
-    if errors == [error]:
-        return
+    others = [leaf for leaf in errors if not _is_failure_or_cancellation(leaf)]
     taken_over = next((leaf for leaf in errors if isinstance(leaf, SagaTakenOver)), None)
-    if taken_over is not None and all(_is_failure_or_cancellation(leaf) for leaf in errors):
+    if taken_over is not None and taken_over is not error and not others:
         raise taken_over
+    if others and all(map(find_framework_failure, others)):
+        # The failure also has the framework's type and fields, so that `except EventLoopException` still catches it.
+        failure, kind = to_failure(others[0]), type(others[0])
+        failure.__class__ = cast("Any", type(kind.__name__, (ApplicationError, kind), {}))
+        vars(failure).update(vars(others[0]))
+        raise failure from others[0].__cause__
 
 
 def _make_not_committed_error() -> ApplicationError:

@@ -61,6 +61,9 @@ _STEP_INPUTS = (ForwardInput, UndoInput, SettleInput)
 _MAX_INVALID_REQUEST_ATTEMPTS = 3
 """Client libraries reject a request with a plain `ValueError`, but so may code that wants another response."""
 
+_PERMANENT_BEDROCK_ERRORS = ("AccessDeniedException", "ResourceNotFoundException", "ValidationException")
+"""Bedrock is the default provider of Strands. AWS can throttle with HTTP 400, so the status does not decide."""
+
 
 class OuterInterceptor(client.Interceptor, Interceptor):
     """Gives each activity that handles a recorded step the workflow identity and headers of that step.
@@ -221,8 +224,11 @@ def _should_stop_retrying(error: Exception) -> bool:
     for cause in iter_causes(error):
         # OpenAI's and Anthropic's clients use `status_code`, and Google's uses `code`.
         status, code = getattr(cause, "status_code", None), getattr(cause, "code", None)
-        if code == "insufficient_quota" or any(
-            isinstance(n, int) and is_permanent_status(n) for n in (status, code)
+        is_aws_error = type(cause).__module__ == "botocore.errorfactory"
+        if (
+            code == "insufficient_quota"
+            or (is_aws_error and type(cause).__name__ in _PERMANENT_BEDROCK_ERRORS)
+            or any(isinstance(n, int) and is_permanent_status(n) for n in (status, code))
         ):
             return True
     return type(error) is ValueError and info.attempt >= _MAX_INVALID_REQUEST_ATTEMPTS
