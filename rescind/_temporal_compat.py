@@ -545,10 +545,12 @@ def patch_openai_model_input() -> None:
 
 
 def hook_openai_runs(
-    configure: Callable[[dict[str, Any]], None], around: Callable[[], AbstractContextManager[None]]
+    configure: Callable[[dict[str, Any]], None],
+    around: Callable[[object], AbstractContextManager[Callable[[object], None]]],
 ) -> None:
     """Let `configure` change the options of each OpenAI Agents run in a workflow, and start each run inside `around`.
 
+    `around` receives the run's context, and yields a function that receives its final output or exception.
     This includes the runs of sub-agents. Neither the SDK nor the integration has default run options.
 
     Remove this once the integration accepts default run options, and a hook around each run.
@@ -570,12 +572,26 @@ def hook_openai_runs(
         return converted
 
     async def run(*args: Any, **options: Any) -> Any:
-        with around():
-            return await original_run(*args, **options)
+        with around(options.get("context")) as finish:
+            try:
+                result = await original_run(*args, **options)
+            except Exception as error:
+                finish(error)
+                raise
+            finish(result.final_output)
+            return result
 
     def run_streamed(*args: Any, **options: Any) -> Any:
-        with around():
-            return original_run_streamed(*args, **options)
+        with around(options.get("context")) as finish:
+            result = original_run_streamed(*args, **options)
+
+            def finish_stream(task: asyncio.Task[Any]) -> None:
+                if not task.cancelled():  # at its turn limit, the loop returns and only stores the error
+                    error = task.exception() or getattr(result, "_stored_exception", None)
+                    finish(error or result.final_output)
+
+            result.run_loop_task.add_done_callback(finish_stream)
+            return result
 
     runner_class._prepare_workflow_run = prepare_and_configure  # noqa: SLF001  (see the docstring)
     runner_class.run, runner_class.run_streamed = run, run_streamed

@@ -8,15 +8,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Generator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, TypeVar
 from weakref import WeakKeyDictionary
 
 from temporalio import workflow
 from temporalio.exceptions import ApplicationError
 
+from rescind._core.contract._errors import SagaRefused
 from rescind._core.contract._tool import AnyTool
+from rescind._core.protocol._report import Record
+from rescind._core.saga._model_calls import ModelResponse
+from rescind._core.saga._patches import Patch
 from rescind._core.saga._savepoint import Mark
 from rescind._core.saga._state import (
     SagaContext,
@@ -25,6 +30,10 @@ from rescind._core.saga._state import (
     get_savepoint_scope,
     step_listener,
 )
+from rescind.agents._deferred import DeferredCall, DeferredQueue, remove_calls
+from rescind.agents._errors import make_given_up
+
+T = TypeVar("T")
 
 _Failure: TypeAlias = tuple[ApplicationError, SavepointScope | None]
 
@@ -40,12 +49,16 @@ class Limits:
         returns: Maximum number of rollbacks to a savepoint and undos of turns. Set it with `max_rollbacks`.
         keep: Tools whose steps the model may not undo: any `Tool`, or the name of one of the agent's.
         heard: Maximum size in bytes of one tool output sent to the model. Set it with `max_output_bytes`.
+        defer: Tools whose calls are validated and queued, in the same forms as `keep`. It applies to every toolset of
+            the saga. `Saga.commit` runs the calls in order as ordinary steps, and equal calls once. A rollback of the
+            saga, or of a savepoint or mark that precedes a call, drops it. A child saga cannot defer.
     """
 
     calls: int = 100
     returns: int = 5
     keep: Collection[str | AnyTool] = ()
     heard: int = 4_000
+    defer: Collection[str | AnyTool] = ()
 
     def __init__(
         self,
@@ -56,9 +69,11 @@ class Limits:
         *,
         max_rollbacks: int | None = None,
         max_output_bytes: int | None = None,
+        defer: Collection[str | AnyTool] = (),
     ) -> None:
         object.__setattr__(self, "calls", calls)
         object.__setattr__(self, "keep", keep)
+        object.__setattr__(self, "defer", defer)
         # The newer names take precedence, because `dataclasses.replace` always passes the field names as well.
         object.__setattr__(self, "returns", returns if max_rollbacks is None else max_rollbacks)
         object.__setattr__(self, "heard", heard if max_output_bytes is None else max_output_bytes)
@@ -88,6 +103,13 @@ class CallScheduler:
         finally:
             del self._running[ticket]
 
+    async def wait_for_earlier_calls(self) -> None:
+        """Wait for the calls that have been asked for, including those that wait for their turn."""
+        await workflow.wait_condition(lambda: True)  # lets the other tasks of the response ask
+        async with self._lock:
+            earlier = list(self._running)
+        await workflow.wait_condition(lambda: not any(other in self._running for other in earlier))
+
 
 def _have_overlap(first: Collection[str], second: Collection[str]) -> bool:
     """Return whether a path is equal to another, or is its parent or child."""
@@ -108,6 +130,7 @@ class AgentState(SagaExtension):
         last_failure_at: The saga's number of model requests when a call last failed, or None.
         toolset_count: The number of toolsets that were created.
         graph_calls: The toolset of each graph's `tools` node.
+        queue: The deferred calls.
     """
 
     saga: str
@@ -123,12 +146,18 @@ class AgentState(SagaExtension):
     toolset_count: int = 0
     graph_calls: dict[object, Any] = field(default_factory=dict[object, Any])
     scheduler: CallScheduler = field(default_factory=CallScheduler)
+    queue: DeferredQueue = field(default_factory=DeferredQueue)
 
     def add_limits(self, limits: Limits | None) -> None:
         """Take note of a toolset's limits."""
         if limits:
             self.limits = self.limits or limits
-            self.kept_tools.update(tool if isinstance(tool, str) else tool.name for tool in limits.keep)
+            self.kept_tools.update(list_tool_names(limits.keep))
+            self.queue.tools.update(list_tool_names(limits.defer))
+
+    def stop(self, reason: ApplicationError) -> None:
+        """Remember why an agent gave up, because a framework may pass the error to another model as text."""
+        self.failures.append((reason, get_savepoint_scope(self.saga)))
 
     def raise_if_stopped(self) -> None:
         """Raise the error with which an agent gave up, in case its framework caught it or turned it into text.
@@ -148,6 +177,37 @@ class AgentState(SagaExtension):
         """See base class."""
         self.failures.clear()
 
+    def reject_if_deferred(self, tool: str) -> None:
+        """See base class."""
+        if tool in self.queue.tools:
+            message = (
+                f"{tool} was not run: Limits.defer lists it, but a tool that calls it directly cannot be queued. Offer "
+                "it to the model through the adapter or `AgentCalls`"
+            )
+            workflow.logger.warning(message)  # the framework may show the error only to the model
+            raise SagaRefused(message)
+
+    def list_deferred(self) -> list[str]:
+        """See base class."""
+        return [call.summary for call in self.queue.list_waiting()]
+
+    def count_deferred(self) -> int:
+        """See base class."""
+        return len(self.queue.calls)
+
+    def drop_deferred(self, count: int) -> None:
+        """See base class."""
+        remove_calls(self.queue.calls[count:])
+
+    async def run_deferred(self) -> None:
+        """See base class."""
+        await self.queue.run_all()
+
+
+def list_tool_names(tools: Collection[str | AnyTool]) -> list[str]:
+    """Return the stored names of the tools in one of the limits."""
+    return [tool if isinstance(tool, str) else tool.name for tool in tools]
+
 
 def ensure_agent_state(context: SagaContext) -> AgentState:
     """Return the state of a saga's agents. The saga owns it, so it is released with the saga."""
@@ -162,12 +222,65 @@ def get_agent_steps(context: SagaContext) -> set[str]:
     return _steps_by_saga.setdefault(context, set())
 
 
-@contextmanager
-def mark_agent_run() -> Generator[None]:
+@dataclass(eq=False)
+class AgentRun:
+    """One run of an agent whose adapter knows where each model response begins.
+
+    Attributes:
+        response: The latest response.
+        steps: The steps of the run and its sub-agents, each with its saga.
+        deferred: Their deferred calls.
+        delegations: The IDs of the run's calls to sub-agents.
+    """
+
+    response: ModelResponse = field(default_factory=ModelResponse)
+    steps: list[tuple[SagaContext, Record]] = field(default_factory=list[tuple[SagaContext, Record]])
+    deferred: list[DeferredCall] = field(default_factory=list[DeferredCall])
+    delegations: set[str] = field(default_factory=set[str])
+
+    def begin_response(self) -> None:
+        """Note that the model is asked again, and so sees the results of its calls."""
+        self.response = ModelResponse()
+
+    def fail(self, reason: str) -> None:
+        """Give up if a sub-agent has failed after a charge, which its parent would otherwise make again."""
+        remove_calls(self.deferred)
+        error = make_given_up(f"a sub-agent failed after it had made changes: {reason}")
+        for context in dict.fromkeys(context for context, step in self.steps if step.stands and step.changed):
+            if not (context.pivots or context.closed) and Patch.STOP_AFTER_SUB_AGENT.is_active():
+                ensure_agent_state(context).stop(error)
+
+    @contextmanager
+    def enter(self) -> Generator[None]:
+        """Attribute the calls of the block, and of tasks created in it, to this run."""
+        with (
+            mark_agent_run(),
+            _set_variable(enclosing_runs, (*enclosing_runs.get(), self)),
+            _set_variable(ModelResponse.source, lambda: self.response),
+        ):
+            yield
+
+
+enclosing_runs = ContextVar[tuple[AgentRun, ...]]("rescind_agent_runs", default=())
+"""The runs that the current task belongs to, innermost last."""
+
+
+def mark_agent_run() -> AbstractContextManager[None]:
     """Attribute the steps of the block, and of tasks created in it, to an agent."""
-    outer = step_listener.get()
-    step_listener.set(lambda context, record: get_agent_steps(context).add(record.step))
+    return _set_variable(step_listener, _note_agent_step)
+
+
+def _note_agent_step(context: SagaContext, record: Record) -> None:
+    get_agent_steps(context).add(record.step)
+    for run in enclosing_runs.get():
+        run.steps.append((context, record))
+
+
+@contextmanager
+def _set_variable(variable: ContextVar[T], value: T) -> Generator[None]:
+    outer = variable.get()
+    variable.set(value)
     try:
         yield
     finally:
-        step_listener.set(outer)  # a token would fail if the block is closed in another context
+        variable.set(outer)  # a token would fail if the block is closed in another context

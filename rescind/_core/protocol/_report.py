@@ -316,6 +316,8 @@ class SagaReport(BaseModel):
         grades: The distinct grades of the compensations, including those of unlisted steps.
         note: A reminder that a workflow made the report, which may be out of date. None if it is from the ledger.
         pivot: The step that is the saga's point of no return, from its call until the saga ends or is undone.
+        deferred: The summaries of the calls that `Limits.defer` has queued for the commit. Only the workflow knows
+            them, so they are in `Saga.report` and the report query, but not in a report from the ledger.
     """
 
     saga: str
@@ -329,6 +331,7 @@ class SagaReport(BaseModel):
     grades: list[Grade] = []
     note: str | None = HISTORICAL_NOTE
     pivot: str | None = None
+    deferred: list[str] = []
 
     @model_validator(mode="after")
     def _complete(self) -> Self:

@@ -107,13 +107,20 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """A position to which `Saga.undo_to` can roll back. `steps` is the number of steps started before it."""
+    """A position to which `Saga.undo_to` can roll back.
+
+    Attributes:
+        steps: The number of steps started before it.
+        deferred: The number of calls that agents had deferred before it.
+    """
 
     steps: int
+    deferred: int = 0
 
 
 async def roll_back_to_mark(context: SagaContext, mark: Mark) -> list[Record]:
     """Implement `Saga.undo_to`, and return the undone records, newest first."""
+    context.extension.drop_deferred(mark.deferred)
     records = [record for record in context.records[mark.steps :] if record.state not in CLEARED_STATES]
     await roll_back_records(context, records)
     raise_if_cancelled()

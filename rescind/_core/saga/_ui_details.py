@@ -9,6 +9,7 @@ from pydantic import JsonValue
 from pydantic_core import to_json
 from temporalio.api.sdk.v1 import WorkflowMetadata
 
+from rescind._core.contract._errors import truncate_text
 from rescind._core.contract._models import Grade
 from rescind._core.contract._sensitive import mask_fields
 from rescind._core.contract._tool_names import format_tool_name
@@ -106,6 +107,12 @@ def render_step_table(
 def append_untracked_calls(table: list[str], calls: Sequence[str]) -> list[str]:
     """Add a line for the calls that have no undo, which the table of steps does not show."""
     return [*table, "", escape_markdown(format_untracked_calls(calls))] if calls else table
+
+
+def append_deferred_calls(table: list[str], calls: Sequence[str]) -> list[str]:
+    """Add a line for the calls that wait for the commit, which are not steps yet."""
+    line = truncate_text(f"Queued for the commit ({len(calls)}): {'; '.join(calls)}", 1_000)
+    return [*table, "", escape_markdown(line)] if calls else table
 
 
 def append_grades(table: list[str], grades: Collection[Grade]) -> list[str]:

@@ -37,6 +37,7 @@ class Goal(BaseModel):
     Attributes:
         turns: How often the agent runs, each time with new tools.
         conversations: If given, the conversation of each turn of a chat. Otherwise all turns share one saga.
+        doubt_in: A world in which the workflow first makes a step without a lookup, and ignores its error.
         between: What the workflow does after each turn but the last.
         on_failure: How the workflow handles a failed turn in a shared saga.
     """
@@ -46,6 +47,8 @@ class Goal(BaseModel):
     calls: int = 100
     returns: int = 5
     keep: list[str] = []
+    defer: list[str] = []
+    approved: list[str] = []
     heard: int = 4_000
     graph: str = "maker"
     turns: int = 1
@@ -54,12 +57,15 @@ class Goal(BaseModel):
     read_only_calls: list[str] = []
     has_sub_agent: bool = False
     extra_tool: Literal["plain", "unregistered"] | None = None
+    doubt_in: str | None = None
     between: toy.MakeThing | None = None
     on_failure: Literal["raise", "ignore", "savepoint"] = "raise"
 
     @property
     def limits(self) -> Limits:
-        return Limits(calls=self.calls, returns=self.returns, keep=self.keep, heard=self.heard)
+        return Limits(
+            calls=self.calls, returns=self.returns, keep=self.keep, heard=self.heard, defer=self.defer
+        )
 
     def list_tools(self, plain: Any) -> list[Any]:
         return (
@@ -77,7 +83,12 @@ async def drive(goal: Goal, run_turn: RunTurn) -> str:
     if goal.conversations:
         return "\n".join([await _chat(goal, run_turn, *turn) for turn in enumerate(goal.conversations, 1)])
     summary = ""
-    async with Saga(undoable_only=goal.undoable_only, read_only_calls=goal.read_only_calls) as saga:
+    async with Saga(
+        undoable_only=goal.undoable_only, read_only_calls=goal.read_only_calls, approved=goal.approved
+    ) as saga:
+        if goal.doubt_in:
+            with suppress(TemporalError):
+                await saga.step(toy.MAKE_BLIND, toy.MakeThing(world=goal.doubt_in, name="lost"))
         for turn in range(goal.turns):
             if turn and goal.between:
                 await saga.step(toy.MAKE_THING, goal.between)

@@ -28,8 +28,6 @@ from tests.rescind.agents.openai_workflows import MakeByOpenAI
 from tests.rescind.agents.scenarios import ASKED
 from tests.rescind.conftest import NewWorker
 
-os.environ["OPENAI_AGENTS_DISABLE_TRACING"] = "1"  # otherwise the SDK uploads traces to OpenAI
-
 
 @dataclass(frozen=True)
 class Agent:

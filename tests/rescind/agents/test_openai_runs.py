@@ -1,0 +1,138 @@
+"""Sub-agents, `activity_as_tool` and function tools of the OpenAI Agents SDK after a failure."""
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from agents import Agent, OpenAIProvider, Runner, function_tool
+from temporalio import activity, workflow
+from temporalio.client import Client
+from temporalio.openai_agents import OpenAIAgentsPlugin
+from temporalio.openai_agents.workflow import activity_as_tool
+
+from embedded.scripted_model import Http, Scripted, calls
+from rescind import RescindPlugin, Risk, Saga, undoable
+from rescind.agents import AgentOutcome, Limits
+from rescind.agents.openai_agents import saga_tools
+from tests.rescind import toy_world as toy
+from tests.rescind.agents.scenarios import ASKED, DONE, make, report_outcome
+from tests.rescind.namespaces import define_task_queue
+from tests.rescind.sagas import Sagas
+from tests.rescind.toy_world import World
+
+OPTIONS: dict[str, Any] = {"start_to_close_timeout": timedelta(minutes=1)}
+FAILED = report_outcome(success=False, summary="sold out")
+
+
+@activity.defn
+async def hold_cabin(world: str, name: str) -> str:
+    """Hold a cabin."""
+    if name == "sold_out":
+        return "error"
+    toy.WORLDS[world].make(name, "held")
+    return name
+
+
+@activity.defn
+async def free_cabin(world: str, name: str) -> None:
+    toy.WORLDS[world].take_away(name)
+
+
+@activity.defn
+async def text_guest(world: str, name: str) -> None:
+    """Send a text message."""
+    toy.WORLDS[world].make(name, "sent")
+
+
+HOLD = undoable(hold_cabin, undo=free_cabin, failed_if=lambda result: result == "error")
+TEXT = undoable(text_guest, undo=None, risk=Risk.HIGH)
+TOOLS = [toy.MAKE_THING, toy.TELL_WORLD]
+
+
+@function_tool
+async def hold_any(world: str) -> None:
+    """Fall back to another cabin, and confirm that one."""
+    for call, name in ((hold_cabin, "sold_out"), (hold_cabin, "other"), (text_guest, "other is held")):
+        await workflow.execute_activity(call, args=[world, name], **OPTIONS)
+
+
+@workflow.defn(sandboxed=False)
+class Delegate:
+    """A manager with a sub-agent and activities as its tools."""
+
+    @workflow.run
+    async def run(self, defers_text: bool) -> None:
+        async with Saga(approved=[toy.TELL_WORLD, TEXT]) as saga:
+            limits = Limits(defer=[toy.TELL_WORLD, *[TEXT] * defers_text])
+            own = saga_tools(saga, TOOLS, limits=limits)
+            helper = Agent(name="helper", model="scripted", tools=own, output_type=AgentOutcome)
+            tools = [
+                helper.as_tool("ask", "Delegate.", max_turns=2),
+                *(activity_as_tool(each, **OPTIONS) for each in (hold_cabin, text_guest)),
+                hold_any,
+                *own,
+            ]
+            await Runner.run(Agent(name="manager", model="scripted", tools=tools), "go")
+            await saga.commit(final=True)
+
+
+@pytest.fixture(scope="module")
+async def client(stack_environment: dict[str, str], ledger_dsn: str, one_model: Scripted) -> Client:
+    ASKED.base_url = one_model.url
+    plugins = [
+        OpenAIAgentsPlugin(model_provider=OpenAIProvider(openai_client=ASKED)),
+        RescindPlugin([*TOOLS, HOLD, TEXT], ledger=ledger_dsn, sweeping=None),
+    ]
+    return await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=plugins)
+
+
+task_queue = define_task_queue(workflows=[Delegate], debug_mode=True)
+
+ASK = calls(("ask", {"input": "go"}))
+
+
+@pytest.mark.parametrize(
+    "ending", [FAILED, Http(400), calls(("savepoint", {}))], ids=["reply", "error", "turn limit"]
+)
+async def test_sub_agent_that_fails_after_a_step_gives_up(
+    ending: Any, model: Scripted, world: World, sagas: Sagas
+) -> None:
+    model.answers = [ASK, calls(make(world, "first")), ending, ASK, calls(make(world, "second")), DONE, DONE]
+    assert (await sagas.failure(await sagas.start(Delegate.run, False))).type == "SagaUndone"
+    assert (world.things, dict(world.makes)) == ({}, {"first": 1})
+
+
+async def test_sub_agent_that_fails_without_a_step_loses_only_its_queued_calls(
+    model: Scripted, world: World, sagas: Sagas
+) -> None:
+    kept, dropped = (make(world, name, "tell_world") for name in ("kept", "dropped"))
+    model.answers = [calls(make(world, "a"), kept), ASK, calls(kept, dropped), FAILED, DONE]
+    await (await sagas.start(Delegate.run, False)).result()
+    assert list(world.things) == ["a", "kept"]
+
+
+async def test_activities_as_tools_do_not_confirm_a_failure_in_either_order(
+    model: Scripted, world: World, sagas: Sagas
+) -> None:
+    def call(tool: str, name: str) -> tuple[str, dict[str, str]]:
+        return tool, {"world": world.name, "name": name}
+
+    sold_out, held = call("hold_cabin", "sold_out"), call("text_guest", "held")
+    model.answers = [
+        calls(held, sold_out),
+        calls(make(world, "queued", "tell_world"), sold_out, held),
+        calls(call("text_guest", "sorry")),
+        calls(("hold_any", {"world": world.name})),
+        DONE,
+    ]
+    await (await sagas.start(Delegate.run, False)).result()
+    assert list(world.things) == ["sorry", "other", "other is held"]
+    assert "hold_cabin" in model.heard(1)[0]
+
+
+async def test_activity_as_tool_does_not_send_a_deferred_message_early(
+    model: Scripted, world: World, sagas: Sagas
+) -> None:
+    model.answers = [calls(("text_guest", {"world": world.name, "name": "early"})), DONE]
+    await sagas.failure(await sagas.start(Delegate.run, True))
+    assert not world.makes
