@@ -1,0 +1,115 @@
+"""The recipes of the page on agents, in the generated project, with a provider that accepts a second payment."""
+
+import os
+import re
+import sys
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from embedded.scripted_model import Http, Scripted, calls, scripted_model
+from tests.docs.pages import replace_text, run_python, text
+from tests.docs.test_agents_page import FRAMEWORKS, PAGE, use_real_model, write_agent_project
+from tests.rescind.agents.chat_scenarios import undo
+from tests.rescind.agents.scenarios import DONE, report_outcome
+from tests.support.forked import kill_on_exit, read_until, start
+
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
+
+USER = """
+import sys
+from front_end import say
+from rescind.cli import connect, run
+
+async def confirm(summary):
+    return "order=3" not in summary
+
+async def main(queue, turns):
+    client = await connect()
+    chat = await client.start_workflow("Chat", args=[0, []], id=queue, task_queue=queue)
+    for _ in range(int(turns)):
+        await say(client, queue, "anna", "Please", confirm)
+    await chat.terminate()
+    return 0
+
+run(main(*sys.argv[1:]))
+"""
+
+
+@pytest.fixture
+def queue(project: Path) -> str:
+    """Write the project, and return its task queue."""
+    write_agent_project(project)
+    use_real_model(project)
+    replace_text(project / "shop.py", "create unique index", "create index")
+    name = str(uuid.uuid4())
+    for file in ("agent_worker.py", "ask.py"):
+        replace_text(project / file, '"assistant"', repr(name))
+    return name
+
+
+@contextmanager
+def run_worker(project: Path, stack_environment: dict[str, str], model: Scripted) -> Iterator:
+    environment = (
+        {"PATH": os.environ["PATH"], "PYTHONUNBUFFERED": "1"} | stack_environment | model.environment()
+    )
+    with kill_on_exit(start([sys.executable, "agent_worker.py"], environment, cwd=project)) as worker:
+        read_until(worker, "Ctrl-C")
+        yield worker
+
+
+def charge(order: str, tool: str = "charge_once") -> tuple[str, dict[str, str]]:
+    return f"activity-{tool}", {"order": order, "item": "chair"}
+
+
+def test_chat_with_deferred_receipts_user_approval_identity_and_repeats(
+    project: Path, queue: str, stack_environment: dict[str, str]
+) -> None:
+    (deferring,) = re.findall(r"(?m)^SagaToolset\(.+", text(PAGE))
+    chat, worker_file = project / "chat.py", project / "agent_worker.py"
+    replace_text(chat, "SagaToolset(saga, TOOLS)", f"{deferring}, tools_for(saga, 'mine')")
+    replace_text(chat, "import ChatTurn", "import ChatTurn, Limits")
+    replace_text(chat, "import TOOLS", "import TOOLS\n    from own_order import tools_for")
+    replace_text(
+        project / "toolbox.py", "TOOLS = [", "from pay_once import CHARGE_ONCE\nTOOLS = [CHARGE_ONCE, "
+    )
+    replace_text(worker_file, "from assistant import Assistant", "from chat import Chat as Assistant")
+
+    def pay_and_confirm(order: str):
+        return calls(("activity-send_receipt", {"order": order}), charge(order))
+
+    turns = [
+        [calls(charge("1"), charge("1")), DONE],
+        [calls(charge("1")), undo(1), pay_and_confirm("1"), DONE],
+        [pay_and_confirm("2"), Http(400)],
+        [pay_and_confirm("3"), DONE],  # the user rejects this receipt
+        [calls(("pay", {"item": "bed"})), DONE],
+    ]
+    with scripted_model() as model, run_worker(project, stack_environment, model) as worker:
+        model.answers = [answer for turn in turns for answer in turn]
+        run_python(project, stack_environment, "-c", USER, queue, str(len(turns)))
+        worker.terminate()
+        assert re.findall(r"The receipt for order (\d+)", worker.stdout.read()) == ["1"]
+    books = run_python(project, stack_environment, "shop.py").splitlines()
+    assert books == ["order 1 (chair): payment-2", "order mine (bed): payment-5"]
+
+
+def test_parent_recovers_from_failed_sub_agents_with_one_payment(
+    project: Path, queue: str, stack_environment: dict[str, str]
+) -> None:
+    assistant = (project / "with_openai_agents.py").replace(project / "assistant.py")
+    imports, plugin = FRAMEWORKS["with_openai_agents.py"]
+    replace_text(project / "agent_worker.py", "PydanticAIPlugin()", plugin)
+    replace_text(project / "agent_worker.py", "from assistant", f"{imports}\nfrom assistant")
+    replace_text(assistant, "import TOOLS", "import TOOLS\n    from delegation import delegate_to")
+    replace_text(assistant, "Saga()", 'Saga(undoable_only=True, read_only_calls=["delegate"])')
+    replace_text(assistant, "run(agent,", "run(agent.clone(tools=[delegate_to(agent, saga)]),")
+    attempt = [calls(("delegate", {"task": "Pay"})), calls(charge("1", "charge"))]
+    failed = report_outcome(success=False, summary="Sold out.")
+    with scripted_model() as model, run_worker(project, stack_environment, model):
+        model.answers = [*attempt, failed, *attempt, Http(400), *attempt, DONE, DONE]
+        assert run_python(project, stack_environment, "ask.py", queue, "Pay") == "done\n"
+    assert run_python(project, stack_environment, "shop.py") == "order 1 (chair): payment-3\n"
