@@ -262,3 +262,13 @@ async def test_ledger_outage_during_the_comparison_only_delays_the_call(
     monkeypatch.setattr(Ledger, "list_workflow_effects", fail_first_attempts)
     await shop.check({"outage": (shop.script("undone charge", (":7",), commit=True), "refunded", TWICE)})
     assert interrupted == {"charge.undo", "refund.step"}
+
+
+@pytest.mark.parametrize("has_lookup", [False, pytest.param(True, marks=pytest.mark.release)])
+async def test_undo_of_a_turn_that_would_need_an_operator_is_rejected(app: App, *, has_lookup: bool) -> None:
+    shop = Shop(app, has_lookup=has_lookup)
+    cases = {
+        "dry run": (shop.chat("charge", "refund", "dry run"), "ready" if has_lookup else "rejected", ONCE),
+        "part": (shop.chat("charge", "refund part", "undo"), "rejected", [100, -30]),
+    }
+    await shop.check(cases)
