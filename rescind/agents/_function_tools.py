@@ -46,12 +46,14 @@ class WrappedFunction:
     """The name and schema under which the model knew a tool before it was wrapped.
 
     `flattened` is the function's only parameter, if the schema describes that parameter's fields directly.
+    `validate` applies the constraints of its arguments, which the step's request does not have.
     """
 
     name: str
     schema: dict[str, Any]
     flattened: str | None
     has_artifact: bool
+    validate: Callable[[dict[str, Any]], object]
 
 
 def undoable_tool(
@@ -127,7 +129,13 @@ def undoable_tool(
     setattr(
         do,
         _WRAPPED_ATTRIBUTE,
-        WrappedFunction(function.name, function.build_schema(), function.flattened, function.has_artifact),
+        WrappedFunction(
+            function.name,
+            function.build_schema(),
+            function.flattened,
+            function.has_artifact,
+            function.validate,
+        ),
     )
     with_defaults: dict[str, Any] = {"timeout": _DEFAULT_TIMEOUT}
     if options.get("acts_on") and undo is not None:

@@ -3,14 +3,16 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any
+from typing import Annotated, Any
 
 import pytest
+from pydantic import Field
 from temporalio import workflow
+from temporalio.client import Client
 from temporalio.exceptions import ApplicationError
 
-from rescind import Saga, SagaRefused, SagaReport, StepFailed
-from rescind.agents import AgentCalls, ChatTurn, Limits
+from rescind import RescindPlugin, Risk, Saga, SagaRefused, SagaReport, StepFailed
+from rescind.agents import AgentCalls, ChatTurn, Limits, undoable_tool
 from tests.rescind import toy_world as toy
 from tests.rescind.approvals.conftest import People
 from tests.rescind.namespaces import define_task_queue
@@ -55,6 +57,12 @@ class Script:
 
     def tell(self, name: Any) -> tuple[str, dict[str, Any]]:
         return self.make(name, "tell_world")
+
+
+@pytest.fixture(scope="module")
+async def client(stack_environment: dict[str, str], ledger_dsn: str) -> Client:
+    plugin = RescindPlugin([*TOOLS, POSTCARD], ledger=ledger_dsn, sweeping=None)
+    return await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
 
 
 task_queue = define_task_queue(workflows=[RunProgram])
@@ -145,6 +153,25 @@ async def test_deferred_calls_run_once_at_the_commit_with_their_approval(
     ]
     assert dict(world.makes) == {"a": 1, "mail": 1}
     assert (await people.handle.query("rescind_report", result_type=SagaReport)).deferred == []
+
+
+async def send_postcard(text: Annotated[str, Field(max_length=5)]) -> None:
+    """Send a postcard."""
+
+
+POSTCARD = undoable_tool(send_postcard, undo=None, risk=Risk.HIGH)
+
+
+async def test_constraints_of_a_function_are_checked_before_it_is_queued(script: Script) -> None:
+    async def program() -> list[str]:
+        async with Saga() as saga:
+            model = AgentCalls(saga, [POSTCARD], limits=Limits(defer=[POSTCARD]))
+            await model.call_all(("send_postcard", {"text": text}) for text in ("much too long", "short"))
+            queued = saga.report().deferred
+            await saga.rollback()
+        return queued
+
+    assert ["short" in summary for summary in await script.run(program)] == [True]
 
 
 async def test_each_rollback_drops_only_the_deferred_calls_that_it_covers(
