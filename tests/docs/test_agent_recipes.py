@@ -56,6 +56,8 @@ def run_worker(project: Path, stack_environment: dict[str, str], model: Scripted
     environment = (
         {"PATH": os.environ["PATH"], "PYTHONUNBUFFERED": "1"} | stack_environment | model.environment()
     )
+    # A framework's imports in the first turn can pass for a deadlock on a busy machine, which would fail the Update.
+    environment["TEMPORAL_DEBUG"] = "1"
     with kill_on_exit(start([sys.executable, "agent_worker.py"], environment, cwd=project)) as worker:
         read_until(worker, "Ctrl-C")
         yield worker
