@@ -159,6 +159,25 @@ async def test_activity_tools_commit_only_on_success(framework, project, stack_e
     assert run_python(project, stack_environment, "shop.py") == "order chair (chair): payment-1\n"
 
 
+@pytest.mark.release
+@pytest.mark.timeout(900)
+async def test_strands_sends_no_receipt_with_a_call_that_fails(
+    strands_python, project, stack_environment
+) -> None:
+    client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"])
+    edits = [
+        ("    from activities", "    from toolbox import send_receipt\n    from activities"),
+        ("charge, ship)", "charge, ship, send_receipt)"),
+        ("Saga()", "Saga(approved=[send_receipt])"),
+    ]
+    both = calls(("ship", {"order": "piano", "item": "piano"}), ("send_receipt", {"order": "piano"}))
+    with serve_agent("strands", strands_python, project, stack_environment, *edits) as model:
+        handle = await order(
+            client, project, model, "piano", both, report_outcome(success=False, summary="Sorry.")
+        )
+        assert (await get_outcome(handle), len(model.heard())) == ("SagaUndone", 2)
+
+
 FAULTY_HOOK = """
         def hook(event):
             if goal == "bug" and len(agent.messages) > 1:

@@ -4,15 +4,19 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 import pytest
-from temporalio import activity
+from nexusrpc.handler import StartOperationContext, service_handler, sync_operation
+from temporalio import activity, workflow
+from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
 from temporalio.common import RawValue
 
 from rescind import Sensitive, ToolRefused, get_saga_report, undoable_remote
+from rescind._core._timings import TIMINGS
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.saga._saga import saga_of_this_workflow
 from rescind._core.worker import _remote_steps
 from tests.rescind.adapters.steps.app import SECOND, RunBody, call, get_outcome, in_saga, then_pause
 from tests.rescind.adapters.steps.test_pending_calls import Service
+from tests.rescind.sagas import Sagas
 
 pytestmark = pytest.mark.ci
 
@@ -156,6 +160,43 @@ async def test_cancelled_call_that_returns_an_error_is_not_undone(app):
         await service.cancel(handle)
         await service.webhook.complete(DECLINED)
         assert (await get_outcome(handle), await list_states(handle)) == ("CancelledError", ["absent"])
+
+
+@pytest.mark.release
+async def test_error_after_a_reset_does_not_hide_the_first_runs_debit(app, ledger, monkeypatch):
+    monkeypatch.setattr(TIMINGS, "remote_scheduling_margin", 60 * SECOND)
+    bank = Bank("", "declined")
+    declare()
+    async with app.serve(bank.run, operations=True):
+        first = await app.start_paused(in_saga(then_pause(debit), fail=True))
+        handle = await Sagas(app.client, ledger, "").reset(first, before_activity=2)
+        await handle.signal(RunBody.resume)
+        assert (await get_outcome(handle), bank.script, bank.entries) == ("Later", [], ["debit", "credit"])
+
+
+@service_handler
+class Accounts:
+    """Declines every debit."""
+
+    @sync_operation
+    async def debit(self, context: StartOperationContext, account: str) -> dict:
+        return DECLINED
+
+
+@pytest.mark.release
+async def test_nexus_operation_that_returns_an_error_is_absent(app):
+    declare(service="Accounts")
+    endpoint, target = f"bank-{app.queue}", {"worker": {"namespace": app.namespace, "task_queue": app.queue}}
+
+    async def body():
+        accounts = workflow.create_nexus_client(service="Accounts", endpoint=endpoint)
+        return await accounts.execute_operation("debit", "anna", schedule_to_close_timeout=60 * SECOND)
+
+    async with app.serve(worker_options={"nexus_service_handlers": [Accounts()]}):
+        request = CreateNexusEndpointRequest(spec={"name": endpoint, "target": target})
+        await app.client.operator_service.create_nexus_endpoint(request)
+        handle = await app.start(in_saga(body))
+        assert (await handle.result(), await list_states(handle)) == (DECLINED, ["absent"])
 
 
 @pytest.mark.parametrize("option", ["failed_if", "undo_failed_if"])
