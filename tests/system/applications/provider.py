@@ -15,7 +15,7 @@ from tests.support.faults.script import Script
 from tests.system.applications.program import CLIENT_TIMEOUT_SECONDS, Entry
 
 
-def _build_response(status: int, body: object) -> bytes:
+def build_response(status: int, body: object) -> bytes:
     content = body if isinstance(body, bytes) else json.dumps(body).encode()
     head = f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\nContent-Length: {len(content)}\r\n"
     return f"{head}Connection: close\r\n\r\n".encode() + content
@@ -32,17 +32,19 @@ class Fault:
 
 
 FAULTS = {
-    "503 before": Fault(_build_response(503, b"Service Unavailable"), is_delivered=False),
-    "504 after": Fault(_build_response(504, b"Gateway Timeout")),
-    "200 without fields": Fault(_build_response(200, {})),
-    "200 without JSON": Fault(_build_response(200, b"<html>OK</html>")),
+    "503 before": Fault(build_response(503, b"Service Unavailable"), is_delivered=False),
+    "504 after": Fault(build_response(504, b"Gateway Timeout")),
+    "200 without fields": Fault(build_response(200, {})),
+    "200 without JSON": Fault(build_response(200, b"<html>OK</html>")),
     "lost response": Fault(),
     "late arrival": Fault(late_seconds=20),
 }
 
 
 @dataclass(frozen=True)
-class _Request:
+class Request:
+    """A request to `/ORDER/COLLECTION`."""
+
     raw: bytes
     method: str
     order: str
@@ -57,7 +59,7 @@ class _Request:
         return f"{self.method} {self.collection}{query}"
 
 
-async def _read_request(reader: asyncio.StreamReader) -> _Request:
+async def read_request(reader: asyncio.StreamReader) -> Request:
     head = await reader.readuntil(b"\r\n\r\n")
     method, target, rest = head.decode().split(" ", 2)
     headers = {name.lower(): value for name, value in re.findall(r"\n([\w-]+): (.*)\r", rest)}
@@ -65,7 +67,7 @@ async def _read_request(reader: asyncio.StreamReader) -> _Request:
     url = urlsplit(target)
     _, order, collection = url.path.split("/")
     fields = json.loads(body) if body else dict(parse_qsl(url.query))
-    return _Request(head + body, method, order, collection, fields, headers.get("idempotency-key"))
+    return Request(head + body, method, order, collection, fields, headers.get("idempotency-key"))
 
 
 class Provider(Script):
@@ -82,9 +84,9 @@ class Provider(Script):
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(asyncio.IncompleteReadError, ConnectionError):
-            writer.write(_build_response(*self._answer(await _read_request(reader))))
+            writer.write(build_response(*self._answer(await read_request(reader))))
 
-    def _answer(self, request: _Request) -> tuple[int, Entry]:
+    def _answer(self, request: Request) -> tuple[int, Entry]:
         books, fields = self.books[request.order], request.fields
         entries = books.get(request.collection, [])
         if request.method == "GET":
@@ -135,7 +137,7 @@ class RequestProxy(Script):
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(asyncio.IncompleteReadError, ConnectionError):
-            request = await _read_request(reader)
+            request = await read_request(reader)
             traffic = self.traffic[request.order]
             if not (fault := traffic.record(request.kind)):
                 writer.write(await self._forward(request))
@@ -148,7 +150,7 @@ class RequestProxy(Script):
             traffic.done.set()
             writer.write(fault.response)
 
-    async def _forward(self, request: _Request) -> bytes:
+    async def _forward(self, request: Request) -> bytes:
         reader, writer = await asyncio.open_connection("127.0.0.1", self._provider._port)
         with closing(writer):
             writer.write(request.raw)

@@ -125,25 +125,26 @@ class _Trial:
         return [alert["text"] for alert in alerts if alert["number"] and order in alert["text"]]
 
     async def collect_alerts(self, system: _System) -> None:
-        """Wait until a sweep has seen the last run and no first alert is on its way, and complete the runs."""
-        client, now = system.client, datetime.now(UTC).isoformat()
-        sweeps = (
-            f"TemporalScheduledById = '{SWEEP_ID}' AND StartTime > '{now}' AND ExecutionStatus = 'Completed'"
-        )
-        senders = (
-            f"WorkflowType IN ('{NOTIFY_WORKFLOW}', '{RECONCILE_WORKFLOW}') AND ExecutionStatus = 'Running'"
-        )
-
-        async def has_sent_all() -> bool:
-            return bool((await client.count_workflows(sweeps)).count) and all(
-                [self._list_alerts(each.id.split("/")[1]) async for each in client.list_workflows(senders)]
-            )
-
-        await client.get_schedule_handle(SWEEP_ID).trigger(overlap=ScheduleOverlapPolicy.BUFFER_ONE)
-        await until(has_sent_all, within=STALL_SECONDS)
+        """Complete the runs with their alerts."""
+        await wait_for_alerts(system.client, lambda sender: bool(self._list_alerts(sender.split("/")[1])))
         for run in system.runs.values():
             run.alerts = self._list_alerts(run.order)
             run.has_later_writes = run.books != self._provider.books[run.order]
+
+
+async def wait_for_alerts(client: Client, has_alerted: Callable[[str], bool]) -> None:
+    """Wait for a new sweep, and until `has_alerted` accepts the ID of each running workflow that sends alerts."""
+    now = datetime.now(UTC).isoformat()
+    sweeps = f"TemporalScheduledById = '{SWEEP_ID}' AND StartTime > '{now}' AND ExecutionStatus = 'Completed'"
+    senders = f"WorkflowType IN ('{NOTIFY_WORKFLOW}', '{RECONCILE_WORKFLOW}') AND ExecutionStatus = 'Running'"
+
+    async def has_sent_all() -> bool:
+        return bool((await client.count_workflows(sweeps)).count) and all(
+            [has_alerted(each.id) async for each in client.list_workflows(senders)]
+        )
+
+    await client.get_schedule_handle(SWEEP_ID).trigger(overlap=ScheduleOverlapPolicy.BUFFER_ONE)
+    await until(has_sent_all, within=STALL_SECONDS)
 
 
 async def run_trial(
