@@ -1,0 +1,1 @@
+"""An erratic scripted model drives one support agent through each framework."""

@@ -1,0 +1,5 @@
+"""The trial's own servers."""
+
+from tests.system.applications.conftest import servers
+
+__all__ = ["servers"]
