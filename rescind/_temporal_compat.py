@@ -575,7 +575,7 @@ def hook_openai_runs(
         with around(options.get("context")) as finish:
             try:
                 result = await original_run(*args, **options)
-            except Exception as error:
+            except (Exception, asyncio.CancelledError) as error:
                 finish(error)
                 raise
             finish(result.final_output)
@@ -583,12 +583,16 @@ def hook_openai_runs(
 
     def run_streamed(*args: Any, **options: Any) -> Any:
         with around(options.get("context")) as finish:
-            result = original_run_streamed(*args, **options)
+            try:
+                result = original_run_streamed(*args, **options)
+            except Exception as error:
+                finish(error)
+                raise
 
             def finish_stream(task: asyncio.Task[Any]) -> None:
-                if not task.cancelled():  # at its turn limit, the loop returns and only stores the error
-                    error = task.exception() or getattr(result, "_stored_exception", None)
-                    finish(error or result.final_output)
+                error = asyncio.CancelledError() if task.cancelled() else task.exception()
+                # At its turn limit, the loop returns and only stores the error.
+                finish(error or getattr(result, "_stored_exception", None) or result.final_output)
 
             result.run_loop_task.add_done_callback(finish_stream)
             return result

@@ -17,7 +17,9 @@ from rescind._core.history._payloads import MAX_CHANGES, describe_graded_steps
 from rescind._core.history._undo import list_changes
 from rescind._core.protocol._operator_input import MAX_OPERATOR_NAME_CHARS
 from rescind._core.protocol._states import RecordState
-from rescind._core.saga._saga import Saga, get_saga_context
+from rescind._core.saga._patches import Patch
+from rescind._core.saga._saga import Saga, get_saga_context, saga_of_this_workflow
+from rescind._core.saga._savepoint import Savepoint
 from rescind.agents._errors import CallFailed, get_reply
 from rescind.history import Change, ChangeUndo, HistoryQuery, UndoChangesInput, UndoStatus, undo_changes
 
@@ -78,6 +80,10 @@ class ChatTurn(Saga):
         super().__init__(key=f"{conversation}:{_to_change_id(number)}", **options)
         get_saga_context(self).wraps_errors = True
 
+    def savepoint(self) -> Savepoint:
+        """Return a savepoint of this turn, or of the current one if a tool that has outlived this turn asks."""
+        return Saga.savepoint(find_later_turn(self) or self)
+
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
@@ -96,6 +102,15 @@ class ChatTurn(Saga):
             else:
                 raise
             raise SagaUndone(message, report, non_retryable=undone.non_retryable) from undone.__cause__
+
+
+def find_later_turn(saga: Saga) -> ChatTurn | None:
+    """Return the caller's turn if `saga` is a turn that has ended. A task that outlives its turn sees no later one."""
+    current = saga_of_this_workflow()
+    is_over = isinstance(saga, ChatTurn) and get_saga_context(saga).closed and current is not saga
+    return (
+        current if is_over and isinstance(current, ChatTurn) and Patch.TOOLS_FOLLOW_TURN.is_active() else None
+    )
 
 
 def _to_change_id(number: int) -> str:

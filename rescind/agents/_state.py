@@ -105,7 +105,6 @@ class CallScheduler:
 
     async def wait_for_earlier_calls(self) -> None:
         """Wait for the calls that have been asked for, including those that wait for their turn."""
-        await workflow.wait_condition(lambda: True)  # lets the other tasks of the response ask
         async with self._lock:
             earlier = list(self._running)
         await workflow.wait_condition(lambda: not any(other in self._running for other in earlier))

@@ -249,7 +249,7 @@ class SagaBlock:
             elif _exit.should_undo_if_caught(error):
                 self.is_outcome_unreported = True
                 self.undo_in_background(_exit.to_failure(error))
-        _exit.raise_takeover_from_group(error)
+        _exit.raise_wrapped_failure(error)
 
     async def _seal_or_unwind(
         self, action: _exit.ExitAction | BaseException, error: BaseException | None

@@ -134,7 +134,7 @@ def to_failure(error: BaseException) -> ApplicationError:
     )
 
 
-def raise_takeover_from_group(error: BaseException | None) -> None:
+def raise_wrapped_failure(error: BaseException | None) -> None:
     """Raise a failure out of a wrapper that would fail the workflow task indefinitely.
 
     That is a `SagaTakenOver` in an exception group, or a model's failure in an agent framework's exception.

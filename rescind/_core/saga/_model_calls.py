@@ -14,8 +14,8 @@ import traceback
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass, field
-from typing import Any, ClassVar, Self
+from dataclasses import dataclass, field, replace
+from typing import Any, ClassVar
 from weakref import WeakKeyDictionary, ref
 
 from temporalio import workflow
@@ -47,14 +47,18 @@ class ModelResponse:
         source: Set by an adapter, which knows the response that its calls belong to.
         number: Without an adapter, the saga's number of model requests, or 0 if they are not recognized.
         running: The calls that have begun and not ended.
-        failed: The calls that have failed, with their tools' names.
+        delegations: The sub-agents and savepoints that its calls have begun and not ended.
+        failed: The calls that have failed, each with its name and the saga's number of model requests at that time.
+        order: Held by an adapter's call while it waits for the delegations, so that later calls do not overtake it.
     """
 
     source: ClassVar = ContextVar[Callable[[], "ModelResponse"] | None]("rescind_response", default=None)
 
     number: int = 0
     running: list[ModelCall] = field(default_factory=list["ModelCall"])
-    failed: dict[ModelCall, str] = field(default_factory=dict["ModelCall", str])
+    delegations: list[ModelCall] = field(default_factory=list["ModelCall"])
+    failed: dict[ModelCall, tuple[str, int]] = field(default_factory=dict["ModelCall", tuple[str, int]])
+    order: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
 _latest_responses = WeakKeyDictionary[SagaContext, ModelResponse]()
@@ -69,18 +73,21 @@ class ModelCall:
         response: The response that it belongs to.
         kind: The group of `_TOOL_MODULE_PATTERN` that recognized it, or None if it came through an adapter.
         function_task: The task of the application's tool function that makes it.
+        requests: The saga's number of model requests when it began. An earlier failure belongs to another response.
         is_skipped: Whether it was not run because another call of the response failed.
     """
 
     response: ModelResponse
     kind: str | None = None
     function_task: ref[Any] | None = None
+    requests: int = 0
     is_skipped: bool = False
 
     @classmethod
-    def from_adapter(cls, context: SagaContext) -> Self:
-        """Return a call that `AgentCalls` has received."""
-        return cls(_get_response(context, is_framework=_find_tool_kind() is not None))
+    def from_adapter(cls, context: SagaContext, *, knows_response: bool) -> ModelCall:
+        """Return a call that `AgentCalls` has received, possibly from a tool function of the application."""
+        found = None if knows_response else cls.find(context)
+        return replace(found, kind=None) if found else cls(_get_response(context, 0))
 
     @classmethod
     def find(cls, context: SagaContext) -> ModelCall | None:
@@ -91,7 +98,10 @@ class ModelCall:
         # A tool function that opens a saga of its own is that saga's workflow code.
         if kind is None or (kind == "function" and task is context.task):
             return None
-        return cls(_get_response(context, is_framework=True), kind, ref(task) if kind == "function" else None)
+        requests = model_request_counts.get(context, 0)
+        return cls(
+            _get_response(context, requests), kind, ref(task) if kind == "function" else None, requests
+        )
 
     @staticmethod
     def reject_in_doubt(context: SagaContext, name: str) -> None:
@@ -118,23 +128,39 @@ class ModelCall:
             _current_call.set(None)
 
     @contextmanager
-    def watch(self, tool: AnyTool) -> Generator[None]:
+    def watch(self, context: SagaContext, tool: AnyTool) -> Generator[None]:
         """Let the response's irreversible calls wait for the block, and learn whether it failed."""
         response = self.response if tool.is_reversible and not tool.read_only else ModelResponse()
         response.running.append(self)
         try:
             yield
         except BaseException:
-            response.failed[self] = tool.name
+            response.failed[self] = format_tool_name(tool.name), model_request_counts.get(context, 0)
             raise
         finally:
             response.running.remove(self)
+
+    def begin_delegation(self) -> None:
+        """Count a sub-agent or savepoint as one reversible call."""
+        self.response.delegations.append(self)
+
+    def end_delegation(self, context: SagaContext, *, has_failed: bool) -> None:
+        """Let the calls continue that wait for the sub-agent or savepoint."""
+        self.response.delegations.remove(self)
+        if has_failed:
+            self.response.failed[self] = "a delegated task", model_request_counts.get(context, 0)
+
+    async def wait_for_delegations(self) -> None:
+        """Wait for the response's sub-agents. The caller must not hold a lock that their calls need."""
+        await workflow.wait_condition(lambda: not self.response.delegations)
 
     async def admit(self, context: SagaContext, tool: AnyTool) -> None:
         """Raise `SagaRefused` unless the call may become a step. No approver has been asked yet."""
         if self.kind:
             context.extension.reject_if_deferred(tool.name)
         if not tool.is_reversible and Patch.SKIP_AFTER_FAILED_CALL.is_active():
+            if self.kind:  # an adapter has waited for them before it took its turn
+                await self.wait_for_delegations()
             await self.require_other_calls(context, tool)
         self.reject_in_doubt(context, tool.name)
 
@@ -143,10 +169,11 @@ class ModelCall:
         # A condition is checked once no task can run, so the calls that come later in the response have begun by then.
         await workflow.wait_condition(lambda: not any(map(self._is_unseen, self.response.running)))
         self.reject_in_doubt(context, tool.name)
-        if failed := [name for call, name in self.response.failed.items() if self._is_unseen(call)]:
+        failures = self.response.failed.items()
+        if failed := [name for call, (name, at) in failures if at >= self.requests and self._is_unseen(call)]:
             self.is_skipped = True
             raise SagaRefused(
-                f"{format_tool_name(tool.name)} was not run, because {format_tool_name(failed[0])} failed in the same "
+                f"{format_tool_name(tool.name)} was not run, because {failed[0]} failed in the same "
                 "response. Read that result, and call it again if it is still wanted"
             )
 
@@ -163,13 +190,10 @@ def _find_tool_kind() -> str | None:
     return next((match.lastgroup for match in map(_TOOL_MODULE_PATTERN.fullmatch, modules) if match), None)
 
 
-def _get_response(context: SagaContext, *, is_framework: bool) -> ModelResponse:
+def _get_response(context: SagaContext, number: int) -> ModelResponse:
     if source := ModelResponse.source.get():
         return source()
-    number, latest = (
-        model_request_counts.get(context, 0) if is_framework else 0,
-        _latest_responses.get(context),
-    )
+    latest = _latest_responses.get(context)
     # Without recognized model requests, only calls that overlap in time are known to belong together.
     if latest is None or latest.number != number or (not number and latest.failed and not latest.running):
         latest = _latest_responses[context] = ModelResponse(number)

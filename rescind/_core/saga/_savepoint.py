@@ -24,6 +24,7 @@ from rescind._core.protocol._saga_activities import READ_UNDO_ORDER_ACTIVITY
 from rescind._core.protocol._states import CLEARED_STATES
 from rescind._core.saga import _exit, _unwind
 from rescind._core.saga._concurrency import is_workflow_cancelled, raise_if_evicted, run_shielded
+from rescind._core.saga._model_calls import ModelCall, ModelResponse
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._scheduling import start_internal_activity
 from rescind._core.saga._state import SagaContext, SavepointScope, get_savepoint_scope, set_savepoint_scope
@@ -54,12 +55,20 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
     def __init__(self, stack: SagaContext) -> None:
         self._context = stack
         self._scope: SavepointScope | None = None
+        self._model_call: ModelCall | None = None
+        self._outer_source = ModelResponse.source.get()
 
     async def __aenter__(self) -> Self:
         """Open the savepoint. Nothing is scheduled or written."""
         self._scope = SavepointScope(self._context.saga)
         set_savepoint_scope(self._scope)
         self._context.open_savepoints.append(self._scope)
+        # A response may ask a sub-agent to book, through a tool with a savepoint, and send the confirmation beside it.
+        self._model_call, self._outer_source = ModelCall.find(self._context), ModelResponse.source.get()
+        if self._model_call:
+            self._model_call.begin_delegation()
+            inner = ModelResponse()  # the block's own calls must not wait for the block
+            ModelResponse.source.set(lambda: inner)
         return self
 
     async def __aexit__(
@@ -74,6 +83,9 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
         cause = None if error is None else _exit.classify_exit(error, committed=False)
         self._context.open_savepoints.remove(scope)
         set_savepoint_scope(scope.previous)
+        if self._model_call:
+            self._model_call.end_delegation(self._context, has_failed=error is not None)
+            ModelResponse.source.set(self._outer_source)
         if isinstance(cause, BaseException) and not _is_workflow_cancellation(cause):
             scope.rolled_back = True
             await self._roll_back(scope, cause)

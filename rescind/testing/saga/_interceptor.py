@@ -69,7 +69,9 @@ class _FaultActivityInbound(WrapperInterceptor):
             resource_scope.set(run.scope)  # a lock that one run leaves quarantined must not block the others
             run.observe_activity(params)
         if run and isinstance(params, BeginRemoteInput | FinishRemoteInput):
-            call.args = [params.model_copy(update={"seconds": min(params.seconds, _REMOTE_WAIT_SECONDS)})]
+            waits = params.model_dump(include={"seconds", "seconds_if_failed"})
+            limited = {name: min(seconds, _REMOTE_WAIT_SECONDS) for name, seconds in waits.items()}
+            call.args = [params.model_copy(update=limited)]
         if run is None or (is_internal and not _changes_external_state(step.activity, params)):
             return await self.proceed(call)
         return await run.run_attempt(step, params, lambda: self.proceed(call))

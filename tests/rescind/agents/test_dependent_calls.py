@@ -12,7 +12,7 @@ from temporalio.client import Client
 from temporalio.exceptions import ApplicationError
 
 from rescind import RescindPlugin, Risk, Saga, SagaRefused, SagaReport, StepFailed
-from rescind.agents import AgentCalls, ChatTurn, Limits, undoable_tool
+from rescind.agents import AgentCalls, ChatTurn, GivenUp, Limits, undoable_tool
 from tests.rescind import toy_world as toy
 from tests.rescind.approvals.conftest import People
 from tests.rescind.namespaces import define_task_queue
@@ -258,6 +258,7 @@ async def test_kept_tools_join_each_turn_with_their_limits(script: Script, world
             await model.call_or_error_text(*script.make("late"))
 
         async with ChatTurn(1) as saga:
+            first_turn = saga
             AgentCalls(saga, [], limits=DEFER)
             model, late = AgentCalls(saga, TOOLS), asyncio.create_task(call_late())
             await model.call(*script.make("a"))
@@ -268,8 +269,12 @@ async def test_kept_tools_join_each_turn_with_their_limits(script: Script, world
         async with ChatTurn(3, approved=APPROVED) as saga:
             is_next_turn = True
             await late
+            with suppress(GivenUp):
+                async with first_turn.savepoint():
+                    await model.call(*script.make("tried"))
+                    await model.call("give_up", {})
             await model.call_all([("undo", {"turns": [1]}), script.tell("mail"), script.make("c")])
             await saga.commit()
 
     await script.run(program)
-    assert (list(world.things), list(world.makes)) == (["c", "mail"], ["a", "b", "c", "mail"])
+    assert (list(world.things), list(world.makes)) == (["c", "mail"], ["a", "b", "tried", "c", "mail"])

@@ -1,18 +1,19 @@
 """Sub-agents, `activity_as_tool` and function tools of the OpenAI Agents SDK after a failure."""
 
+from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
 import pytest
 from agents import Agent, OpenAIProvider, Runner, function_tool
 from temporalio import activity, workflow
-from temporalio.client import Client
+from temporalio.client import Client, WorkflowFailureError
 from temporalio.openai_agents import OpenAIAgentsPlugin
 from temporalio.openai_agents.workflow import activity_as_tool
 
 from embedded.scripted_model import Http, Scripted, calls
 from rescind import RescindPlugin, Risk, Saga, undoable
-from rescind.agents import AgentOutcome, Limits
+from rescind.agents import AgentCalls, AgentOutcome, Limits
 from rescind.agents.openai_agents import saga_tools
 from tests.rescind import toy_world as toy
 from tests.rescind.agents.scenarios import ASKED, DONE, make, report_outcome
@@ -66,7 +67,24 @@ class Delegate:
             limits = Limits(defer=[toy.TELL_WORLD, *[TEXT] * defers_text])
             own = saga_tools(saga, TOOLS, limits=limits)
             helper = Agent(name="helper", model="scripted", tools=own, output_type=AgentOutcome)
+            model = AgentCalls(saga, TOOLS)
+
+            @function_tool
+            async def try_task(task: str) -> None:
+                """Delegate in a savepoint."""
+                async with saga.savepoint():
+                    (await Runner.run(helper, task)).final_output.require_success()
+
+            @function_tool
+            async def make_or_apologize(world: str) -> None:
+                """Handle a failure of `AgentCalls`."""
+                await model.call_or_error_text("toy-make_thing", {"world": world})
+                await model.call("toy-tell_world", {"world": world, "name": "apology"})
+
             tools = [
+                try_task,
+                make_or_apologize,
+                *saga_tools(saga, [TEXT])[:1],
                 helper.as_tool("ask", "Delegate.", max_turns=2),
                 *(activity_as_tool(each, **OPTIONS) for each in (hold_cabin, text_guest)),
                 hold_any,
@@ -123,10 +141,11 @@ async def test_activities_as_tools_do_not_confirm_a_failure_in_either_order(
         calls(make(world, "queued", "tell_world"), sold_out, held),
         calls(call("text_guest", "sorry")),
         calls(("hold_any", {"world": world.name})),
+        calls(("make_or_apologize", {"world": world.name})),
         DONE,
     ]
     await (await sagas.start(Delegate.run, False)).result()
-    assert list(world.things) == ["sorry", "other", "other is held"]
+    assert list(world.things) == ["sorry", "other", "other is held", "apology"]
     assert "hold_cabin" in model.heard(1)[0]
 
 
@@ -136,3 +155,24 @@ async def test_activity_as_tool_does_not_send_a_deferred_message_early(
     model.answers = [calls(("text_guest", {"world": world.name, "name": "early"})), DONE]
     await sagas.failure(await sagas.start(Delegate.run, True))
     assert not world.makes
+
+
+@pytest.mark.parametrize(
+    "delegation", [("ask", {"input": "go"}), ("try_task", {"task": "go"})], ids=lambda call: call[0]
+)
+@pytest.mark.parametrize("succeeds", [False, True])
+async def test_messages_beside_a_delegation_depend_on_its_outcome(
+    delegation: Any, succeeds: bool, model: Scripted, world: World, sagas: Sagas
+) -> None:
+    """The call after the adapter's message does not overtake it."""
+    texts = [(tool, {"world": world.name, "name": tool}) for tool in ("text_guest", "activity-text_guest")]
+    first = calls(delegation, make(world, "queued", "tell_world"), *texts, make(world, "later"))
+    model.answers = [first, calls(make(world, "room")), DONE if succeeds else FAILED, DONE]
+    with suppress(WorkflowFailureError):
+        await (await sagas.start(Delegate.run, False)).result()
+    made = list(world.makes)
+    if succeeds:
+        made.remove("text_guest")
+        assert made == ["room", "activity-text_guest", "later", "queued"]
+    else:
+        assert set(made) - {"later"} == {"room"}
