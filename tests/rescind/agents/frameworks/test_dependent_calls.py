@@ -43,7 +43,7 @@ async def test_deferred_message_follows_the_last_step(
         SAVEPOINT,
         calls(dropped, mail),
         UNDO_TO,
-        calls(booked, make(world, "room")),
+        calls(booked, ("savepoint", {}), make(world, "room")),
         calls(make(world, "last")),
         DONE,
     ]
