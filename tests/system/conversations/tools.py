@@ -10,8 +10,9 @@ from rescind.agents import Limits
 from tests.system.applications.program import Declined, find, post
 
 
-async def _write(customer: str, function: str, *, is_keyed: bool = True, **fields: str) -> str:
-    key, is_undo = idempotency_key(), undo_reason().kind != "unknown"
+async def _write(customer: str, function: str, key: str, *, is_keyed: bool = True, **fields: str) -> str:
+    """The caller reads the key, because the manual asks a compensation to do so in its own body."""
+    is_undo = undo_reason().kind != "unknown"
     return await post(
         customer, function, key=key if is_keyed else None, reference=key, is_undo=is_undo, **fields
     )
@@ -19,37 +20,37 @@ async def _write(customer: str, function: str, *, is_keyed: bool = True, **field
 
 @activity.defn
 async def charge(customer: str, item: str) -> str:
-    return await _write(customer, "charge", item=item)
+    return await _write(customer, "charge", idempotency_key(), item=item)
 
 
 @activity.defn
 async def refund(customer: str, payment: str) -> str:
-    return await _write(customer, "refund", reverses=payment)
+    return await _write(customer, "refund", idempotency_key(), reverses=payment)
 
 
 @activity.defn
 async def book(customer: str, item: str) -> str:
-    return await _write(customer, "book", item=item)
+    return await _write(customer, "book", idempotency_key(), item=item)
 
 
 @activity.defn
 async def wire(customer: str, item: str) -> str:
-    return await _write(customer, "wire", is_keyed=False, item=item)
+    return await _write(customer, "wire", idempotency_key(), is_keyed=False, item=item)
 
 
 @activity.defn
 async def cancel(customer: str, entry: str) -> str:
-    return await _write(customer, "cancel", reverses=entry)
+    return await _write(customer, "cancel", idempotency_key(), reverses=entry)
 
 
 @activity.defn
 async def message(customer: str, item: str) -> str:
-    return await _write(customer, "message", item=item)
+    return await _write(customer, "message", idempotency_key(), item=item)
 
 
 @activity.defn
 async def email(customer: str, item: str) -> str:
-    return await _write(customer, "email", item=item)
+    return await _write(customer, "email", idempotency_key(), item=item)
 
 
 async def find_charge(customer: str, item: str) -> str | None:
