@@ -113,7 +113,8 @@ def _format_tool_description(entry: CatalogueEntry) -> str:
         return f"{entry.description} It is read-only."
     if not entry.is_reversible:
         approvals = "two approvals" if entry.approvals > 1 else "approval"
-        return f"{entry.description} It cannot be undone and requires {approvals}."
+        description = entry.description.removesuffix(" It cannot be undone.")  # `undoable` adds that
+        return f"{description} It cannot be undone and requires {approvals}."
     grade = "" if entry.grade is None or entry.grade == "unverified" else f", grade {entry.grade.value}"
     return f"{entry.description} It is undone if the plan fails{grade}."
 

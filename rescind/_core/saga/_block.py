@@ -83,7 +83,7 @@ def _raise_saga_failure(report: SagaReport, error: BaseException) -> NoReturn:
             f"rest is undone{_format_residue(report)}{_format_untracked_calls(report)}",
             report,
         ) from error_if_serializable(error)
-    undone = f"{_format_undone_count(report.tally.undone)}{_format_residue(report)}{_format_untracked_calls(report)}"
+    undone = f"{_format_undone_count(report)}{_format_residue(report)}{_format_untracked_calls(report)}"
     if report.outcome is Outcome.LEFT:
         message = (
             f"{message}. The undo is NOT complete, because an operator left an effect in place. {undone}"
@@ -119,9 +119,9 @@ def _format_untracked_calls(report: SagaReport) -> str:
     return f". {format_untracked_calls(report.beside)}" if report.beside else ""
 
 
-def _format_undone_count(steps: int) -> str:
-    if not steps:
-        return "Nothing had been changed"
+def _format_undone_count(report: SagaReport) -> str:
+    if not (steps := report.tally.undone):
+        return "No step took effect" if report.beside else "Nothing had been changed"
     return "1 step took effect and was undone" if steps == 1 else f"{steps} steps took effect and were undone"
 
 

@@ -130,15 +130,21 @@ class ModelCall:
     @contextmanager
     def watch(self, context: SagaContext, tool: AnyTool) -> Generator[None]:
         """Let the response's irreversible calls wait for the block, and learn whether it failed."""
-        response = self.response if tool.is_reversible and not tool.read_only else ModelResponse()
-        response.running.append(self)
+        if tool.read_only or not tool.is_reversible:
+            yield
+            return
+        self.response.running.append(self)
         try:
             yield
         except BaseException:
-            response.failed[self] = format_tool_name(tool.name), model_request_counts.get(context, 0)
+            self.note_failure(context, format_tool_name(tool.name))
             raise
         finally:
-            response.running.remove(self)
+            self.response.running.remove(self)
+
+    def note_failure(self, context: SagaContext, name: str) -> None:
+        """Stop the response's irreversible calls."""
+        self.response.failed[self] = name, model_request_counts.get(context, 0)
 
     def begin_delegation(self) -> None:
         """Count a sub-agent or savepoint as one reversible call."""
@@ -148,7 +154,7 @@ class ModelCall:
         """Let the calls continue that wait for the sub-agent or savepoint."""
         self.response.delegations.remove(self)
         if has_failed:
-            self.response.failed[self] = "a delegated task", model_request_counts.get(context, 0)
+            self.note_failure(context, "a delegated task")
 
     async def wait_for_delegations(self) -> None:
         """Wait for the response's sub-agents. The caller must not hold a lock that their calls need."""

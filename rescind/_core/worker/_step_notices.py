@@ -15,7 +15,8 @@ from rescind._core.worker._start_recovery import send_notice
 from rescind._core.worker._workflow_status import describe_workflow_or_none
 
 _UNREPEATED_ADVICE = (
-    "To prevent this alert, send idempotency_key() with each request of the compensation, declare idempotent=True if "
+    "To prevent this alert, send idempotency_key() with each request of the compensation, and read that key in the "
+    "compensation's own body instead of a helper. Also declare idempotent=True if "
     "the step's call sends it too, and let the compensation return normally if its work is already done. If the "
     "provider has no keys, declare undoes_remainder=True only if the compensation undoes just what remains, or "
     "authoritative_lookup=True only if it makes a single write and the lookup is always current"

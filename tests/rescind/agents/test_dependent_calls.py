@@ -84,6 +84,7 @@ async def test_irreversible_call_after_a_failed_one_asks_nobody_until_the_model_
             await model.call_all(
                 [script.make(failing), script.tell("booked"), script.make("a"), script.tell("booked")]
             )
+            await model.call_all([script.make("b", "misspelt"), script.tell("booked")])
             await model.call_all([script.tell("sorry")])
             await saga.commit()
 

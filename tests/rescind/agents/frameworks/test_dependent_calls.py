@@ -2,7 +2,7 @@
 
 import pytest
 
-from embedded.scripted_model import Scripted, calls
+from embedded.scripted_model import Raw, Scripted, calls
 from tests.rescind.agents.driver import Goal
 from tests.rescind.agents.frameworks.conftest import AGENTS, THIRD_PARTY, Agent, run_on
 from tests.rescind.agents.scenarios import DONE, SAVEPOINT, UNDO_TO, make, note
@@ -25,6 +25,7 @@ async def test_confirmation_of_a_failed_booking_is_not_sent(
     model.answers = [
         calls(make(world, "room"), *delegation, make(world, "booked", "tell_world")),
         *[DONE for _ in delegation],
+        *[calls(("toy-make_thing", Raw("{")), make(world, "cut off", "tell_world"))] * (not has_sub_agent),
         calls(make(world, "sorry", "tell_world")),
         DONE,
     ]
