@@ -58,7 +58,8 @@ class Limits:
     returns: int = 5
     keep: Collection[str | AnyTool] = ()
     heard: int = 4_000
-    defer: Collection[str | AnyTool] = ()
+    # Keyword-only, so that a subclass's fields keep their positions. `__init__` takes it fifth, as `astuple` lists it.
+    defer: Collection[str | AnyTool] = field(default=(), kw_only=True)
 
     def __init__(
         self,
@@ -66,10 +67,10 @@ class Limits:
         returns: int = 5,
         keep: Collection[str | AnyTool] = (),
         heard: int = 4_000,
+        defer: Collection[str | AnyTool] = (),
         *,
         max_rollbacks: int | None = None,
         max_output_bytes: int | None = None,
-        defer: Collection[str | AnyTool] = (),
     ) -> None:
         object.__setattr__(self, "calls", calls)
         object.__setattr__(self, "keep", keep)

@@ -36,7 +36,7 @@ class PlanRequest(FrozenModel, extra="forbid"):
         model: A pydantic-ai model name, `provider:name`.
         tools: Names of the tools that the plan may use. The model sees no others.
         pre_approved: Irreversible tools that may run without further approval. The plan may use others, whose steps
-            wait for approval.
+            wait for approval unless the run pre-approves them.
         patience: Timeout for one model response, in seconds.
     """
 
