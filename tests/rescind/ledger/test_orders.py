@@ -80,7 +80,9 @@ FAULTS = {
 }
 
 
-@pytest.mark.parametrize("repeat", ["never", "looked_up", "deduplicated"])
+@pytest.mark.parametrize(
+    "repeat", ["never", "looked_up", pytest.param("deduplicated", marks=pytest.mark.release)]
+)
 def test_no_order_of_calls_breaks_a_guarantee(orders_connection: psycopg.Connection, repeat: str) -> None:
     search = Search(database := Database(orders_connection), repeat)
     search.run()
