@@ -70,7 +70,7 @@ def charge(order: str, tool: str = "charge_once") -> tuple[str, dict[str, str]]:
 def test_chat_with_deferred_receipts_user_approval_identity_and_repeats(
     project: Path, queue: str, stack_environment: dict[str, str]
 ) -> None:
-    (deferring,) = re.findall(r"(?m)^SagaToolset\(.+", text(PAGE))
+    (deferring,) = re.findall(r"`(SagaToolset\(.+?)`", text(PAGE))
     chat, worker_file = project / "chat.py", project / "agent_worker.py"
     replace_text(chat, "SagaToolset(saga, TOOLS)", f"{deferring}, tools_for(saga, 'mine')")
     replace_text(chat, "import ChatTurn", "import ChatTurn, Limits")

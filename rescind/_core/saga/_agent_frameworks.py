@@ -90,7 +90,7 @@ def _classify_by_types(call: StartActivityInput | StartLocalActivityInput) -> Ac
     modules = [
         getattr(kind, "__module__", "") for kind in (*map(type, call.args[:1]), *get_args(call.ret_type))
     ]
-    if "temporalio.langgraph._activity" in modules:
+    if any(module.startswith("temporalio.langgraph.") for module in modules):
         return next(filter(None, (classify(call.activity) for classify in node_classifiers)), None)
     if (match := _TYPED_READ_PATTERN.fullmatch(call.activity)) and any(
         map(_FRAMEWORK_MODULE_PATTERN.match, modules)

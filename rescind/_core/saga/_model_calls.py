@@ -32,7 +32,7 @@ from rescind._core.saga._state import SagaContext
 _TOOL_MODULE_PATTERN = re.compile(
     # These are `activity_as_tool`, which makes one call. The first kind ends the run if that call raises.
     r"(?P<needs_text>temporalio\.(contrib\.)?(openai_agents|google_adk(_agents)?)\.workflow)"
-    r"|(?P<shows_errors>temporalio\.strands_agents\._temporal_(activity|mcp)_tool)"
+    r"|(?P<shows_errors>temporalio\.strands_agents\.\w+_tool)"
     # These run a function of the application, which may make several calls and handle their errors.
     r"|(?P<function>agents\.tool|strands\.tools\.(decorator|tools)"
     r"|(google\.adk\.tools|langchain_core\.tools|pydantic_ai\.toolsets)\..+)"

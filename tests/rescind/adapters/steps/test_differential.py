@@ -43,6 +43,7 @@ DIFFERENCES: dict[str, dict[str, str] | str] = {
     "Activity IDs": {"default_activity_id": "outcome"},
     "More that works": {"omitted_argument": "outcome", "client_in_thread": "outcome calls infos"},
     "Past a [pivot](pivot.md)": "reconciliation/test_pivot.py",
+    "An agent's tools": "agents/test_openai_runs.py",
     "End of a workflow": "saga/test_block_exits.py",
     "Workflow failures": "saga/test_arguments.py",
     "Missing declarations": "adapters/steps/test_mistakes.py",
