@@ -8,9 +8,9 @@ The workflow's own calls are never stopped, because its code has seen the failur
 from __future__ import annotations
 
 import asyncio
+import functools
 import inspect
 import re
-import traceback
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -190,10 +190,18 @@ class ModelCall:
 
 def _find_tool_kind() -> str | None:
     """Return the kind of the innermost framework tool on the current task's stack, or None."""
-    modules = (
-        str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_stack(inspect.currentframe())
-    )
-    return next((match.lastgroup for match in map(_TOOL_MODULE_PATTERN.fullmatch, modules) if match), None)
+    frame = inspect.currentframe()
+    while frame:
+        if kind := _classify_module(frame.f_globals.get("__name__")):
+            return kind
+        frame = frame.f_back
+    return None
+
+
+@functools.cache
+def _classify_module(name: str | None) -> str | None:
+    match = _TOOL_MODULE_PATTERN.fullmatch(name or "")
+    return match.lastgroup if match else None
 
 
 def _get_response(context: SagaContext, number: int) -> ModelResponse:
