@@ -20,7 +20,7 @@ from temporalio.exceptions import ApplicationError
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool
-from rescind._core.protocol._keys import get_application_queue
+from rescind._core.protocol._keys import get_application_queue, provider_key
 from rescind._core.protocol._payloads import ForwardInput, SealInput, UndoInput
 from rescind._core.protocol._remote_calls import BeginRemoteInput
 from rescind._core.protocol._saga_activities import DeclarePivotInput
@@ -210,6 +210,7 @@ class FaultInjector:
         self._lost = Counter[ActivityKey]()
         self._running = Counter[str]()
         self._numbers = dict[str, int]()
+        self._uncalled = defaultdict[str, list[str]](list)  # the keys of remote steps, by activity type
         self._makers = defaultdict[str, list[tuple[str, ...]]](list)
         self._made, self._reverting = set[str](), set[str]()
         self._is_sealed, self._max_hold_seconds = False, _MAX_HOLD_SECONDS
@@ -256,6 +257,10 @@ class FaultInjector:
             self.pivots[params.key] = params.saga
         if isinstance(params, ForwardInput):
             number = self.sagas[params.saga] = self.number_saga(params.saga)
+            if remote := REMOTE_DECLARATIONS.get(params.tool):
+                if params.key in self.steps_by_effect:
+                    return
+                self._uncalled[remote.name].append(params.key)
             name = params.step.removesuffix("#1")
             self.steps_by_effect[params.key] = f"{name} of saga {number}" if number > 1 else name
             if tool := self._find_tool(params.tool):
@@ -276,9 +281,22 @@ class FaultInjector:
             return UNDO_PREFIX + name if isinstance(params, UndoInput) else name
         return f"{step.workflow_path}{format_numbered_name(step.activity, step.number)}"
 
+    def _name_remote_step(self, activity_type: str, name: str) -> None:
+        """Give a remote step the name of its call: the ledger's `charge_card` is the activity `ChargeCard`.
+
+        A call with an activity ID of its own belongs to the step that began last.
+        """
+        if keys := self._uncalled[activity_type]:
+            key = next((key for key in keys if provider_key(key) == activity.info().activity_id), keys[-1])
+            keys.remove(key)
+            self.tools[name] = self.tools[self.steps_by_effect[key]]
+            self.steps_by_effect[key] = name
+
     async def run_attempt(self, step: ActivityKey, params: object, execute: ActivityCall) -> Any:
         """Run one attempt of a step, injecting its fault."""
         name, started = self._format_step_name(step, params), time.monotonic()
+        if step not in self.steps:
+            self._name_remote_step(step.activity, name)
         self.steps.setdefault(step, name)
         if self._is_sealed and not isinstance(params, UndoInput):
             self.steps_after_commit.add(name)

@@ -1,0 +1,53 @@
+"""`check_saga` knows which call belongs to a remote step, whose name in the ledger differs from the activity's."""
+
+import uuid
+from collections import defaultdict
+from datetime import timedelta
+
+import pytest
+from temporalio import activity, workflow
+
+from rescind import Saga, undoable_remote
+from rescind.testing import Fault
+
+pytestmark = pytest.mark.release
+
+BOOKS = defaultdict[str, set[str]](set)
+
+
+@activity.defn(name="ChargeFare")
+async def charge_fare(rider: str, leg: str) -> None:
+    BOOKS[rider].add(leg)
+
+
+@activity.defn(name="RefundFare")
+async def refund_fare(rider: str, leg: str) -> None:
+    BOOKS[rider].discard(leg)
+
+
+undoable_remote(charge_fare, undo=refund_fare, task_queue="fares", idempotent=False)
+
+
+@workflow.defn(sandboxed=False)
+class PayFares:
+    """The second call has an activity ID of its own."""
+
+    @workflow.run
+    async def run(self, rider: str) -> None:
+        options = {"task_queue": "fares", "schedule_to_close_timeout": timedelta(minutes=1)}
+        async with Saga() as saga:
+            await workflow.execute_activity(charge_fare, args=[rider, "out"], **options)
+            await workflow.execute_activity(charge_fare, args=[rider, "back"], activity_id="back", **options)
+            await saga.commit()
+
+
+async def test_alert_for_a_remote_step_excuses_the_effect_of_its_call(check_rescind_saga):
+    check = await check_rescind_saga(
+        PayFares,
+        lambda: uuid.uuid4().hex,
+        lambda rider: sorted(BOOKS[rider]),
+        workers={"fares": {"activities": [charge_fare, refund_fare]}},
+        faults=[Fault.LOST_ONCE],
+    )
+    check.require()
+    assert {"ChargeFare", "ChargeFare#2"} <= {point.step for point in check.points}
