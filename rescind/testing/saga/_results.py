@@ -48,7 +48,8 @@ _VERDICT_LABELS = {
 }
 _MARKDOWN_MARKS = {"ok": "", "WARN": "**warning**", "BAD": "**failed**", "TIME": "**timed out**"}
 TIMEOUT_ADVICE = (
-    "The check timed out. Look for an endless wait or retry, or raise `patience` if a step is slow"
+    "The check timed out. Look for an endless wait or retry. "
+    "On a slow machine, lower `at_a_time` or raise `patience`"
 )
 _MAX_STATUS_CHARS = 100
 PASSING_VERDICTS = frozenset({RunVerdict.DONE, RunVerdict.CLEAN, RunVerdict.TOLD, RunVerdict.LISTED})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
@@ -94,6 +95,8 @@ class FaultRunEvaluator:
         )
         if result.has_timed_out and not (reported or point.is_right):
             return replace(point, found=RunVerdict.RUNNING, advice=TIMEOUT_ADVICE)
+        if verdict in (RunVerdict.UNREACHED, RunVerdict.OTHER) and re.search(r"(?i)timed ?out", details):
+            return replace(point, advice=TIMEOUT_ADVICE)  # a step without a fault was too slow
         return replace(point, found=RunVerdict.TOLD) if reported else point
 
     def _advise(self, result: RunResult, faulted: ActivityKey | None, verdict: RunVerdict) -> str:

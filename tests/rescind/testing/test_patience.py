@@ -9,6 +9,7 @@ from temporalio import activity, workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, ApplicationError
 
+from rescind import Saga, undoable
 from rescind.testing import Fault, RunVerdict, SagaNotWhole
 
 pytestmark = pytest.mark.release
@@ -73,4 +74,45 @@ async def test_hang_ends_without_a_verdict_and_does_not_pass(check_saga, mode):
     assert [point.found for point in check.wrong] == [RunVerdict.RUNNING]
     assert str(check).startswith("TIME ")
     with pytest.raises(SagaNotWhole, match=r"^Bakery has no verdict"):
+        check.require()
+
+
+@activity.defn
+async def knead(order: str, is_slow: bool) -> None:
+    if is_slow:
+        await asyncio.Event().wait()
+
+
+@activity.defn
+async def discard_dough() -> None:
+    pass
+
+
+undoable(knead, undo=discard_dough, idempotent=False)
+
+
+@workflow.defn(sandboxed=False)
+class SlowBakery:
+    """Its first step has one attempt, which a slow machine can overrun."""
+
+    @workflow.run
+    async def run(self, order: str, is_slow: bool) -> None:
+        timeout = timedelta(seconds=3 if is_slow else 60)
+        async with Saga() as saga:
+            await workflow.execute_activity(knead, args=[order, is_slow], start_to_close_timeout=timeout)
+            await workflow.execute_activity(bake, order, **OPTIONS)
+            await saga.commit()
+
+
+async def test_timeout_of_a_step_without_a_fault_is_no_verdict(check_rescind_saga):
+    speeds = iter([False, False])  # the two baseline runs
+    check = await check_rescind_saga(
+        SlowBakery,
+        lambda: (uuid.uuid4().hex, next(speeds, True)),
+        lambda arguments: ["loaf"] * (arguments[0] in LOAVES),
+        activities=[knead, discard_dough, bake],
+        faults=[Fault.FAILS],
+    )
+    assert [point.found for point in check.wrong] == [RunVerdict.UNREACHED]
+    with pytest.raises(SagaNotWhole, match=r"^SlowBakery has no verdict"):
         check.require()
