@@ -46,6 +46,7 @@ from rescind.reconciliation import Action, Answer
 CONFIRM_WARNING = "A lookup by key cannot find manual work. Confirming does not do the work, and is final"
 
 _UPDATE_TIMEOUT_SECONDS = 20.0
+_MAX_BUSY_PERIODS = 6
 _KEEP_TIMEOUT = timedelta(seconds=90)  # longer than the wait for the saga's own workers
 _NEWER_OPERATIONS_QUEUE = choose_operations_queue(5)
 """Workers of ledger versions before 5 lack some of the system workflows."""
@@ -149,22 +150,32 @@ async def _require_system_worker(server: Server, queue: str) -> None:
 async def _start_decision_update(
     client: Client, view: SagaView, verb: Action, decision: Mapping[str, JsonValue]
 ) -> WorkflowUpdateHandle[Answer]:
-    start_operation = await build_start_operation(client, view)
+    """Wait longer while the workers are taking tasks, because a decision queues behind an outage's other sagas."""
+    sending = asyncio.create_task(
+        client.start_update_with_start_workflow(
+            verb.value,
+            dict(decision),
+            start_workflow_operation=await build_start_operation(client, view),
+            wait_for_stage=WorkflowUpdateStage.ACCEPTED,
+            result_type=Answer,
+        )
+    )
+    queue, period = choose_operations_queue(view.min_version or 0), timedelta(seconds=_UPDATE_TIMEOUT_SECONDS)
     try:
-        async with asyncio.timeout(_UPDATE_TIMEOUT_SECONDS):
-            return await client.start_update_with_start_workflow(
-                verb.value,
-                dict(decision),
-                start_workflow_operation=start_operation,
-                wait_for_stage=WorkflowUpdateStage.ACCEPTED,
-                result_type=Answer,
-            )
-    except (TimeoutError, WorkflowUpdateRPCTimeoutOrCancelledError):
-        raise Stopped(
-            f"No worker responded within {_UPDATE_TIMEOUT_SECONDS:.0f} seconds. The decision may have been "
-            "applied: check with `unresolved`.",
-            ExitCode.UNREACHABLE,
-        ) from None
+        for _ in range(_MAX_BUSY_PERIODS):
+            await asyncio.wait([sending], timeout=_UPDATE_TIMEOUT_SECONDS)
+            if sending.done() or not await has_workers(client, None, queue, "workflow", within=period):
+                break
+        if sending.done():
+            with suppress(WorkflowUpdateRPCTimeoutOrCancelledError):
+                return sending.result()
+    finally:
+        sending.cancel()
+        await asyncio.gather(sending, return_exceptions=True)
+    raise Stopped(
+        "No worker responded in time. The decision may have been applied: check with `unresolved`.",
+        ExitCode.UNREACHABLE,
+    )
 
 
 def build_decision_rpc_error(server: Server, error: RPCError) -> Stopped:
