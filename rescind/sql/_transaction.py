@@ -30,8 +30,11 @@ OTHER_DATABASES = (
 
 _NESTING_ERRORS = (
     ("ProgrammingError", "within a Transaction"),  # psycopg
+    ("ProgrammingError", "transaction() context in progress"),
     ("InvalidRequestError", "transaction is already begun"),  # SQLAlchemy
     ("InvalidRequestError", "Autobegin is disabled"),
+    ("InvalidRequestError", "permanently closed"),
+    ("ResourceClosedError", "Connection is closed"),
     ("TransactionManagementError", "'atomic' block"),  # Django
     ("RuntimeError", "durable atomic block"),
 )

@@ -144,6 +144,22 @@ async def test_failed_function_has_no_effect_and_is_not_retried(site: Site, kind
     assert site.sql("select * from rescind_steps") == []
 
 
+@pytest.mark.release
+@pytest.mark.parametrize("misuse", ["isolation level", "connection", "session"])
+async def test_misuse_that_the_client_library_stops_is_not_retried(site: Site, misuse: str) -> None:
+    async def hook(db) -> None:
+        if misuse == "isolation level":
+            db.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
+        (db.connection() if misuse == "connection" else db).close()
+        await run_sql("select 1")(db)
+
+    await site.use("pool" if misuse == "isolation level" else "engine")
+    if misuse == "session":
+        BANK.client = sessionmaker(BANK.client, close_resets_only=False)
+    BANK.hooks["do"] = [hook]
+    assert ((await site.run()).error, BANK.calls, site.balance) == ("Refused", ["do"], 100)
+
+
 @pytest.mark.parametrize("kind", ["engine", "async sessions"])
 async def test_session_cannot_commit_after_swallowing_the_error(site: Site, kind: str) -> None:
     async def insist(db) -> None:
