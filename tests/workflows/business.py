@@ -2,6 +2,7 @@
 
 import uuid
 from dataclasses import dataclass
+from importlib.resources import files
 from typing import Any
 
 import pytest
@@ -134,3 +135,10 @@ def new_environment(**changes: Any) -> dict[str, Any]:
         "pre_approved": ["chat.notify"],
     }
     return plain | changes
+
+
+def new_paid_trip() -> Trip:
+    """Return a new trip with the payment of `paid_trip.json`."""
+    sample = Trip.model_validate_json(files("workflows").joinpath("paid_trip.json").read_text())
+    trip = new_trip("Grand")
+    return trip.model_copy(update={"payment": sample.payment.model_copy(update={"purpose": trip.trip})})

@@ -15,7 +15,7 @@ from rescind import RescindPlugin
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
 from rescind.testing import check_saga
 from tests.rescind.tools.fake_providers import FakeProviders
-from tests.workflows.business import new_environment, new_order, new_trip
+from tests.workflows.business import new_environment, new_order, new_paid_trip, new_trip
 from workflows.book_trip import BookTrip, Trip
 from workflows.fulfil_order import CustomerOrder, FulfilOrder
 from workflows.provision_environment import Environment, ProvisionEnvironment
@@ -94,6 +94,18 @@ async def test_order_plan_completes_or_is_undone_with_fault_at_each_step(
         )
 
     (await check_saga(ExecutePlan, plan, stands, **options)).require()
+
+
+async def test_paid_trip_is_paid_once_or_undone_with_fault_at_each_step(
+    sandbox: FakeProviders, options: dict[str, Any]
+) -> None:
+    async def read_books(trip: Trip) -> dict[str, int]:
+        who = trip.flight.passenger
+        books = {each: len(await sandbox.list_active_bookings(each, who)) for each in ("flights", "hotels")}
+        payments = [each for each in await sandbox.get("/payments/transfers") if each["purpose"] == trip.trip]
+        return books | {"payments": len(payments), "mails": len(await sandbox.mails(trip.email))}
+
+    (await check_saga(BookTrip, new_paid_trip, read_books, **options)).require()
 
 
 async def test_trip_completes_or_is_undone_with_fault_at_each_step(

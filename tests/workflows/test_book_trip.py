@@ -1,14 +1,12 @@
 """A timeout is not a failure, and nothing stays booked of a failed trip. A hang lasts until the client's timeout."""
 
-from pathlib import Path
-
 import pytest
 
 import starter
 from rescind import Outcome, get_saga_report
 from tests.rescind.sagas import until
 from tests.support.commands import invoke_async
-from tests.workflows.business import Business, new_trip, report_of, states
+from tests.workflows.business import Business, new_paid_trip, new_trip, report_of, states
 from workflows.book_trip import BookTrip, Trip
 
 pytestmark = pytest.mark.release
@@ -96,14 +94,6 @@ async def test_mail_in_doubt_cancels_bookings_and_tells_operations(business: Bus
     chat, mails = await business.notices(wanted.trip)
     assert (len(chat), len(mails)) == (1, 1)
     assert "operator action required" in chat[0]
-
-
-def new_paid_trip() -> Trip:
-    sample = Trip.model_validate_json(
-        Path(starter.__file__).with_name("workflows").joinpath("paid_trip.json").read_text()
-    )
-    trip = new_trip("Grand")
-    return trip.model_copy(update={"payment": sample.payment.model_copy(update={"purpose": trip.trip})})
 
 
 async def count_payments(business: Business, trip: Trip) -> int:
