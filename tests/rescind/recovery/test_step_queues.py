@@ -5,6 +5,7 @@ import asyncio
 import psycopg
 import pytest
 
+from rescind._core._timings import TIMINGS
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE_V5, reconciliation_id
 from rescind.ledger import Ledger
 from rescind.reconciliation import Pace
@@ -18,7 +19,11 @@ pytestmark = [pytest.mark.ci, pytest.mark.timeout(400)]
 
 
 @pytest.fixture
-async def bank(stack_environment: dict[str, str], ledger_dsn: str) -> Deployment:
+async def bank(
+    stack_environment: dict[str, str], ledger_dsn: str, monkeypatch: pytest.MonkeyPatch
+) -> Deployment:
+    # An undo that is sent before the other worker's first route is known waits for the whole `worker_wait`.
+    monkeypatch.setattr(TIMINGS, "route_refresh_seconds", 0.1)
     return await Deployment.create(stack_environment, ledger_dsn)
 
 
