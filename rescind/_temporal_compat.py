@@ -617,7 +617,7 @@ def hook_openai_runs(
     path = "temporalio.openai_agents._openai_runner:TemporalOpenAIRunner"
     prepare = _import_or_none(f"{path}._prepare_workflow_run")
     if prepare is None:
-        message = f"{path} has changed, so reports will omit untracked function tools. Upgrade Rescind."
+        message = f"{path} has changed, so reports will omit undeclared function tools. Upgrade Rescind."
         warnings.warn(message, RuntimeWarning, stacklevel=2)
         return
     runner_class = pkgutil.resolve_name(path)

@@ -79,7 +79,7 @@ def index_tools(tools: Iterable[AnyTool]) -> dict[str, AnyTool]:
     by_function: dict[str, AnyTool] = {}
     for tool in tools:
         if not isinstance(cast("object", tool), Tool):
-            remedy = "Give it a compensation with `undoable_tool`, or pass it to the framework to leave it untracked"
+            remedy = "Give it a compensation with `undoable_tool`, or pass it to the framework to leave it undeclared"
             raise _make_tool_error(_get_display_name(tool), "is not a Rescind tool", remedy)
         try:
             name = _get_function_name(tool)

@@ -57,7 +57,7 @@ class Unfinished:
         has_cleared_conflict: Whether a step is stuck on a conflict with sagas that have been undone since.
         contended_lock_age: Seconds for which the saga has held a lock that another saga waits for.
         keeps_locks: Whether the saga has committed, and holds its locks until its workflow leaves the block.
-        pivot: The step that the saga has to go forward from, if it is past its point of no return.
+        pivot: The step that the saga has to go forward from, if it is past its pivot.
         was_left: Whether a run has left the saga's block past its pivot. A reset may have continued it since.
         lookup_outage_age: Seconds since a lookup first failed for a step that has not changed state since, if one did.
     """
@@ -135,7 +135,7 @@ class SagaOutline:
         min_version: The lowest ledger version of a worker that may process the saga, or 0.
         untracked_calls: The calls without an undo that the stored report names.
         undo_kind: The `UndoReason.kind` of the saga's undo, if one has begun.
-        pivot: The step that the saga has to go forward from, if it is past its point of no return.
+        pivot: The step that the saga has to go forward from, if it is past its pivot.
         pivots: The keys of all calls to its pivot, even after a commit.
     """
 

@@ -123,7 +123,7 @@ def list_step_options(
         Option(
             "reject",
             "Or give up, as happens when the wait expires. Unless the workflow handles the step's error, the saga is "
-            "left unfinished. If the workflow read wrong data for this step, correct that, give up, and then resume",
+            "left unfinished. If the workflow read wrong data for this step, correct that, run this, and then resume",
             format_command(program, "reject", saga_id, options=("--step", name, *_NOTE)),
         ),
     ]

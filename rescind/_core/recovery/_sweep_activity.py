@@ -1,4 +1,4 @@
-"""The sweep activity: checks the workflow of each unfinished saga and recovers abandoned sagas."""
+"""The sweep activity: checks the workflow of each open saga and recovers abandoned sagas."""
 
 from __future__ import annotations
 

@@ -185,7 +185,7 @@ class SweepWorkflow:
             are_settings_unreadable=sweeping is None,
             is_count_unreadable=decoded is None and workflow.has_last_completion_result(),
         )
-        summary = "check the workflow of each unfinished saga"
+        summary = "check the workflow of each open saga"
         result = await start_internal_activity(SWEEP_ACTIVITY, params, "sweep", summary)
         if result.ask is None or not result.ask.channels or await start_sweep_alert(result.ask):
             return result

@@ -95,7 +95,7 @@ async def require_earlier_sagas_finished(context: SagaContext) -> None:
     ref, summary = SagaRef(saga=context.saga, epoch=0), "check that no earlier saga is unfinished"
     if earlier := await start_internal_activity(FIND_UNFINISHED_ACTIVITY, ref, "check-earlier", summary):
         raise SagaRefused(
-            f"the saga was rejected, and nothing was done: {earlier} is unfinished past its point of no return, and "
+            f"the saga was rejected, and nothing was done: {earlier} is unfinished past its pivot, and "
             "this saga might repeat its work. Never retry an `UndoIncomplete`; an operator ends that saga with "
             "`rescind keep` or `rescind undo`. If this is other work, name it with `Saga(key=...)`"
         )
@@ -142,7 +142,7 @@ async def declare_pivot(context: SagaContext, record: Record) -> None:
     """Tell the ledger before the call. A worker of an earlier release would ignore a field in the step's own input."""
     digest = seal_digest(context.get_applied_keys())
     params = DeclarePivotInput(**dict(context.make_step_ref(record)), digest=digest)
-    summary = f"announce the point of no return: {record.summary}"
+    summary = f"announce the pivot: {record.summary}"
     context.declared_pivot = record
     try:
         await start_internal_activity(DECLARE_PIVOT_ACTIVITY, params, f"{record.step}/pivot", summary)
