@@ -20,5 +20,5 @@ class Buy:
         async with Saga() as saga:
             order = await workflow.execute_activity(ORDER.do, item, start_to_close_timeout=timeout)
             await workflow.execute_activity(TAKE.do, item, start_to_close_timeout=timeout)
-            await saga.commit()
+            await saga.commit(final=True)
         return order
