@@ -138,9 +138,9 @@ async def check_saga(
             await stack.enter_async_context(saga_worker)
         baseline, expected = await _run_baseline(runner, name)
         say(_format_time_estimate(name, runner, baseline, faults))
-        explorer = FaultExplorer(
-            runner, faults, expected, _to_step_names(leftovers), _to_step_names(optional)
-        )
+        allowed = _to_step_names(leftovers)
+        allowed |= {call for step, call in baseline.injector.call_names.items() if step in allowed}
+        explorer = FaultExplorer(runner, faults, expected, allowed, _to_step_names(optional))
         runs = await explorer.run_all(baseline)
     causes = find_change_causes([baseline, *runs])
     oracle = FaultRunEvaluator(
@@ -149,7 +149,7 @@ async def check_saga(
         explorer.forward_steps,
         explorer.compensations,
         causes,
-        _to_step_names(leftovers),
+        allowed,
         _to_step_names(optional),
         told,
     )

@@ -172,6 +172,7 @@ class FaultInjector:
         sagas: The ID of each Rescind saga, with its number among the workflow's sagas.
         sagas_before_restart: Those that belong to the terminated workflow of a restart.
         steps_by_effect: The display name for each effect key in the ledger.
+        call_names: The display name of each remote step, by its name in the ledger.
         pivots: The saga of each call that was announced as a pivot, by effect key.
         tools: The tool of each step that has one, by display name.
         steps_after_commit: The ordinary activities that ran after a saga block.
@@ -193,7 +194,7 @@ class FaultInjector:
     ) -> None:
         self.scope, self.tools, self._find_tool = scope, dict[str, AnyTool](), find_tool
         self.plan, self.steps, self.reached = plan, dict[ActivityKey, str](), set[ActivityKey]()
-        self.failures = dict[ActivityKey, str]()
+        self.failures, self.call_names = dict[ActivityKey, str](), dict[str, str]()
         self.steps_by_change = dict[str, tuple[str, ...]]()
         self.durations = dict[ActivityKey, float]()
         self.sagas, self.sagas_before_restart = dict[str, int](), set[str]()
@@ -290,12 +291,13 @@ class FaultInjector:
             key = next((key for key in keys if provider_key(key) == activity.info().activity_id), keys[-1])
             keys.remove(key)
             self.tools[name] = self.tools[self.steps_by_effect[key]]
+            self.call_names[self.steps_by_effect[key]] = name
             self.steps_by_effect[key] = name
 
     async def run_attempt(self, step: ActivityKey, params: object, execute: ActivityCall) -> Any:
         """Run one attempt of a step, injecting its fault."""
         name, started = self._format_step_name(step, params), time.monotonic()
-        if step not in self.steps:
+        if step not in self.steps or activity.info().attempt == 1:  # a restarted workflow repeats its steps
             self._name_remote_step(step.activity, name)
         self.steps.setdefault(step, name)
         if self._is_sealed and not isinstance(params, UndoInput):

@@ -95,7 +95,8 @@ class FaultRunEvaluator:
         )
         if result.has_timed_out and not (reported or point.is_right):
             return replace(point, found=RunVerdict.RUNNING, advice=TIMEOUT_ADVICE)
-        if verdict in (RunVerdict.UNREACHED, RunVerdict.OTHER) and re.search(r"(?i)timed ?out", details):
+        was_slow = any(re.search(r"(?i): .*timed ?out", error) for error in result.injector.failures.values())
+        if was_slow and verdict in (RunVerdict.UNREACHED, RunVerdict.OTHER):
             return replace(point, advice=TIMEOUT_ADVICE)  # a step without a fault was too slow
         return replace(point, found=RunVerdict.TOLD) if reported else point
 

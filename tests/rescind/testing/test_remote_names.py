@@ -23,9 +23,11 @@ async def charge_fare(rider: str, leg: str) -> None:
 @activity.defn(name="RefundFare")
 async def refund_fare(rider: str, leg: str) -> None:
     BOOKS[rider].discard(leg)
+    if rider.startswith("saver"):
+        BOOKS[rider].add("fee")
 
 
-undoable_remote(charge_fare, undo=refund_fare, task_queue="fares", idempotent=False)
+undoable_remote(charge_fare, undo=refund_fare, task_queue="fares", idempotent=False, rejected=["Declined"])
 
 
 @workflow.defn(sandboxed=False)
@@ -51,3 +53,17 @@ async def test_alert_for_a_remote_step_excuses_the_effect_of_its_call(check_resc
     )
     check.require()
     assert {"ChargeFare", "ChargeFare#2"} <= {point.step for point in check.points}
+
+
+@pytest.mark.parametrize("name", ["charge_fare", "ChargeFare"])
+async def test_leftovers_accept_either_name(check_rescind_saga, name):
+    check = await check_rescind_saga(
+        PayFares,
+        lambda: f"saver-{uuid.uuid4().hex}",
+        lambda rider: sorted(BOOKS[rider]),
+        workers={"fares": {"activities": [charge_fare, refund_fare]}},
+        faults=[Fault.FAILS],
+        leftovers=[name],
+    )
+    check.require()
+    assert any(point.left for point in check.points)
