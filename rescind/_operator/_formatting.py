@@ -67,8 +67,10 @@ def _explain_status(report: SagaReport) -> str:
         case _ if report.pivot:
             is_unfinished = report.status is SagaStatus.STALLED and report.outcome is Outcome.INCOMPLETE
             return f"{'UNFINISHED ' if is_unfinished else ''}{format_past_pivot(report.pivot)}"
-        case SagaStatus.DONE if states & {RecordState.UNDONE, RecordState.ABSENT}:
+        case SagaStatus.DONE if RecordState.UNDONE in states:
             return "committed; some calls on the way failed or were rolled back"
+        case SagaStatus.DONE if RecordState.ABSENT in states:
+            return "committed; some calls on the way had no effect"
         case SagaStatus.BEING_UNDONE if any(state.is_unresolved for state in states):
             return "some steps will need an operator"
         case SagaStatus.UNDONE:
