@@ -164,8 +164,9 @@ async def _start_decision_update(
     try:
         for _ in range(_MAX_BUSY_PERIODS):
             await asyncio.wait([sending], timeout=_UPDATE_TIMEOUT_SECONDS)
-            if sending.done() or not await has_workers(client, None, queue, "workflow", within=period):
-                break
+            with suppress(RPCError):  # an overloaded server may still accept the decision
+                if sending.done() or not await has_workers(client, None, queue, "workflow", within=period):
+                    break
         if sending.done():
             with suppress(WorkflowUpdateRPCTimeoutOrCancelledError):
                 return sending.result()
