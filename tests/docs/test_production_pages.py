@@ -196,7 +196,8 @@ def test_runbook_prints_shown_alert_and_output(shell: Shell) -> None:
     failed, *delivered = shell.wait_for_alert("order-32 needs an operator")
     assert delivered == [failed]
     assert shell.matches(text(RUNBOOK).split("```text\n")[1].partition("```")[0], failed["text"])
-    shell.wait_for_alert("order-32: all resolved")
+    cleared = shell.wait_for_alert("order-32: all resolved")[0]
+    assert (failed["resolved"], cleared["resolved"], cleared["saga"]) == (False, True, failed["saga"])
 
     shell.run("python starter.py 35 safe")
     command = [sys.executable, "starter.py", "34", "lamp"]
