@@ -16,7 +16,7 @@ from rescind_dev.user_directory import DIRECTORY_VARIABLE
 from tests.support.app import connect_app, ledger_dsn
 from tests.support.application import application, empty_operations_queue, idle_application
 from tests.support.leftovers import nothing_left_open, pytest_collection_finish
-from tests.support.stack_fixture import stack, stack_environment
+from tests.support.stack_fixture import eager_address, stack, stack_environment
 from tests.support.tiers import (
     pytest_addoption,
     pytest_collect_directory,
@@ -28,6 +28,7 @@ from tests.support.timings import shorten_waits
 __all__ = [
     "application",
     "connect_app",
+    "eager_address",
     "empty_operations_queue",
     "idle_application",
     "ledger_dsn",

@@ -537,7 +537,7 @@ async def wait_for_a_call() -> None:
 
 async def _abandon() -> int:
     with suppress(ActivityError):
-        await _cancel(cancellable, "ABANDON", 5)
+        await _cancel(cancellable, "ABANDON", 15)  # must outlast the start of the next activity
     return await call("count_running")
 
 

@@ -17,14 +17,12 @@ from temporalio import activity
 from temporalio.api.failure.v1 import Failure
 from temporalio.converter import DataConverter
 from temporalio.exceptions import ApplicationError
-from temporalio.testing import WorkflowEnvironment
 from urllib3.exceptions import ResponseError
 
 from rescind import NON_RETRYABLE, RecordState, ToolRefused, get_saga_report, undoable, undoable_remote
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._declines import ADVICE_PREFIX, is_inconclusive, is_interruption
 from rescind._core.reconciliation._alerts import Alert, OpenLine, Severity, redact_alert
-from rescind_dev.temporal import find_program
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, retries
 from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.sagas import eventually
@@ -202,7 +200,7 @@ async def test_final_error_that_the_lookup_overrules_alerts_unless_it_is_listed(
 
 
 @pytest.mark.release
-async def test_eager_attempt_is_retried_as_its_policy_says(ledger_dsn: str) -> None:
+async def test_eager_attempt_is_retried_as_its_policy_says(ledger_dsn: str, eager_address: str) -> None:
     """Only a server before 1.32 withholds the policy."""
 
     @activity.defn
@@ -213,19 +211,12 @@ async def test_eager_attempt_is_retried_as_its_policy_says(ledger_dsn: str) -> N
 
     undoable(charge, undo=lambda: None, idempotent=True, rejected=NON_RETRYABLE)
     policy = retries(2, non_retryable_error_types=["Declined"])
-    async with await WorkflowEnvironment.start_local(
-        dev_server_existing_path=str(find_program({}).path),
-        dev_server_extra_args=["--dynamic-config-value=system.enableActivityEagerExecution=true"],
-    ) as server:
-        app = App(server.client.service_client.config.target_host, "default", ledger_dsn)
-        async with app.serve(charge, cache=10):
-            assert (
-                await app.run(in_saga(lambda: call(charge, "Declined", retry_policy=policy)))
-                == "ActivityError"
-            )
-            assert (
-                await app.run(in_saga(lambda: call(charge, "NotFoundError", retry_policy=policy))) == "paid"
-            )
+    app = App(eager_address, "default", ledger_dsn)
+    async with app.serve(charge, cache=10):
+        assert (
+            await app.run(in_saga(lambda: call(charge, "Declined", retry_policy=policy))) == "ActivityError"
+        )
+        assert await app.run(in_saga(lambda: call(charge, "NotFoundError", retry_policy=policy))) == "paid"
 
 
 def test_value_is_refused_where_it_could_not_hold() -> None:

@@ -8,14 +8,13 @@ import pytest
 from temporalio import activity, workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError
-from temporalio.testing import ActivityEnvironment, WorkflowEnvironment
+from temporalio.testing import ActivityEnvironment
 
 from rescind import Applied, idempotency_key, undoable, undoable_remote
 from rescind._core._timings import TIMINGS
 from rescind._core.recovery._waits import WaitKind, fetch_waits
 from rescind._core.saga import _remote_step
 from rescind.recovery import Sweeping
-from rescind_dev.temporal import find_program
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga
 from tests.rescind.adapters.steps.test_saga_report import KEYS
 from tests.rescind.ledger.steps import advance_in_flight_deadline
@@ -212,20 +211,16 @@ async def test_call_keeps_its_key_after_a_reset(service, ledger, monkeypatch, be
 
 @pytest.mark.release
 async def test_call_on_the_workflows_queue_keeps_its_key_after_a_reset_on_a_server_with_eager_activities(
-    ledger, ledger_dsn, monkeypatch
+    ledger, ledger_dsn, eager_address, monkeypatch
 ):
     monkeypatch.setattr(TIMINGS, "remote_scheduling_margin", 60 * SECOND)
-    async with await WorkflowEnvironment.start_local(
-        dev_server_existing_path=str(find_program({}).path),
-        dev_server_extra_args=["--dynamic-config-value=system.enableActivityEagerExecution=true"],
-    ) as server:
-        app = App(server.client.service_client.config.target_host, "default", ledger_dsn)
-        service = Service(app)
-        service.worker = app
-        undoable_remote("pay", parameters=[], undo="refund", idempotent=True)
-        async with app.serve(service.pay, cache=10):
-            await Sagas(app.client, ledger, "").reset(await service.order(), before_activity=2)
-            await eventually(lambda: len(service.tokens) == 2)
+    app = App(eager_address, "default", ledger_dsn)
+    service = Service(app)
+    service.worker = app
+    undoable_remote("pay", parameters=[], undo="refund", idempotent=True)
+    async with app.serve(service.pay, cache=10):
+        await Sagas(app.client, ledger, "").reset(await service.order(), before_activity=2)
+        await eventually(lambda: len(service.tokens) == 2)
     assert len(service.payments) == 1
 
 
