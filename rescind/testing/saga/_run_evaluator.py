@@ -243,4 +243,7 @@ class FaultRunEvaluator:
         return "; ".join(message for step, message in failures.items() if step in reliable)
 
     def _get_step_name(self, result: RunResult, step: ActivityKey) -> str:
-        return result.injector.steps.get(step) or self.baseline.injector.steps.get(step) or step.activity
+        """A report names a remote call by its activity, `Charge`, and its undo by the step, `undo of charge`."""
+        name = result.injector.steps.get(step) or self.baseline.injector.steps.get(step) or step.activity
+        undos = {UNDO_PREFIX + call: UNDO_PREFIX + own for own, call in result.injector.call_names.items()}
+        return undos.get(name, name)
