@@ -20,7 +20,7 @@ from tests.rescind.agents.scenarios import DONE, GIVE_UP
 from tests.rescind.sagas import eventually
 from tests.support.forked import kill_on_exit
 
-pytestmark = pytest.mark.release
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
 TURNS = 200 if os.environ.get("RESCIND_SOAK") else 22
 KILLED_IN = TURNS // 2

@@ -155,6 +155,7 @@ def test_demo_runs_same_code_as_generated_project(name: str) -> None:
 
 
 @pytest.mark.release
+@pytest.mark.timeout(900)
 def test_example_over_http_survives_faults_and_duplicate_orders(tmp_path: Path) -> None:
     """The project's own `check_saga` test runs too, with the HTTP recipe for payments and shorter waits."""
     write_project(tmp_path)

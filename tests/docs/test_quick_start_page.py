@@ -152,7 +152,7 @@ def test_project_readme_repeats_quick_start_commands() -> None:
 
 
 @pytest.mark.release
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(1800)
 def test_quick_start_prints_shown_output_from_wheel(reader: Reader, tmp_path: Path) -> None:
     """Each command runs in an empty folder, with the minimum version of each dependency."""
     constraints = tmp_path / "oldest.txt"

@@ -25,11 +25,13 @@ from tests.system.webhooks.provider import serve
 
 @pytest.fixture
 def check(rescind_check_saga, rescind_test_ledger):
-    async def run(*arguments, undone, tools=(), plugins=(), **options):
+    async def run(*arguments, undone, tools=(), plugins=(), is_concurrent=False, **options):
         """Require that every run passes, and that the compensations of the steps `undone` lost a response."""
         plugins = [*plugins, RescindPlugin(tools, ledger=rescind_test_ledger, sweeping=None)]
         report = (await rescind_check_saga(*arguments, plugins=plugins, **options)).require()
         lost = {point.step for point in report.points if point.fault is Fault.LOST_ONCE}
+        if is_concurrent:  # each run numbers its sagas in the order in which they reach the worker
+            lost = {step.partition(" of saga ")[0] for step in lost}
         assert {f"undo of {step}" for step in undone} <= lost, str(report)
         Path("report.txt").write_text(str(report))  # noqa: ASYNC240  (the check has ended)
 
@@ -131,7 +133,9 @@ async def test_subscription(check_market):
 
 
 async def test_payout_run(check_market):
-    await check_market("PayoutRun", lambda first, second: {first: 10, second: 20}, undone=["withdraw"])
+    await check_market(
+        "PayoutRun", lambda first, second: {first: 10, second: 20}, undone=["withdraw"], is_concurrent=True
+    )
 
 
 async def test_invoice(check):
