@@ -316,7 +316,12 @@ class FaultInjector:
             return result
         finally:
             self.durations[step] = max(self.durations.get(step, 0), time.monotonic() - started)
+            await asyncio.shield(self._end_attempt(name))  # a cancellation may arrive only now
+
+    async def _end_attempt(self, name: str) -> None:
+        try:
             await self._attribute_changes()
+        finally:
             self._running[name] -= 1
             if not self._running.total():
                 self.idle.set()
