@@ -143,7 +143,13 @@ def _extract_error_message(error: Exception) -> str:
 async def fetch_namespace_id(client: Client) -> str:
     """Return the ID of the client's namespace, which prefixes saga IDs in the ledger."""
     request = DescribeNamespaceRequest(namespace=client.namespace)
-    description = await client.workflow_service.describe_namespace(request, timeout=RPC_TIMEOUT)
+    try:
+        description = await client.workflow_service.describe_namespace(request, timeout=RPC_TIMEOUT)
+    except RPCError as error:
+        # Temporal closes each connection after a few minutes. The SDK's retries would also delay the news of an outage.
+        if "operation was canceled" not in error.message:
+            raise
+        description = await client.workflow_service.describe_namespace(request, timeout=RPC_TIMEOUT)
     return description.namespace_info.id
 
 
