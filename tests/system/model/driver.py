@@ -152,7 +152,7 @@ class Driver:
         await self.wait_for_recovery()
         deadline = time.monotonic() + _NOTICE_SECONDS
         while time.monotonic() < deadline:
-            if {violation.rule for violation in self.judge()} != {Rule.UNREPORTED}:
+            if {violation.rule for violation in self.judge()} - {Rule.PLAIN_TEXT} != {Rule.UNREPORTED}:
                 return
             await asyncio.sleep(0.5)
 

@@ -208,6 +208,6 @@ async def test_encrypted_scenario_without_keys_finds_plain_text(stack: Descripti
     scenario = CASES["a waiting saga has no alert"].build_scenario("n1")
     scenario.first.shape, scenario.is_encrypted = "sequence", True
     [driver] = await run_scenarios([scenario], stack, tmp_path)
-    assert {violation.rule for violation in driver.judge()} == {Rule.PLAIN_TEXT}
+    assert {violation.rule for violation in driver.judge()} == {Rule.PLAIN_TEXT}, driver.describe()
     places = {violation.message.partition(" in ")[2] for violation in driver.judge()}
     assert places > {"an alert", "the ledger", "the history of n1-a"}
