@@ -20,11 +20,12 @@ from temporalio.exceptions import ApplicationError
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool
-from rescind._core.protocol._keys import get_application_queue, provider_key
+from rescind._core.protocol._keys import get_application_queue
 from rescind._core.protocol._payloads import ForwardInput, SealInput, UndoInput
 from rescind._core.protocol._remote_calls import BeginRemoteInput
 from rescind._core.protocol._saga_activities import DeclarePivotInput
 from rescind._core.worker._runtime import fault_injector
+from rescind._core.worker._tool_values import build_tool_call
 from rescind.evidence import Refused, Unproven
 from rescind.testing._harness import SimulatedCrash
 from rescind.testing.saga._snapshot_diff import FlatSnapshot, diff_snapshots, invert_change
@@ -211,7 +212,7 @@ class FaultInjector:
         self._lost = Counter[ActivityKey]()
         self._running = Counter[str]()
         self._numbers = dict[str, int]()
-        self._uncalled = defaultdict[str, list[str]](list)  # the keys of remote steps, by activity type
+        self._uncalled = dict[tuple[str, str], str]()  # remote steps' keys, by activity type and ID
         self._makers = defaultdict[str, list[tuple[str, ...]]](list)
         self._made, self._reverting = set[str](), set[str]()
         self._is_sealed, self._max_hold_seconds = False, _MAX_HOLD_SECONDS
@@ -261,7 +262,9 @@ class FaultInjector:
             if remote := REMOTE_DECLARATIONS.get(params.tool):
                 if params.key in self.steps_by_effect:
                     return
-                self._uncalled[remote.name].append(params.key)
+                with suppress(ValueError):  # a step with an invalid request makes no call
+                    call = build_tool_call(remote.tool, params.key, params.request)
+                    self._uncalled[remote.name, call.request.remote_id or call.key] = params.key
             name = params.step.removesuffix("#1")
             self.steps_by_effect[params.key] = f"{name} of saga {number}" if number > 1 else name
             if tool := self._find_tool(params.tool):
@@ -283,13 +286,8 @@ class FaultInjector:
         return f"{step.workflow_path}{format_numbered_name(step.activity, step.number)}"
 
     def _name_remote_step(self, activity_type: str, name: str) -> None:
-        """Give a remote step the name of its call: the ledger's `charge_card` is the activity `ChargeCard`.
-
-        A call with an activity ID of its own belongs to the step that began last.
-        """
-        if keys := self._uncalled[activity_type]:
-            key = next((key for key in keys if provider_key(key) == activity.info().activity_id), keys[-1])
-            keys.remove(key)
+        """Give a remote step the name of its call: the ledger's `charge_card` is the activity `ChargeCard`."""
+        if self._uncalled and (key := self._uncalled.pop((activity_type, activity.info().activity_id), None)):
             self.tools[name] = self.tools[self.steps_by_effect[key]]
             self.call_names[self.steps_by_effect[key]] = name
             self.steps_by_effect[key] = name
@@ -297,8 +295,7 @@ class FaultInjector:
     async def run_attempt(self, step: ActivityKey, params: object, execute: ActivityCall) -> Any:
         """Run one attempt of a step, injecting its fault."""
         name, started = self._format_step_name(step, params), time.monotonic()
-        if step not in self.steps or activity.info().attempt == 1:  # a restarted workflow repeats its steps
-            self._name_remote_step(step.activity, name)
+        self._name_remote_step(step.activity, name)
         self.steps.setdefault(step, name)
         if self._is_sealed and not isinstance(params, UndoInput):
             self.steps_after_commit.add(name)
