@@ -3,16 +3,17 @@
 import asyncio
 import os
 import uuid
-from collections.abc import Mapping
+from collections.abc import Coroutine, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 from pydantic import JsonValue
 from temporalio.client import (
     Client,
     WorkflowFailureError,
+    WorkflowHandle,
     WorkflowUpdateFailedError,
     WorkflowUpdateHandle,
     WorkflowUpdateRPCTimeoutOrCancelledError,
@@ -36,12 +37,19 @@ from rescind._core.recovery._release_locks import RELEASE_LOCKS_WORKFLOW, Releas
 from rescind._core.worker._presence import has_workers
 from rescind._core.worker._versions import lacks_current_version
 from rescind._core.worker._workflow_status import describe_owner_workflow
-from rescind._operator._connection import Server, find_unpolled_task_types, recheck_unpolled_task_types
+from rescind._operator._connection import (
+    RPC_TIMEOUT,
+    Server,
+    find_unpolled_task_types,
+    recheck_unpolled_task_types,
+)
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import open_ledger
 from rescind.approvals import Verdict
 from rescind.ledger import OpenGate, SagaView
 from rescind.reconciliation import Action, Answer
+
+T = TypeVar("T")
 
 CONFIRM_WARNING = "A lookup by key cannot find manual work. Confirming does not do the work, and is final"
 
@@ -75,14 +83,14 @@ async def send_approval(
     """Send an `ApprovalDecision` as JSON, and return the workflow's reply."""
     handle = server.client.get_workflow_handle(get_approval_workflow_id(approval))
     try:
-        async with asyncio.timeout(_UPDATE_TIMEOUT_SECONDS):
-            return str(await handle.execute_update(verdict.value, decision, result_type=str))
+        update = handle.execute_update(verdict.value, decision, result_type=str)
+        return str(await _await_update(server.client, update, handle))
     except WorkflowUpdateFailedError as error:
         raise Stopped(f"{get_cause_message(error.cause)}.", ExitCode.BAD_INPUT) from None
     except (TimeoutError, WorkflowUpdateRPCTimeoutOrCancelledError):
         raise Stopped(
-            f"No worker of {handle.id} responded within {_UPDATE_TIMEOUT_SECONDS:.0f} seconds. The decision may have "
-            "been applied: check with `approvals`.",
+            f"No worker of {handle.id} responded in time. The decision may have been applied: check with "
+            "`approvals`.",
             ExitCode.UNREACHABLE,
         ) from None
     except RPCError as error:
@@ -150,33 +158,48 @@ async def _require_system_worker(server: Server, queue: str) -> None:
 async def _start_decision_update(
     client: Client, view: SagaView, verb: Action, decision: Mapping[str, JsonValue]
 ) -> WorkflowUpdateHandle[Answer]:
-    """Wait longer while the workers are taking tasks, because a decision queues behind an outage's other sagas."""
-    sending = asyncio.create_task(
-        client.start_update_with_start_workflow(
-            verb.value,
-            dict(decision),
-            start_workflow_operation=await build_start_operation(client, view),
-            wait_for_stage=WorkflowUpdateStage.ACCEPTED,
-            result_type=Answer,
-        )
+    update = client.start_update_with_start_workflow(
+        verb.value,
+        dict(decision),
+        start_workflow_operation=await build_start_operation(client, view),
+        wait_for_stage=WorkflowUpdateStage.ACCEPTED,
+        result_type=Answer,
     )
-    queue, period = choose_operations_queue(view.min_version or 0), timedelta(seconds=_UPDATE_TIMEOUT_SECONDS)
+    try:
+        return await _await_update(client, update, choose_operations_queue(view.min_version or 0))
+    except (TimeoutError, WorkflowUpdateRPCTimeoutOrCancelledError):
+        raise Stopped(
+            "No worker responded in time. The decision may have been applied: check with `unresolved`.",
+            ExitCode.UNREACHABLE,
+        ) from None
+
+
+async def _await_update(
+    client: Client, update: Coroutine[Any, Any, T], target: str | WorkflowHandle[Any, Any]
+) -> T:
+    """Return the Update's result, or raise `TimeoutError`.
+
+    `target` is the task queue that receives the Update, or a workflow on that queue. The wait is extended while its
+    workers are taking tasks, because after an outage a decision queues behind the other sagas.
+    """
+    sending, period = asyncio.create_task(update), timedelta(seconds=_UPDATE_TIMEOUT_SECONDS)
     try:
         for _ in range(_MAX_BUSY_PERIODS):
             await asyncio.wait([sending], timeout=_UPDATE_TIMEOUT_SECONDS)
-            with suppress(RPCError):  # an overloaded server may still accept the decision
-                if sending.done() or not await has_workers(client, None, queue, "workflow", within=period):
+            if sending.done():
+                break
+            # An overloaded server may still accept the decision. The SDK raises `ValueError` for an unknown status.
+            with suppress(RPCError, ValueError):
+                if not isinstance(target, str):
+                    target = (await target.describe(rpc_timeout=RPC_TIMEOUT)).task_queue
+                if not await has_workers(client, None, target, "workflow", within=period):
                     break
-        if sending.done():
-            with suppress(WorkflowUpdateRPCTimeoutOrCancelledError):
-                return sending.result()
+        if not sending.done():
+            raise TimeoutError
+        return sending.result()
     finally:
         sending.cancel()
         await asyncio.gather(sending, return_exceptions=True)
-    raise Stopped(
-        "No worker responded in time. The decision may have been applied: check with `unresolved`.",
-        ExitCode.UNREACHABLE,
-    )
 
 
 def build_decision_rpc_error(server: Server, error: RPCError) -> Stopped:

@@ -8,14 +8,27 @@ import pytest
 
 from rescind._operator import _submit
 from rescind._operator._errors import Stopped
+from rescind.approvals import Verdict
 from rescind.reconciliation import Action
 
 
+async def send_retry(send):
+    client = Mock(start_update_with_start_workflow=send)
+    return await _submit._start_decision_update(client, Mock(min_version=0), Action.RETRY, {})
+
+
+async def send_approval(send):
+    server, describe = Mock(), AsyncMock(return_value=Mock(task_queue="orders"))
+    server.client.get_workflow_handle.return_value = Mock(execute_update=send, describe=describe)
+    return await _submit.send_approval(server, Verdict.APPROVE, Mock(shown={"workflow": "order-1"}), {})
+
+
+@pytest.mark.parametrize("submit", [send_retry, send_approval])
 @pytest.mark.parametrize(
     ("is_polling", "periods_needed", "periods_waited"), [(True, 3, 3), (False, 3, 1), (True, 100, 6)]
 )
 async def test_decision_waits_while_workers_take_tasks(
-    monkeypatch, is_polling, periods_needed, periods_waited
+    monkeypatch, submit, is_polling, periods_needed, periods_waited
 ):
     accepted, checks = asyncio.get_running_loop().create_future(), []
 
@@ -31,8 +44,8 @@ async def test_decision_waits_while_workers_take_tasks(
     monkeypatch.setattr(_submit, "_UPDATE_TIMEOUT_SECONDS", 0)
     monkeypatch.setattr(_submit, "has_workers", has_workers)
     monkeypatch.setattr(_submit, "build_start_operation", AsyncMock())
-    client, is_accepted = Mock(start_update_with_start_workflow=send), periods_needed == periods_waited
+    is_accepted = periods_needed == periods_waited
 
     with nullcontext() if is_accepted else pytest.raises(Stopped):
-        assert await _submit._start_decision_update(client, Mock(min_version=0), Action.RETRY, {}) == "handle"
+        assert await submit(send) == "handle"
     assert (len(checks), accepted.cancelled()) == (periods_waited, not is_accepted)
