@@ -139,7 +139,6 @@ async def check_saga(
         baseline, expected = await _run_baseline(runner, name)
         say(_format_time_estimate(name, runner, baseline, faults))
         allowed = _to_step_names(leftovers)
-        allowed |= {call for step, call in baseline.injector.call_names.items() if step in allowed}
         explorer = FaultExplorer(runner, faults, expected, allowed, _to_step_names(optional))
         runs = await explorer.run_all(baseline)
     causes = find_change_causes([baseline, *runs])
@@ -149,7 +148,7 @@ async def check_saga(
         explorer.forward_steps,
         explorer.compensations,
         causes,
-        allowed,
+        allowed.union(*(run.injector.add_call_names(allowed) for run in (baseline, *runs))),
         _to_step_names(optional),
         told,
     )

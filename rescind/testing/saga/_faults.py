@@ -6,7 +6,7 @@ import asyncio
 import inspect
 import time
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
@@ -269,6 +269,10 @@ class FaultInjector:
             self.steps_by_effect[params.key] = f"{name} of saga {number}" if number > 1 else name
             if tool := self._find_tool(params.tool):
                 self.tools[self.steps_by_effect[params.key]] = tool
+
+    def add_call_names(self, steps: Collection[str]) -> set[str]:
+        """Return the steps' names together with those of their remote calls in this run."""
+        return {*steps, *(call for step, call in self.call_names.items() if step in steps)}
 
     def get_steps_after_failure(self) -> list[ActivityKey]:
         """Return the steps that started after the last planned failure, without the compensations."""

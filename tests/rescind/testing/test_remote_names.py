@@ -6,9 +6,10 @@ from datetime import timedelta
 
 import pytest
 from temporalio import activity, workflow
+from temporalio.exceptions import ActivityError
 
-from rescind import Saga, undoable_remote
-from rescind.testing import Fault
+from rescind import Saga, undoable, undoable_remote
+from rescind.testing import Fault, RunVerdict
 
 pytestmark = pytest.mark.release
 
@@ -67,3 +68,53 @@ async def test_leftovers_accept_either_name(check_rescind_saga, name):
     )
     check.require()
     assert any(point.left for point in check.points)
+
+
+@activity.defn
+async def use_pass(rider: str, ride: str) -> None:
+    BOOKS[rider].add(ride)
+
+
+@activity.defn
+async def restore_pass(rider: str, ride: str) -> None:
+    BOOKS[rider].discard(ride)
+
+
+@activity.defn
+async def open_gate() -> None:
+    pass
+
+
+undoable(use_pass, undo=restore_pass, idempotent=True, rejected=["Declined"])
+
+
+@workflow.defn(sandboxed=False)
+class PayWithPassOrCard:
+    """The remote step runs only if the pass is declined."""
+
+    @workflow.run
+    async def run(self, rider: str) -> None:
+        timeout = {"schedule_to_close_timeout": timedelta(minutes=1)}
+        async with Saga() as saga:
+            try:
+                await workflow.execute_activity(use_pass, args=[rider, "pass"], **timeout)
+            except ActivityError:
+                await workflow.execute_activity(
+                    charge_fare, args=[rider, "out"], task_queue="fares", **timeout
+                )
+            await workflow.execute_activity(open_gate, **timeout)
+            await saga.commit()
+
+
+async def test_leftovers_accept_the_ledger_name_of_a_remote_step_in_a_fallback(check_rescind_saga):
+    check = await check_rescind_saga(
+        PayWithPassOrCard,
+        lambda: f"saver-{uuid.uuid4().hex}",
+        lambda rider: sorted(BOOKS[rider]),
+        activities=[use_pass, restore_pass, open_gate],
+        workers={"fares": {"activities": [charge_fare, refund_fare]}},
+        faults=[Fault.FAILS],
+        leftovers=["charge_fare"],
+    )
+    check.require()
+    assert [point.found for point in check.points].count(RunVerdict.LISTED) == 1
