@@ -33,6 +33,7 @@ SCENARIOS = {
     "sale": ("docs/pivot.md", "market.py", OWN_ACCOUNTS),
     "subscription": ("docs/pivot.md", "market.py", OWN_ACCOUNTS),
     "payout_run": ("docs/pivot.md", "market.py", OWN_ACCOUNTS),
+    "concurrent_payouts": ("docs/pivot.md", "market.py", OWN_ACCOUNTS),
     "invoice": ("docs/approvals.md", "invoices.py", [("Saga(", "Saga(approved=[send_invoice], ")]),
     "agent": ("docs/agents.md", "assistant.py", [("Saga()", 'Saga(approved=["ship_express"])')]),
     "pay_once": (

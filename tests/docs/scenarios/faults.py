@@ -25,15 +25,14 @@ from tests.system.webhooks.provider import serve
 
 @pytest.fixture
 def check(rescind_check_saga, rescind_test_ledger):
-    async def run(*arguments, undone, tools=(), plugins=(), is_concurrent=False, **options):
+    async def run(*arguments, undone, tools=(), plugins=(), **options):
         """Require that every run passes, and that the compensations of the steps `undone` lost a response."""
         plugins = [*plugins, RescindPlugin(tools, ledger=rescind_test_ledger, sweeping=None)]
         report = (await rescind_check_saga(*arguments, plugins=plugins, **options)).require()
         lost = {point.step for point in report.points if point.fault is Fault.LOST_ONCE}
-        if is_concurrent:  # each run numbers its sagas in the order in which they reach the worker
-            lost = {step.partition(" of saga ")[0] for step in lost}
         assert {f"undo of {step}" for step in undone} <= lost, str(report)
         Path("report.txt").write_text(str(report))  # noqa: ASYNC240  (the check has ended)
+        return report
 
     return run
 
@@ -118,7 +117,9 @@ def check_market(check, monkeypatch):
             accounts[repr(arguments := make_input(first, second))] = roles
             return arguments
 
-        await check(getattr(market, workflow), new_input, read_changes, activities=activities, **options)
+        return await check(
+            getattr(market, workflow), new_input, read_changes, activities=activities, **options
+        )
 
     monkeypatch.setattr(transfer, "book", record)
     return run
@@ -133,9 +134,14 @@ async def test_subscription(check_market):
 
 
 async def test_payout_run(check_market):
-    await check_market(
-        "PayoutRun", lambda first, second: {first: 10, second: 20}, undone=["withdraw"], is_concurrent=True
-    )
+    await check_market("PayoutRun", lambda first, _: {first: 10}, undone=["withdraw"])
+
+
+async def test_concurrent_payouts(check_market):
+    """A fault targets the nth call of an activity, so either saga's refund may be the one that loses its response."""
+    report = await check_market("PayoutRun", lambda first, second: {first: 10, second: 20}, undone=[])
+    lost = {point.step for point in report.points if point.fault is Fault.LOST_ONCE}
+    assert lost & {"undo of withdraw", "undo of withdraw of saga 2"}, str(report)
 
 
 async def test_invoice(check):
