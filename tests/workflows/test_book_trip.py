@@ -115,7 +115,9 @@ async def test_paid_trip_keeps_its_bookings_until_its_mail_is_resumed(business: 
     running = await business.start(BookTrip.run, trip)
 
     async def is_waiting() -> bool:
-        return running.id in (await invoke_async(starter.app, "unresolved", "--json")).out
+        # The list starts with the oldest sagas, and other tests leave theirs in this ledger.
+        options = ("--tool", "email.send", "--limit", "10000", "--json")
+        return running.id in (await invoke_async(starter.app, "unresolved", *options)).out
 
     await until(is_waiting)
     assert (await invoke_async(starter.app, "resume", running.id, "--yes")).code == 0
