@@ -14,6 +14,8 @@ from tests.rescind.ledger.postgres import Server
 pytestmark = pytest.mark.ci
 
 HELPERS = """
+-- Until a purge is flushed, PostgreSQL cannot mark its index entries as dead, and each call would read them again.
+set synchronous_commit = on;
 set session_replication_role = replica;
 create function add_saga(name text, saga_state text, step_state text, result_id text, request_digest text = 'same')
 returns void language plpgsql as $$
