@@ -7,10 +7,17 @@ from pathlib import Path
 
 import pytest
 
+from rescind._core._timings import TIMINGS, Timings
 from tests.system.storm.orders import storm
 
 pytestmark = pytest.mark.timeout(3600)
 ORDERS = 1000 if os.environ.get("RESCIND_SOAK") else 50
+
+
+@pytest.fixture(autouse=True)
+def restore_lookup_retries(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With the tests' eight seconds, two failed lookups around a worker's restart would leave a step in doubt."""
+    monkeypatch.setattr(TIMINGS, "lookup_retry_seconds", Timings().lookup_retry_seconds)
 
 
 async def test_orders_in_the_storm(
