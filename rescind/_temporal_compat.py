@@ -39,6 +39,7 @@ Remove this once the SDK exports the name.
 _LOG = logging.getLogger(__name__)
 
 _resolve = functools.cache(pkgutil.resolve_name)
+_current_activation = threading.local()  # a context variable would not reach the workflow's existing tasks
 
 _ACTIVITY_DEFINITION = "__temporal_activity_definition"
 _WORKFLOW_DEFINITION = "__temporal_workflow_definition"
@@ -67,6 +68,7 @@ _ARGUMENT_COUNTS = {
     f"{_THREAD_RAISER}.active_thread": 1,
     f"{_THREAD_RAISER}.shielded": 1,
     _CURRENT_RUNTIME: 0,
+    f"{_INSTANCE_CLASS}.activate": 2,
     f"{_INSTANCE_CLASS}.workflow_info": 1,
     f"{_INSTANCE_CLASS}.workflow_get_query_handler": 2,
     f"{_INSTANCE_CLASS}.workflow_is_failure_exception": 2,
@@ -86,7 +88,7 @@ _COMMANDS = "temporalio.bridge.proto.workflow_commands"
 _RESULTS = "temporalio.bridge.proto.activity_result"
 _WORKER_FIELDS = {
     f"{_ACTIVATION}:WorkflowActivation": "jobs run_id history_length is_replaying",
-    f"{_ACTIVATION}:WorkflowActivationJob": "query_workflow remove_from_cache",
+    f"{_ACTIVATION}:WorkflowActivationJob": "query_workflow remove_from_cache cancel_workflow",
     f"{_ACTIVATION}:QueryWorkflow": "query_id",
     f"{_ACTIVATION}:ResolveActivity": "seq result",
     f"{_ACTIVATION}:ResolveChildWorkflowExecution": "seq",
@@ -455,6 +457,35 @@ def fail_on_unreadable_results(make_error: Callable[[str], Exception | None]) ->
             handle._resolve_failure(error)  # noqa: SLF001  (handles have no public way to fail)
 
     instance._apply_resolve_activity = resolve_or_fail_activity  # noqa: SLF001  (see the docstring)
+
+
+def track_activation_jobs() -> None:
+    """Patch the current workflow instance so that `is_cancellation_queued` sees the jobs of its activation.
+
+    Remove this once `is_cancellation_queued` is removed.
+    """
+    instance = _resolve(_CURRENT_RUNTIME)()
+    activate = instance.activate
+
+    def activate_and_track(act: Any, *args: Any, **kwargs: Any) -> Any:
+        _current_activation.jobs = act.jobs
+        try:
+            return activate(act, *args, **kwargs)
+        finally:
+            _current_activation.jobs = ()  # an idle thread must not keep their payloads
+
+    instance.activate = activate_and_track
+
+
+def is_cancellation_queued() -> bool:
+    """Return whether the current workflow task has a cancellation request that the SDK has not delivered yet.
+
+    The SDK first runs all code that the task's signals and Updates wake, even if they were sent after the request.
+
+    Remove this once the SDK applies all jobs of an activation before it runs any code, also on replay.
+    """
+    jobs = _current_activation.jobs
+    return workflow.cancellation_reason() is None and any(job.HasField("cancel_workflow") for job in jobs)
 
 
 def keep_as_task_failure(error: Exception) -> None:

@@ -53,7 +53,12 @@ from rescind._core.saga._scheduling import (
 from rescind._core.saga._step import fail_if_unregistered
 from rescind._core.saga._ui_details import LazyStepTable, current_live_details
 from rescind._core.saga._workflow_end import run_signal_handler, run_update_handler, run_with_inherited_saga
-from rescind._temporal_compat import METADATA_QUERY, fail_on_unreadable_results, redirect_failures_to_awaiters
+from rescind._temporal_compat import (
+    METADATA_QUERY,
+    fail_on_unreadable_results,
+    redirect_failures_to_awaiters,
+    track_activation_jobs,
+)
 
 ROUTE_EXTERN_FUNCTION = "rescind_route"
 UNREGISTERED_TOOLS_EXTERN_FUNCTION = "rescind_unregistered_tools"
@@ -164,6 +169,7 @@ class _SagaInboundInterceptor(WorkflowInboundInterceptor):
         self._run_task: asyncio.Task[Any] | None = None
         redirect_failures_to_awaiters(query=QUERY, header=SAGA_HEADER)
         fail_on_unreadable_results(make_unreadable_result_error)
+        track_activation_jobs()
         super().init(SagaOutboundInterceptor(outbound))
 
     async def execute_workflow(self, input: ExecuteWorkflowInput) -> Any:  # noqa: A002  (Temporal's own parameter name)

@@ -52,6 +52,10 @@ async def test_history_from_before_quick_calls_replays() -> None:
     await replay("rescind-quick-calls", FOLDER / "before")
 
 
+async def test_history_that_lost_its_cancellation_by_continuing_replays() -> None:
+    await replay("rescind-cancels-before-continuing", FOLDER / "before")
+
+
 @pytest.mark.ci
 @pytest.mark.parametrize("patch", RECORDED)
 async def test_renaming_a_patch_fails_replay(patch: str, monkeypatch: pytest.MonkeyPatch) -> None:
