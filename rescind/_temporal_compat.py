@@ -72,13 +72,22 @@ _ARGUMENT_COUNTS = {
     f"{_INSTANCE_CLASS}.workflow_info": 1,
     f"{_INSTANCE_CLASS}.workflow_get_query_handler": 2,
     f"{_INSTANCE_CLASS}.workflow_is_failure_exception": 2,
+    f"{_INSTANCE_CLASS}._apply_cancel_workflow": 2,
     f"{_INSTANCE_CLASS}._check_condition": 3,
     **{f"{_INSTANCE_CLASS}.{resolver}": 2 for resolver in _PENDING_BY_RESOLVER},
     f"{_INSTANCE_MODULE}:_ActivityHandle._resolve_failure": 2,
     f"{_INSTANCE_MODULE}:_ChildWorkflowHandle._resolve_failure": 2,
 }
 _INSTANCE_ATTRIBUTES = {
-    _INSTANCE_CLASS: (*_PENDING_COMMANDS, "_signals", "_updates", "_ready", "_tasks"),
+    _INSTANCE_CLASS: (
+        *_PENDING_COMMANDS,
+        "_signals",
+        "_updates",
+        "_ready",
+        "_tasks",
+        "_primary_task",
+        "_cancel_reason",
+    ),
     f"{_INSTANCE_MODULE}:_ActivityHandle": ("_input",),
     "temporalio.client:WorkflowHandle": ("_client",),
     "temporalio.worker:Worker": ("_shutdown_event", "_shutdown_complete_event", "_bridge_worker"),
@@ -89,6 +98,7 @@ _RESULTS = "temporalio.bridge.proto.activity_result"
 _WORKER_FIELDS = {
     f"{_ACTIVATION}:WorkflowActivation": "jobs run_id history_length is_replaying",
     f"{_ACTIVATION}:WorkflowActivationJob": "query_workflow remove_from_cache cancel_workflow",
+    f"{_ACTIVATION}:CancelWorkflow": "reason",
     f"{_ACTIVATION}:QueryWorkflow": "query_id",
     f"{_ACTIVATION}:ResolveActivity": "seq result",
     f"{_ACTIVATION}:ResolveChildWorkflowExecution": "seq",
@@ -488,6 +498,20 @@ def is_cancellation_queued() -> bool:
     return workflow.cancellation_reason() is None and any(job.HasField("cancel_workflow") for job in jobs)
 
 
+def take_queued_cancellation() -> None:
+    """Record the queued cancellation request now, for a caller that raises `CancelledError` in its own task.
+
+    If that is the run method's task, the SDK must not cancel it again, which would interrupt its `except` clause.
+
+    Remove this once `is_cancellation_queued` is removed.
+    """
+    instance = _resolve(_CURRENT_RUNTIME)()
+    job = next(job for job in _current_activation.jobs if job.HasField("cancel_workflow"))
+    instance._cancel_reason = job.cancel_workflow.reason  # noqa: SLF001  (no public hook delivers a request)
+    if asyncio.current_task() is instance._primary_task:  # noqa: SLF001  (see the docstring)
+        instance._apply_cancel_workflow = _ignore_call  # noqa: SLF001  (a run gets only one request)
+
+
 def keep_as_task_failure(error: Exception) -> None:
     """Make an error fail only the workflow task, even under `failure_exception_types=[Exception]`.
 
@@ -614,11 +638,11 @@ class NoSerializationContextRunner(SandboxedWorkflowRunner):
         """Create a workflow instance that reports no context without entering the sandbox."""
         instance = super().create_instance(det)
         for getter in ("get_serialization_context", "get_external_store_context"):
-            setattr(instance, getter, _no_serialization_context)
+            setattr(instance, getter, _ignore_call)
         return instance
 
 
-def _no_serialization_context(*_args: Any, **_kwargs: Any) -> None:
+def _ignore_call(*_args: Any, **_kwargs: Any) -> None:
     return None
 
 

@@ -98,7 +98,14 @@ def list_names(node: ast.AST) -> set[str]:
     match node:
         case ast.Attribute(
             value=ast.Name(
-                id="asyncio" | "functools" | "pkgutil" | "workflow" | "activity" | "logging" | "_LOG"
+                id="asyncio"
+                | "functools"
+                | "pkgutil"
+                | "workflow"
+                | "activity"
+                | "logging"
+                | "threading"
+                | "_LOG"
             )
         ):
             own = {node.attr} if node.attr.startswith("_") else set()

@@ -1,5 +1,6 @@
 """A cancellation arrives in the same workflow task as the message that makes the workflow continue as new."""
 
+import asyncio
 from contextlib import suppress
 
 import pytest
@@ -20,10 +21,20 @@ class HoldUntilSignal:
     @workflow.init
     def __init__(self, world: str, key: str | None, stages: list[str]) -> None:
         self.next_input = [world, key, stages[1:]]
-        self.is_signalled = False
+        self.is_signalled = self.charges_fee = False
 
     @workflow.run
     async def run(self, world: str, key: str | None, stages: list[str]) -> None:
+        try:
+            await self._hold(world, key, stages)
+        except asyncio.CancelledError:
+            if self.charges_fee:
+                async with Saga(key="fee") as saga:
+                    await saga.step(toy.MAKE_THING, toy.MakeThing(world=world, name="fee"))
+                    await saga.commit()
+            raise
+
+    async def _hold(self, world: str, key: str | None, stages: list[str]) -> None:
         if stages == ["wait before the block"]:
             await self._wait_and_continue()
         async with Saga(key=key) as saga:
@@ -45,6 +56,16 @@ class HoldUntilSignal:
     @workflow.signal
     def wake(self) -> None:
         self.is_signalled = True
+
+    @workflow.signal
+    def wake_with_fee(self) -> None:
+        self.is_signalled = self.charges_fee = True
+
+    @workflow.signal
+    async def continue_once_cancelled(self) -> None:
+        self.charges_fee = True  # keeps the run open
+        await workflow.wait_condition(lambda: workflow.cancellation_reason() is not None)
+        self.continue_in_handler()
 
     @workflow.signal
     def continue_in_handler(self) -> None:
@@ -93,6 +114,20 @@ def cancel_and_signal(client, new_worker, world):
 async def test_open_saga_is_undone(cancel_and_signal, world, key, stages, signal):
     status = await cancel_and_signal(key, stages, signal)
     assert (world.log, status) == (["make a", "unmake a"], WorkflowExecutionStatus.CANCELED)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("key", [None, "order"])
+async def test_run_method_can_clean_up_with_a_saga(cancel_and_signal, world, key):
+    status = await cancel_and_signal(key, ["wait in the block"], "wake_with_fee")
+    assert (world.log, status) == (["make a", "unmake a", "make fee"], WorkflowExecutionStatus.CANCELED)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("key", [None, "order"])
+async def test_inherited_saga_is_not_passed_on_after_a_delivered_cancellation(cancel_and_signal, world, key):
+    status = await cancel_and_signal(key, ["make", "wait before the block"], "continue_once_cancelled")
+    assert ("a" in world.things, status) == (False, WorkflowExecutionStatus.CANCELED)
 
 
 @pytest.mark.ci
