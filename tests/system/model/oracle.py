@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
+from itertools import pairwise
 from typing import get_args
 
 from tests.system.model.provider import OUTSIDE_WRITER, Effect, Provider
@@ -80,6 +81,19 @@ def list_passed_calls(provider: Provider, saga: SagaProgram) -> set[str]:
         for work in saga.work
         if work.kind in ("activity", "child") and any(at < provider.work.get(work.name, 0) for at in undone)
     }
+
+
+def _fails_on_signal(saga: SagaProgram, wait: str | None) -> bool:
+    """Return whether the block ends itself as soon as a signal ends this wait.
+
+    If that signal shares a workflow task with an earlier cancellation, the SDK delivers the signal first.
+    """
+    has_commit, last = saga.ending == "commit", saga.groups[-1]
+    pieces = [] if last.continues_as_new or saga.waits_for_neighbour else last.work
+    for work, following in pairwise([*pieces, *(saga.after_commit if has_commit else []), None]):
+        if work and (work.name, work.kind) == (wait, "wait"):
+            return following.kind in ("error", "exception", "rollback") if following else not has_commit
+    return False
 
 
 def check_confirmations(provider: Provider, saga: SagaProgram, *, is_committed: bool) -> Iterator[Violation]:
@@ -219,6 +233,8 @@ class _Oracle:
         ):
             return False
         was_waiting = any(work.name == self._provider.interrupted_work for work in saga.work)
+        if scenario.interruption == "cancel" and _fails_on_signal(saga, self._provider.interrupted_work):
+            return False
         can_fail_later = any(work.kind in FAILING_WORK for work in saga.later_work)
         return was_waiting or not (can_fail_later or self._can_fail(saga))
 
