@@ -8,6 +8,7 @@ from rescind.ledger import EffectView, SagaView
 from tests.system.model.oracle import Rule, Violation, list_passed_calls
 from tests.system.model.provider import Provider
 from tests.system.model.scenarios import Outcome, SagaProgram, find_step_names
+from tests.system.model.steps import TOOLS
 
 UNRESOLVED = (RecordState.STUCK, RecordState.IN_DOUBT)
 FINAL_STATES = (SagaState.CLOSED, SagaState.COMMITTED, None)
@@ -52,18 +53,24 @@ def find_unnoted_repeats(provider: Provider, rows: Sequence[EffectView]) -> Iter
 def check_unrepeated_undos(provider: Provider, rows: Sequence[EffectView]) -> Iterator[Violation]:
     """A step that is undone although its compensation never returned has one alert, and no other step has any.
 
-    The lookup of a `Tool` covers all of its work by contract. The provider cannot see that a killed worker has lost
-    a response, so an alert is also accepted after a second attempt that was not allowed to repeat the call.
+    For a `Tool`, that alert is optional, and allowed only once its attempts have run out. The provider cannot see
+    that a killed worker has lost a response, so an alert is also accepted after a second attempt that was not allowed
+    to repeat the call.
     """
     for row in rows:
         alerts, is_required, is_allowed = len(provider.unrepeated.get(row.key, ())), False, False
         for name in find_step_names(row.request)[:1]:
             step = provider.scenario.steps[name]
-            if step.kind in ("undoable", "remote") and step.has_lookup and provider.calls["remove", name]:
-                is_dropped = row.state is RecordState.UNDONE and name not in provider.answered_undos
-                was_removed = any(each.call.step == name and each.removed_at for each in provider.effects)
+            if not (step.has_lookup and provider.calls["remove", name]):
+                continue
+            is_dropped = row.state is RecordState.UNDONE and name not in provider.answered_undos
+            was_removed = any(each.call.step == name and each.removed_at for each in provider.effects)
+            if step.kind in ("undoable", "remote"):
                 is_required = is_dropped and was_removed and name not in provider.repaired
                 is_allowed = is_dropped or (row.undo_try > 1 and step.provider in _UNSAFE_TO_REPEAT)
+            else:
+                attempts = TOOLS[step.kind].undo_retries.policy().maximum_attempts
+                is_allowed = is_dropped and was_removed and row.undo_try >= attempts
         if is_required and not alerts:
             yield Violation(Rule.UNREPORTED, f"the compensation of {row.key} was dropped without an alert")
         elif alerts > is_allowed:

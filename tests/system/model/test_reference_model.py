@@ -113,3 +113,17 @@ async def test_only_a_compensation_that_never_returned_has_one_alert(
         await provider.handle(ProviderCall(action=action, step=STEP))
     undone = replace(row(RecordState.UNDONE), request={"step": STEP}, undo_try=2, is_unrepeated=is_listed)
     assert {each.rule for each in check_unrepeated_undos(provider, [undone])} == {rule} - {None}
+
+
+@pytest.mark.parametrize(
+    ("requests", "lost", "rules"), [(1, 1, [Rule.WRONG_ALERT]), (3, 3, []), (3, 2, [Rule.WRONG_ALERT])]
+)
+async def test_tool_may_alert_only_after_all_attempts_failed(requests, lost, rules):
+    step = Step(name=STEP, kind="checked", undo_faults=["lost response"] * lost)
+    saga = SagaProgram(name="n1-a-0", groups=[Group(kind="sequence", members=[step])], ending="failure")
+    scenario = Scenario(name="n1", first=Program(shape="one saga", layout="single", sagas=[saga]))
+    provider = Provider(scenario, unrepeated={"k": {"0"}})
+    for action in ("apply", *["remove"] * requests):
+        await provider.handle(ProviderCall(action=action, step=STEP))
+    undone = replace(row(RecordState.UNDONE), request={"step": STEP}, undo_try=requests, is_unrepeated=True)
+    assert [each.rule for each in check_unrepeated_undos(provider, [undone])] == rules

@@ -1,8 +1,8 @@
 """The workflows that run a program and return what they observed of each saga."""
 
 import asyncio
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import partial
 from typing import Any
@@ -256,15 +256,30 @@ async def _run_group(saga: Saga, group: Group) -> None:
         case "alternative" | "rejected alternative":
             await _run_alternative(saga, group)
         case _ if group.own_undo:
-            with suppress(StepFailed, ActivityError):
+            with suppress(StepFailed, ActivityError), _suppress_local_failure(group):
                 async with saga.savepoint():
                     await _run_and_undo(saga, group.steps[0], group.own_undo)
         case _:
-            with suppress(PlannedError, StepFailed, ActivityError):
+            with suppress(PlannedError, StepFailed, ActivityError), _suppress_local_failure(group):
                 async with saga.savepoint():
                     await _run_members(saga, group.members)
                     failure = StepFailed("planned", step="planned", absent=True)
                     raise failure if group.kind == "savepoint" else PlannedError
+
+
+@contextmanager
+def _suppress_local_failure(group: Group) -> Iterator[None]:
+    """The SDK raises a local activity's own error, where a regular call raises `ActivityError`."""
+    try:
+        yield
+    except ApplicationError as error:
+        if error.type != "Refused" or not any(map(_is_local, group.steps)):
+            raise
+
+
+def _is_local(step: Step) -> bool:
+    """The SDK rejects a local call on a worker that does not have the activity."""
+    return step.is_local and workflow.info().task_queue != "split"
 
 
 async def _run_alternative(saga: Saga, group: Group) -> None:
@@ -348,10 +363,10 @@ def _start_activity(step: Step) -> workflow.ActivityHandle[Any]:
 
 
 def _start_undoable_call(activity: Any, step: Step, *arguments: str) -> workflow.ActivityHandle[Any]:
-    # The SDK rejects a local call on a worker that does not have the activity.
-    is_local = step.is_local and workflow.info().task_queue != "split"
     start = (
-        workflow.start_local_activity if is_local else partial(workflow.start_activity, task_queue=step.queue)
+        workflow.start_local_activity
+        if _is_local(step)
+        else partial(workflow.start_activity, task_queue=step.queue)
     )
     return start(
         activity,
