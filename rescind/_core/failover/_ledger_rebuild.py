@@ -26,7 +26,12 @@ from rescind._core.contract._tool import Risk
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.failover._history_scan import HistoryScan
 from rescind._core.failover._ledger_calls import REPAIR_EPOCH, RestoredStep
-from rescind._core.failover._lost_decisions import get_request_state, is_confirmation, select_decisions
+from rescind._core.failover._lost_decisions import (
+    get_request_state,
+    is_confirmation,
+    is_reopening,
+    select_decisions,
+)
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._errors import IllegalTransition, SagaPurged
 from rescind._core.ledger._operator_calls import LookupFinding
@@ -124,8 +129,13 @@ class LedgerRebuilder:
         """Return the last state of each step that the activities show."""
         steps: dict[EffectAddress, RestoredStep] = {}
         reasons: dict[str, JsonValue] = {}
+        reopened_at = {self._address(item).key: item.last_active for item in activities if is_reopening(item)}
         for activity in filter(_is_step_activity, activities):
             address = self._address(activity)
+            # For example, a retry found the step waived and succeeded, and an operator then took the waiver back.
+            is_outdated = address.key in reopened_at and _get_start(activity) < reopened_at[address.key]
+            if is_outdated and activity.reported_state is RecordState.UNDONE:
+                continue
             known = steps.get(address)
             if known is None or (
                 activity.role is Role.FORWARD and known.state in (RecordState.INTENDED, RecordState.ABSENT)

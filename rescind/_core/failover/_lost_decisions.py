@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from rescind._core.approvals._payloads import (
     REQUEST_APPROVAL_ACTIVITY,
 )
-from rescind._core.protocol._states import GateState
+from rescind._core.protocol._states import CLEARED_STATES, GateState, RecordState
 from rescind._core.reconciliation._payloads import OPERATOR_ACTION_ACTIVITY, Action
 from rescind._core.recovery._history import APPROVAL_ACTIVITIES, SagaActivity
 
@@ -26,6 +26,15 @@ def get_request_state(activity: SagaActivity) -> GateState | None:
 def is_confirmation(activity: SagaActivity) -> bool:
     """Return whether an operator has confirmed a step of a saga that goes forward."""
     return _is_action(activity) and activity.result.get("confirmed") is not None
+
+
+def is_reopening(activity: SagaActivity) -> bool:
+    """Return whether an operator has made a closed step unresolved again, as `retry` does for an unrepeated undo."""
+    return (
+        _is_action(activity)
+        and (activity.params["verb"] == Action.REOPEN or bool(activity.result.get("was_disputed")))
+        and RecordState(activity.result["state"]) not in CLEARED_STATES
+    )
 
 
 def select_decisions(activities: Sequence[SagaActivity], *, has_failed: bool) -> list[SagaActivity]:

@@ -14,6 +14,7 @@ from rescind._core.failover._history_scan import HistoryScan
 from rescind._core.failover._ledger_rebuild import reconcile_restored_ledger
 from rescind._core.failover._watcher import repair_ledger
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
+from rescind._core.recovery._history import Role
 from rescind._core.recovery._keep import KeepSagaInput, KeepSagaWorkflow
 from rescind._core.worker._workflow_status import list_runs
 from rescind._operator._connection import fetch_namespace_id
@@ -193,3 +194,26 @@ async def test_worker_repairs_the_ledger_after_a_failover_and_recovers_its_sagas
         assert await resume(failing) == "SagaUndone"
 
     assert list_charges(failing) == list_charges(terminated) == []
+
+
+async def test_undo_that_found_the_step_waived_does_not_outlast_its_reopening(
+    bank, orders, stack_environment, monkeypatch
+) -> None:
+    """A retry that runs just after a waiver succeeds without undoing anything. The second repair has lost nothing."""
+    scan, saga = HistoryScan.run, get_saga(orders["reopened"])
+
+    async def scan_with_retry(self):
+        found = await scan(self)
+        waiver = next(item for item in found if item.saga == saga and item.params.get("verb") == Action.WAIVE)
+        retry = replace(waiver, role=Role.UNDO, result={"grade": "residue"})
+        retry.scheduled = next(item.scheduled for item in found if item.role is Role.UNDO)
+        found.insert(found.index(waiver) + 1, retry)
+        return found
+
+    monkeypatch.setattr(HistoryScan, "run", scan_with_retry)
+    monkeypatch.setattr(TIMINGS, "tool_settings_seconds", 0)
+    dsn, namespace_id = install_ledger(stack_environment)[1], await fetch_namespace_id(bank.client)
+    async with Ledger(dsn, connections=1) as ledger:
+        for _ in range(2):
+            await repair_ledger(bank.client, ledger, namespace_id, "anna", forced=timedelta(hours=1))
+            assert [row.state for row in (await ledger.show(f"{namespace_id}/{saga}")).effects] == ["stuck"]
