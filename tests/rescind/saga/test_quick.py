@@ -4,8 +4,9 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from temporalio.worker import Worker
+from temporalio.worker import Replayer, Worker
 
+from rescind import RescindPlugin
 from rescind._core._timings import TIMINGS
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.saga.scripted import (
@@ -14,6 +15,7 @@ from tests.rescind.saga.scripted import (
     FAIL,
     FINAL_COMMIT,
     WORKER,
+    Scripted,
     catch,
     get_outcome,
     resume,
@@ -126,3 +128,18 @@ async def test_quick_steps_use_regular_activities_without_workflow_cache(sagas: 
         handle = await start(sagas, world, saga(step("a"), COMMIT))
         await handle.result()
     assert await list_regular_activities(handle) == ["a#1", "seal"]
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("key", [None, "order"])
+async def test_reset_of_an_undone_saga_closes_despite_concurrent_quick_steps(
+    sagas: Sagas, world: World, key
+) -> None:
+    """The first step to be rejected fails the workflow while the others are still running."""
+    script = saga(["gather", *map(step, "abcdefghijkl")], FAIL, key=key)
+    await get_outcome(handle := await start(sagas, world, script))
+    calls = list(world.log)
+    reset = await sagas.reset_to(handle, 4)
+    assert (await get_outcome(reset), world.log) == ("SagaTakenOver", calls)
+    replayer = Replayer(workflows=[Scripted], plugins=[RescindPlugin(TOOLS, ledger="dbname=never_opened")])
+    await replayer.replay_workflow(await reset.fetch_history())
