@@ -29,7 +29,13 @@ def list_alerts(provider: Provider, saga: SagaProgram) -> list[tuple[int, Alert]
 def list_open_alerts(provider: Provider, saga: SagaProgram) -> list[Alert]:
     """Return the saga's alerts since its last all-clear, newest first."""
     newest_first = (alert for _, alert in reversed(list_alerts(provider, saga)))
-    return list(itertools.takewhile(lambda alert: alert.number, newest_first))
+    recent = itertools.takewhile(lambda alert: alert.number, newest_first)
+    return [alert for alert in recent if not _is_contradicted_confirmation(alert)]
+
+
+def _is_contradicted_confirmation(alert: Alert) -> bool:
+    """This notice leaves nothing to close, so it gets no all-clear, and can arrive after the saga's."""
+    return any(finding.key.startswith("contradicted-confirm/") for finding in alert.questions)
 
 
 def can_reject_retry(step: Step) -> bool:
