@@ -117,6 +117,16 @@ class LedgerRebuilder:
                         self.restored.add(activity.saga)
                         if reason := _find_undo_reason(activity):
                             await self._ledger.restore_undo_reason(self._address(activity).saga, reason)
+        await self._restore_reopened_undos(activities)
+
+    async def _restore_reopened_undos(self, activities: Sequence[SagaActivity]) -> None:
+        """Restore the undos that followed a reopening, which did not fit while the ledger had the step as closed."""
+        keys = {self._address(item).key for item in activities if is_reopening(item)}
+        steps = self.collect_steps([item for item in activities if self._address(item).key in keys])
+        for address, step in steps.items():
+            if step.state is RecordState.UNDONE:
+                with suppress(IllegalTransition):
+                    await self._restore_step(address, step, None)
 
     def _address(self, activity: SagaActivity) -> EffectAddress:
         params = activity.params
@@ -170,6 +180,7 @@ class LedgerRebuilder:
         writes = self._order_writes(earlier, lost)
         starts = {address: at for at, (address, _, _) in reversed(writes)}
         timeline = [(at, partial(self._restore_step, *write)) for at, write in writes]
+        reopenings = list(filter(is_reopening, activities))  # their addresses lack the step's position
         for address, own in by_step.items():
             step = steps.get(address)
             has_failed = step is None or step.has_failed or step.state is RecordState.ABSENT
@@ -179,7 +190,7 @@ class LedgerRebuilder:
                 timeline.append(
                     (max(at, starts.get(address, at)), partial(self._restore_choice, item, check))
                 )
-            if address in confirmed and (last := self.collect_steps(own).get(address)):
+            if address in confirmed and (last := self.collect_steps([*own, *reopenings]).get(address)):
                 timeline.append((own[-1].last_active, partial(self._restore_step, address, last, None)))
         for _, restore in sorted(timeline, key=lambda item: item[0]):
             with suppress(IllegalTransition):

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from unittest.mock import AsyncMock
 
 import psycopg
 import pytest
@@ -217,3 +218,27 @@ async def test_undo_that_found_the_step_waived_does_not_outlast_its_reopening(
         for _ in range(2):
             await repair_ledger(bank.client, ledger, namespace_id, "anna", forced=timedelta(hours=1))
             assert [row.state for row in (await ledger.show(f"{namespace_id}/{saga}")).effects] == ["stuck"]
+
+
+async def test_repair_restores_the_undo_after_a_lost_reopening(
+    bank, orders, stack_environment, monkeypatch
+) -> None:
+    """The first repair builds a ledger that has the waiver, but nothing after it."""
+    saga = get_saga(orders["reopened"])
+    found = await HistoryScan(bank.client, datetime.now(UTC) - timedelta(hours=1)).run()
+    own = [item for item in found if item.saga == saga]
+    by_verb = {item.params.get("verb"): item for item in own}
+    reopening = by_verb[Action.REOPEN]
+    undo = replace(
+        by_verb[Action.HOLD], params=by_verb[Action.WAIVE].params, role=Role.UNDO, result={"grade": "exact"}
+    )
+    undo.scheduled = next(item.scheduled for item in found if item.role is Role.UNDO)
+    earlier = own[: own.index(reopening)]
+
+    monkeypatch.setattr(TIMINGS, "tool_settings_seconds", 0)
+    dsn, namespace_id = install_ledger(stack_environment)[1], await fetch_namespace_id(bank.client)
+    async with Ledger(dsn, connections=1) as ledger:
+        for history, state in ((earlier, "resolved"), ([*earlier, reopening, undo], "undone")):
+            monkeypatch.setattr(HistoryScan, "run", AsyncMock(return_value=history))
+            await repair_ledger(bank.client, ledger, namespace_id, "anna", forced=timedelta(hours=1))
+            assert [row.state for row in (await ledger.show(f"{namespace_id}/{saga}")).effects] == [state]
