@@ -35,7 +35,7 @@ from benchmarks.variants import (
 from benchmarks.workloads import ByHand, WithTools, WithUndoable
 from rescind.ledger import install
 
-LAST_RELEASE = "c3724311"
+LAST_RELEASE = "903fea7e"
 CHECKOUT = Path(__file__).resolve().parents[1]
 _CONCURRENCY = 16
 _WARM_UP_ROUNDS = 1
