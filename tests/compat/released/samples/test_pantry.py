@@ -26,9 +26,11 @@ pytestmark = [pytest.mark.ci, pytest.mark.parametrize("release", list_releases("
 
 
 def end_expired_hold(entry: dict[str, Any]) -> dict[str, Any]:
-    """A hold lasts for at most a week, and the views omit it afterwards."""
-    if entry.get("hold") and datetime.fromisoformat(entry["hold"]["until"]) < datetime.now(UTC):
-        return entry | {"hold": None}
+    """A hold lasts for at most a week. A step's view omits it afterwards, but the facts in its journal keep it."""
+    hold = entry.get("hold") if "key" in entry else None
+    if hold and datetime.fromisoformat(hold["until"]) < datetime.now(UTC):
+        is_flagged = hold.get("is_forward") and "has_expired_hold" in entry
+        return entry | {"hold": None} | ({"has_expired_hold": True} if is_flagged else {})
     return entry
 
 
