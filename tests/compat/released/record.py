@@ -4,6 +4,7 @@ Run this once, in a checkout of the release without uncommitted changes to the S
 """
 
 import asyncio
+import json
 import os
 import runpy
 import subprocess
@@ -24,13 +25,13 @@ from tests.compat.released.inventory import snapshot_api
 from tests.compat.released.record_application import record_application
 from tests.compat.released.samples import dump_database, write_compressed
 from tests.compat.released.samples.mcp_folder import record_mcp_folder
+from tests.compat.released.samples.record_auction import AuctionSession
 from tests.compat.released.samples.record_examples import record_examples
-from tests.compat.released.samples.record_ferry import record_ferry
+from tests.compat.released.samples.record_ferry import FerrySession
 from tests.compat.released.samples.record_gallery import record_gallery
 from tests.compat.released.samples.record_migration import record_migration
 from tests.compat.released.samples.record_pantry import record_pantry
 from tests.compat.released.samples.record_workshop import record_workshop
-from tests.compat.released.stored_names import snapshot_stored_names
 from tests.compat.released.workers import (
     QUEUE,
     create_environment,
@@ -39,6 +40,12 @@ from tests.compat.released.workers import (
     run_worker,
 )
 from tests.rescind.ledger.postgres import Server
+
+_PRINT_STORED_NAMES = """
+import json
+from tests.compat.released.stored_names import snapshot_stored_names
+print(json.dumps(snapshot_stored_names()))
+"""
 
 
 async def _fill_ledger(environment: dict[str, str], folder: Path) -> None:
@@ -56,6 +63,11 @@ def record_ledger(target: Path) -> dict[str, Any]:
         asyncio.run(_fill_ledger(environment, Path(folder)))
         write_compressed(target, dump_database(environment["RESCIND_LEDGER_ADMIN_DSN"]))
         return describe_ledger_commands(environment)
+
+
+def record_stored_names() -> dict[str, Any]:
+    """Take the snapshot in a new process, because this one has also declared the samples' remote steps."""
+    return json.loads(subprocess.check_output([sys.executable, "-c", _PRINT_STORED_NAMES]))
 
 
 def archive_sdk(archive: Path) -> None:
@@ -86,7 +98,7 @@ def record_release(folder: Path) -> None:
         "api.json": snapshot_api,
         "ledger_commands.json": lambda: record_ledger(folder / "ledger.sql.gz"),
         "interfaces.json": snapshot_interfaces,
-        "stored_names.json": snapshot_stored_names,
+        "stored_names.json": record_stored_names,
     }
     for name, snapshot in snapshots.items():
         if not (folder / name).exists():
@@ -99,7 +111,8 @@ def record_release(folder: Path) -> None:
         "gallery_ledger.sql.gz": record_gallery,
         "workshop_ledger.sql.gz": record_workshop,
         "pantry_ledger.sql.gz": record_pantry,
-        "ferry_ledger.sql.gz": record_ferry,
+        "ferry_ledger.sql.gz": FerrySession.record,
+        "auction_ledger.sql.gz": AuctionSession.record,
     }
     for name, record in samples.items():
         if not (folder / name).exists():

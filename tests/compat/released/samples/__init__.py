@@ -11,14 +11,15 @@ the current code.
 | `workshop_*` | The same for `workshop.py`, which uses what 0.4.0 added, and the JSON fields of commands |
 | `pantry_*` | The same for `pantry.py`, which uses what 0.5.0 added. Its database has the table of `rescind.sql` |
 | `ferry_*` | The same for `ferry.py`, which uses what 0.6.0 added, without an export |
+| `auction_*` | The same for `auction.py`, which uses what 0.7.0 added |
 | `example_ledger.sql.gz`, `former-ports.json` | The examples' ledger with its before-images, and the stack's ports |
 | `*_views.json.gz` | What the release itself read from each ledger |
 | `migration.json` | By PostgreSQL version: a database dump with a migration's marker, and the step's receipt |
 | `mcp_folder.zip` | The per-user backend's folder, with its ledger as an SQL dump |
 | `mcp_histories.json.gz` | That backend's runs of `rescind.McpInspect` |
 
-Release 0.3.0 has no workshop, views, example ledger or MCP histories. The pantry begins with 0.5.0, and the ferry
-with 0.6.0.
+Release 0.3.0 has no workshop, views, example ledger or MCP histories. The pantry begins with 0.5.0, the ferry with
+0.6.0, and the auction with 0.7.0.
 """
 
 import base64

@@ -1,26 +1,12 @@
 """Record the histories, the ledger, the external state and the commands' JSON fields of a session with `ferry.py`."""
 
 import asyncio
-import json
-import tempfile
-import uuid
-from contextlib import AbstractAsyncContextManager
-from pathlib import Path
-from typing import Any
 
-from temporalio.client import Client
-
-from rescind.testing import own_temporal
-from tests.compat.discovery import ROOT
-from tests.compat.released.interfaces import run_json_command
-from tests.compat.released.samples import save_histories, save_ledger
-from tests.compat.released.samples.ferry import QUEUE, Passage, read_log
+from tests.compat.released.samples.ferry import QUEUE, Passage
 from tests.compat.released.samples.record_pantry import wait_for_end, wait_for_pause
-from tests.compat.released.workers import Handle, create_environment, run_worker
-from tests.rescind.ledger.postgres import Server
-from tests.rescind.sagas import eventually
+from tests.compat.released.samples.session import FileSession
+from tests.compat.released.workers import Handle
 
-_PATIENCE = 300
 _PAST_PIVOT = Passage("hold board book commit")
 _FINISHED = {
     "committed": (_PAST_PIVOT, {}),
@@ -44,21 +30,16 @@ _FINISHED = {
 """Each passage with its faults, by workflow ID."""
 
 
-class FerrySession:
-    """Runs the sagas in a folder, and collects the exit code and JSON fields of each command in `commands`."""
+class FerrySession(FileSession):
+    """Runs the sagas of `ferry.py`."""
 
-    def __init__(self, client: Client, environment: dict[str, str], folder: Path) -> None:
-        self.client, self.environment, self.folder = client, environment, folder
-        self.commands: dict[str, Any] = {}
+    name = QUEUE
+    workflow = "Cross"
 
-    @classmethod
-    async def create(cls, server: Server, address: str, folder: Path) -> "FerrySession":
-        return cls(
-            await Client.connect(address), create_environment(server, uuid.uuid4().hex, address), folder
-        )
-
-    def run_worker(self, release: Path = ROOT) -> AbstractAsyncContextManager[None]:
-        return run_worker("samples/ferry.py", QUEUE, self.environment, release, self.folder)
+    async def run_sagas(self) -> None:
+        await self.leave_open_work("ended-")
+        await self.finish_open_work("ended-")
+        await asyncio.gather(self.leave_open_work(), self.send_notices(), self.run_finished_sagas())
 
     async def run_finished_sagas(self) -> None:
         handles = [
@@ -89,7 +70,8 @@ class FerrySession:
 
     async def finish_open_work(self, prefix: str = "") -> None:
         """Let each saga of `leave_open_work` go forward, and keep the unfinished one."""
-        for command in (
+        await self._run_commands(
+            prefix,
             "unresolved --check",
             "show {}waiting",
             "show {}unfinished",
@@ -98,45 +80,12 @@ class FerrySession:
             "approve {}waiting --who anna",
             'confirm {}in-doubt board_ferry#1 --result "aboard" --who anna',
             "keep {}unfinished --note sailed --who anna",
-        ):
-            self.commands[command.format("")] = await asyncio.to_thread(
-                run_json_command, "rescind", *command.format(prefix).split(), "--json", env=self.environment
-            )
+        )
         for name in ("final", "keyed"):
             await self.client.get_workflow_handle(prefix + name).signal("proceed")
         for name in ("waiting", "in-doubt", "keyed"):
             await self.client.get_workflow_handle(prefix + name).result()
         await wait_for_end(self.client.get_workflow_handle(f"{prefix}final"))
 
-    def read_logs(self) -> dict[str, str]:
-        """Return each passenger's writes."""
-        names = sorted({log.stem for log in self.folder.glob("*.log")} - {"alerts"})
-        return {name: " ".join(read_log(name, self.folder)) for name in names}
-
-    async def _start(self, name: str, passage: Passage, **faults: str) -> Handle:
-        for write, fault in faults.items():
-            (self.folder / f"{name}.{write}").write_text(fault)
-        return await self.client.start_workflow("Cross", passage, id=name, task_queue=QUEUE)
-
     async def _start_waiting(self, name: str, passage: Passage) -> Handle:
         return await wait_for_pause(await self._start(name, passage))
-
-    async def _wait_for_alerts(self, *names: str) -> None:
-        await eventually(lambda: set(names) <= set(read_log("alerts", self.folder)), within=_PATIENCE)
-
-
-async def _record_session(server: Server, address: str, state: Path, folder: Path) -> None:
-    session = await FerrySession.create(server, address, state)
-    async with session.run_worker():
-        await session.leave_open_work("ended-")
-        await session.finish_open_work("ended-")
-        await asyncio.gather(session.leave_open_work(), session.send_notices(), session.run_finished_sagas())
-    await save_histories(session.client, folder / "ferry_histories.json.gz")
-    (folder / "ferry_commands.json").write_text(json.dumps(session.commands, indent=1) + "\n")
-    (folder / "ferry_logs.json").write_text(json.dumps(session.read_logs(), indent=1) + "\n")
-    await save_ledger(session.environment["RESCIND_LEDGER_ADMIN_DSN"], folder, "ferry")
-
-
-def record_ferry(folder: Path) -> None:
-    with Server() as server, own_temporal() as address, tempfile.TemporaryDirectory() as state:
-        asyncio.run(_record_session(server, address, Path(state), folder))

@@ -13,6 +13,7 @@ from rescind import RescindPlugin
 from tests.compat.discovery import find_product_workflows
 from tests.compat.released.compare import FOLDER, list_releases, load_snapshot
 from tests.compat.released.samples import TEST_KEYS, read_compressed
+from tests.compat.released.samples.auction import SellLot
 from tests.compat.released.samples.ferry import Cross
 from tests.compat.released.samples.gallery import PAINT, Exhibit
 from tests.compat.released.samples.pantry import Cook
@@ -25,6 +26,7 @@ PLUGIN_OPTIONS: dict[str, dict[str, Any]] = {
     "workshop": {"tools": [REPRICE], "keys": TEST_KEYS},
     "pantry": {"keys": TEST_KEYS},
     "ferry": {"quick_steps": True},
+    "auction": {},
     "mcp": {"keys": TEST_KEYS},
 }
 RECORDINGS = [
@@ -57,6 +59,7 @@ async def test_recorded_histories_replay(release: str, session: str) -> None:
         "Framing": Framing,
         "Cook": Cook,
         "Cross": Cross,
+        "SellLot": SellLot,
     }
     workflows = [classes[name] for name in list_workflow_types(release, session)]
     plugin = RescindPlugin(**PLUGIN_OPTIONS[session], ledger="dbname=never_opened")
