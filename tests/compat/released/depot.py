@@ -12,7 +12,7 @@ from temporalio.client import Client
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
-from rescind import Call, Receipt, Request, RescindPlugin, Restoration, Result, Saga, Tool, undoable
+from rescind import Call, Receipt, Request, RescindPlugin, Restoration, Result, Risk, Saga, Tool, undoable
 from rescind.evidence import Refused
 from rescind.ledger import install
 from rescind.recovery import Sweeping
@@ -52,6 +52,12 @@ async def unpack(receipt: Receipt[Parcel, Packed]) -> Restoration:
 
 
 @activity.defn
+async def ship(call: Call[Parcel]) -> Packed:
+    log_call(call.request.name, "ship")
+    return Packed()
+
+
+@activity.defn
 async def charge(name: str) -> str:
     if has_flag(name, "held"):
         log_call(f"{name}.held", "charge")
@@ -69,11 +75,12 @@ undoable(charge, undo=refund)
 PACK = Tool(
     name="depot.pack", description="Pack a parcel.", forward=pack, compensate=unpack, is_reversible=True
 )
+SHIP = Tool(name="depot.ship", description="Ship a parcel, irreversibly.", forward=ship, risk=Risk.CRITICAL)
 
 
 @workflow.defn
 class Deliver:
-    """Runs two steps, then a third that needs approval."""
+    """Runs two steps, then a third that needs an approver, or two if the workflow ID contains `critical`."""
 
     @workflow.run
     async def run(self, options: dict[str, Any]) -> None:
@@ -81,7 +88,7 @@ class Deliver:
         async with Saga(**options) as saga:
             await saga.step(PACK, Parcel(name=name))
             await workflow.execute_activity(charge, name, start_to_close_timeout=timedelta(seconds=30))
-            await saga.step(PACK, Parcel(name=name), ask=True)
+            await saga.step(SHIP if "critical" in name else PACK, Parcel(name=name), ask=True)
             if name.startswith("fail"):
                 raise ApplicationError("the delivery failed", non_retryable=True)
             await saga.commit()
@@ -89,7 +96,7 @@ class Deliver:
 
 async def run_worker(queue: str) -> None:
     plugin = RescindPlugin(
-        [PACK],
+        [PACK, SHIP],
         ledger=os.environ["RESCIND_LEDGER_DSN"],
         operations="NO_OPERATIONS" not in os.environ,
         sweeping=Sweeping(every=timedelta(days=365)),  # tests trigger each sweep

@@ -8,7 +8,14 @@ import pytest
 
 from rescind.ledger import Ledger
 from tests.compat.released.compare import FOLDER
-from tests.compat.released.test_rolling_upgrade import Depot, depot, server
+from tests.compat.released.test_rolling_upgrade import (
+    DECISION,
+    STATUS,
+    Depot,
+    decline_last_step,
+    depot,
+    server,
+)
 from tests.compat.released.workers import QUEUE, run_worker
 from tests.rescind.sagas import event_name, eventually, until
 from tests.support.forked import ROOT, run
@@ -17,22 +24,8 @@ __all__ = ["depot", "server"]
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
-DECISION = {"step": "pack#2", "who": "anna", "note": "checked"}
-STATUS = "select rescind.show(id) #>> '{saga,status}' from rescind.saga"
 LATER_KINDS, SLOW_KINDS = ("keyed", "second", "continued"), ("pending", "trailing")
 CHARGED, UNDONE = ["pack", "charge"], ["pack", "charge", "refund", "unpack"]
-
-
-async def wait_for_status(depot: Depot, name: str, status: str) -> None:
-    query = f"{STATUS} where split_part(id, '/', 2) = %s"
-    await eventually(lambda: depot.query(query, name) == [status], within=120)
-
-
-async def decline_last_step(depot: Depot, name: str) -> None:
-    await wait_for_status(depot, name, "waits_for_approval")
-    (depot.folder / f"{name}.declined").touch()
-    await depot.client.get_workflow_handle(name).execute_update("approve", DECISION)
-    await wait_for_status(depot, name, "needs_a_person")
 
 
 async def call_again(depot: Depot, name: str) -> None:

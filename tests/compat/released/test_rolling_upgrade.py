@@ -4,7 +4,7 @@ import asyncio
 import os
 import uuid
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -24,8 +24,8 @@ from tests.rescind.encryption.vault import make_keys
 from tests.rescind.ledger.conftest import server
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.namespaces import client_with_sweeper, new_namespace
-from tests.rescind.sagas import until
-from tests.support.forked import run
+from tests.rescind.sagas import eventually, until
+from tests.support.forked import CommandResult, run
 from tests.system.operations.deployment import reset_and_fail
 
 __all__ = ["server"]
@@ -43,6 +43,16 @@ CALLS_BY_ENDING = {
     "cancel": "pack charge refund unpack",
     "terminate": "pack charge refund unpack",
 }
+CALLS_BY_DECISION = {
+    "approve-critical": "pack charge ship",
+    "reject-critical": "pack charge refund unpack",
+    "approve-pivot": "pack charge pack",
+    "approve-failed": "pack charge pack",
+    "resume-failed": "pack charge pack",
+}
+"""By command and wait: a critical step has one of two votes, and a step past the pivot has none or has failed."""
+DECISION = {"step": "pack#2", "who": "anna", "note": "checked"}
+STATUS = "select rescind.show(id) #>> '{saga,status}' from rescind.saga"
 
 
 @dataclass
@@ -65,6 +75,9 @@ class Depot:
     def query(self, statement: str, *values: object) -> list[Any]:
         with psycopg.connect(self.environment["RESCIND_LEDGER_ADMIN_DSN"]) as connection:
             return [row[0] for row in connection.execute(statement, values)]
+
+    async def run_command(self, *arguments: str) -> CommandResult:
+        return await asyncio.to_thread(run, ["-m", "rescind", *arguments], os.environ | self.environment)
 
     async def start(self, name: str, **options: object) -> None:
         """Run a saga until it waits for approval, with no task in progress."""
@@ -90,8 +103,7 @@ class Depot:
             await handle.execute_update(decision, {"step": "pack#2", "who": "anna", "note": "checked"})
         await asyncio.gather(handle.result(), return_exceptions=True)
         if ending == "undo":
-            command = ["-m", "rescind", "undo", name, "--yes"]
-            result = await asyncio.to_thread(run, command, os.environ | self.environment)
+            result = await self.run_command("undo", name, "--yes")
             assert result.code == 0, result
 
     async def end_group(self, group: str) -> set[str]:
@@ -144,6 +156,46 @@ async def depot(
         yield Depot(client, environment, tmp_path, old_release)
 
 
+async def wait_for_status(depot: Depot, name: str, status: str) -> None:
+    query = f"{STATUS} where split_part(id, '/', 2) = %s"
+    await eventually(lambda: depot.query(query, name) == [status], within=120)
+
+
+async def decline_last_step(depot: Depot, name: str) -> None:
+    await wait_for_status(depot, name, "waits_for_approval")
+    (depot.folder / f"{name}.declined").touch()
+    await depot.client.get_workflow_handle(name).execute_update("approve", DECISION)
+    await wait_for_status(depot, name, "needs_a_person")
+
+
+async def request_decision(depot: Depot, name: str) -> None:
+    """Run a saga until it waits as its name in `CALLS_BY_DECISION` says."""
+    if "critical" in name:
+        await depot.start(name)
+        await depot.client.get_workflow_handle(name).execute_update("approve", DECISION | {"step": "ship#1"})
+    else:
+        await depot.start(name, pivot="charge")
+    if "failed" in name:
+        await decline_last_step(depot, name)
+        (depot.folder / f"{name}.declined").unlink()
+
+
+async def decide_group(depot: Depot, group: str) -> None:
+    """Make each decision with the current command line, and check the calls and the outcome that follow."""
+    for case, calls in CALLS_BY_DECISION.items():
+        name, verb = f"{case}-{group}", case.partition("-")[0]
+        if "critical" in case:
+            repeated = await depot.run_command("approve", name, "--who", "anna")
+            assert repeated.code == 2, repeated
+        assert depot.read_log(name)[::2] == ["pack", "charge"], name
+        confirmation = ["--yes"] if verb == "resume" else []
+        decided = await depot.run_command(verb, name, "--who", "ben", "--note", "checked", *confirmation)
+        assert decided.code == 0, decided
+        with pytest.raises(WorkflowFailureError) if verb == "reject" else nullcontext():
+            await asyncio.wait_for(depot.client.get_workflow_handle(name).result(), 120)
+        assert depot.read_log(name)[::2] == calls.split(), name
+
+
 @pytest.mark.parametrize("old_release", PREVIOUS_RELEASES)
 async def test_rolling_upgrade_makes_each_call_once_and_in_order(depot: Depot) -> None:
     """Every call is made once and in order, whichever release starts, continues or undoes the saga."""
@@ -161,6 +213,25 @@ async def test_rolling_upgrade_makes_each_call_once_and_in_order(depot: Depot) -
             await depot.start_group("both")
             assert await depot.end_group("old-to-both") | await depot.end_group("both") == {"old", "new"}
         assert await depot.end_group("old-to-new") == {"new"}
+    await depot.assert_consistent()
+
+
+@pytest.mark.parametrize("old_release", [each for each in PREVIOUS_RELEASES if LEDGER_VERSIONS[each] >= 9])
+async def test_pending_approvals_are_decided_at_each_stage_of_an_upgrade(depot: Depot) -> None:
+    """The old release makes all requests on its own ledger. Each group is named for the workers that decide it."""
+    async with AsyncExitStack() as later:
+        async with depot.worker("old", INSTALL="1"):
+            for group in ("old", "both", "new"):
+                await asyncio.gather(
+                    *(request_decision(depot, f"{case}-{group}") for case in CALLS_BY_DECISION)
+                )
+            await asyncio.to_thread(install, depot.environment["RESCIND_LEDGER_ADMIN_DSN"])
+            await decide_group(depot, "old")
+            await later.enter_async_context(depot.worker("new"))
+            await decide_group(depot, "both")
+        await decide_group(depot, "new")
+        await depot.sweep()  # makes the commits final
+    assert depot.query("select key from rescind.gate where state = 'waiting'") == []
     await depot.assert_consistent()
 
 
@@ -189,8 +260,7 @@ async def test_hold_outlasts_its_worker_and_binds_an_old_one(depot: Depot) -> No
     """The old worker undoes the other step. Its record of a waiver can be reopened later."""
 
     async def decide(verb: str, *words: str) -> int:
-        command = ["-m", "rescind", verb, "terminate-held", *words]
-        return (await asyncio.to_thread(run, command, os.environ | depot.environment)).code
+        return (await depot.run_command(verb, "terminate-held", *words)).code
 
     async with depot.worker("new", INSTALL="1"):
         await depot.start("terminate-held")
