@@ -16,7 +16,7 @@ CANCELLATION_ADVICE = (
 )
 FAILED_STEP_ADVICE = (
     "To avoid this wait, put a step whose failure the workflow handles in `saga.savepoint()`, and set no "
-    "maximum_attempts on one that should outlast an outage"
+    "maximum_attempts on one that should outlast an outage. A new savepoint needs `workflow.patched()`"
 )
 
 _NOTE = ("--note", "REASON")

@@ -99,7 +99,7 @@ def _describe_untracked_calls(notice: Notice) -> SweepFinding:
         to_do=(
             "check whether these effects may stay; nothing has to be resolved. To prevent this alert, give a call an "
             "undo with `undoable`, list it in `Saga(read_only_calls=[...])` if it has no effect that matters, or make "
-            "it after `commit(final=True)` if the steps must then be kept"
+            "it after `commit(final=True)` if the steps must then be kept. Moving a call needs `workflow.patched()`"
         ),
     )
 

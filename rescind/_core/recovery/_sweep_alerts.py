@@ -48,6 +48,8 @@ _MAX_OPEN_FINDINGS = 100
 
 _MAX_EXAMPLE_SAGAS = 3
 
+_NONDETERMINISM_CODE = "TMPRL1100"
+
 _MAX_CAUSE_CHARS = 800
 """Each sweep's result carries all open findings."""
 
@@ -235,11 +237,18 @@ def _advise(fix: str, stop: str, pivot: str | None) -> str:
 
 def stalled_workflow_finding(saga: str, task: Wait, pivot: str | None = None) -> SweepFinding:
     """Report a running workflow whose workflow task keeps failing."""
+    # An encoded failure or a task's timeout can hide non-determinism, so both texts begin with the revert.
+    fix = (
+        "revert the deploy that made the workflow non-deterministic, and it continues. Then put that edit behind "
+        "`workflow.patched()`. If you cannot revert, deploy a fix"
+        if _NONDETERMINISM_CODE in (task.last_error or "")
+        else "revert any deploy that caused this. Otherwise deploy a fix to let the workflow continue"
+    )
     return SweepFinding(
         key=f"stalled/{saga}",
         what=f"{saga} is stalled: its workflow task has failed {task.attempts} times{_format_error(task)}",
         world="nothing is being undone, and the workflow cannot process a cancellation",
-        to_do=_advise("deploy a fix to let the workflow continue", "terminate it to undo the saga", pivot),
+        to_do=_advise(fix, "terminate it to undo the saga", pivot),
     )
 
 

@@ -107,8 +107,8 @@ def _build_notice(context: SagaContext, event: str) -> Notice:
         to_do=(
             f"if the steps should be undone, run `{format_command('rescind', 'undo', context.saga)}`, and move "
             "`saga.commit()` to the end of the block. If they should stay, write `commit(final=True)`, call no "
-            "`rollback()` after it in the block, and catch `SagaRefused` in a handler that calls it. Nothing has to "
-            "be resolved"
+            "`rollback()` after it in the block, and catch `SagaRefused` in a handler that calls it. Moving or "
+            "removing a call needs `workflow.patched()`. Nothing has to be resolved"
         ),
     )
     return Notice(saga=context.saga, task_queue=context.task_queue, reference=context.reference, cause=text)

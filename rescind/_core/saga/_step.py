@@ -86,7 +86,7 @@ async def _run_when_registered(
             missing = "the `undoable` declaration" if has_plugin else "RescindPlugin"
             workflow.logger.warning(
                 f"the worker {identity} lacks {missing}, so {record.step} waits and was not called there. Add it to "
-                "that worker, or declare the call with `undoable_remote`"
+                "that worker, or declare the call with `undoable_remote`, which breaks the replay of earlier calls"
             )
         if attempt >= (_MAX_ATTEMPTS if has_plugin else _PROMPT_ATTEMPTS) or context.closed:
             await _give_up(context, record, identity)
