@@ -90,7 +90,7 @@ CHECKED_BY = {
 NOT_CHECKED = {
     "It moves neither money nor stock.": {
         "agents": "notes.py",
-        "deployment": "test_deploys.py",
+        "changes": "test_deploys.py",
         "evidence": "providers.py",
         "isolation": "two_orders.py:Order",
         "mcp-declarations": "crm_workflow.py:RenameContact",

@@ -1,0 +1,1 @@
+"""The deploy trial: each edit of an application meets sagas in the states that it may affect."""
