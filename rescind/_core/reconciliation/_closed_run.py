@@ -36,7 +36,10 @@ _TIMER_MARGIN = timedelta(minutes=10)
 
 @dataclass
 class RunCall:
-    """An activity, child workflow or Nexus operation. `task` and `end` are the events that began and ended it."""
+    """An activity, child workflow or Nexus operation. `task` and `end` are the events that began and ended it.
+
+    A call that `is_forward` carries a step's arguments to the ledger, unlike the step's approval or announcement.
+    """
 
     name: str
     task: int
@@ -46,6 +49,7 @@ class RunCall:
     step: str = ""
     child: str = ""
     is_open_request: bool = False
+    is_forward: bool = False
     activity: ActivityEvents | None = None
 
 
@@ -88,6 +92,8 @@ class ClosedRun(RunEvents):
         tasks: The points to which Temporal can reset the run.
         timers: The application's timers, by the event that started each.
         last_message: The last signal or Update, apart from decisions about steps.
+        message_count: The number of those signals and Updates.
+        forked_at: The point to which the last reset took the run's predecessor, or 0.
         report: The saga's report as JSON, if its block has ended.
         remote_calls: The activities that allowed a remote step's call, each with the step's tool.
     """
@@ -102,6 +108,7 @@ class ClosedRun(RunEvents):
         self.by_step: defaultdict[str, list[RunCall]] = defaultdict(list)
         self.tasks, self.timers = list[int](), dict[int, Timer]()
         self.cancelled_at, self.last_message = math.inf, 0
+        self.message_count = self.forked_at = 0
         self.report: dict[str, Any] = {}
         self.remote_calls: list[tuple[RunCall, str]] = []
 
@@ -155,6 +162,8 @@ class ClosedRun(RunEvents):
             self.tasks.append(at + 1)
         elif kind == "workflow_task_started":
             self.tasks[-1] = at + 1
+        elif kind == "workflow_task_failed" and fields.base_run_id:
+            self.forked_at = at
         elif kind == "timer_started":
             left = (
                 event.event_time.ToDatetime(UTC)
@@ -172,7 +181,7 @@ class ClosedRun(RunEvents):
             kind == "workflow_execution_update_accepted"
             and fields.accepted_request.input.name not in tuple(Verdict)
         ):
-            self.last_message = at
+            self.last_message, self.message_count = at, self.message_count + 1
 
     async def _identify(self, call: RunCall) -> None:
         """Find out to which saga and step a call belongs, if any."""
@@ -195,6 +204,9 @@ class ClosedRun(RunEvents):
             call.saga = params.get("saga", "")
         elif self.remote_calls and (begin := self._take_remote_call(call)):
             call.saga, call.step = begin.saga, begin.step
+        call.is_forward = bool(step and "asked" in params) or bool(
+            activity and activity.context.is_local and activity.scheduled.activity_id in self._quick_ids
+        )
         call.is_open_request = call.name in _REQUESTS and output.get("state") == "waiting"
         if step and output.get("state") == "intended" and output.get("began_at"):
             self.remote_calls.append((call, step.tool))

@@ -41,21 +41,25 @@ class ResetPlan(FrozenModel):
     Attributes:
         obstacle: Why no reset is safe, or None.
         run_id: The closed run.
+        base_run_id: The earlier run to reset instead, if the closed run is only a reset of it that went wrong.
         event_id: The event that ended the workflow task to repeat.
         stopped_by: Who cancelled or terminated the workflow and why, if anybody did.
         repeated_calls: The calls that are not steps, and that the reset would make again.
         recomputed_steps: The steps with an effect whose arguments are computed again, because no later task is usable.
         awaited_steps: The failed steps about which the new run has already asked, and that the ledger must approve.
+        may_fail_again: Whether an earlier reset changed a step's arguments, and this one has to send them again.
         warnings: What else may make the new run differ from the old one.
     """
 
     obstacle: str | None = None
     run_id: str = ""
+    base_run_id: str = ""
     event_id: int = 0
     stopped_by: str | None = None
     repeated_calls: list[str] = Field(default=[])
     recomputed_steps: list[str] = Field(default=[])
     awaited_steps: list[str] = Field(default=[])
+    may_fail_again: bool = False
     warnings: list[str] = Field(default=[])
 
 
@@ -78,17 +82,24 @@ async def plan_reset(
         return ResetPlan(
             obstacle="its workflow is still running, and a reset would discard what that has done since"
         )
-    run = ClosedRun(client, strip_namespace(saga_id), owner.run.run_id, await sagas.list_steps(saga_id))
-    await run.read()
+    last = ClosedRun(client, strip_namespace(saga_id), owner.run.run_id, await sagas.list_steps(saga_id))
+    await last.read()
+    run, discarded = await _skip_failed_resets(client, last)
     point = _choose_point(run, keeps_input=keeps_input)
-    repeated = _list_repeated_calls(run, point)
+    repeated = [*_list_repeated_calls(run, point), *discarded]
+    resent = [
+        f"an earlier reset called {call.step} with other arguments than it had at first, and was rejected. If a deploy "
+        "has changed them, revert that first"
+        for call in _list_reused_calls(last)
+        if not 0 < _find_call_task(run, call.step) < point
+    ]
     children = [call.child for call in repeated if call.child]
     other = _find_other_saga(run, point) or strip_namespace(await sagas.find_later_saga(saga_id, children))
     latest = await describe_workflow_or_none(client, run.workflow_id)
     obstacle: str | None
     if not point:
         obstacle = "its workflow's last run has no point after the pivot from which it could continue"
-    elif latest and latest.run_id != run.run_id:
+    elif latest and latest.run_id != last.run_id:
         obstacle = "a newer workflow has the same ID"
     elif other:
         obstacle = f"a reset would discard or repeat work of the saga {parse_saga_id(other).short_name}"
@@ -96,14 +107,55 @@ async def plan_reset(
         obstacle = _find_own_obstacle(run, point)
     return ResetPlan(
         obstacle=obstacle,
-        run_id=run.run_id,
+        run_id=last.run_id,
+        base_run_id="" if run is last else run.run_id,
         event_id=point,
-        stopped_by=run.stopped_by,
+        stopped_by=last.stopped_by or run.stopped_by,
         repeated_calls=[*dict.fromkeys(call.name for call in repeated)],
-        warnings=[*_list_warnings(run, point)],
+        may_fail_again=bool(resent),
+        warnings=[*resent, *_list_warnings(run, point)],
         awaited_steps=[name for name, (start, end) in _list_waits(run) if start < point < end],
         recomputed_steps=_list_recomputed_steps(run, point),
     )
+
+
+async def _skip_failed_resets(client: Client, run: ClosedRun) -> tuple[ClosedRun, list[RunCall]]:
+    """Return the run to reset, and the application's calls that later runs have made.
+
+    If a reset has called the payout with other arguments, only the run before it has the payout's result. That one is
+    used, unless the later run has received a new signal, begun another saga or completed a step of its own.
+    """
+    discarded = list[RunCall]()
+    while _list_reused_calls(run) and run.reset_run_ids and not _find_other_saga(run, run.forked_at):
+        base = ClosedRun(client, run.saga, run.reset_run_ids[-1], [*run.steps.values()])
+        if not await describe_workflow_or_none(client, base.workflow_id, base.run_id):
+            break
+        await base.read()
+        if run.message_count > base.message_count or any(
+            call.is_forward and not call.has_failed and not _find_call_task(base, call.step)
+            for call in run.calls
+            if call.saga == run.saga
+        ):
+            break
+        discarded += _list_repeated_calls(run, run.forked_at)
+        run = base
+    return run, discarded
+
+
+def _list_reused_calls(run: ClosedRun) -> list[RunCall]:
+    """Return the saga's calls that the ledger rejected, because a reset had changed their arguments."""
+    return [
+        call
+        for call in run.calls
+        if call.saga == run.saga
+        and (failure := call.activity and call.activity.failure)
+        and failure.application_failure_info.type == "KeyReused"
+    ]
+
+
+def _find_call_task(run: ClosedRun, step: str) -> int:
+    """Return the last task that sent a step's arguments, or 0. A reset to it would send those of today's code."""
+    return max((call.task for call in run.by_step[step] if call.is_forward), default=0)
 
 
 def _choose_point(run: ClosedRun, *, keeps_input: bool) -> int:
@@ -125,9 +177,16 @@ def _choose_point(run: ClosedRun, *, keeps_input: bool) -> int:
     spans = [*_list_stops(run, last_call), *_list_open_work(run, first)]
     waits = [span for _, span in _list_waits(run)]
     strict = _select_tasks(run, first, [*spans, *waits])
-    later = [task for task in strict if task > decided]
     # A concurrent branch may have applied a step while another waited for an operator.
-    later = later or _select_tasks(run, decided + 1, spans)
+    lenient = _select_tasks(run, first, spans)
+    # A task between a step's announcement and its call is safe only as long as no deploy changes its request.
+    called = max(
+        [decided, *(_find_call_task(run, name) for name, step in run.steps.items() if step.has_effect)]
+    )
+    choices = (
+        [task for task in tasks if task > bound] for bound in (called, decided) for tasks in (strict, lenient)
+    )
+    later = next(filter(None, choices), None)
     if not later:
         return max(strict, default=0)
     # A late "withdraw" must stay late. But an operator who has given up a step may have corrected it by a signal.
@@ -168,8 +227,8 @@ def _find_last_call(run: ClosedRun) -> int:
 
 
 def _list_stops(run: ClosedRun, last_call: int) -> Iterator[_Span]:
-    """Yield what follows a cancellation, or the failure or deadline that may have ended the block."""
-    yield run.cancelled_at, math.inf
+    """Yield what follows a cancellation, a changed call, or the failure or deadline that may have ended the block."""
+    yield min([run.cancelled_at, *(call.task for call in _list_reused_calls(run))]), math.inf
     if (end := _find_block_end(run)) == math.inf:
         return
     last_step = _find_last_step(run)
@@ -288,10 +347,6 @@ def _find_own_obstacle(run: ClosedRun, point: int) -> str | None:
             f"its block went on after {failed.step} had failed, and then ended with that error. What it did "
             "meanwhile may have replaced that step, so a reset would only repeat the failure"
         )
-    for call in (call for name in run.steps for call in run.by_step[name]):
-        failure = call.activity and call.activity.failure
-        if failure and failure.application_failure_info.type == "KeyReused":
-            return f"an earlier reset has called {call.step} with other arguments than it had at first"
     if run.last_message < point:
         return None
     if recomputed := _list_recomputed_steps(run, point):

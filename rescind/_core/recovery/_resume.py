@@ -95,18 +95,23 @@ def create_resume_activity(runtime: WorkerRuntime) -> Callable[..., Any]:
         )
         if params.plan is None:
             return plan
-        if plan != params.plan or plan.obstacle or not await _record_and_reset(runtime, params, plan):
-            # Another terminal, or an earlier attempt of this activity, may have made this very reset.
-            run = await describe_workflow_or_none(
-                client, parse_saga_id(params.saga).workflow_id, params.plan.run_id
+        is_done = plan == params.plan and not plan.obstacle and await _record_and_reset(runtime, params, plan)
+        # Another terminal, or an earlier attempt of this activity, may have made this very reset.
+        if not (is_done or await _was_reset(parse_saga_id(params.saga).workflow_id, params.plan)):
+            raise action_rejected_error(
+                plan.obstacle or "the saga has changed since the preview; run resume again"
             )
-            if not (run and run.raw_description.workflow_extended_info.reset_run_id):
-                raise action_rejected_error(
-                    plan.obstacle or "the saga has changed since the preview; run resume again"
-                )
         return params.plan
 
     return resume_saga
+
+
+async def _was_reset(workflow_id: str, plan: ResetPlan) -> bool:
+    """A `base_run_id` has been reset before, so the workflow must also have a newer run than the plan's."""
+    base = await describe_workflow_or_none(get_client(), workflow_id, plan.base_run_id or plan.run_id)
+    latest = await describe_workflow_or_none(get_client(), workflow_id)
+    has_newer_run = latest is not None and latest.run_id != plan.run_id
+    return has_newer_run and bool(base and base.raw_description.workflow_extended_info.reset_run_id)
 
 
 async def _record_and_reset(runtime: WorkerRuntime, params: ResumeSagaInput, plan: ResetPlan) -> bool:
@@ -130,7 +135,7 @@ async def _record_and_reset(runtime: WorkerRuntime, params: ResumeSagaInput, pla
     request = ResetWorkflowExecutionRequest(
         namespace=client.namespace,
         workflow_execution=WorkflowExecution(
-            workflow_id=parse_saga_id(params.saga).workflow_id, run_id=plan.run_id
+            workflow_id=parse_saga_id(params.saga).workflow_id, run_id=plan.base_run_id or plan.run_id
         ),
         workflow_task_finish_event_id=plan.event_id,
         reason=f"rescind resume by {author.name}",
