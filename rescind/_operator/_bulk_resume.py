@@ -14,7 +14,7 @@ from rescind._core.worker._workflow_status import describe_owner_workflow
 from rescind._operator._bulk_run import DEFAULT_CONCURRENCY, BulkResult, BulkRun
 from rescind._operator._connection import Server
 from rescind._operator._errors import ExitCode, Stopped
-from rescind._operator._resume import preview_resume, resume_and_watch
+from rescind._operator._resume import RequestChanged, preview_resume, resume_and_watch
 from rescind.identity import Proof, Statement
 from rescind.ledger import Ledger
 
@@ -96,7 +96,7 @@ class BulkResume(BulkRun[ResumeTarget]):
         super().__init__()
         self._server, self._ledger, self._who, self._note, self._sign = server, ledger, who, note, sign
 
-    async def _send(self, target: ResumeTarget) -> BulkResult[ResumeTarget]:
+    async def _send(self, target: ResumeTarget, *, is_repeat: bool = False) -> BulkResult[ResumeTarget]:
         if target.skipped_for:
             return BulkResult(target, "unresolved", f"Skipped, because {target.skipped_for}.")
         preview = await preview_resume(self._server, self._ledger, target.saga, target.step)
@@ -104,7 +104,14 @@ class BulkResume(BulkRun[ResumeTarget]):
             return BulkResult(
                 target,
                 "unresolved",
-                preview.refusal or " ".join(["Skipped. Resume this saga by its name.", *preview.concerns]),
+                preview.refusal
+                or " ".join(
+                    [
+                        "Skipped. Resume this saga by its name.",
+                        *preview.lines[: len(preview.changed_requests)],
+                        *preview.concerns,
+                    ]
+                ),
             )
         if not preview.actions:
             return BulkResult(target, "cleared", "already resumed")
@@ -117,5 +124,9 @@ class BulkResume(BulkRun[ResumeTarget]):
         except Stopped as stopped:
             if stopped.code is ExitCode.UNREACHABLE:
                 raise
+            if isinstance(stopped, RequestChanged) and not is_repeat:
+                return await self._send(target, is_repeat=True)
             goes_on, message = False, str(stopped)
+        if preview.changed_requests:
+            message = f"{preview.lines[0].rstrip('.')}. Result: {message}"
         return BulkResult(target, "cleared" if goes_on else "unresolved", message)

@@ -7,37 +7,50 @@ import asyncio
 import time
 import uuid
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 from pydantic import JsonValue
+from pydantic_core import to_json
 from temporalio.client import WorkflowFailureError
 from temporalio.service import RPCError
 
+from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import get_cause_message
 from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._formatting import format_command, format_step_summary
+from rescind._core.protocol._keys import parse_saga_id
+from rescind._core.protocol._report import SagaReport
 from rescind._core.protocol._system_workflows import choose_operations_queue
 from rescind._core.recovery._resume import ResumeSagaInput, ResumeSagaWorkflow
 from rescind._core.worker._workflow_status import describe_owner_workflow
 from rescind._operator._connection import Server, recheck_unpolled_task_types
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._submit import (
+    MAX_REQUESTS_SEARCHED,
     find_failure_type,
+    find_replacement,
     get_approval_details,
+    get_approval_workflow_id,
     get_pending_step_name,
+    has_request_changed,
     send_approval,
 )
 from rescind.approvals import Verdict
 from rescind.identity import Proof, Statement
 from rescind.ledger import Ledger, OpenGate
+from rescind.saga import QUERY
 
 _WORKER_TIMEOUT = timedelta(seconds=90)
-_MAX_REQUESTS = 10_000
 _OUTCOME_SECONDS, _POLL_SECONDS = 10.0, 0.25
 
 _BLOCKING = ("held", "running", "in_doubt", "stuck")
+
+
+class RequestChanged(Stopped):
+    """A failed step was not called again, because a deploy has changed its request. A new preview shows it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +102,12 @@ class ResumePreview:
     refusal: str | None = None
     concerns: list[str] = field(default_factory=list[str])
 
+    @property
+    def changed_requests(self) -> list[OpenGate]:
+        """The requests among the actions that a deploy has changed."""
+        subjects = (action.subject for action in self.actions)
+        return [each for each in subjects if isinstance(each, OpenGate) and has_request_changed(each)]
+
 
 async def preview_resume(server: Server, ledger: Ledger, saga: str, only: str | None = None) -> ResumePreview:
     """Find out how the saga with this ledger ID can go forward.
@@ -122,7 +141,7 @@ async def preview_resume(server: Server, ledger: Ledger, saga: str, only: str | 
             ExitCode.UNREACHABLE,
         ) from None
     if owner.state == "running" and not await _has_stopped(ledger, saga):
-        return await _preview_calls(ledger, saga, only)
+        return await _preview_calls(server, ledger, saga, only)
     return await _preview_reset(
         server,
         ledger,
@@ -135,10 +154,10 @@ async def _has_stopped(ledger: Ledger, saga: str) -> bool:
     return bool((case := await ledger.open_effects(saga, 1)) and case.has_stopped)
 
 
-async def _preview_calls(ledger: Ledger, saga: str, only: str | None) -> ResumePreview:
+async def _preview_calls(server: Server, ledger: Ledger, saga: str, only: str | None) -> ResumePreview:
     requests = {
         get_pending_step_name(each): each
-        for each in await ledger.gates(saga, _MAX_REQUESTS)
+        for each in await ledger.gates(saga, MAX_REQUESTS_SEARCHED)
         if each.saga == saga and each.has_failed
     }
     preview, obstacles = ResumePreview([]), list[str]()
@@ -147,13 +166,17 @@ async def _preview_calls(ledger: Ledger, saga: str, only: str | None) -> ResumeP
             continue
         request = requests.get(step.step)
         if request and step.progress in (("failed",) if only else ("failed", "pending", "was_held")):
-            call = format_step_summary(
-                step.tool, get_approval_details(request)["request"], omit=["needs approval because"]
-            )
             preview.actions.append(ResumeAction(saga, request))
-            preview.lines.append(
-                f"{step.step} is called again with the same arguments: {call}. It failed with: {step.error}"
-            )
+            newer = None if only else await _fetch_newer_call(server, request)
+            call = f"arguments that have changed: {newer}" if newer else _format_arguments(request)
+            preview.lines.append(f"{step.step} is called again with {call}. It failed with: {step.error}")
+            if get_approval_details(request).get("needs_approval"):
+                options = ("--step", step.step, "--digest", request.digest)
+                approve = format_command("rescind", "approve", strip_namespace(saga), options=options)
+                preview.concerns.append(
+                    f"WARNING: resuming approves the changed request of {step.step}. That needs a prompt, or: {approve}"
+                )
+                preview.lines.append(preview.concerns[-1])
             undo = (
                 ". Unless its lookup now finds it complete, that part is compensated first" * step.has_effect
             )
@@ -172,6 +195,34 @@ async def _preview_calls(ledger: Ledger, saga: str, only: str | None) -> ResumeP
         "which the workflow reads after its last applied step, `reject` the step first, and then resume."
     )
     return preview
+
+
+def _format_arguments(request: OpenGate) -> str:
+    """Show a changed request whole, because a summary may omit the field that has changed."""
+    details = get_approval_details(request)
+    arguments = {
+        name: value for name, value in details["request"].items() if name != "needs approval because"
+    }
+    if has_request_changed(request):
+        return f"arguments that have changed: {to_json(arguments).decode()}"
+    return f"the same arguments: {format_step_summary(details['tool'], arguments)}"
+
+
+async def _fetch_newer_call(server: Server, request: OpenGate) -> str | None:
+    """Summarize the call that the workflow's code would make now, if it is not the one that the ledger has."""
+    handle, step = (
+        server.client.get_workflow_handle(get_approval_workflow_id(request)),
+        get_pending_step_name(request),
+    )
+    with suppress(Exception):  # a codec may raise anything, and the decision itself finds the change too
+        key = parse_saga_id(request.saga).key or None
+        report = SagaReport.model_validate(
+            await handle.query(QUERY, key, rpc_timeout=TIMINGS.caller_query_timeout)
+        )
+        for each in report.steps if report.saga == strip_namespace(request.saga) else ():
+            if each.step == step and each.waits and each.waits.digest != request.digest:
+                return each.summary
+    return None
 
 
 async def _preview_reset(
@@ -249,19 +300,41 @@ async def resume_and_watch(
     who: str,
     note: str | None,
 ) -> tuple[bool, str]:
-    """Send one saga's actions, and wait briefly for the calls. Return whether it goes on, and a message."""
+    """Send one saga's actions, and wait briefly for the calls. Return whether it goes on, and a message.
+
+    Raises:
+        RequestChanged: A step's request is no longer the one in the preview. The other actions were sent.
+        Stopped: An action was not accepted, or a reset has failed like the one before it.
+    """
     saga, sagas, replies = signed[0][0].saga, ForwardSagas(ledger), list[str]()
     known = {(step.step, step.since) for step in await sagas.list_steps(saga)}
+    changed = list[str]()
     for action, proof in signed:
         try:
             replies.append(await action.send(server, who=who, note=note, proof=proof))
         except Stopped as stopped:
-            if stopped.code is ExitCode.UNREACHABLE or not await _was_overtaken(ledger, action):
+            if stopped.code is ExitCode.UNREACHABLE or not isinstance(action.subject, OpenGate):
                 raise
-            replies.append("somebody else has already resumed it")
-    reply, deadline = "; ".join(replies), time.monotonic() + _OUTCOME_SECONDS
+            if await find_replacement(ledger, action.subject):
+                changed.append(get_pending_step_name(action.subject))
+            elif await _was_overtaken(ledger, action.subject):
+                replies.append("somebody else has already resumed it")
+            else:
+                raise
+    if changed:
+        replies.append(f"{', '.join(changed)} was not called yet, because its request has changed")
+        raise RequestChanged(f"{'; '.join(replies)}. Resume again to review it.", ExitCode.BAD_INPUT)
+    return await _watch_calls(ledger, [action for action, _ in signed], known, "; ".join(replies))
+
+
+async def _watch_calls(
+    ledger: Ledger, actions: Sequence[ResumeAction], known: set[tuple[str, datetime]], reply: str
+) -> tuple[bool, str]:
+    """Wait briefly for the steps whose name and time were not `known` before the actions were sent."""
+    saga, subject, sagas = actions[0].saga, actions[0].subject, ForwardSagas(ledger)
+    deadline = time.monotonic() + _OUTCOME_SECONDS
     asked = {
-        get_pending_step_name(action.subject) for action, _ in signed if isinstance(action.subject, OpenGate)
+        get_pending_step_name(action.subject) for action in actions if isinstance(action.subject, OpenGate)
     }
     while (steps := await sagas.list_steps(saga)) and time.monotonic() < deadline:
         new = [step for step in steps if (step.step, step.since) not in known and step.step not in asked]
@@ -270,6 +343,12 @@ async def resume_and_watch(
         if failed := next((step for step in new if step.is_awaited or step.progress == "in_doubt"), None):
             return False, f"{reply}, but {failed.step} then failed: {failed.error}"
         if await _has_stopped(ledger, saga):
+            if isinstance(subject, ResumeSagaInput) and subject.plan and subject.plan.may_fail_again:
+                raise Stopped(
+                    "The workflow was reset, but the saga is unfinished again, as after the earlier reset. `show` says "
+                    "why. Unless you can restore the step's first arguments, end the saga with `keep` or `undo`.",
+                    ExitCode.BAD_INPUT,
+                )
             return False, f"{reply}, but the saga is unfinished again; `show` says why"
         if asked and sum(step.progress == "done" for step in new) >= len(asked):
             return True, f"{reply}, and has succeeded"
@@ -277,12 +356,10 @@ async def resume_and_watch(
     return True, f"{reply}; the saga {'is still running' if steps else 'has finished'}"
 
 
-async def _was_overtaken(ledger: Ledger, action: ResumeAction) -> bool:
+async def _was_overtaken(ledger: Ledger, request: OpenGate) -> bool:
     """Return whether a step's approval was refused only because the step has gone forward since the preview."""
-    if not isinstance(action.subject, OpenGate):
-        return False
-    name, steps = get_pending_step_name(action.subject), await ForwardSagas(ledger).list_steps(action.saga)
-    view = await ledger.outline(action.saga, keys=[])
+    name, steps = get_pending_step_name(request), await ForwardSagas(ledger).list_steps(request.saga)
+    view = await ledger.outline(request.saga, keys=[])
     return bool(view and view.state in ("sealed", "committed")) or any(
         step.step == name and not step.is_awaited and step.progress in ("called_again", "done")
         for step in steps

@@ -24,7 +24,7 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core.contract._errors import get_cause_message
 from rescind._core.ledger._report import strip_namespace
-from rescind._core.protocol._keys import make_foreign_saga_id
+from rescind._core.protocol._keys import make_foreign_saga_id, parse_saga_id
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import (
     UndoSagaInput,
@@ -46,12 +46,14 @@ from rescind._operator._connection import (
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import open_ledger
 from rescind.approvals import Verdict
-from rescind.ledger import OpenGate, SagaView
+from rescind.ledger import Ledger, OpenGate, SagaView
 from rescind.reconciliation import Action, Answer
 
 T = TypeVar("T")
 
 CONFIRM_WARNING = "A lookup by key cannot find manual work. Confirming does not do the work, and is final"
+
+MAX_REQUESTS_SEARCHED = 10_000
 
 _UPDATE_TIMEOUT_SECONDS = 20.0
 _MAX_BUSY_PERIODS = 6
@@ -77,13 +79,21 @@ def get_approval_workflow_id(approval: OpenGate) -> str:
     return str(get_approval_details(approval)["workflow"])
 
 
+def has_request_changed(approval: OpenGate) -> bool:
+    """Return whether a pending request has replaced one that an earlier version of the code made."""
+    return "has_changed" in get_approval_details(approval)
+
+
 async def send_approval(
     server: Server, verdict: Verdict, approval: OpenGate, decision: dict[str, JsonValue]
 ) -> str:
     """Send an `ApprovalDecision` as JSON, and return the workflow's reply."""
     handle = server.client.get_workflow_handle(get_approval_workflow_id(approval))
+    # The digest alone cannot tell the workflow's sagas apart once a deploy has changed their requests.
+    saga, step = parse_saga_id(strip_namespace(approval.saga)), get_pending_step_name(approval)
+    step = f"{saga.key}~{step}" if saga.key and saga.workflow_id == handle.id else step
     try:
-        update = handle.execute_update(verdict.value, decision, result_type=str)
+        update = handle.execute_update(verdict.value, decision | {"step": step}, result_type=str)
         return str(await _await_update(server.client, update, handle))
     except WorkflowUpdateFailedError as error:
         raise Stopped(f"{get_cause_message(error.cause)}.", ExitCode.BAD_INPUT) from None
@@ -102,6 +112,14 @@ async def send_approval(
             "applied: check with `approvals`.",
             ExitCode.UNREACHABLE,
         ) from None
+
+
+async def find_replacement(ledger: Ledger, approval: OpenGate) -> OpenGate | None:
+    """Return the request that has taken this one's place because a deploy changed it, if any."""
+    requests = filter(has_request_changed, await ledger.gates(approval.saga, MAX_REQUESTS_SEARCHED))
+    return next(
+        (each for each in requests if each.key == approval.key and each.digest != approval.digest), None
+    )
 
 
 async def send_resolution(

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -29,9 +30,12 @@ from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import get_short_name, is_named, open_ledger
 from rescind._operator._mcp_changes import is_mcp_change, list_change_workflow_ids, run_upstream_worker
 from rescind._operator._submit import (
+    MAX_REQUESTS_SEARCHED,
+    find_replacement,
     get_approval_details,
     get_approval_workflow_id,
     get_pending_step_name,
+    has_request_changed,
     send_approval,
 )
 from rescind.approvals import Verdict
@@ -54,10 +58,13 @@ from rescind.ledger import OpenGate
 StepOption = Annotated[
     str | None, typer.Option(help="Step name from `approvals` or `unresolved`. Required if several wait.")
 ]
+_DigestOption = Annotated[
+    str | None,
+    typer.Option(help="Approve only the request with this digest. Required in a script if it has changed."),
+]
 ReasonOption = Annotated[str, typer.Option("--note", help="Reason for the rejection.")]
 
 _STEP_POLL_SECONDS = 0.1
-_MAX_APPROVALS_SEARCHED = 10_000
 
 
 def add_approval_commands(
@@ -74,11 +81,12 @@ def add_approval_commands(
         *,
         key: Path | None,
         as_json: bool,
+        digest: str | None = None,
     ) -> None:
-        decision: dict[str, JsonValue] = {"who": who or get_login_name(), "note": note}
+        decision: dict[str, JsonValue] = {"who": who or get_login_name(), "note": note, "digest": digest}
         asyncio.run(
             _submit_approval_decision(
-                connect, ledger(), verdict, (saga, step), decision, key=key, as_json=as_json
+                connect, ledger(), verdict, (saga, step), decision, key=key, as_json=as_json, command=command
             )
         )
 
@@ -94,6 +102,7 @@ def add_approval_commands(
         saga: SagaArgument,
         *,
         step: StepOption = None,
+        digest: _DigestOption = None,
         note: NoteOption = None,
         who: WhoOption = None,
         key: KeyOption = None,
@@ -102,9 +111,10 @@ def add_approval_commands(
         """Approve a pending step, or repeat one that failed past a pivot.
 
         If you did a failed step's work manually, run `confirm` instead: this command would do it again.
+        If a deploy has changed the request, the command shows the new one, and needs --digest or asks on a terminal.
         Exits with 2 if the approval is not accepted.
         """
-        submit(Verdict.APPROVE, saga, step, who, note, key=key, as_json=as_json)
+        submit(Verdict.APPROVE, saga, step, who, note, key=key, as_json=as_json, digest=digest)
 
     def reject(
         saga: SagaArgument,
@@ -156,13 +166,15 @@ def _format_approval_details(approval: OpenGate, command: str) -> str:
     since, until = (f"{time.astimezone():%Y-%m-%d %H:%M}" for time in (approval.asked, approval.until))
     approvers = ", ".join(f"{vote.who} ({vote.note})" if vote.note else vote.who for vote in approval.given)
     target, step = _get_approval_target(approval), ("--step", get_pending_step_name(approval))
+    digest = ("--digest", approval.digest) if has_request_changed(approval) else ()
     lines = [
+        *(["The request has changed, and approvals of the old one no longer count."] if digest else []),
         _summarize_pending_step(approval),
         *_format_unsummarized_fields(get_approval_details(approval)["request"]),
         f"requested {since}, expires {until}; requires {format_approver_count(approval.people)}; approvals: "
         f"{approvers or 'none'}",
         *_format_blocked_sagas(approval),
-        format_command(command, "approve", target, options=step),
+        format_command(command, "approve", target, options=(*step, *digest)),
         format_command(command, "reject", target, options=(*step, "--note", "REASON")),
     ]
     return "\n".join(f"  {line}" for line in lines)
@@ -215,25 +227,41 @@ async def _submit_approval_decision(
     *,
     key: Path | None,
     as_json: bool,
+    command: str,
 ) -> None:
     require_valid_utf8(fields)
     async with open_ledger(dsn) as ledger:
-        approval = _select_approval(await ledger.gates(limit=_MAX_APPROVALS_SEARCHED), *saga)
+        approval = _select_approval(await ledger.gates(limit=MAX_REQUESTS_SEARCHED), *saga)
     step = get_pending_step_name(approval)
-    decision: dict[str, JsonValue] = {"step": step, "digest": approval.digest, **fields}
+    decision: dict[str, JsonValue] = {"step": step, **fields}
     try:
-        note = parse_approval_decision(verdict, decision).note
+        parsed = parse_approval_decision(verdict, decision)
     except ApplicationError as error:
         raise Stopped(f"{error}.", ExitCode.BAD_INPUT) from None
+    if parsed.digest is None and verdict is Verdict.APPROVE and has_request_changed(approval):
+        await _confirm_changed_request(approval, command)
+    # Another digest may be that of the code's current request, which only the workflow knows so far.
+    digest = (
+        parsed.digest if parsed.digest and not approval.digest.startswith(parsed.digest) else approval.digest
+    )
+    decision["digest"] = digest
     server = await connect()
     console = Console(quiet=as_json)
     for line in (_summarize_pending_step(approval), *_format_blocked_sagas(approval)):
-        console.print(Text(line, "dim"), soft_wrap=True)
-    statement = Statement.for_approval(verdict, approval.saga, step, digest=approval.digest, note=note)
+        if digest == approval.digest:
+            console.print(Text(line, "dim"), soft_wrap=True)
+    statement = Statement.for_approval(verdict, approval.saga, step, digest=digest, note=parsed.note)
     if proof := await sign_if_required(dsn, statement, key):
         decision["proof"] = proof.model_dump()
     async with run_upstream_worker(approval.saga, lock=False):
-        reply = await send_approval(server, verdict, approval, decision)
+        try:
+            reply = await send_approval(server, verdict, approval, decision)
+        except Stopped:
+            with suppress(Stopped):  # the refusal matters more than a ledger that has become unavailable
+                async with open_ledger(dsn) as ledger:
+                    if replacement := await find_replacement(ledger, approval):
+                        _print_changed_request(replacement, command)
+            raise
         console.print(Text(reply), soft_wrap=True)
         if as_json:
             print_json(
@@ -246,6 +274,20 @@ async def _submit_approval_decision(
             )
         if is_mcp_change(approval.saga):
             await _wait_for_decided_step(server, dsn, approval)
+
+
+def _print_changed_request(approval: OpenGate, command: str) -> None:
+    Console(stderr=True).print(Text(format_pending_approval(approval, command)), soft_wrap=True)
+
+
+async def _confirm_changed_request(approval: OpenGate, command: str) -> None:
+    """Raise `Stopped` unless a person has seen the request. A script that merely repeats `approve` has not."""
+    _print_changed_request(approval, command)
+    if not (sys.stdin.isatty() and await asyncio.to_thread(typer.confirm, "Approve this request?", err=True)):
+        raise Stopped(
+            "The request has changed. Nothing was sent. Review it, and then approve it with --digest or reject it.",
+            ExitCode.BAD_INPUT,
+        )
 
 
 async def _wait_for_decided_step(server: Server, dsn: str | None, approval: OpenGate) -> None:

@@ -1,6 +1,7 @@
 """The `resume` command, which makes one saga go forward past its pivot, or all that wait on a tool."""
 
 import asyncio
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated
@@ -14,7 +15,7 @@ from rescind._operator._bulk_run import DEFAULT_CONCURRENCY
 from rescind._operator._connection import ServerConnector
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import find_saga, get_short_name, open_ledger
-from rescind._operator._resume import preview_resume, resume_and_watch
+from rescind._operator._resume import RequestChanged, preview_resume, resume_and_watch
 from rescind._operator._tool_names import resolve_ledger_tool
 from rescind.cli._bulk_command import BulkCommand, dump_target, format_target, read_namespace_id
 from rescind.cli._options import (
@@ -60,6 +61,9 @@ def add_resume_command(app: typer.Typer, connect: ServerConnector, ledger: Calla
         what will run, and asks on a terminal. It is safe to repeat. If you did a step's work manually, run `confirm`
         first.
 
+        If a deploy has changed the failed step's arguments, the command shows and uses the new ones. For a step that
+        needs approval, --yes is then not enough: answer the prompt, or run `approve --digest`.
+
         With --tool, it skips and lists each saga that needs a look of its own: a step is held, pending, in doubt or
         possibly replaced, somebody stopped the workflow, or a reset would repeat an undeclared call.
 
@@ -84,6 +88,15 @@ class _ResumeCommand(BulkCommand):
     async def resume_saga(
         self, connect: ServerConnector, dsn: str | None, name: str, key: Path | None
     ) -> ExitCode:
+        try:
+            return await self._preview_and_resume(connect, dsn, name, key)
+        except RequestChanged:
+            self._say("A request has changed since its step failed. This is the new one.")
+            return await self._preview_and_resume(connect, dsn, name, key)
+
+    async def _preview_and_resume(
+        self, connect: ServerConnector, dsn: str | None, name: str, key: Path | None
+    ) -> ExitCode:
         server = await connect()
         namespace_id = await read_namespace_id(server)
         async with open_ledger(dsn) as ledger:
@@ -99,6 +112,12 @@ class _ResumeCommand(BulkCommand):
                 raise Stopped(preview.refusal, ExitCode.BAD_INPUT)
             goes_on, message = True, "Nothing was sent"
             if is_sent := bool(preview.actions) and not self.dry_run:
+                if preview.changed_requests and preview.concerns and (self.yes or not sys.stdin.isatty()):
+                    raise Stopped(
+                        "The changed request needs a new approval, and its step still waits. Run the command above, "
+                        "or resume on a terminal without --yes.",
+                        ExitCode.BAD_INPUT,
+                    )
                 await self._confirm("Resume it?", is_required=False)
                 signed = [
                     (each, await sign_if_required(dsn, each.build_statement(self.note), key))

@@ -168,7 +168,7 @@ class PlanExecutor:
             data = resolve_expressions(arguments, self._results)
             request: BaseModel = tool.request_type.model_validate_json(to_json(data))
         except (UnresolvedReferenceError, ValidationError) as error:
-            # Do not reword: this becomes `ReplanRequest.error`, whose approval digest is recomputed on replay.
+            # Do not reword: this becomes `ReplanRequest.error`, which would then need another approval.
             message = f"{step.id} was not begun, since {tool.name} does not take its arguments: {error}"
             masked = str(mask_fields(message, (), self._find_secrets()))
             raise StepFailed(masked, step=step.id, absent=True) from None

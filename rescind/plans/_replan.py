@@ -173,7 +173,7 @@ class Replanner:
     ) -> list[list[str]]:
         """Record the replan, or why there is none, as a step. Return no stages if it is absent or not approved."""
         first = next(iter(failures.values()))
-        # Replay recomputes this request's approval digest, so a request that has steps must not change format.
+        # A request that has steps must not change format, or an upgrade would make its approvals lapse.
         request = ReplanRequest(
             after=", ".join(failures),
             error=replan.recorded_error or _payloads.truncate_error(get_cause_message(first)),

@@ -38,6 +38,7 @@ class ApprovalDecision(FrozenModel, extra="forbid", strict=True):
     Attributes:
         step: The step name and number, such as `notify#1`.
         digest: The digest of the reviewed request. The decision is not accepted if the pending request differs.
+            It is required to approve a request that a deploy has changed.
         who: The approver's name for the journal. A name that a worker verifies from `proof` replaces it.
         note: The reason. Required for a rejection.
         proof: The approver's proof of identity. Workers with an operator policy need it.
@@ -63,9 +64,11 @@ def is_denied(failed: StepFailed) -> bool:
     return isinstance(cause, ApplicationError) and cause.type == NOT_APPROVED
 
 
-def make_invalid_decision_error(reason: str) -> ApplicationError:
+def make_invalid_decision_error(reason: str, outcome: str | None = None) -> ApplicationError:
     """Build the error for a decision that is not accepted."""
-    return ApplicationError(f"{reason}. Nothing was changed", type="NotTaken", non_retryable=True)
+    return ApplicationError(
+        f"{reason}. {outcome or 'Nothing was changed'}", type="NotTaken", non_retryable=True
+    )
 
 
 def parse_approval_decision(verdict: Verdict, argument: object) -> ApprovalDecision:
@@ -76,6 +79,11 @@ def parse_approval_decision(verdict: Verdict, argument: object) -> ApprovalDecis
     if verdict is Verdict.REJECT and decision.note is None:
         raise make_invalid_decision_error("reject needs a note that gives the reason")
     return decision
+
+
+def qualify_step(key: str, step: str) -> str:
+    """Return the name that tells a step from those of the workflow's other sagas."""
+    return f"{key}~{step}" if key else step
 
 
 def match_decision_to_step(decision: ApprovalDecision, waiting: dict[str, PendingApproval]) -> str:

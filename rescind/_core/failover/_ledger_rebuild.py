@@ -27,6 +27,7 @@ from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.failover._history_scan import HistoryScan
 from rescind._core.failover._ledger_calls import REPAIR_EPOCH, RestoredStep
 from rescind._core.failover._lost_decisions import (
+    apply_request_changes,
     get_request_state,
     is_confirmation,
     is_reopening,
@@ -93,6 +94,7 @@ class LedgerRebuilder:
         `check` raises if the activities are out of date. It precedes each write, except those of steps, which the
         ledger checks itself.
         """
+        activities = apply_request_changes(activities)
         for activity in activities:
             # An announcement that is still running may have been written and lost. One without a call does no harm.
             if activity.name == _saga_activities.DECLARE_PIVOT_ACTIVITY.name and activity.failure is None:
@@ -267,7 +269,7 @@ class LedgerRebuilder:
             vote = RecordDecisionInput.model_validate(activity.params)
             await self._ledger.decide(
                 address,
-                digest=vote.digest,
+                digest=activity.result.get("digest") or vote.digest,
                 verdict=vote.verdict.value,
                 who=ApprovalStatus.model_validate(activity.result).author or vote.who,
                 note=vote.note,

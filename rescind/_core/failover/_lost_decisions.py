@@ -8,6 +8,7 @@ closed workflow's decisions count too, because a reset is how an operator finish
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from rescind._core.approvals._payloads import (
     REQUEST_APPROVAL_ACTIVITY,
@@ -35,6 +36,30 @@ def is_reopening(activity: SagaActivity) -> bool:
         and (activity.params["verb"] == Action.REOPEN or bool(activity.result.get("was_disputed")))
         and RecordState(activity.result["state"]) not in CLEARED_STATES
     )
+
+
+def apply_request_changes(activities: Sequence[SagaActivity]) -> list[SagaActivity]:
+    """Put each request that a deploy has changed in the place of the old one, and drop the votes that lapsed.
+
+    The decision that found the change has also made the new request. Restoring the old one would erase the new votes.
+    """
+    kept = {id(item): [item] for item in activities}
+    by_step: dict[tuple[str, str], list[SagaActivity]] = {}
+    digests: dict[tuple[str, str], str | None] = {}
+    for item in activities:
+        if not (item.has_succeeded and item.name in APPROVAL_ACTIVITIES):
+            continue
+        step, digest = (item.saga, item.params["step"]), item.result.get("digest")
+        if item.name == REQUEST_APPROVAL_ACTIVITY.name:
+            by_step[step], digests[step] = [], digest
+        elif item.result.get("has_changed") and step in by_step and digest != digests[step]:
+            request = replace(
+                by_step[step][0], params=item.params["current"], closed_at=item.closed_at, run=item.run
+            )
+            kept |= {id(earlier): [] for earlier in by_step[step]} | {id(item): [request, item]}
+            digests[step] = digest
+        by_step.get(step, []).append(item)
+    return [item for items in kept.values() for item in items]
 
 
 def select_decisions(activities: Sequence[SagaActivity], *, has_failed: bool) -> list[SagaActivity]:

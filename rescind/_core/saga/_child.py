@@ -260,7 +260,7 @@ def _raise_child_failure(record: Record, error: BaseException) -> NoReturn:
     if is_cancelled_exception(error):
         raise asyncio.CancelledError from error
     absent = record.state is RecordState.ABSENT
-    # Do not reword: a workflow may quote the error in a request, whose approval digest is recomputed on replay.
+    # Do not reword: a workflow may quote the error in a request, which would then need another approval.
     remaining = "something of it stands, or may stand, so this saga can't go on"
     outcome = "nothing of it is left" if absent else remaining
     message = f"{record.step} failed: {record.error} ({outcome})"

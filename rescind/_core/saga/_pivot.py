@@ -43,10 +43,13 @@ from rescind._core.saga._system_workflows import open_reconciliation
 
 
 class CallAgain(Exception):
-    """An operator wants a failed step to be called again. `approval` says who, unless a reset asked for it."""
+    """An operator wants a failed step to be called again. `approval` says who, unless a reset asked for it.
 
-    def __init__(self, approval: str | None) -> None:
-        self.approval = approval
+    The approval `is_outdated` if a deploy has changed the request since.
+    """
+
+    def __init__(self, approval: str | None, *, is_outdated: bool) -> None:
+        self.approval, self.is_outdated = approval, is_outdated
 
 
 def read_pivot(context: SagaContext, pivot: object) -> frozenset[str]:
@@ -172,7 +175,7 @@ async def run_step(
     """Await a step. From the pivot on, wait for a decision before its failure reaches the workflow's code.
 
     Raises:
-        CallAgain: The step has failed, and `approvers` operators want it to be called again as a new step.
+        CallAgain: The step has failed, and its `approvers`, or else one operator, want it called again as a new step.
     """
     try:
         await execution
@@ -193,7 +196,7 @@ async def run_step(
             error = _with_cause(StepFailed(message, step=record.step, absent=False), error)
         if not (record.settled and _step.waits_on_failure(context, record)):
             raise error from error.__cause__
-        status = await approvals.wait_after_failure(
+        status, is_outdated = await approvals.wait_after_failure(
             record, risk=tool.risk, approvers=approvers, watch=lambda: _alert_and_wait(context, record)
         )
         # The payment may have settled since its last lookup. Another call, or a fallback, would refund it first.
@@ -202,7 +205,9 @@ async def run_step(
             return
         if status.state is GateState.GRANTED:
             given = "; ".join(status.given)
-            raise CallAgain(f"called again after {record.step} by {given}" if given else None) from None
+            raise CallAgain(
+                f"called again after {record.step} by {given}" if given else None, is_outdated=is_outdated
+            ) from None
         if not (status.state is GateState.USED and await _has_succeeded(context, record)):
             why = "no operator decided in time" if status.state is GateState.EXPIRED else status.why
             record.error = "; ".join(filter(None, (record.error, why)))

@@ -58,6 +58,7 @@ from rescind._core.protocol._remote_calls import (
 from rescind._core.protocol._states import RecordState
 from rescind._core.saga._concurrency import await_shielded, raise_if_evicted
 from rescind._core.saga._intercepted_call import start_forward
+from rescind._core.saga._patches import Marker
 from rescind._core.saga._saga import Saga, get_saga_context
 from rescind._core.saga._scheduling import make_activity_error, start_internal_activity
 from rescind._core.saga._state import sensitive_in_call
@@ -218,9 +219,15 @@ class RemoteStep:
             began: BeginRemoteResult = await self._outbound.start_activity(
                 dataclasses.replace(forward, args=args, ret_type=BeginRemoteResult, headers=headers)
             )
-            if began.began_at is None or workflow.now() - began.began_at <= margin:
+            if began.began_at is None:
                 return began
-            await self._record_outcome(params, began, AttemptOutcome.UNMADE)
+            has_changed = _has_changed_since(params, began)
+            if not has_changed and workflow.now() - began.began_at <= margin:
+                return began
+            # A refusal leaves the step absent, so that it can wait for another approval.
+            await self._record_outcome(
+                params, began, AttemptOutcome.REFUSED if has_changed else AttemptOutcome.UNMADE
+            )
             margin *= 2
 
     def _get_call_headers(self) -> Mapping[str, Payload]:
@@ -447,6 +454,13 @@ class NexusTaskHandle(NexusOperationHandle[Any]):
     def __await__(self) -> Generator[Any, Any, Any]:
         """See base class."""
         return self._task.__await__()
+
+
+def _has_changed_since(params: ForwardInput, began: BeginRemoteResult) -> bool:
+    """Return whether the ledger admitted another request than the one to send. No worker checks the call itself."""
+    return (params.has_changed or workflow.unsafe.is_replaying()) and Marker.CHANGED_REMOTE_CALL.is_active(
+        f"{provider_key(params.key)[-8:]}-{began.attempt}"
+    )
 
 
 def _get_timeout_type(error: BaseException) -> TimeoutType | None:

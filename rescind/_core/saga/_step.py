@@ -160,7 +160,13 @@ def waits_on_failure(context: SagaContext, record: Record) -> bool:
 
 
 async def execute_step(
-    context: SagaContext, tool: AnyTool, record: Record, *, approval: str | None, asked: bool
+    context: SagaContext,
+    tool: AnyTool,
+    record: Record,
+    *,
+    approval: str | None,
+    asked: bool,
+    has_changed: bool,
 ) -> None:
     """Run a step's forward activity and record the outcome.
 
@@ -173,7 +179,8 @@ async def execute_step(
         **context.make_step_ref(record).model_dump(),
         request=record.request,
         approval=approval,
-        asked=asked,
+        asked=asked or has_changed,  # the ledger then refuses a worker that ignores the next field
+        has_changed=has_changed,
         resources=render_resources(tool, record.request),
         lock=tool.lock,
         declared_locks=list_step_locks(context),
@@ -289,7 +296,7 @@ def _raise_step_failure(record: Record, error: ActivityError, *, unusable: bool 
     """Raise the step's failure. An `unusable` result takes precedence over the last attempt's error as the cause."""
     if is_cancelled_exception(error):
         raise asyncio.CancelledError from error
-    # Do not reword: a workflow may quote the error in a request, whose approval digest is recomputed on replay.
+    # Do not reword: a workflow may quote the error in a request, which would then need another approval.
     outcome = {
         RecordState.ABSENT: "it is proven to have done nothing",
         RecordState.APPLIED: "it has taken effect, and is undone",
