@@ -216,13 +216,10 @@ async def settle_step(
     record.settlings += 1
     reversal, ref = record.reversal or UNKNOWN_TOOL_UNDO_SPEC, context.make_step_ref(record)
     ref = SettleInput(**ref.model_dump(), failed=failed, recheck=recheck) if failed or recheck else ref
-    activity_id, summary = f"{record.step}/settle-{record.settlings}", f"determine outcome: {record.summary}"
-    handle = _scheduling.start_activity_with_undo_options(
-        reversal.settle,
+    handle = _scheduling.start_settle_activity(
         ref,
-        StepResult,
-        activity_id,
-        summary,
+        f"{record.step}/settle-{record.settlings}",
+        record.summary,
         reversal=reversal,
         queue=context.task_queue,
     )

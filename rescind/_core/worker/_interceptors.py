@@ -39,7 +39,7 @@ from rescind._core.protocol._payloads import (
 )
 from rescind._core.protocol._remote_calls import UNDECLARED_CALL_HEADER, UNREGISTERED_FAILURE_TYPES
 from rescind._core.worker._admission import admit_attempt
-from rescind._core.worker._application_calls import WrapperInterceptor
+from rescind._core.worker._application_calls import FIND_WRAPPER_ATTRIBUTE, WrapperInterceptor
 from rescind._core.worker._attempt import HeartbeatRelay, get_activity_state, start_activity_state
 from rescind._core.worker._backoff import correct_backoff
 from rescind._core.worker._ledger import AttemptMemory
@@ -47,6 +47,7 @@ from rescind._core.worker._origin import OriginHeaders, get_original_identity
 from rescind._core.worker._outage_log import OUTAGE_LOGGER, log_temporal_outage, lower_outage_record
 from rescind._core.worker._shutdown import outlast_shutdown
 from rescind._core.worker._telemetry import continue_trace
+from rescind._temporal_compat import get_activity_name
 from rescind.evidence._exception_utils import error_message, iter_causes
 
 _APPROVAL_INPUTS = (RequestApprovalInput, RecordDecisionInput)
@@ -119,7 +120,12 @@ class _OuterInbound(WrapperInterceptor):
             # An interceptor that requires a missing header would prevent the escalation.
             if get_activity_state().missing_headers:
                 return await call.fn(*call.args)
-            with override_info(get_original_identity()):
+            info = get_original_identity()
+            # Interceptors see `rescind.settle` as the lookup that it runs, for example to choose its credentials.
+            if (find := getattr(call.fn, FIND_WRAPPER_ATTRIBUTE, None)) and (wrapper := find(params.tool)):
+                call = dataclasses.replace(call, fn=wrapper)
+                info["activity_type"] = str(get_activity_name(wrapper))
+            with override_info(info):
                 return await self.proceed(dataclasses.replace(call, headers=headers))
         return await self.proceed(call)
 

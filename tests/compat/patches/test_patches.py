@@ -9,7 +9,8 @@ from temporalio import workflow
 from temporalio.client import WorkflowHistory
 from temporalio.worker import Replayer
 
-from rescind import RescindPlugin
+from rescind import RescindPlugin, undoable
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from tests.compat.discovery import (
     find_patch_calls,
     find_product_patch_ids,
@@ -50,6 +51,13 @@ async def test_recorded_history_replays_for_each_patch(patch: str) -> None:
 async def test_history_from_before_quick_calls_replays() -> None:
     """Its local calls are regular activities, although a later workflow task shows that the worker had quick steps."""
     await replay("rescind-quick-calls", FOLDER / "before")
+
+
+async def test_settled_step_replays_without_its_lookup(monkeypatch: pytest.MonkeyPatch) -> None:
+    scenario = find_scenario_module("rescind-settles-by-one-name")
+    monkeypatch.delitem(UNDOABLE_ACTIVITIES, "lose_parcel")
+    undoable(scenario.lose_parcel, undo=scenario.recall_parcel)
+    await replay("rescind-settles-by-one-name")
 
 
 async def test_history_that_lost_its_cancellation_by_continuing_replays() -> None:

@@ -42,7 +42,7 @@ from rescind._core.worker._forward import create_forward_activity
 from rescind._core.worker._ledger import AttemptMemory
 from rescind._core.worker._origin import OriginHeaders
 from rescind._core.worker._runtime import WorkerRuntime
-from rescind._core.worker._settle import create_generic_settle_activity, create_settle_activity
+from rescind._core.worker._settle import create_generic_settle_activity
 from rescind._core.worker._undo import create_undo_activity
 from rescind.ledger import LedgerUnavailable
 from tests.rescind.ledger.script import HOUR, Script
@@ -181,8 +181,6 @@ class WorkerScript(Script):
 
     async def settle_step(self, *calls: str, **fields: Any) -> Any:
         function = create_generic_settle_activity(self.runtime.with_catalogue(Catalogue([self.declared])))
-        if self.declared.lookup:
-            function = create_settle_activity(self.declared, self.runtime)
         return await self._start(function, self._build_input(SettleInput, fields), calls)
 
     async def compensate(self, *calls: str, **fields: Any) -> Any:
