@@ -74,6 +74,9 @@ class Call(FrozenModel, Generic[RequestT], extra="forbid"):
     key: str
     undo_key: str
 
+    if not TYPE_CHECKING:  # lets `record_reads` see whether a tool uses its key
+        __getattribute__ = Request.__getattribute__
+
 
 class Receipt(FrozenModel, Generic[RequestT, ToolResultT], extra="forbid"):
     """The input of a compensation, always loaded from the ledger.
@@ -209,7 +212,7 @@ def record_reads(request: object, attributes: set[str]) -> Generator[None]:
     try:
         yield
     finally:
-        del _READS_BY_REQUEST[id(request)]
+        _READS_BY_REQUEST.pop(id(request), None)
 
 
 class ResponseOnlyMark:

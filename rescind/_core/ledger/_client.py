@@ -104,9 +104,13 @@ class StaleRead(LedgerError):
 
 @dataclass(frozen=True, slots=True)
 class CallAddress(EffectAddress):
-    """An address with a unique ID for one `begin` or `undo_begin`, by which the attempt can be withdrawn."""
+    """An address with a unique ID for one `begin` or `undo_begin`, by which the attempt can be withdrawn.
+
+    `names_key` says whether the code of the compensation that the attempt calls names its idempotency key.
+    """
 
     call_id: str
+    names_key: bool | None = None
 
 
 class BeginOptions(TypedDict):
@@ -400,7 +404,11 @@ class Ledger(
             ttl,
             whole,
             _encode_options(
-                was_applied=was_applied, was_delivered=was_delivered, reason=reason, call_id=_get_call_id(at)
+                was_applied=was_applied,
+                was_delivered=was_delivered,
+                reason=reason,
+                call_id=_get_call_id(at),
+                names_key=at.names_key if isinstance(at, CallAddress) else None,
             ),
         )
 

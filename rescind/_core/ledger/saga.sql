@@ -155,7 +155,8 @@ create or replace function fetch_step(saga_id text, effect_key text) returns jso
 begin
     return (
         select jsonb_build_object('state', state, 'version', version, 'request', request, 'result', result,
-            'before', before, 'origin', origin_of(effect), 'unproven', unproven, 'found', effect.found,
+            'before', before, 'unproven', unproven, 'found', effect.found,
+            'origin', origin_of(effect) || jsonb_strip_nulls(jsonb_build_object('has_key', facts -> 'has_key')),
             'tries', attempt - coalesce(unmade, 0))
         from effect where key = effect_key and saga = saga_id);
 end $$;

@@ -42,13 +42,14 @@ $$;
 -- Record that a call of the compensation may have taken effect without returning, and when it ended at the latest.
 create or replace function with_unknown_undo(e effect, ended timestamptz, known jsonb) returns effect
 language sql stable as $$
-    select with_facts(e, jsonb_build_object(
-        'unknown_undo', coalesce(e.facts -> 'unknown_undo', '{}') || known || jsonb_build_object('at', ended)))
+    select with_facts(e, jsonb_build_object('unknown_undo',
+        jsonb_strip_nulls(jsonb_build_object('names_key', e.facts -> 'undo_names_key'))
+        || coalesce(e.facts -> 'unknown_undo', '{}') || known || jsonb_build_object('at', ended)))
 $$;
 
 -- The facts that concern the compensation's calls for one effect, and not for a second or a corrected one.
 create or replace function undo_call_facts() returns text[] language sql immutable as $$
-    select '{undo,was_seen,unknown_undo,may_be_half_undone,is_repeat_requested}'::text[]
+    select '{undo,undo_names_key,was_seen,unknown_undo,may_be_half_undone,is_repeat_requested}'::text[]
 $$;
 
 -- A workflow that does not know of an operator's waiver, as after a reset, must not report the saga as undone.
@@ -204,6 +205,10 @@ begin
         become.facts := become.facts - 'is_unrepeated';  -- each attempt decides that again
         if isfinite(was.undo_landing) then  -- the previous attempt never reported, as when its worker was killed
             become := with_unknown_undo(become, was.undo_landing, '{}');
+        end if;
+        become.facts := become.facts - 'undo_names_key';
+        if options ? 'names_key' then  -- recorded in advance, because the worker may be killed
+            become := with_facts(become, jsonb_build_object('undo_names_key', options -> 'names_key'));
         end if;
         become.undo_try := was.undo_try + 1;
         become.undo_landing := in_seconds(ttl);

@@ -58,6 +58,7 @@ class UndoFacts:
         checks_itself: The compensation reads the provider's state before it changes anything, as that of a `Tool`
             with a lookup must, or the provider of a `Tool` deduplicates it.
         sends_key: The compensation uses `idempotency_key()`.
+        names_key: Its own code names that function. None unless the step is `undoable`.
         repeat_delay: The seconds that must pass between an unknown outcome and the compensation's next call.
         undo_delay: The declared seconds for which the provider may need to finish an undo, or zero.
         has_effect_id: `effect_id` is declared.
@@ -83,6 +84,8 @@ class UndoFacts:
         now: Its result in the form of a baseline, unless the step is a `Tool`.
         before: The baseline, or None if the lookup can find only this step's effect.
         is_unchanged: It finds exactly what it found before the call.
+        is_blind: It finds nothing by a key that the call may not have sent.
+        lacks_baseline: What it finds may have existed before the call, whose baseline was skipped on a wrong guess.
         identity: The hash that identifies the effect which it finds, if that is known.
         reason: Why it proves nothing.
     """
@@ -94,6 +97,7 @@ class UndoFacts:
     is_transactional: bool = False
     checks_itself: bool = False
     sends_key: bool = False
+    names_key: bool | None = None
     repeat_delay: float = 0
     undo_delay: float = 0
     has_effect_id: bool = False
@@ -122,6 +126,8 @@ class UndoFacts:
     now: Baseline | None = None
     before: Baseline | None = None
     is_unchanged: bool = False
+    is_blind: bool = False
+    lacks_baseline: bool = False
     identity: str | None = None
     reason: str = ""
 
@@ -151,10 +157,19 @@ class UndoFacts:
         return self.stored.was_seen or self.is_transactional or not self.is_adapted
 
     @property
+    def is_key_changed(self) -> bool:
+        """Whether a deploy has added or removed the compensation's key since a call with an unknown outcome."""
+        unknown = self.stored.unknown_undo or UnknownCompensation()
+        is_only_moved = self.names_key and unknown.has_read_key  # out of a helper
+        return unknown.was_changed or not (unknown.names_key in (None, self.names_key) or is_only_moved)
+
+    @property
     def is_repeat_harmless(self) -> bool:
         """Whether a second call of the compensation is known to do nothing twice."""
         # A provider without keys may store the key as a reference and still refund twice, so both are needed.
-        is_deduplicated = self.is_transactional or (self.declared.is_idempotent and self.sends_key)
+        is_deduplicated = self.is_transactional or (
+            self.declared.is_idempotent and self.sends_key and not self.is_key_changed
+        )
         return is_deduplicated or self.declared.undoes_remainder
 
     @property
@@ -218,6 +233,16 @@ def is_blind_repeat(facts: UndoFacts) -> bool:
     return not facts.sees_effect or is_another or is_too_early
 
 
+def is_unguarded_repeat(facts: UndoFacts) -> bool:
+    """Return whether a compensation that relies on its key has returned from a repeat which no key deduplicated.
+
+    For example, it names the key for cards, and has just refunded a voucher that the lookup no longer found.
+    """
+    relies_on_key = facts.is_key_changed or (facts.names_key and facts.declared.is_idempotent)
+    may_be_gone = facts.is_gone or facts.is_blind
+    return bool(relies_on_key and may_be_gone and _get_unsafe_call(facts) and not facts.is_explicit)
+
+
 def interpret_undo(facts: UndoFacts) -> Facts:
     """Reduce what an undo attempt knows to the input of `decide`."""
     stored = facts.stored
@@ -234,7 +259,7 @@ def interpret_undo(facts: UndoFacts) -> Facts:
     may_be_manual = (facts.was_escalated and not is_unfinished) or (
         stored.was_with_operator and facts.is_adapted
     )
-    has_vanished = _may_have_worked(facts) and (facts.is_gone or facts.is_empty)
+    has_vanished = _may_have_worked(facts) and (facts.is_gone or facts.is_empty or facts.is_blind)
     return Facts(
         stage=Stage.UNDO_DUE,
         finding=Finding.NOTHING if has_vanished else _compare_with_result(facts),
@@ -258,7 +283,9 @@ def _trusts_absence(facts: UndoFacts) -> bool:
 
 def _attribute(facts: UndoFacts) -> Finding:
     # The workflow's own call and an operator's confirmation both say that this effect is to go.
-    return facts.finding if facts.is_explicit or facts.stored.is_confirmed else facts.attributed
+    if facts.is_explicit or facts.stored.is_confirmed:
+        return facts.finding
+    return Finding.UNCLEAR_OWNER if facts.lacks_baseline else facts.attributed
 
 
 def _compare_with_result(facts: UndoFacts) -> Finding:
@@ -297,6 +324,8 @@ def _can_have_second(facts: UndoFacts, returned: ReturnedCompensation) -> bool:
 def is_unrepeated(facts: UndoFacts) -> bool:
     """Return whether a step that `decide_undo` has found undone may lack part of its compensation's work."""
     stored = facts.stored
+    if facts.is_blind:  # only an earlier release's lookup saw the effect, so nothing shows that it is gone
+        return not stored.undo
     if stored.undo or facts.is_authoritative or facts.is_transactional:
         return False
     # A `Tool` is repeated until its attempts run out, and rejects its undo only if it has done none of the work.

@@ -36,16 +36,17 @@ from rescind._core.protocol._undo_rules import (
     grade_undo,
     interpret_undo,
     is_blind_repeat,
+    is_unguarded_repeat,
     is_unrepeated,
 )
 from rescind._core.worker import _late_requests, _lookup
-from rescind._core.worker._attempt import AttemptContext, create_read_only_attempt
+from rescind._core.worker._attempt import AttemptContext, create_read_only_attempt, get_activity_state
 from rescind._core.worker._failures import TooLate, get_tool_error_type
 from rescind._core.worker._isolation import format_conflict
 from rescind._core.worker._lookup import NO_SIGHTING, Sighting
 from rescind._core.worker._outages import wait_for_lookup
 from rescind._core.worker._runtime import WorkerRuntime, with_fault_injection
-from rescind._core.worker._step_notices import report_unrepeated_undo
+from rescind._core.worker._step_notices import report_unguarded_repeat, report_unrepeated_undo
 from rescind._core.worker._threads import keep_in_flight, wait_for_threads
 from rescind._core.worker._versions import add_version_note
 from rescind.evidence import Conflict, Refused, Unproven, classify_error
@@ -58,6 +59,17 @@ _LEDGER_WRITE_RESERVE = timedelta(seconds=1)
 _MIN_CALL_TIMEOUT = timedelta(milliseconds=100)
 
 _RESOLVE_ADVICE = "Check the provider, undo by hand what the step left, and run `rescind resolve`"
+
+_EARLIER_EFFECT_MESSAGE = (
+    "the lookup found an effect before the call, and nothing shows that the call added one of its own, so the "
+    f"compensation was not called. {_RESOLVE_ADVICE}. To avoid this, declare effect_id= or a lookup by idempotency key"
+)
+
+_SKIPPED_BASELINE_MESSAGE = (
+    "the lookup was expected to search by key and did not run before the call, but it read no key. What it finds may "
+    f"have existed already, so the compensation was not called. {_RESOLVE_ADVICE}, or `rescind waive` to keep the "
+    "effect. To avoid this, declare lookup_by_key=False"
+)
 
 _REPLACED_MESSAGE = (
     "the step's effect was gone, but the lookup finds one again, which a repeat of the compensation would remove. "
@@ -134,6 +146,8 @@ class UndoCalls:
         self.explicit_value: JsonValue = None
         self.has_compensated = False
         self.has_found_nothing = False
+        kind = get_step_kind(tool)
+        self.names_key = kind.undo_names_key if kind.keeps_temporal_semantics else None
         self._keys: list[ProvidedKey] = []
         self._deadline, self._started, self._has_called = deadline, time.monotonic(), False
 
@@ -272,6 +286,7 @@ class Compensation:
         while True:
             facts = self._collect_facts(sighting)
             action = decide_undo(facts)
+            await self._record_key_use(sighting, facts)
             if sighting.error:
                 await self._calls.wait_for_lookup(sighting.error, is_optional=action is Action.COMPENSATE)
             match action:
@@ -280,7 +295,7 @@ class Compensation:
                 case Action.NO_EFFECT:
                     return Restoration.nothing("the effect existed before the call, so it was left in place")
                 case Action.UNDONE:
-                    await self._report_if_unrepeated(facts)
+                    await self._report_doubts(facts)
                     return await self._grade(facts)
                 case Action.VERIFY_LATER:
                     raise EffectRemains(self._describe_remains(sighting), self._compute_delay()) from (
@@ -312,6 +327,7 @@ class Compensation:
             sends_key=self._calls.has_read_key
             or bool(unknown and unknown.has_read_key)
             or (kind.undo_names_key and not self._calls.has_compensated),
+            names_key=self._calls.names_key,
             repeat_delay=_late_requests.get_repeat_delay(tool),
             undo_delay=tool.verify_within.total_seconds() if tool.verify_within else 0,
             has_effect_id=tool.effect_id is not None,
@@ -340,9 +356,32 @@ class Compensation:
             now=sighting.now,
             before=sighting.before,
             is_unchanged=sighting.is_unchanged,
+            is_blind=sighting.is_blind,
+            lacks_baseline=self._lacks_baseline(sighting),
             identity=self._identify(found.result) if found else None,
             reason=sighting.reason,
         )
+
+    def _lacks_baseline(self, sighting: Sighting) -> bool:
+        """Return whether a lookup that was expected to search by key finds an effect in another way."""
+        if not isinstance(sighting.result, Applied):
+            return self._stored.lacks_baseline and sighting.finding not in (
+                Finding.NOTHING,
+                Finding.OTHER_SYSTEM,
+            )
+        lookup, guessed = get_step_kind(self._tool).lookup, self._origin and self._origin.guessed_lookup
+        if not (lookup and guessed and sighting.before):
+            return False
+        # Another release's lookup does not refute the guess about a call that has sent its key.
+        return guessed == lookup.checksum or self._stored.is_keyless or self._stored.lacks_baseline
+
+    async def _record_key_use(self, sighting: Sighting, facts: UndoFacts) -> None:
+        """Keep what the lookup has shown about the call, because it may fail or find nothing next time."""
+        if facts.lacks_baseline:
+            await self._calls.record_fact("lacks_baseline", value=True)
+        if sighting.proves_key and not facts.may_have_duplicate and self._origin:
+            get_activity_state().origin = self._origin.model_copy(update={"has_key": True})
+            await self._calls.record_fact("has_key", value=True)
 
     async def _compensate_and_look_up(self, sighting: Sighting, facts: UndoFacts) -> Sighting:
         """Raise the compensation's error, unless it is the provider's way of saying that the effect is gone."""
@@ -440,6 +479,9 @@ class Compensation:
             was_seen=facts.was_seen or facts.was_recreated,
             was_recreated=facts.was_recreated,
             may_be_repeated=earlier.may_be_repeated if earlier else is_blind_repeat(facts),
+            was_unguarded=earlier.was_unguarded
+            if earlier
+            else is_unguarded_repeat(facts) and restoration.grade is not Grade.NOTHING,
             at=self._calls.now(),
         )
         self._stored = self._stored.model_copy(update={"undo": returned})
@@ -459,8 +501,8 @@ class Compensation:
     async def _record_failure(self, facts: UndoFacts, error: Exception) -> None:
         is_unknown = _has_unknown_outcome(self._tool, error)
         if is_unknown:
-            await self._record_unknown_call()
-        if not (facts.was_seen or facts.sees_effect):
+            await self._record_unknown_call(facts)
+        if facts.is_blind or not (facts.was_seen or facts.sees_effect):
             return
         # After the escalation, a booking that this call has cancelled would pass for an operator's manual undo.
         is_last = self._admission.tries >= (self._calls.params.last_try or self._tool.undo_retries.tries)
@@ -474,19 +516,24 @@ class Compensation:
         if facts.is_gone or (has_no_answer and not self._is_adapted):
             await self._calls.record_fact("may_be_half_undone", value=True)
         elif has_no_answer and not is_unknown:
-            await self._record_unknown_call()
+            await self._record_unknown_call(facts)
 
-    async def _record_unknown_call(self) -> None:
+    async def _record_unknown_call(self, facts: UndoFacts) -> None:
         earlier = self._stored.unknown_undo
         has_read_key = self._calls.has_read_key or bool(earlier and earlier.has_read_key)
-        await self._calls.record_fact("unknown_undo", {"has_read_key": has_read_key})
+        await self._calls.record_fact(
+            "unknown_undo",
+            {"has_read_key": has_read_key, "names_key": facts.names_key, "was_changed": facts.is_key_changed},
+        )
 
-    async def _report_if_unrepeated(self, facts: UndoFacts) -> None:
+    async def _report_doubts(self, facts: UndoFacts) -> None:
         try:
             if is_unrepeated(facts):
                 await report_unrepeated_undo(self._calls.runtime, self._calls.params)
+            elif facts.stored.undo and facts.stored.undo.was_unguarded:
+                await report_unguarded_repeat(self._calls.runtime, self._calls.params)
         except (LedgerUnavailable, RPCError) as error:
-            message = f"the compensation is not repeated, but operators could not be told yet: {error}"
+            message = f"the compensation is not called again, but operators could not be told yet: {error}"
             raise EffectRemains(message, timedelta(seconds=TIMINGS.min_verify_poll_seconds)) from error
 
     async def _grade(self, facts: UndoFacts) -> Restoration:
@@ -530,11 +577,8 @@ class Compensation:
         if (other := self._admission.conflict) or facts.is_replaced:
             return Conflict(format_conflict(other, self._tool) if other else _REPLACED_MESSAGE)
         if finding is Finding.UNCLEAR_OWNER:
-            return sighting.error or UnclearEffect(
-                "the lookup found an effect before the call, and nothing shows that the call added one of its own, so "
-                f"the compensation was not called. {_RESOLVE_ADVICE}. To avoid this, declare effect_id= or a lookup by "
-                "idempotency key"
-            )
+            message = _SKIPPED_BASELINE_MESSAGE if facts.lacks_baseline else _EARLIER_EFFECT_MESSAGE
+            return sighting.error or UnclearEffect(message)
         message = (
             f"the workflow called {self._stored.overlapping_call} itself, which may have undone some or all of this "
             f"step, so the compensation was not called. {_RESOLVE_ADVICE}. To avoid this, replace such calls with "

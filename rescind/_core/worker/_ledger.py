@@ -11,6 +11,7 @@ import uuid
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Generator, Iterable
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from types import TracebackType
 from typing import Any, LiteralString, TypeVar, Unpack
@@ -318,9 +319,13 @@ class StepStore:
         """Return the saga that has compensated the effect with this plain fingerprint."""
         return await self._ledger.find_undone_effect(at, self._ledger.key_fingerprint(fingerprint))
 
-    async def undo_begin(self, at: EffectAddress, **options: Unpack[UndoBeginOptions]) -> UndoBeginResult:
+    async def undo_begin(
+        self, at: EffectAddress, *, names_key: bool | None = None, **options: Unpack[UndoBeginOptions]
+    ) -> UndoBeginResult:
         """Record an undo attempt."""
-        return await self._start_attempt(at, lambda call: self._ledger.undo_begin(call, **options))
+        return await self._start_attempt(
+            at, lambda call: self._ledger.undo_begin(replace(call, names_key=names_key), **options)
+        )
 
     async def undo_finish(
         self,

@@ -2,6 +2,8 @@
 
 An `undoable` lookup that does not search by key can find the effect of another call, so it also runs before the call.
 That result, the *baseline*, is stored as the step's before-image, and every later result is compared with it.
+
+A deploy can change the lookup while a step is open, so what was recorded about the call decides what a result proves.
 """
 
 from __future__ import annotations
@@ -25,13 +27,14 @@ from rescind._core.adapters._lookup import (
     parse_baseline,
 )
 from rescind._core.adapters._step_kind import get_step_kind, states_sharing
-from rescind._core.contract._models import Absent, Applied, Call, Unknown
+from rescind._core.contract._models import Absent, Applied, Call, Unknown, record_reads
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.ledger._values import hash_text, resource_scope
 from rescind._core.protocol._evidence import Declared, Finding
+from rescind._core.protocol._payloads import has_lookup
 from rescind._core.worker._attempt import (
     LOST_BEFORE_IMAGE,
     AttemptContext,
@@ -68,6 +71,7 @@ class Sighting:
         before: The baseline, or None if the lookup can find only this step's effect.
         error: What the lookup raised.
         mismatch: Why the value, which shows that an effect exists, cannot serve as the call's result.
+        doubts_key: Whether the lookup searched by a key that a call of the step may not have sent.
     """
 
     finding: Finding
@@ -76,6 +80,17 @@ class Sighting:
     before: Baseline | None = None
     error: Exception | None = None
     mismatch: str | None = None
+    doubts_key: bool = False
+
+    @property
+    def proves_key(self) -> bool:
+        """Whether the lookup has found an effect by such a key, so that one call did send it."""
+        return self.doubts_key and isinstance(self.result, Applied)
+
+    @property
+    def is_blind(self) -> bool:
+        """Whether the lookup finds nothing by such a key, which proves nothing."""
+        return self.doubts_key and self.finding is Finding.INCONCLUSIVE
 
     @property
     def reason(self) -> str:
@@ -153,6 +168,12 @@ class Sighting:
 
 NO_SIGHTING = Sighting(Finding.NO_LOOKUP, Unknown(why="the tool has no lookup"))
 
+_BLIND_SIGHTING = Sighting(
+    Finding.INCONCLUSIVE,
+    Unknown(why="the lookup finds nothing by key, but the call was made without it and may have sent no key"),
+    doubts_key=True,
+)
+
 
 def read_declaration(tool: AnyTool) -> Declared:
     """Return the statements of a tool on which the rules of evidence depend."""
@@ -223,23 +244,42 @@ async def look_up(
     lookup = get_step_kind(tool).lookup
     try:
         if lookup is None:
-            result = await runtime.call_lookup(tool.lookup, call, attempt, limit=limit)
+            reads = set[str]()
+            with record_reads(call, reads):
+                result = await runtime.call_lookup(tool.lookup, call, attempt, limit=limit)
+            is_keyed = "key" in reads or any(key.was_read for key in attempt.provided_keys)
             sighting = Sighting(_classify(tool, result), result)
         else:
             found: Observation = await runtime.call_lookup(lookup.to_observer(), call, attempt, limit=limit)
             before = _get_baseline(attempt, is_keyed=found.is_keyed)
-            sighting = _read_observation(tool, lookup, call, found, before)
+            sighting, is_keyed = _read_observation(tool, lookup, call, found, before), found.is_keyed
     except Exception as error:  # noqa: BLE001  (the rules of evidence say what a failed lookup means)
         return to_failed_sighting(tool, attempt, error)
     runtime.broken_lookups.discard(tool.name)
     runtime.get_lookup_log(tool.name).record_success()
-    return sighting
+    if not (is_keyed and _may_lack_key(lookup, attempt)):
+        return sighting
+    if sighting.finding is Finding.NOTHING or sighting.result is EMPTY_RESULT:
+        return replace(_BLIND_SIGHTING, before=sighting.before)
+    return replace(sighting, doubts_key=True)
+
+
+def _may_lack_key(lookup: AdaptedLookup | None, attempt: AttemptContext) -> bool:
+    """Return whether the step was called without a lookup by key, and is not recorded as having read its key."""
+    origin, baseline = get_activity_state().origin, parse_baseline(attempt.before)
+    if origin is None or origin.has_key:
+        return False
+    if origin.has_key is False or not has_lookup(origin.undo):
+        return True
+    # A baseline from before 0.8.0 does not say how its lookup searched, but one that states its key took none.
+    is_other_lookup = baseline and baseline.is_keyed is None and lookup and lookup.states_key
+    return bool(is_other_lookup or (baseline and baseline.is_keyed is False))
 
 
 def _read_observation(
     tool: AnyTool, lookup: AdaptedLookup, call: Call[Any], observation: Observation, before: Baseline | None
 ) -> Sighting:
-    now, mismatch = observation.to_baseline(), None
+    now, mismatch = observation.to_baseline().model_copy(update={"is_keyed": observation.is_keyed}), None
     if now.lookup == "empty" and not (before and before.lookup == "absent"):
         return Sighting(Finding.INCONCLUSIVE, EMPTY_RESULT, now, before)
     try:
@@ -304,16 +344,6 @@ async def look_up_stored_step(
             ).result
     except Exception as error:  # noqa: BLE001  (any error is inconclusive)
         return Unknown(why=f"it failed with {type(error).__name__}: {truncated_message(error)}")
-
-
-async def look_up_baseline(
-    tool: AnyTool, runtime: WorkerRuntime, call: Call[Any], attempt: AttemptContext, *, limit: timedelta
-) -> Sighting | None:
-    """Return what the lookup finds before the call, or None if the step needs no baseline."""
-    lookup = get_step_kind(tool).lookup
-    if lookup is None or lookup.is_keyed:
-        return None
-    return await look_up_within(tool, runtime, call, attempt, limit=min(limit, tool.undo_timeout))
 
 
 async def has_twin(runtime: WorkerRuntime, address: EffectAddress, result: Any) -> bool:

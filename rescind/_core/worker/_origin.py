@@ -27,7 +27,7 @@ from temporalio.common import HeaderCodecBehavior
 from temporalio.converter import ActivitySerializationContext
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind._core.adapters._step_kind import get_step_kind
+from rescind._core.adapters._step_kind import get_step_kind, has_no_key_lookup
 from rescind._core.contract._default_fields import find_default_fields
 from rescind._core.contract._tool import AnyTool, Catalogue
 from rescind._core.contract._tool_names import format_tool_name
@@ -69,6 +69,7 @@ def build_origin(
     system: str | None = None,
     sensitive: Iterable[str] = (),
     request: JsonValue = None,
+    guessed_lookup: str | None = None,
 ) -> StepOrigin:
     """Describe the current forward activity."""
     info, headers = activity.info(), get_activity_state().step_headers
@@ -99,6 +100,8 @@ def build_origin(
         deployment_version=get_worker_version(),
         priority=get_step_priority(),
         default_fields=tuple(find_default_fields(tool.request_type, request)),
+        guessed_lookup=guessed_lookup,
+        has_key=False if tool.lookup and has_no_key_lookup(tool) else None,
     )
 
 

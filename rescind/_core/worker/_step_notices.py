@@ -36,6 +36,21 @@ async def report_unrepeated_undo(runtime: WorkerRuntime, step: StepRef) -> None:
     await _send(runtime, step, _describe_unrepeated_undo(step))
 
 
+async def report_unguarded_repeat(runtime: WorkerRuntime, step: StepRef) -> None:
+    """Alert to a compensation that may have taken effect twice. Raises as `report_unrepeated_undo` does."""
+    text = NoticeText(
+        key=f"unguarded-repeat/{step.step}",
+        what=f"the compensation of {step.step} was repeated after an unknown outcome, and not both calls sent a key",
+        world="the lookup did not find the effect before the repeat, so the step may be undone twice",
+        to_do=(
+            "check with the provider, and correct a second undo by hand. Nothing has to be resolved. To prevent this "
+            "alert, send idempotency_key() in every branch of the compensation, or give a provider without keys a step "
+            "of its own. Declare undoes_remainder=True only if the compensation undoes just what remains"
+        ),
+    )
+    await _send(runtime, step, text)
+
+
 async def report_overruled_error(runtime: WorkerRuntime, step: StepRef, error_type: str) -> None:
     """Alert to a step that succeeds with an earlier attempt's effect, although its retry raised a final error.
 

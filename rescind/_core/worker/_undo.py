@@ -100,6 +100,7 @@ class _UndoAttempt:
             ttl=ttl,
             whole=self.params.whole,
             was_applied=True,
+            names_key=self._calls.names_key,
             was_delivered=self.params.was_delivered,
             reason=_dump_reason(self.params),
         )

@@ -129,6 +129,16 @@ async def refund(payment: str | None = None) -> Restoration | None:
     return None if grade == "ok" else Restoration(grade=grade, detail="scripted")
 
 
+async def refund_with_key(payment: str | None = None) -> Restoration | None:
+    """Name the key in a branch that never runs."""
+    return await refund(idempotency_key() if payment == "card" else payment)
+
+
+async def find_with_key(order: str) -> Any:
+    """Likewise."""
+    return await find_payment() if order else idempotency_key()
+
+
 async def find_payment() -> Any:
     word = await answer("find")
     special = {"part": Applied(result="p1", partial=True), "unknown": Unknown(why="closed")}
@@ -154,7 +164,8 @@ def to_payment(word: str | None) -> Any:
 
 
 @activity.defn
-async def pay(_: Call[Order]) -> Payment:
+async def pay(call: Call[Order]) -> Payment:
+    assert not current_provider.get().sends_key or call.key
     return to_payment(await answer("do"))
 
 
@@ -164,7 +175,8 @@ async def repay(receipt: Receipt[Order, Payment]) -> Restoration:
 
 
 @activity.defn
-async def find(_: Call[Order]) -> Applied[Payment] | Absent | Unknown:
+async def find(call: Call[Order]) -> Applied[Payment] | Absent | Unknown:
+    assert not current_provider.get().sends_key or call.key
     match found := await find_payment():
         case None:
             return Absent()
@@ -214,5 +226,7 @@ def declare(kind: str, *, lookup: bool = True, by_order: bool = False, **words: 
     options["undo_args"] = None if by_order else lambda _, payment: [payment]
     if by_order and "effect_id" in options:
         options["effect_id"] = lambda args, _: args.order
-    undoable(scripted_charge, undo=refund, lookup=find_payment if lookup else None, **options)
+    undo = refund_with_key if options.pop("undo_names_key", False) else refund
+    finder = find_with_key if options.pop("lookup_names_key", False) else find_payment
+    undoable(scripted_charge, undo=undo, lookup=finder if lookup else None, **options)
     return UNDOABLE_ACTIVITIES.pop("scripted_charge").tool

@@ -68,6 +68,7 @@ class WorkerScript(Script):
         self.client, self.clock, self.runtime = client, clock, copy.copy(runtime)
         self.runtime._resources = replace(runtime._resources, namespace_id=self.namespace)
         self.runtime.broken_lookups, self.runtime.can_alert = set(), False
+        self.runtime.notices = []
         self.attempts, self.scheduled, self.held = Counter(), {}, []
         self.memory, self.headers = AttemptMemory(), {}
         self.policy = RetryPolicy(
@@ -88,11 +89,16 @@ class WorkerScript(Script):
                 provider.released.put_nowait("refused")
                 await asyncio.gather(task, return_exceptions=True)
 
-    async def tool(self, **options: Any) -> None:
-        self.declared, self.sends_key, self.tries = declare("tool", **options), False, None
+    async def tool(self, *, sends_key: bool = False, **options: Any) -> None:
+        self.declared, self.sends_key, self.tries = declare("tool", **options), sends_key, None
 
-    async def undoable(self, *, sends_key: bool = False, **options: Any) -> None:
-        self.declared, self.sends_key, self.tries = declare("undoable", **options), sends_key, 3
+    async def undoable(self, *, sends_key: bool = False, fresh: bool = False, **options: Any) -> None:
+        """A `fresh` declaration has not seen its lookup run, like that of a new worker."""
+        build = declare.__wrapped__ if fresh else declare
+        self.declared, self.sends_key, self.tries = build("undoable", **options), sends_key, 3
+
+    async def notices(self) -> list[str]:
+        return self.runtime.notices
 
     async def move_system(self, old: str, new: str) -> None:
         self.runtime.moved_systems = {old: new}

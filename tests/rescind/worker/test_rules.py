@@ -19,6 +19,10 @@ from tests.rescind.worker.script import Clock, WorkerScript
 TIMED_MODULES = "compensation existing_activities forward lookup runtime threads tool_values"
 
 
+async def keep_notice(runtime, _step, text):
+    runtime.notices.append(text.key.partition("-")[0])
+
+
 @pytest.fixture(scope="module", params=["plain", pytest.param("encrypted", marks=pytest.mark.ci)])
 async def new_script(stack_environment, request):
     """Scripts alter the journal's times, so they have a database of their own. SQL cannot read encrypted values."""
@@ -35,6 +39,7 @@ async def new_script(stack_environment, request):
             patch.setattr(TIMINGS, "lookup_retry_seconds", 1800)
             patch.setattr(TIMINGS, "min_lease_seconds", 3600)
             patch.setattr(TIMINGS, "max_lease_seconds", 3600)
+            patch.setattr("rescind._core.worker._step_notices._send", keep_notice)
             for name in TIMED_MODULES.split():
                 patch.setattr(sys.modules[f"rescind._core.worker._{name}"], "time", clock)
             yield lambda: WorkerScript(
