@@ -25,8 +25,9 @@ from rescind.testing import own_temporal
 from tests.compat.discovery import ROOT
 from tests.compat.released.workers import create_environment
 from tests.docs.conftest import project
-from tests.docs.pages import run_pytest, run_python
+from tests.docs.pages import replace_text, run_pytest, run_python
 from tests.docs.test_existing_application_page import CONFTEST, assert_passes
+from tests.docs.test_scenarios import assert_scenarios_pass
 from tests.docs.test_webhooks_page import assert_responses
 from tests.rescind.ledger.conftest import server
 from tests.rescind.ledger.postgres import Server
@@ -43,6 +44,7 @@ RECORD_QUERIES = {
     "init": "select key from records",
     "init_0_4": "select kind || '/' || order_id from records where cancel_key is null",
     "init_0_5": "select kind || '/' || order_id from records where cancel_key is null",
+    "init_0_7": "select kind || '/' || order_id from records where cancel_key is null",
 }
 
 # The frozen programs exit normally, so the Temporal SDK could crash them during interpreter shutdown.
@@ -74,7 +76,7 @@ def own_environment(server: Server, tmp_path: Path) -> Iterator[dict[str, str]]:
         yield environment
 
 
-@pytest.mark.parametrize("program", ["readme_0_5", "readme_0_6"])
+@pytest.mark.parametrize("program", ["readme_0_5", "readme_0_6", "readme_0_7"])
 def test_first_saga_refunds_its_charge(program: str, own_environment: dict[str, str], tmp_path: Path) -> None:
     shutil.copytree(PROGRAMS / program, tmp_path, dirs_exist_ok=True)
     assert run_python(tmp_path, own_environment, "order.py") == (tmp_path / "printed.txt").read_text()
@@ -93,19 +95,40 @@ def test_transfer_goes_forward_past_its_pivot(own_environment: dict[str, str], t
         assert program.communicate(timeout=150)[0] == (tmp_path / "printed.txt").read_text()
 
 
-async def test_orders_wait_for_their_payments(own_environment: dict[str, str], tmp_path: Path) -> None:
-    shutil.copytree(PROGRAMS / "webhooks_0_6", tmp_path, dirs_exist_ok=True)
+@pytest.mark.timeout(900)
+def test_sales_subscriptions_and_payouts_keep_their_balances(tmp_path: Path) -> None:
+    shutil.copytree(PROGRAMS / "pivot_0_7", tmp_path, dirs_exist_ok=True)
+    replace_text(tmp_path / "market.py", "days=30", "milliseconds=30")
+    assert_scenarios_pass("pivot", tmp_path)
+
+
+def test_ticket_is_sold_or_refunded(own_environment: dict[str, str], tmp_path: Path) -> None:
+    shutil.copytree(PROGRAMS / "tickets_0_7", tmp_path, dirs_exist_ok=True)
+    sell = partial(run_python, tmp_path, own_environment, "sell.py")
+    with kill_on_exit(
+        subprocess.Popen([sys.executable, "ticket_worker.py"], cwd=tmp_path, env=own_environment)
+    ):
+        assert sell("51", "opera").startswith("ticket ")
+        assert sell("52", "final") == "undone: the final is sold out\n"
+
+
+@pytest.mark.parametrize("program", ["webhooks_0_6", "webhooks_0_7"])
+async def test_orders_wait_for_their_payments(
+    program: str, own_environment: dict[str, str], tmp_path: Path
+) -> None:
+    shutil.copytree(PROGRAMS / program, tmp_path, dirs_exist_ok=True)
     await assert_responses((tmp_path / "printed.txt").read_text(), tmp_path, own_environment)
 
 
 @pytest.mark.timeout(600)
-def test_adopted_transfer_passes_its_own_tests(tmp_path: Path) -> None:
-    shutil.copytree(PROGRAMS / "transfer_0_6", tmp_path, dirs_exist_ok=True)
+@pytest.mark.parametrize("program", ["transfer_0_6", "transfer_0_7"])
+def test_adopted_transfer_passes_its_own_tests(program: str, tmp_path: Path) -> None:
+    shutil.copytree(PROGRAMS / program, tmp_path, dirs_exist_ok=True)
     (tmp_path / "conftest.py").write_text(CONFTEST)
     assert_passes(tmp_path, server_binary_variables() | {"TEMPORAL_VERSION_CHECK_DISABLED": "1"})
 
 
-@pytest.mark.parametrize("program", ["recipe_0_5", "recipe_0_6"])
+@pytest.mark.parametrize("program", ["recipe_0_5", "recipe_0_6", "recipe_0_7"])
 def test_recipe_returns_the_payment_and_the_stock(
     program: str, own_environment: dict[str, str], server: Server, tmp_path: Path
 ) -> None:
@@ -155,7 +178,9 @@ def test_generated_project_commits_rolls_back_and_undoes(
 
 
 @pytest.mark.timeout(400)
-@pytest.mark.parametrize("program", ["init", "init_0_4", "init_0_5", "tutorial_0_4"])
+@pytest.mark.parametrize(
+    "program", ["init", "init_0_4", "init_0_5", "init_0_7", "tutorial_0_4", "tickets_0_7"]
+)
 def test_released_program_passes_its_own_tests(program: str, tmp_path: Path) -> None:
     """The long test of 0.3.0, which injects every fault as that of 0.4.0 does, runs only with `RESCIND_SOAK`."""
     shutil.copytree(PROGRAMS / program, tmp_path, dirs_exist_ok=True)
