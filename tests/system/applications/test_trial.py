@@ -97,10 +97,7 @@ def test_no_run_hangs_or_has_wrong_books_without_an_alert(comparisons: list[Comp
 def test_books_that_were_right_on_the_last_release_are_right(comparisons: list[Comparison]) -> None:
     """Neither an alert nor a blind repeat is an excuse here."""
     assert_none(
-        each
-        for each in comparisons
-        if each.released.has_right_books and not each.current.has_right_books
-        if not is_among(LATE_HALF_IS_NOT_REPEATED, each)
+        each for each in comparisons if each.released.has_right_books and not each.current.has_right_books
     )
 
 
