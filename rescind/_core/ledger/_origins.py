@@ -18,7 +18,7 @@ _USUAL_ORIGIN: dict[str, JsonValue] = {
     "default_fields": [],
     "may_duplicate": False,
 }
-_OPTIONAL_ORIGIN: dict[str, JsonValue] = dict.fromkeys(("guessed_lookup", "has_key"))
+_OPTIONAL_ORIGIN: dict[str, JsonValue] = dict.fromkeys(("guessed_lookup", "has_key", "keyless_lookup"))
 """Omitted too, but restored only by `StepOrigin`."""
 _USUAL_UNDO: dict[str, JsonValue] = {
     **dict.fromkeys(("schedule_to_start", "priority", "declared_name")),

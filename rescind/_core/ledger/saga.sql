@@ -156,7 +156,8 @@ begin
     return (
         select jsonb_build_object('state', state, 'version', version, 'request', request, 'result', result,
             'before', before, 'unproven', unproven, 'found', effect.found,
-            'origin', origin_of(effect) || jsonb_strip_nulls(jsonb_build_object('has_key', facts -> 'has_key')),
+            'origin', origin_of(effect) || jsonb_strip_nulls(
+                jsonb_build_object('has_key', facts -> 'has_key', 'keyless_lookup', facts -> 'keyless_lookup')),
             'tries', attempt - coalesce(unmade, 0))
         from effect where key = effect_key and saga = saga_id);
 end $$;

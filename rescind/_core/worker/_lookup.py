@@ -24,6 +24,7 @@ from rescind._core.adapters._lookup import (
     AdaptedLookup,
     Baseline,
     Observation,
+    compute_checksum,
     parse_baseline,
 )
 from rescind._core.adapters._step_kind import get_step_kind, states_sharing
@@ -257,20 +258,23 @@ async def look_up(
         return to_failed_sighting(tool, attempt, error)
     runtime.broken_lookups.discard(tool.name)
     runtime.get_lookup_log(tool.name).record_success()
-    if not (is_keyed and _may_lack_key(lookup, attempt)):
+    if not (is_keyed and _may_lack_key(tool, attempt)):
         return sighting
     if sighting.finding is Finding.NOTHING or sighting.result is EMPTY_RESULT:
         return replace(_BLIND_SIGHTING, before=sighting.before)
     return replace(sighting, doubts_key=True)
 
 
-def _may_lack_key(lookup: AdaptedLookup | None, attempt: AttemptContext) -> bool:
+def _may_lack_key(tool: AnyTool, attempt: AttemptContext) -> bool:
     """Return whether the step was called without a lookup by key, and is not recorded as having read its key."""
     origin, baseline = get_activity_state().origin, parse_baseline(attempt.before)
     if origin is None or origin.has_key:
         return False
     if origin.has_key is False or not has_lookup(origin.undo):
         return True
+    if origin.keyless_lookup and tool.lookup:  # an unchanged lookup may read the key only to log it
+        return origin.keyless_lookup != compute_checksum(tool.lookup)
+    lookup = get_step_kind(tool).lookup
     # A baseline from before 0.8.0 does not say how its lookup searched, but one that states its key took none.
     is_other_lookup = baseline and baseline.is_keyed is None and lookup and lookup.states_key
     return bool(is_other_lookup or (baseline and baseline.is_keyed is False))

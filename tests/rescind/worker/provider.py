@@ -175,8 +175,7 @@ async def repay(receipt: Receipt[Order, Payment]) -> Restoration:
 
 
 @activity.defn
-async def find(call: Call[Order]) -> Applied[Payment] | Absent | Unknown:
-    assert not current_provider.get().sends_key or call.key
+async def find(_: Call[Order]) -> Applied[Payment] | Absent | Unknown:
     match found := await find_payment():
         case None:
             return Absent()
@@ -185,6 +184,12 @@ async def find(call: Call[Order]) -> Applied[Payment] | Absent | Unknown:
         case Applied():
             return Applied(result=Payment(value=found.result), partial=True)
     return found
+
+
+@activity.defn(name="find")
+async def find_by_key(call: Call[Order]) -> Applied[Payment] | Absent | Unknown:
+    assert call.key
+    return await find(call)
 
 
 @activity.defn
@@ -221,7 +226,8 @@ def declare(kind: str, *, lookup: bool = True, by_order: bool = False, **words: 
             [NON_RETRYABLE, *options["rejected"]] if "rejected" in options else NON_RETRYABLE
         )
     if kind == "tool":
-        functions = {"forward": pay, "compensate": repay, "lookup": find if lookup else None}
+        finder = find_by_key if options.pop("lookup_by_key", False) else find
+        functions = {"forward": pay, "compensate": repay, "lookup": finder if lookup else None}
         return Tool(name="shop.pay", description="Pay.", is_reversible=True, **functions, **options)
     options["undo_args"] = None if by_order else lambda _, payment: [payment]
     if by_order and "effect_id" in options:
