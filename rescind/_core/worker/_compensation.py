@@ -582,7 +582,7 @@ class Compensation:
         message = (
             f"the workflow called {self._stored.overlapping_call} itself, which may have undone some or all of this "
             f"step, so the compensation was not called. {_RESOLVE_ADVICE}. To avoid this, replace such calls with "
-            "saga.undo, declare effect_id= or acts_on= if they concern other effects, or declare undoes_remainder=True "
-            "if that is true of the compensation"
+            "saga.undo behind workflow.patched(), declare effect_id= or acts_on= if they concern other effects, or "
+            "declare undoes_remainder=True if that is true of the compensation"
         )
         return UndoBlocked(message) if self._tool.lookup else UnclearEffect(message)

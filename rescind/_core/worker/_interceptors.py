@@ -216,7 +216,7 @@ class _InnerInbound(WrapperInterceptor):
             raise ApplicationError(
                 f"{info.activity_type} was not run: this worker declares it undoable, but the calling saga does not, "
                 "and would never undo it. Import the `undoable` declaration in the workflow's module, or declare the "
-                "call there with `undoable_remote`",
+                "call there with `undoable_remote`, which breaks the replay of earlier calls",
                 type="UndeclaredStep",
                 non_retryable=True,
             )
