@@ -18,8 +18,6 @@ _USUAL_ORIGIN: dict[str, JsonValue] = {
     "default_fields": [],
     "may_duplicate": False,
 }
-_OPTIONAL_ORIGIN: dict[str, JsonValue] = dict.fromkeys(("guessed_lookup", "has_key", "keyless_lookup"))
-"""Omitted too, but restored only by `StepOrigin`."""
 _USUAL_UNDO: dict[str, JsonValue] = {
     **dict.fromkeys(("schedule_to_start", "priority", "declared_name")),
     "quick": False,
@@ -47,7 +45,7 @@ def pack_origin(origin: dict[str, JsonValue] | None, at: EffectAddress) -> dict[
         origin.keys() >= {*usual_origin, *_PACKED_ORIGIN} and undo.keys() >= {*usual_undo, *_PACKED_UNDO}
     ):
         return origin  # unpacking would add members
-    packed = _omit(origin, usual_origin | _OPTIONAL_ORIGIN, (*_PACKED_ORIGIN, "undo"))
+    packed = _omit(origin, usual_origin, (*_PACKED_ORIGIN, "undo"))
     packed["packed"] = [*(origin[name] for name in _PACKED_ORIGIN), *(undo[name] for name in _PACKED_UNDO)]
     if rest := _omit(undo, usual_undo, _PACKED_UNDO):
         packed["undo"] = rest
