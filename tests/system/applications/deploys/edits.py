@@ -83,6 +83,8 @@ FIELD = [("    text: str\n", "    text: str\n    language: str = 'en'\n")]
 RETRIED = both("retries=rescind.Retries(tries=100, first_wait=timedelta(seconds=10))")
 RESULT_FIELD = [("    id: str\n", "    id: str\n    fee: int = 0\n")]
 PARAMETER = [("details: Details)", "details: Details, currency: str = 'EUR')"), ("(text)]", "(text), 'EUR']")]
+UNUSED_PARAMETER = PARAMETER[:1]
+IGNORED_EXTRAS = [("rescind.Request", "rescind.Request, extra='ignore'")]
 RENAMED_FIELD = [("    text: str\n", "    note: str\n"), ("details.text", "details.note")]
 REQUIRED_FIELD = [
     ("    text: str\n", "    text: str\n    note: str\n"),
@@ -172,8 +174,9 @@ EDITS = {
             f"{vary('approval typo rejected_typo', 'tool', 'remote')} "
             f"{vary('approval unwanted pivot', 'mixed', 'revert')} rejected:revert approved:revert",
         ),
+        Edit("pivot_value", NO_LOOKUP, [*NO_LOOKUP, ("thnaks", "thanks")], "interrupted:revert"),
         Edit("default", FIELD, [*FIELD, ("'en'", "'de'")], "approval committed"),
-        Edit("add_parameter", [], PARAMETER, "sleeping retrying pivot committed"),
+        Edit("add_parameter", [], PARAMETER, "sleeping retrying pivot committed pivot:old_workflows"),
         Edit("remove_parameter", PARAMETER, [], "sleeping unfinished committed"),
         Edit("rename_order", [], [("order", "number")], "sleeping committed"),
         Edit("rename_parameter", [], [("amount", "cents")], f"{MAIN} approved"),
@@ -187,7 +190,6 @@ EDITS = {
             f"{vary('sleeping approval pivot', *SIDE_BY_SIDE)} sleeping:revert",
         ),
         Edit("remove_field", FIELD, [], "sleeping retrying pivot committed committed:tool"),
-        Edit("remove_sent_field", [*FIELD, *RETRIED], RETRIED, "retrying:tool"),
         Edit("add_result_field", [], RESULT_FIELD, "sleeping pivot committed sleeping:tool"),
         Edit("remove_result_field", RESULT_FIELD, [], "sleeping unfinished committed sleeping:tool"),
     ],
@@ -312,6 +314,12 @@ EDITS = {
     "Rename a request's field, add a required one, or narrow a type": [
         Edit("rename_field", [], RENAMED_FIELD, "sleeping committed", safe=[*RENAMED_FIELD, *UPGRADE]),
         Edit("require_field", [], REQUIRED_FIELD, "committed", safe=[*REQUIRED_FIELD, *UPGRADE]),
+    ],
+    "Send a worker a call that it cannot parse": [
+        Edit("unknown_field", [*FIELD, *RETRIED], RETRIED, "retrying:tool", safe=[*RETRIED, *IGNORED_EXTRAS]),
+        Edit("missing_field", [], [*REQUIRED_FIELD, *UPGRADE], "retrying", safe=FIELD),
+        Edit("old_parameter", PARAMETER, [], "retrying", safe=UNUSED_PARAMETER),
+        Edit("new_parameter", [], PARAMETER, "after_savepoint:old_activities", safe=UNUSED_PARAMETER),
     ],
     "Add a required field to a result": [
         Edit("require_result", [], REQUIRED_RESULT, "sleeping committed", safe=RESULT_FIELD),

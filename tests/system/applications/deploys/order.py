@@ -118,6 +118,9 @@ class Order:
 
         await poll(has_failed)
 
+    async def wait_for_doubt(self) -> None:
+        await poll(self.list_unresolved)
+
     async def wait_for_undo(self) -> None:
         async def has_ended() -> bool:
             sagas = [await self._ledger.show(saga.id) for saga in await self._ledger.sagas_of(self.id)]
@@ -160,17 +163,26 @@ class Order:
 
     async def approve(self) -> None:
         """Approve the pending request. If it has changed, read the new one and approve that by its digest."""
-        if await self.try_to_approve():
-            return
+        is_accepted = await self.try_to_approve()
         for _ in range(self._count_attempts()):
-            await self.wait_for_request()
-            if not (await self.run("approve", self.id, "--digest", self.reviewed.digest, codes=None)).code:
+            if is_accepted and not await self._waits_again("70"):
                 return
+            await self.wait_for_request()
+            result = await self.run("approve", self.id, "--digest", self.reviewed.digest, codes=None)
+            is_accepted = not result.code
         raise CommandFailed("approve")
 
     def _count_attempts(self) -> int:
         """While two versions share a task queue, each decision may reach the one that makes the other request."""
-        return 20 if self.cell.rollout == "mixed" else 2
+        return 50 if self.cell.rollout == "mixed" else 2
+
+    async def _waits_again(self, total: str) -> bool:
+        """Return whether the other version got the task between a decision and its call, and so asks again."""
+        while self.cell.rollout == "mixed" and all(each["total"] != total for each in self.payments):
+            if await self.fetch_request():
+                return True
+            await asyncio.sleep(0.3)
+        return False
 
     async def reject(self) -> None:
         await self.run("reject", self.id, "--note", "not now")
@@ -182,7 +194,7 @@ class Order:
     async def resume(self) -> None:
         """Resume the saga. The first command may only show that the request has changed."""
         for _ in range(self._count_attempts()):
-            if await self.try_to_resume():
+            if await self.try_to_resume() and not await self._waits_again("5"):
                 return
         raise CommandFailed("resume")
 

@@ -61,7 +61,7 @@ STATES = {
     "approval": APPROVAL,
     "unwanted": replace(APPROVAL, after=[Order.reject], kept=()),
     "approved": State("pay_seller", [Order.wait_for_request, Order.approve, *ASLEEP], WAKE, SALE),
-    # The saga is past its pivot. The provider never accepts a request with a typo.
+    # The saga is past its pivot. In two states, only a corrected argument can finish it.
     "pivot": PIVOT,
     "rejected": REJECTED,
     "rejected_later": replace(PIVOT, after=[Order.reject, *RESUME]),
@@ -70,6 +70,14 @@ STATES = {
     "rejected_typo": replace(REJECTED, after=[Order.resume], fault=("thnaks for 5", DECLINED)),
     "unfinished": State(
         "transfer_slowly", [*ASLEEP, Order.terminate, Order.wait_for_alert], [Order.resume_and_wake], TRANSFER
+    ),
+    "interrupted": State(
+        "transfer_with_retries",
+        [Order.wait_for_retry, Order.terminate, Order.wait_for_doubt, Order.confirm],
+        RESUME,
+        TRANSFER,
+        ("70", LOST),
+        before_revert=[Order.try_to_resume, Order.wait_for_end],
     ),
     # The workflow has closed, and the refund is still to be made.
     "committed": State("buy", [Order.wait_for_end], [Order.undo], ()),

@@ -17,6 +17,7 @@ from tests.system.applications.deploys.deployment import WAIT_SECONDS, Deploymen
 from tests.system.applications.deploys.order import CommandFailed, Order, poll
 from tests.system.applications.deploys.states import STATES, Actions
 from tests.system.applications.trial import wait_for_alerts
+from tests.system.harness import wait_for_outcome
 
 _CONCURRENT_CELLS = 12
 _REPLACED_QUEUES = ("main", "shared", "remote")
@@ -28,6 +29,7 @@ class Verdict(StrEnum):
     RIGHT = "Right"
     REPLAY = "The replay warns, and a revert repairs it"
     ALERT = "An alert is sent, and its remedy works"
+    FAILURE = "The order fails and is rolled back, without a warning"
     FALSE_WARNING = "The replay warns without a cause"
     STALL = "The workflow stalls without a warning"
     BLOCKED = "A command or the remedy fails"
@@ -119,12 +121,18 @@ class Run:
         if is_alerted or (unresolved and alerts and alerts[-1]["number"]):
             self.verdict = Verdict.ALERT
         elif not self.has_right_books:
-            self.verdict = Verdict.WRONG
+            self.verdict = Verdict.FAILURE if await self._has_failed_cleanly() else Verdict.WRONG
         elif unresolved:
             self.verdict = Verdict.BLOCKED
         if self.verdict is Verdict.ALERT and not self.needs_revert:
             self.order.log.append(f"the books at the alert: {json.dumps(self.order.books)}")
             await self._apply_remedy([lambda order: order.settle_by_hand(self.state.kept)])
+
+    async def _has_failed_cleanly(self) -> bool:
+        """Return whether the caller was told of a failure, and the books agree, in a story that should commit."""
+        outcome, _ = await wait_for_outcome(self.order.handle)
+        is_refunded = self.order.count_refunds() == Counter(payment["id"] for payment in self.order.payments)
+        return outcome != "COMPLETED" and is_refunded and 100 in self.state.kept
 
     @property
     def needs_revert(self) -> bool:
@@ -182,7 +190,7 @@ async def _deploy(deployment: Deployment, runs: list[Run], folder: Path, first: 
     async with deployment.run_worker(old, "old", *_REPLACED_QUEUES):
         await deployment.enter_async_context(deployment.ledger)
         # Sweeps are cheapest while few sagas are open, and retries cost time for as long as they last.
-        position = {"unfinished": -1, "retrying": 1}
+        position = {"unfinished": -1, "interrupted": -1, "retrying": 1}
         await _for_each(sorted(runs, key=lambda run: position.get(run.cell.state, 0)), Run.begin)
         await _wait_for_alerts(deployment)
 

@@ -118,6 +118,10 @@ class Order:
     async def charge_commission(self) -> None:
         self.commission = await self.pay(charge, 5)
 
+    async def transfer_with_retries(self) -> None:
+        self.attempts = 0
+        await self.transfer()
+
     async def transfer_slowly(self) -> None:
         await self.transfer(is_slow=True)
 
