@@ -112,6 +112,20 @@ async def report_abandoned_hold(runtime: WorkerRuntime, step: StepRef) -> None:
         await _send(runtime, step, text)
 
 
+async def report_unreadable_call(runtime: WorkerRuntime, step: StepRef) -> None:
+    """Alert to a call for which no worker has had the right fields. No replay finds that before the deploy."""
+    text = NoticeText(
+        key=f"unreadable-call/{step.step}",
+        what=f"{step.step} was scheduled with other fields or parameters than its workers accept",
+        world="these workers do not call it, and the step fails when its attempts end, within ten minutes",
+        to_do=(
+            "finish or revert the deploy. Nothing has to be resolved. To prevent this alert, give new fields a "
+            "default, deploy activity workers first, and remove a field only once no call sends it"
+        ),
+    )
+    await _send_or_log(runtime, step, text)
+
+
 async def _send_or_log(runtime: WorkerRuntime, step: StepRef, text: NoticeText) -> None:
     """Failing a forward attempt instead would retry a call that has returned, or has raised a final error."""
     try:
@@ -123,11 +137,12 @@ async def _send_or_log(runtime: WorkerRuntime, step: StepRef, text: NoticeText) 
 async def _send(runtime: WorkerRuntime, step: StepRef, text: NoticeText) -> None:
     if not runtime.can_alert:
         return
-    [saga] = await SagaSearch(runtime.ledger).describe([runtime.ledger_saga_id(step.saga)])
+    sagas = await SagaSearch(runtime.ledger).describe([runtime.ledger_saga_id(step.saga)])
     # The step may have run on another service's queue, whose workers lack the application's alert channels.
     run = await describe_workflow_or_none(get_client(), *split_saga_id(step.saga))
     queue = get_application_queue((run or activity.info()).task_queue)
-    notice = Notice(saga=step.saga, task_queue=queue, reference=saga.reference, cause=text)
+    reference = sagas[0].reference if sagas else None  # the ledger has no saga before its first attempt
+    notice = Notice(saga=step.saga, task_queue=queue, reference=reference, cause=text)
     await send_notice(get_client(), notice)
 
 

@@ -18,7 +18,8 @@ from rescind._core.worker._tool_values import (
     tag_result_version,
 )
 from tests.rescind.adapters.steps.app import SECOND, App, RunBody, call, get_outcome, in_saga, pause, retries
-from tests.rescind.sagas import eventually
+from tests.rescind.reconciliation.pager import Pager
+from tests.rescind.sagas import eventually, until
 
 
 def build_tool(disks: set[str], fields: dict[str, Any], **options: Any) -> Tool[Any, Any]:
@@ -78,6 +79,35 @@ async def test_changed_tool_undoes_old_step_only_if_still_readable(
         await handle.signal(RunBody.resume)
         assert (await get_outcome(handle), disks) == (
             ("SagaUndone", set()) if is_undone else ("UndoIncomplete", {"us"})
+        )
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("is_finished", [True, False])
+async def test_call_with_a_new_field_waits_for_a_new_worker_or_alerts(
+    app: App, is_finished: bool, monkeypatch
+) -> None:
+    async def body() -> None:
+        async with Saga() as saga:
+            await saga.step(new, new.request_type())
+            await saga.commit()
+
+    async def is_retried() -> bool:
+        return any(each.attempt > 1 for each in (await handle.describe()).raw_description.pending_activities)
+
+    disks, pager = set(), Pager()
+    new = build_tool(disks, EU)
+    monkeypatch.setattr("rescind._core.worker._scheduled_calls._LAST_ATTEMPT", 1000 if is_finished else 2)
+    async with app.serve(tools=[build_tool(disks, {})], operations=True, alerts=[pager]):
+        handle = await app.start(body)
+        await (
+            until(is_retried)
+            if is_finished
+            else eventually(lambda: any(handle.id in each.text for each in pager.alerts))
+        )
+    async with app.serve(tools=[new]):
+        assert (await get_outcome(handle), disks) == (
+            (None, {"eu"}) if is_finished else ("SagaUndone", set())
         )
 
 

@@ -1,0 +1,49 @@
+"""Reads a call that another version of the application may have scheduled.
+
+A worker neither drops a field that it does not know, nor invents a missing one: `currency="JPY"` must not be charged in
+euros. It leaves such a call to another worker, so that a rolling deploy which adds the field fails no saga.
+"""
+
+from datetime import timedelta
+from typing import Any
+
+from pydantic import ValidationError
+from temporalio import activity
+from temporalio.exceptions import ApplicationError
+
+from rescind._core._timings import TIMINGS
+from rescind._core.contract._models import Call
+from rescind._core.contract._tool import AnyTool
+from rescind._core.protocol._payloads import ForwardInput
+from rescind._core.worker._attempt import mark_attempt_uncounted
+from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker._step_notices import report_unreadable_call
+from rescind._core.worker._tool_values import build_call_from_input
+
+_ALERT_ATTEMPT, _LAST_ATTEMPT = 24, 48
+"""With the delays below, these come after four and ten minutes."""
+
+_OTHER_FIELDS = {"missing", "missing_argument", "extra_forbidden", "unexpected_keyword_argument"}
+
+
+async def read_scheduled_call(tool: AnyTool, runtime: WorkerRuntime, params: ForwardInput) -> Call[Any]:
+    """Like `build_call_from_input`, but retry a request with other fields, within the call's own maximum attempts."""
+    try:
+        return build_call_from_input(tool, params)
+    except ApplicationError as error:
+        cause = error.__context__
+        if not (
+            isinstance(cause, ValidationError) and {each["type"] for each in cause.errors()} <= _OTHER_FIELDS
+        ):
+            raise
+        attempt, last = activity.info().attempt, min(params.tries or _LAST_ATTEMPT, _LAST_ATTEMPT)
+        if attempt >= min(_ALERT_ATTEMPT, last):
+            await report_unreadable_call(runtime, params)
+        if attempt >= last:
+            raise
+        if tool.read_only:  # the ledger counts the attempts of the others
+            await mark_attempt_uncounted()
+        delay = min(timedelta(seconds=attempt), TIMINGS.deploy_retry_interval)
+        raise ApplicationError(
+            error.message, *error.details, type=error.type, next_retry_delay=delay
+        ) from None
