@@ -234,6 +234,15 @@ async def test_deploy_between_an_approval_and_its_call_asks_again(order, step, m
     assert await order.finish() == (None, [step.__name__.replace("_bill", " new")])
 
 
+async def test_versions_that_take_turns_pause_instead_of_looping(order):
+    await order.start(mail_bill)
+    for timers, text in enumerate(["new", "old"], 1):
+        order.after[VOTE] = lambda text=text: order.deploy(text)
+        await order.run("approve", "--digest", (await order.wait(timers)).digest)
+    await order.run("approve", "--digest", (await order.wait(4)).digest)  # the third timer is the pause
+    assert await order.finish() == (None, ["mail old"])
+
+
 async def test_repair_keeps_the_votes_for_a_reverted_request_and_no_lapsed_one(order, stack_environment):
     await order.start(wire_sum)
     await order.wait()
