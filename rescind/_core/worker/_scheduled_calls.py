@@ -31,10 +31,7 @@ async def read_scheduled_call(tool: AnyTool, runtime: WorkerRuntime, params: For
     try:
         return build_call_from_input(tool, params)
     except ApplicationError as error:
-        cause = error.__context__
-        if not (
-            isinstance(cause, ValidationError) and {each["type"] for each in cause.errors()} <= _OTHER_FIELDS
-        ):
+        if not _is_from_other_version(tool, params, error.__context__):
             raise
         attempt, last = activity.info().attempt, min(params.tries or _LAST_ATTEMPT, _LAST_ATTEMPT)
         if attempt >= min(_ALERT_ATTEMPT, last):
@@ -47,3 +44,10 @@ async def read_scheduled_call(tool: AnyTool, runtime: WorkerRuntime, params: For
         raise ApplicationError(
             error.message, *error.details, type=error.type, next_retry_delay=delay
         ) from None
+
+
+def _is_from_other_version(tool: AnyTool, params: ForwardInput, error: BaseException | None) -> bool:
+    """A workflow validates a `Tool`'s request, but may pass an activity anything, such as a user's incomplete form."""
+    if params.parameters and params.parameters == tuple(tool.request_type.model_fields):
+        return False
+    return isinstance(error, ValidationError) and {each["type"] for each in error.errors()} <= _OTHER_FIELDS

@@ -7,6 +7,7 @@ import pytest
 from pydantic import create_model
 from temporalio import activity
 from temporalio.contrib.pydantic import pydantic_data_converter
+from temporalio.exceptions import ActivityError
 from temporalio.testing import ActivityEnvironment
 
 from rescind import Call, Receipt, Request, Restoration, Result, Saga, Tool, undoable
@@ -109,6 +110,32 @@ async def test_call_with_a_new_field_waits_for_a_new_worker_or_alerts(
         assert (await get_outcome(handle), disks) == (
             (None, {"eu"}) if is_finished else ("SagaUndone", set())
         )
+
+
+@pytest.mark.ci
+async def test_incomplete_argument_of_unchanged_code_fails_at_once(app: App) -> None:
+    @activity.defn
+    async def register(form: make_dataclass("Form", [("name", str)])) -> None: ...
+
+    @activity.defn
+    async def unregister() -> None: ...
+
+    async def body() -> str:
+        with pytest.raises(ActivityError) as failed:
+            await call(register, {}, retry_policy=retries(0))
+        return failed.value.cause.type
+
+    undoable(register, undo=unregister)
+    async with app.serve(register, unregister):
+        handle = await app.start(in_saga(body))
+        assert await get_outcome(handle) == "ContractBroken"
+    assert (
+        max(
+            each.activity_task_started_event_attributes.attempt
+            for each in (await handle.fetch_history()).events
+        )
+        == 1
+    )
 
 
 @pytest.mark.ci
