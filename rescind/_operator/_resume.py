@@ -249,7 +249,8 @@ async def _preview_reset(
     concerns += [f"WARNING: {each}." for each in plan.warnings]
     kept = ", ".join(step.step for step in steps if step.has_effect)
     again = [
-        f"{step.step} is called again." + (f" It failed with: {step.error}" if step.error else "")
+        f"{step.step} is called again, with the arguments that the deployed code computes."
+        + (f" It failed with: {step.error}" if step.error else "")
         for step in steps
         if step.progress in ("failed", "rejected", "was_held")
     ]

@@ -71,6 +71,14 @@ def make_invalid_decision_error(reason: str, outcome: str | None = None) -> Appl
     )
 
 
+def format_changed_request(step: str, digest: str) -> str:
+    """Say why an approval without the new request's digest is not accepted."""
+    return (
+        f"{step}: the request has changed since it was first made. Review the new one, and approve it in the console, "
+        f"at a prompt or with its whole digest, {digest}"
+    )
+
+
 def parse_approval_decision(verdict: Verdict, argument: object) -> ApprovalDecision:
     """Parse the Update's argument, or raise an `ApplicationError` that lists its problems."""
     decision = parse_update_input(ApprovalDecision, verdict, argument, make_invalid_decision_error)

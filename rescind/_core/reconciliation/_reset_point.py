@@ -300,7 +300,7 @@ def _list_waits(run: ClosedRun) -> Iterator[tuple[str, _Span]]:
 def _list_warnings(run: ClosedRun, point: int) -> Iterator[str]:
     for name, step in run.steps.items():
         if step.progress == "rejected" and any(call.task < point for call in run.by_step[name]):
-            yield f"{name} keeps its old arguments, because no earlier point is safe. Corrected data is not read"
+            yield f"corrected data is not read for {name}, because no earlier point is safe"
     if run.last_message >= point and _find_last_call(run) >= point:
         yield "later signals and Updates arrive again at once, so the workflow may take another branch than before"
     if any(timer.is_overdue and timer.task < point < timer.end for timer in run.timers.values()):

@@ -15,6 +15,7 @@ from temporalio import workflow
 from rescind._core.approvals._decisions import (
     ApprovalDecision,
     Verdict,
+    format_changed_request,
     make_invalid_decision_error,
     match_decision_to_step,
     parse_approval_decision,
@@ -33,17 +34,19 @@ if TYPE_CHECKING:
 class ApprovalRequest:
     """A step's request as the code makes it now, and the digest with which the history has it.
 
-    Histories before 0.8.0 have no digest. The current one takes its place, as it did in those releases.
+    Histories before 0.8.0 have no digest. The current one takes its place, as it did in those releases. Their
+    decisions may still name it, so `decided_digest` has that of the last one which the ledger accepted.
     """
 
     record: Record
     current: RequestApprovalInput
     recorded_digest: str | None = None
+    decided_digest: str | None = None
 
     @property
     def is_outdated(self) -> bool:
         """Whether the two differ. A replay may answer otherwise, so this can choose an input but never a command."""
-        return self.recorded_digest not in (None, self.current.digest)
+        return (self.decided_digest or self.recorded_digest) not in (None, self.current.digest)
 
     def expand_digest(self, prefix: str | None) -> str:
         """Return the whole digest that a decision means. One that fits neither request is left to the ledger."""
@@ -71,7 +74,16 @@ class DecisionRouter:
         return any(coordinator.has_pending_approvals for coordinator in self.coordinators.values())
 
     def _validate_approve(self, argument: JsonValue) -> None:
-        self._validate_decision(parse_approval_decision(Verdict.APPROVE, argument))
+        decision = parse_approval_decision(Verdict.APPROVE, argument)
+        self._validate_decision(decision)
+        # The activity checks this too, but not on a worker before 0.8.0.
+        for name, (_, request, pending) in self._list_waiting(decision.step).items():
+            if (
+                decision.digest is None
+                and request.current.has_changed
+                and pending.digest == request.current.digest
+            ):
+                raise make_invalid_decision_error(format_changed_request(name, pending.digest))
 
     def _validate_reject(self, argument: JsonValue) -> None:
         self._validate_decision(parse_approval_decision(Verdict.REJECT, argument))
@@ -86,7 +98,7 @@ class DecisionRouter:
         )
         if not may_be_meant or _match_digest(decision, named):
             self._find_request(decision, is_validated=False)
-        elif len(named) > 1:
+        elif len(named) > 1 and decision.step not in named:  # a saga without a key has no longer name
             raise make_invalid_decision_error(
                 f"the request may have changed, so its digest does not identify it; name one of {', '.join(named)}"
             )
@@ -132,7 +144,7 @@ class DecisionRouter:
             )
         # Only a history before 0.8.0 can leave several steps without a match. The activity's ID names the step, so if
         # the oldest is the wrong one, the replay fails instead of approving it.
-        if candidates := matches or (is_validated and [*named]):
+        if candidates := matches or (is_validated and sorted(named, key=lambda name: name != decision.step)):
             return named[candidates[0]][:2]
         waiting = self._list_waiting()
         return waiting[match_decision_to_step(decision, {name: each[2] for name, each in waiting.items()})][

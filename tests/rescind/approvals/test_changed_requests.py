@@ -75,9 +75,10 @@ class AfterActivity(ActivityInboundInterceptor):
     async def execute_activity(self, input):  # noqa: A002  (Temporal's own parameter)
         result, info = await super().execute_activity(input), activity.info()
         if order := ORDERS.get(info.workflow_id):
+            is_old = order.is_old and order.text == "old"
             for name in {info.activity_type, info.activity_id} & order.after.keys():
                 await order.after.pop(name)()
-            if order.is_old and order.text == "old" and isinstance(result, ApprovalStatus):
+            if is_old and isinstance(result, ApprovalStatus):
                 return result.model_copy(update={"digest": None})  # as up to 0.7.0
         return result
 
@@ -176,6 +177,15 @@ async def test_changed_request_is_rejected_with_any_of_its_digests(any_order, so
     assert (await order.finish(), await order.list_requests()) == (("SagaUndone", []), [])
 
 
+async def test_saga_without_a_key_is_rejected_while_another_waits_at_the_same_step(any_order):
+    await any_order.start(mail_bill, keys=["a", None])
+    await any_order.wait(2)
+    [old] = [each for each in await any_order.list_requests() if "~" not in each.saga]
+    await any_order.deploy()
+    await any_order.people.say("reject", step="mail_bill#1", digest=old.digest, who="anna", note="no")
+    assert await any_order.finish() == ("SagaUndone", [])
+
+
 async def test_votes_lapse_and_only_a_digest_or_a_prompt_approves_the_new_request(any_order):
     order = any_order
     await order.start(wire_sum)
@@ -185,7 +195,12 @@ async def test_votes_lapse_and_only_a_digest_or_a_prompt_approves_the_new_reques
     for answer in (None, None, "n\n"):
         result = await order.run("approve", "--who", "ben", answer=answer)
         assert (result.code, "text=new" in result.err) == (2, True), result
+    length = (await order.handle.describe()).history_length
     await order.people.refused("approve", {"step": "wire_sum#1", "who": "ben"})
+    assert (
+        "activity_task_scheduled"
+        not in (await Sagas(order.app.client, order.ledger, "").events(order.handle))[length:]
+    )
     assert (await order.run("approve", "--digest", old.digest)).code == 2
     new, shown = await order.wait(), await order.people.asked("wire_sum#1")
     assert (new.given, shown.given, shown.digest) == ((), [], new.digest)
@@ -223,7 +238,8 @@ async def test_approvals_and_an_early_refusal_replay_after_a_deploy(any_order):
 
 
 @pytest.mark.parametrize(("step", "moment"), [(mail_bill, VOTE), (fax_bill, "fax_bill#1")])
-async def test_deploy_between_an_approval_and_its_call_asks_again(order, step, moment):
+async def test_deploy_between_an_approval_and_its_call_asks_again(any_order, step, moment):
+    order = any_order
     order.after[moment] = order.deploy
     await order.start(step)
     await order.wait()
@@ -274,7 +290,8 @@ async def test_resume_shows_and_uses_a_corrected_argument(any_order, is_bulk):
 
 
 @pytest.mark.parametrize("is_after_decision", [False, True])
-async def test_scripted_resume_approves_no_changed_request(order, is_after_decision):
+async def test_scripted_resume_approves_no_changed_request(any_order, is_after_decision):
+    order = any_order
     await order.start(mail_bill, file_bill, pivot=mail_bill, approved=[mail_bill])
     await order.wait()
     await order.run("approve")
