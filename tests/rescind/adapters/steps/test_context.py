@@ -40,6 +40,7 @@ from tests.rescind.adapters.steps.app import (
     get_outcome,
     in_saga,
     pause,
+    retries,
     then_pause,
 )
 from tests.rescind.namespaces import new_namespace
@@ -316,3 +317,26 @@ async def test_every_function_runs_in_one_thread_and_inside_interceptors(
         async with app.serve(write, worker_options=options, **threads):
             await app.run(in_saga(lambda: call(write), fail=True))
     assert seen == {(name, "operator", f"{pool}_0") for name in ("write", "state", "system")}
+
+
+async def test_interceptor_sees_the_lookup_that_settles_a_step(app: App) -> None:
+    class Inbound(worker.ActivityInboundInterceptor):
+        async def execute_activity(self, input: worker.ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's name)
+            seen.append((activity.info().activity_type, *input.args))
+            return await super().execute_activity(input)
+
+    class Observer(worker.Interceptor):
+        intercept_activity = Inbound
+
+    @activity.defn
+    async def pay(order: str) -> str:
+        raise TimeoutError
+
+    async def find(order: str) -> str:
+        return "p1"
+
+    seen = []
+    undoable(pay, undo=lambda: None, lookup=find, lookup_by_key=True)
+    async with app.serve(pay, worker_options={"interceptors": [Observer()]}):
+        assert await app.run(in_saga(lambda: call(pay, "17", retry_policy=retries(1)))) == "p1"
+    assert seen[:2] == [("pay", "17"), ("find", "17")]
