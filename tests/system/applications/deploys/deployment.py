@@ -51,11 +51,13 @@ class FaultyProvider(Provider):
 class Version:
     """A folder with the shops of some cells, before or after their edits, and the Rescind that runs them."""
 
-    def __init__(self, folder: Path, rescind: Path, cells: Iterable[Cell], *, is_edited: bool) -> None:
+    def __init__(
+        self, folder: Path, rescind: Path, cells: Iterable[Cell], *, edited: Sequence[Cell] = ()
+    ) -> None:
         self.folder, self.rescind, self.packages = folder, rescind, defaultdict[str, list[str]](list)
         folder.mkdir()
         for cell in {cell.package: cell for cell in cells}.values():
-            cell.write_shop(folder, is_edited=is_edited)
+            cell.write_shop(folder, is_edited=cell in edited)
             for queue in {*cell.queues} - {None}:
                 self.packages[queue].append(cell.package)
         (folder / "queues.json").write_text(json.dumps(self.packages))
@@ -89,7 +91,7 @@ class Deployment(AsyncExitStack):
         if not (used := [queue for queue in queues if queue in version.packages]):
             yield
             return
-        async with self._create_process(version, "worker.log", "worker.py", *used) as worker:
+        async with self._create_process(version, f"worker-{used[0]}.log", "worker.py", *used) as worker:
             assert (await worker.line(r"^polling with (.+)\n", WAIT_SECONDS))[1] == str(version.rescind)
             yield
             worker.terminate()

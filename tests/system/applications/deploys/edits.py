@@ -80,6 +80,7 @@ KEYLESS = [*KEYLESS_CALL, *NO_UNDO_KEY]
 BY_ORDER = [*KEYLESS, *both("lookup=find_by_order")]
 AUTHORITATIVE = charge("authoritative_lookup=True")
 FIELD = [("    text: str\n", "    text: str\n    language: str = 'en'\n")]
+UNLIMITED = [("attempts = 1", "attempts = 0")]
 RETRIED = both("retries=rescind.Retries(tries=100, first_wait=timedelta(seconds=10))")
 RESULT_FIELD = [("    id: str\n", "    id: str\n    fee: int = 0\n")]
 PARAMETER = [("details: Details)", "details: Details, currency: str = 'EUR')"), ("(text)]", "(text), 'EUR']")]
@@ -199,7 +200,7 @@ EDITS = {
             [],
             [
                 ("minutes=1", "minutes=2"),
-                ("attempts = 1", "attempts = 0"),
+                *UNLIMITED,
                 *charge("undo_timeout=timedelta(seconds=90)"),
             ],
             "sleeping retrying approval pivot",
@@ -315,11 +316,19 @@ EDITS = {
         Edit("rename_field", [], RENAMED_FIELD, "sleeping committed", safe=[*RENAMED_FIELD, *UPGRADE]),
         Edit("require_field", [], REQUIRED_FIELD, "committed", safe=[*REQUIRED_FIELD, *UPGRADE]),
     ],
-    "Send a worker a call that it cannot parse": [
+    "Send a parameter or a `Tool`'s field to a worker that lacks it": [
         Edit("unknown_field", [*FIELD, *RETRIED], RETRIED, "retrying:tool", safe=[*RETRIED, *IGNORED_EXTRAS]),
-        Edit("missing_field", [], [*REQUIRED_FIELD, *UPGRADE], "retrying", safe=FIELD),
         Edit("old_parameter", PARAMETER, [], "retrying", safe=UNUSED_PARAMETER),
-        Edit("new_parameter", [], PARAMETER, "after_savepoint:old_activities", safe=UNUSED_PARAMETER),
+        Edit(
+            "new_parameter",
+            UNLIMITED,
+            [*UNLIMITED, *PARAMETER],
+            "after_savepoint:old_activities",
+            safe=UNUSED_PARAMETER,
+        ),
+    ],
+    "Require a field that an activity's scheduled call lacks": [
+        Edit("missing_field", [], [*REQUIRED_FIELD, *UPGRADE], "retrying", safe=FIELD),
     ],
     "Add a required field to a result": [
         Edit("require_result", [], REQUIRED_RESULT, "sleeping committed", safe=RESULT_FIELD),

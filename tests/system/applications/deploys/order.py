@@ -163,13 +163,13 @@ class Order:
 
     async def approve(self) -> None:
         """Approve the pending request. If it has changed, read the new one and approve that by its digest."""
-        is_accepted = await self.try_to_approve()
+        if await self.try_to_approve() and not await self._waits_again("70"):
+            return
         for _ in range(self._count_attempts()):
-            if is_accepted and not await self._waits_again("70"):
-                return
             await self.wait_for_request()
             result = await self.run("approve", self.id, "--digest", self.reviewed.digest, codes=None)
-            is_accepted = not result.code
+            if not result.code and not await self._waits_again("70"):
+                return
         raise CommandFailed("approve")
 
     def _count_attempts(self) -> int:

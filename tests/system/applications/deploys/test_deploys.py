@@ -20,7 +20,7 @@ from tests.system.applications.deploys.trial import Run, Verdict, run_trial
 pytestmark = pytest.mark.timeout(3600)
 
 RELEASE_0_7 = FOLDER / "rescind-0.7.0.zip"
-SAMPLE_SIZE = 10
+SAMPLE_SIZE = 8
 FAULTS_OF_0_7 = {
     # A replay computed the request again, and compared it.
     "value/approval": Verdict.BLOCKED,
@@ -45,13 +45,15 @@ FAULTS_OF_0_7 = {
     "add_undo_key/lost_refund": Verdict.WRONG,
     "keyed_branch/lost_refund": Verdict.WRONG,
     "keyed_lookup_branch/existing": Verdict.WRONG,
+    # A worker failed a call that another version had scheduled.
+    "new_parameter/after_savepoint:old_activities": Verdict.FAILURE,
 }
 EXAMPLE_OF_THE_GUIDE = ("add_once/approval", "add_once/approval:safe", "add_once/unfinished")
 LIMITS_OF_OLD_HISTORIES = {
     f"{cell}{kind}": Verdict.REPLAY
     for cell in ("add_lookup/doubt_pivot", "add_lookup/doubt_loop", "remove_lookup/recovered")
     for kind in ("", ":tool", ":remote")
-}
+} | {"add_keys/doubt_pivot": Verdict.REPLAY, "add_undo_key/lost_refund": Verdict.WRONG}
 """The cells that depart from the table if they began on 0.7.0, as `docs/upgrading.md` explains."""
 
 

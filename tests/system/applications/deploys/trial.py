@@ -20,6 +20,8 @@ from tests.system.applications.trial import wait_for_alerts
 from tests.system.harness import wait_for_outcome
 
 _CONCURRENT_CELLS = 12
+_MIXED_SECONDS = 30
+"""When a rolling deploy ends. Until then, two versions that make different requests may keep asking for approval."""
 _REPLACED_QUEUES = ("main", "shared", "remote")
 
 
@@ -63,6 +65,10 @@ class Run:
             and all(payout["text"] in json.dumps(reviewed.shown) for payout in payouts)
         )
 
+    @property
+    def waits_for_other_version(self) -> bool:
+        return any("finish or revert the deploy" in each["text"] for each in self.order.alerts)
+
     async def _perform(self, actions: Actions, *, may_stall: bool = True) -> Verdict | None:
         """Perform the actions, and return a verdict if they cannot be completed."""
 
@@ -77,6 +83,8 @@ class Run:
                 while not (await asyncio.wait([acting], timeout=1))[0]:
                     if may_stall and await self.order.is_stalled():
                         return Verdict.REPLAY if self.is_warned else Verdict.STALL
+                    if may_stall and self.waits_for_other_version:
+                        return Verdict.ALERT
                 await acting
         except (CommandFailed, TimeoutError) as error:
             self.order.log.append(repr(error))
@@ -181,10 +189,10 @@ async def _wait_for_alerts(deployment: Deployment) -> None:
 
 async def _deploy(deployment: Deployment, runs: list[Run], folder: Path, first: Path, second: Path) -> None:
     cells = [run.cell for run in runs]
-    old = Version(folder / "old", first, cells, is_edited=False)
-    new = Version(folder / "new", second, cells, is_edited=True)
+    old = Version(folder / "old", first, cells)
+    new = Version(folder / "new", second, cells, edited=cells)
     side_by_side = [cell for cell in cells if cell.rollout not in ("replace", "revert")]
-    remaining = Version(folder / "remaining", first, side_by_side, is_edited=False)
+    remaining = Version(folder / "remaining", first, side_by_side)
 
     await deployment.install_commands(old)
     async with deployment.run_worker(old, "old", *_REPLACED_QUEUES):
@@ -201,7 +209,11 @@ async def _deploy(deployment: Deployment, runs: list[Run], folder: Path, first: 
         await deployment.install_commands(new)
     async with deployment.run_worker(new, *_REPLACED_QUEUES):
         async with deployment.run_worker(remaining, "old", "shared"):
-            await _for_each([run for run in runs if run.cell in side_by_side], Run.meet_deploy)
+            mixed = [run for run in runs if run.cell.rollout == "mixed"]
+            mixing = asyncio.create_task(_for_each(mixed, Run.meet_deploy))
+            await _for_each([run for run in runs if "old" in run.cell.queues], Run.meet_deploy)
+            await asyncio.wait([mixing], timeout=_MIXED_SECONDS)
+        await mixing
         # Temporal retries a failing workflow task ever more slowly, so those cells come last.
         others = [run for run in runs if run.cell not in side_by_side]
         others.sort(key=lambda run: (run.is_warned, run.cell.state != "retrying"))
@@ -210,7 +222,9 @@ async def _deploy(deployment: Deployment, runs: list[Run], folder: Path, first: 
         await _for_each(runs, Run.judge)
 
     broken = [run for run in runs if run.needs_revert]
-    reverted = Version(folder / "reverted", second, [run.cell for run in broken], is_edited=False)
+    # If the old version cannot read a call of the new one, the remedy is to finish the deploy instead.
+    finished = [run.cell for run in broken if run.waits_for_other_version and run.cell in side_by_side]
+    reverted = Version(folder / "reverted", second, [run.cell for run in broken], edited=finished)
     async with deployment.run_worker(reverted, "old", *_REPLACED_QUEUES):
         await _for_each(broken, Run.meet_revert)
 
