@@ -23,7 +23,8 @@ from rescind._core.worker._tool_values import build_call_from_input
 _ALERT_ATTEMPT, _LAST_ATTEMPT = 24, 48
 """With the delays below, these come after four and ten minutes."""
 
-_OTHER_FIELDS = {"missing", "missing_argument", "extra_forbidden", "unexpected_keyword_argument"}
+_UNKNOWN = {"extra_forbidden", "unexpected_keyword_argument"}
+_MISSING = {"missing", "missing_argument"}
 
 
 async def read_scheduled_call(tool: AnyTool, runtime: WorkerRuntime, params: ForwardInput) -> Call[Any]:
@@ -47,7 +48,8 @@ async def read_scheduled_call(tool: AnyTool, runtime: WorkerRuntime, params: For
 
 
 def _is_from_other_version(tool: AnyTool, params: ForwardInput, error: BaseException | None) -> bool:
-    """A workflow validates a `Tool`'s request, but may pass an activity anything, such as a user's incomplete form."""
+    """Other parameters or a `Tool`'s unknown field show that. A missing field may just be a user's incomplete form."""
     if params.parameters and params.parameters == tuple(tool.request_type.model_fields):
         return False
-    return isinstance(error, ValidationError) and {each["type"] for each in error.errors()} <= _OTHER_FIELDS
+    kinds = {each["type"] for each in error.errors()} if isinstance(error, ValidationError) else set[str]()
+    return bool(kinds if params.parameters else kinds & _UNKNOWN) and kinds <= _UNKNOWN | _MISSING
