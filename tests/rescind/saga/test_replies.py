@@ -98,7 +98,11 @@ async def test_step_is_undone_where_it_ran_or_escalated(in_workflow, before, ans
         saga.is_done_at("bank", record.step, Priority(1))
         error = await replies.run(undo_in_reverse(saga._context, [record], whole=True))
         assert (record.state, error is not None) == (after, TAKEN_OVER in answers)
-        own = [call for call in replies.calls if not call.activity.startswith("rescind.")]
+        own = [
+            call
+            for call in replies.calls
+            if call.activity == "rescind.settle" or not call.activity.startswith("rescind.")
+        ]
         assert {(call.task_queue, call.priority.priority_key) for call in own} == {("bank", 1)}
         assert all(call.schedule_to_start_timeout and not call.heartbeat_timeout for call in own)
 
