@@ -84,6 +84,7 @@ class UndoFacts:
         now: Its result in the form of a baseline, unless the step is a `Tool`.
         before: The baseline, or None if the lookup can find only this step's effect.
         is_unchanged: It finds exactly what it found before the call.
+        had_lookup: The step had a lookup when it began, or its origin is unknown.
         is_blind: It finds nothing by a key that the call may not have sent.
         lacks_baseline: What it finds may have existed before the call, whose baseline was skipped on a wrong guess.
         identity: The hash that identifies the effect which it finds, if that is known.
@@ -126,6 +127,7 @@ class UndoFacts:
     now: Baseline | None = None
     before: Baseline | None = None
     is_unchanged: bool = False
+    had_lookup: bool = True
     is_blind: bool = False
     lacks_baseline: bool = False
     identity: str | None = None
@@ -240,7 +242,24 @@ def is_unguarded_repeat(facts: UndoFacts) -> bool:
     """
     relies_on_key = facts.is_key_changed or (facts.names_key and facts.declared.is_idempotent)
     may_be_gone = facts.is_gone or facts.is_blind
-    return bool(relies_on_key and may_be_gone and _get_unsafe_call(facts) and not facts.is_explicit)
+    # The deploy that added the lookup may also have added a key, in a helper that the code's names do not show.
+    unknown = facts.stored.unknown_undo
+    was_keyless = unknown and unknown.names_key is False and not unknown.has_read_key
+    has_new_key = (
+        was_keyless and facts.sends_key and not (facts.had_lookup or facts.declared.undoes_remainder)
+    )
+    is_unguarded = has_new_key or (relies_on_key and _get_unsafe_call(facts))
+    return bool(is_unguarded and may_be_gone and not facts.is_explicit)
+
+
+def has_overruled_lookup(facts: UndoFacts) -> bool:
+    """Return whether a compensation ran that an earlier lookup might have prevented, as after a manual refund."""
+    returned = facts.stored.undo
+    has_acted = returned and returned.restoration.grade is not Grade.NOTHING
+    is_exempt = facts.is_explicit or facts.declared.undoes_remainder
+    return bool(
+        has_acted and facts.is_blind and facts.is_authoritative and facts.had_lookup and not is_exempt
+    )
 
 
 def interpret_undo(facts: UndoFacts) -> Facts:

@@ -18,7 +18,7 @@ from temporalio.service import RPCError
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import ExplicitUndoCall, ProvidedKey
 from rescind._core.adapters._declines import is_inconclusive
-from rescind._core.adapters._lookup import Baseline
+from rescind._core.adapters._lookup import Baseline, parse_baseline
 from rescind._core.adapters._signature import encode_value, get_payload_converter
 from rescind._core.adapters._step_kind import TOOL_KIND, can_duplicate, get_step_kind, states_sharing
 from rescind._core.contract._errors import error_if_serializable, truncate_and_escape
@@ -27,13 +27,20 @@ from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._results import UndoGo
 from rescind._core.protocol._evidence import Action, Finding
-from rescind._core.protocol._payloads import ReturnedCompensation, StepFacts, UndoInput, parse_origin
+from rescind._core.protocol._payloads import (
+    ReturnedCompensation,
+    StepFacts,
+    UndoInput,
+    has_lookup,
+    parse_origin,
+)
 from rescind._core.protocol._report import POSSIBLE_DUPLICATE_MESSAGE
 from rescind._core.protocol._undo_rules import (
     UndoFacts,
     compute_repeat_wait,
     decide_undo,
     grade_undo,
+    has_overruled_lookup,
     interpret_undo,
     is_blind_repeat,
     is_unguarded_repeat,
@@ -46,7 +53,11 @@ from rescind._core.worker._isolation import format_conflict
 from rescind._core.worker._lookup import NO_SIGHTING, Sighting
 from rescind._core.worker._outages import wait_for_lookup
 from rescind._core.worker._runtime import WorkerRuntime, with_fault_injection
-from rescind._core.worker._step_notices import report_unguarded_repeat, report_unrepeated_undo
+from rescind._core.worker._step_notices import (
+    report_overruled_lookup,
+    report_unguarded_repeat,
+    report_unrepeated_undo,
+)
 from rescind._core.worker._threads import keep_in_flight, wait_for_threads
 from rescind._core.worker._versions import add_version_note
 from rescind.evidence import Conflict, Refused, Unproven, classify_error
@@ -315,6 +326,9 @@ class Compensation:
         may_duplicate = origin.may_duplicate if origin else can_duplicate(tool, tool.repeats)
         found = sighting.result if isinstance(sighting.result, Applied) and not sighting.mismatch else None
         kind, unknown = get_step_kind(tool), self._stored.unknown_undo
+        # What a lookup found before the call still counts after a deploy has removed that lookup.
+        if tool.lookup is None and (before := parse_baseline(self._calls.before)) and not before.is_keyed:
+            sighting = replace(sighting, before=before)
         return UndoFacts(
             declared=_lookup.read_declaration(tool),
             has_lookup=tool.lookup is not None,
@@ -356,6 +370,7 @@ class Compensation:
             now=sighting.now,
             before=sighting.before,
             is_unchanged=sighting.is_unchanged,
+            had_lookup=origin is None or has_lookup(origin.undo),
             is_blind=sighting.is_blind,
             lacks_baseline=self._lacks_baseline(sighting),
             identity=self._identify(found.result) if found else None,
@@ -532,6 +547,8 @@ class Compensation:
                 await report_unrepeated_undo(self._calls.runtime, self._calls.params)
             elif facts.stored.undo and facts.stored.undo.was_unguarded:
                 await report_unguarded_repeat(self._calls.runtime, self._calls.params)
+            elif has_overruled_lookup(facts):
+                await report_overruled_lookup(self._calls.runtime, self._calls.params)
         except (LedgerUnavailable, RPCError) as error:
             message = f"the compensation is not called again, but operators could not be told yet: {error}"
             raise EffectRemains(message, timedelta(seconds=TIMINGS.min_verify_poll_seconds)) from error

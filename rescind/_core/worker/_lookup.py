@@ -275,7 +275,10 @@ def _may_lack_key(tool: AnyTool, attempt: AttemptContext) -> bool:
     if origin.keyless_lookup and tool.lookup:  # an unchanged lookup may read the key only to log it
         return origin.keyless_lookup != compute_checksum(tool.lookup)
     lookup = get_step_kind(tool).lookup
-    # A baseline from before 0.8.0 does not say how its lookup searched, but one that states its key took none.
+    # An unchanged lookup may have returned before it read its key, for example because the customer did not exist yet.
+    if lookup and baseline and baseline.checksum == lookup.checksum and not lookup.is_declared:
+        return False
+    # A baseline from before 0.8.0 does not say how its lookup searched, but one that states its key rarely took one.
     is_other_lookup = baseline and baseline.is_keyed is None and lookup and lookup.states_key
     return bool(is_other_lookup or (baseline and baseline.is_keyed is False))
 
@@ -283,7 +286,12 @@ def _may_lack_key(tool: AnyTool, attempt: AttemptContext) -> bool:
 def _read_observation(
     tool: AnyTool, lookup: AdaptedLookup, call: Call[Any], observation: Observation, before: Baseline | None
 ) -> Sighting:
-    now, mismatch = observation.to_baseline().model_copy(update={"is_keyed": observation.is_keyed}), None
+    now, mismatch = (
+        observation.to_baseline().model_copy(
+            update={"is_keyed": observation.is_keyed, "checksum": lookup.checksum}
+        ),
+        None,
+    )
     if now.lookup == "empty" and not (before and before.lookup == "absent"):
         return Sighting(Finding.INCONCLUSIVE, EMPTY_RESULT, now, before)
     try:

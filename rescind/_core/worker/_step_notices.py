@@ -51,6 +51,20 @@ async def report_unguarded_repeat(runtime: WorkerRuntime, step: StepRef) -> None
     await _send(runtime, step, text)
 
 
+async def report_overruled_lookup(runtime: WorkerRuntime, step: StepRef) -> None:
+    """Alert to an undo of what an authoritative lookup did not find. Raises as `report_unrepeated_undo` does."""
+    text = NoticeText(
+        key=f"overruled-lookup/{step.step}",
+        what=f"the lookup of {step.step} found nothing by key, but that call is not recorded as having sent one",
+        world="the compensation has run, so the step is undone twice if somebody had already undone it by hand",
+        to_do=(
+            "check with the provider, and correct a second undo by hand. Nothing has to be resolved. Steps that begin "
+            "with lookup_by_key=True do not cause this alert"
+        ),
+    )
+    await _send(runtime, step, text)
+
+
 async def report_overruled_error(runtime: WorkerRuntime, step: StepRef, error_type: str) -> None:
     """Alert to a step that succeeds with an earlier attempt's effect, although its retry raised a final error.
 
