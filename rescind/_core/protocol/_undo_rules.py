@@ -255,11 +255,9 @@ def is_unguarded_repeat(facts: UndoFacts) -> bool:
 def has_overruled_lookup(facts: UndoFacts) -> bool:
     """Return whether a compensation ran that an earlier lookup might have prevented, as after a manual refund."""
     returned = facts.stored.undo
-    has_acted = returned and returned.restoration.grade is not Grade.NOTHING
+    has_acted = returned and returned.was_blind and returned.restoration.grade is not Grade.NOTHING
     is_exempt = facts.is_explicit or facts.declared.undoes_remainder
-    return bool(
-        has_acted and facts.is_blind and facts.is_authoritative and facts.had_lookup and not is_exempt
-    )
+    return bool(has_acted and facts.is_authoritative and facts.had_lookup and not is_exempt)
 
 
 def interpret_undo(facts: UndoFacts) -> Facts:

@@ -494,6 +494,7 @@ class Compensation:
             was_seen=facts.was_seen or facts.was_recreated,
             was_recreated=facts.was_recreated,
             may_be_repeated=earlier.may_be_repeated if earlier else is_blind_repeat(facts),
+            was_blind=earlier.was_blind if earlier else facts.is_blind,
             was_unguarded=earlier.was_unguarded
             if earlier
             else is_unguarded_repeat(facts) and restoration.grade is not Grade.NOTHING,

@@ -89,6 +89,13 @@ class Sighting:
         return self.doubts_key and isinstance(self.result, Applied)
 
     @property
+    def lacks_key(self) -> bool:
+        """Whether the lookup has found an effect without a key, and no call is recorded as having read one."""
+        origin = get_activity_state().origin
+        is_keyless = self.now is not None and self.now.is_keyed is False
+        return is_keyless and isinstance(self.result, Applied) and not (origin and origin.has_key)
+
+    @property
     def is_blind(self) -> bool:
         """Whether the lookup finds nothing by such a key, which proves nothing."""
         return self.doubts_key and self.finding is Finding.INCONCLUSIVE

@@ -59,7 +59,7 @@ async def report_overruled_lookup(runtime: WorkerRuntime, step: StepRef) -> None
         world="the compensation has run, so the step is undone twice if somebody had already undone it by hand",
         to_do=(
             "check with the provider, and correct a second undo by hand. Nothing has to be resolved. Steps that begin "
-            "with lookup_by_key=True do not cause this alert"
+            "with lookup_by_key=True, or as a Tool whose call reads call.key, do not cause this alert"
         ),
     )
     await _send(runtime, step, text)

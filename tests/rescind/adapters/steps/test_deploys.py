@@ -11,6 +11,7 @@ from temporalio.exceptions import ActivityError
 from temporalio.testing import ActivityEnvironment
 
 from rescind import Call, Receipt, Request, Restoration, Result, Saga, Tool, undoable
+from rescind._core.adapters._lookup import compute_checksum
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.worker._tool_values import (
     StoredStep,
@@ -50,6 +51,15 @@ def build_tool(disks: set[str], fields: dict[str, Any], **options: Any) -> Tool[
 def add_region(_version: int, stored: dict[str, Any]) -> dict[str, Any]:
     stored["request"]["region"] = "us"
     return stored
+
+
+def test_lookup_checksum_covers_its_helpers() -> None:
+    def build(search: str) -> str:
+        module = {"__name__": "shop"}
+        exec(f"def search(order): return {search}\ndef find(order): return search(order)", module)
+        return compute_checksum(module["find"])
+
+    assert build("get(order)") == build("get(order)") != build("get(idempotency_key())")
 
 
 EU = {"region": (str, "eu")}
