@@ -4,6 +4,7 @@ from dataclasses import make_dataclass
 from typing import Any
 
 import pytest
+from django.utils.functional import SimpleLazyObject
 from pydantic import create_model
 from temporalio import activity
 from temporalio.contrib.pydantic import pydantic_data_converter
@@ -55,11 +56,12 @@ def add_region(_version: int, stored: dict[str, Any]) -> dict[str, Any]:
 
 def test_lookup_checksum_covers_its_helpers() -> None:
     def build(search: str) -> str:
-        module = {"__name__": "shop"}
+        module = {"__name__": "shop", "get": SimpleLazyObject(lambda: pytest.fail("evaluated"))}
         exec(f"def search(order): return {search}\ndef find(order): return search(order)", module)
         return compute_checksum(module["find"])
 
     assert build("get(order)") == build("get(order)") != build("get(idempotency_key())")
+    assert build("lambda: order.name") != build("lambda: order.key")
 
 
 EU = {"region": (str, "eu")}
