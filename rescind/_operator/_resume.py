@@ -36,6 +36,7 @@ from rescind._operator._submit import (
     get_approval_workflow_id,
     get_pending_step_name,
     has_request_changed,
+    qualify_pending_step,
     send_approval,
 )
 from rescind.approvals import Verdict
@@ -80,7 +81,7 @@ class ResumeAction:
             )
             return "the workflow is reset, and continues"
         decision: dict[str, JsonValue] = {
-            "step": get_pending_step_name(self.subject),
+            "step": qualify_pending_step(self.subject),
             "digest": self.subject.digest,
             "who": who,
             "note": note,

@@ -79,6 +79,14 @@ def get_approval_workflow_id(approval: OpenGate) -> str:
     return str(get_approval_details(approval)["workflow"])
 
 
+def qualify_pending_step(approval: OpenGate) -> str:
+    """Name the step for a decision. After a deploy, the digest alone cannot tell a workflow's sagas apart."""
+    saga, step = parse_saga_id(strip_namespace(approval.saga)), get_pending_step_name(approval)
+    return (
+        f"{saga.key}~{step}" if saga.key and saga.workflow_id == get_approval_workflow_id(approval) else step
+    )
+
+
 def has_request_changed(approval: OpenGate) -> bool:
     """Return whether a pending request has replaced one that an earlier version of the code made."""
     return "has_changed" in get_approval_details(approval)
@@ -89,11 +97,8 @@ async def send_approval(
 ) -> str:
     """Send an `ApprovalDecision` as JSON, and return the workflow's reply."""
     handle = server.client.get_workflow_handle(get_approval_workflow_id(approval))
-    # The digest alone cannot tell the workflow's sagas apart once a deploy has changed their requests.
-    saga, step = parse_saga_id(strip_namespace(approval.saga)), get_pending_step_name(approval)
-    step = f"{saga.key}~{step}" if saga.key and saga.workflow_id == handle.id else step
     try:
-        update = handle.execute_update(verdict.value, decision | {"step": step}, result_type=str)
+        update = handle.execute_update(verdict.value, decision, result_type=str)
         return str(await _await_update(server.client, update, handle))
     except WorkflowUpdateFailedError as error:
         raise Stopped(f"{get_cause_message(error.cause)}.", ExitCode.BAD_INPUT) from None

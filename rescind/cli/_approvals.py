@@ -36,6 +36,7 @@ from rescind._operator._submit import (
     get_approval_workflow_id,
     get_pending_step_name,
     has_request_changed,
+    qualify_pending_step,
     send_approval,
 )
 from rescind.approvals import Verdict
@@ -233,7 +234,7 @@ async def _submit_approval_decision(
     async with open_ledger(dsn) as ledger:
         approval = _select_approval(await ledger.gates(limit=MAX_REQUESTS_SEARCHED), *saga)
     step = get_pending_step_name(approval)
-    decision: dict[str, JsonValue] = {"step": step, **fields}
+    decision: dict[str, JsonValue] = {"step": qualify_pending_step(approval), **fields}
     try:
         parsed = parse_approval_decision(verdict, decision)
     except ApplicationError as error:
