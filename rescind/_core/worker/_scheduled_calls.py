@@ -4,6 +4,7 @@ A worker neither drops a field that it does not know, nor invents a missing one:
 euros. It leaves such a call to another worker, so that a rolling deploy which adds the field fails no saga.
 """
 
+import math
 from datetime import timedelta
 from typing import Any
 
@@ -32,12 +33,16 @@ async def read_scheduled_call(tool: AnyTool, runtime: WorkerRuntime, params: For
     try:
         return build_call_from_input(tool, params)
     except ApplicationError as error:
-        if not _is_from_other_version(tool, params, error.__context__):
+        attempt = activity.info().attempt
+        # A step has a record only if a worker could read its request, so the code has changed since.
+        recorded = await runtime.ledger.fetch_step(runtime.effect_address(params)) if attempt > 1 else None
+        if not (recorded or _is_from_other_version(tool, params, error.__context__)):
             raise
-        attempt, last = activity.info().attempt, min(params.tries or _LAST_ATTEMPT, _LAST_ATTEMPT)
-        if attempt >= min(_ALERT_ATTEMPT, last):
+        is_last = attempt >= (params.tries or math.inf)
+        attempt -= recorded.tries if recorded else 0
+        if is_last or attempt >= min(_ALERT_ATTEMPT, _LAST_ATTEMPT):
             await report_unreadable_call(runtime, params)
-        if attempt >= last:
+        if is_last or attempt >= _LAST_ATTEMPT:
             raise
         if tool.read_only:  # the ledger counts the attempts of the others
             await mark_attempt_uncounted()
