@@ -86,6 +86,7 @@ class UndoFacts:
         is_unchanged: It finds exactly what it found before the call.
         had_lookup: The step had a lookup when it began, or its origin is unknown.
         is_blind: It finds nothing by a key that the call may not have sent.
+        may_be_right: Nothing shows that it is blind, either: it may be the lookup with which the step began.
         lacks_baseline: What it finds may have existed before the call, whose baseline was skipped on a wrong guess.
         identity: The hash that identifies the effect which it finds, if that is known.
         reason: Why it proves nothing.
@@ -129,6 +130,7 @@ class UndoFacts:
     is_unchanged: bool = False
     had_lookup: bool = True
     is_blind: bool = False
+    may_be_right: bool = False
     lacks_baseline: bool = False
     identity: str | None = None
     reason: str = ""
@@ -260,6 +262,19 @@ def has_overruled_lookup(facts: UndoFacts) -> bool:
     return bool(has_acted and facts.is_authoritative and facts.had_lookup and not is_exempt)
 
 
+def has_refuted_guess(facts: UndoFacts, guessed_lookup: str | None) -> bool:
+    """Return whether the lookup whose baseline was skipped has read no key, even after the compensation.
+
+    A lookup that tries the application's own table first does read its key once the effect is gone.
+    """
+    now, returned = facts.now, facts.stored.undo
+    is_keyless = now and now.is_keyed is False and now.checksum == guessed_lookup
+    has_acted = (
+        returned and returned.was_found_without_key and returned.restoration.grade is not Grade.NOTHING
+    )
+    return bool(is_keyless and has_acted and not (facts.is_explicit or facts.stored.is_confirmed))
+
+
 def interpret_undo(facts: UndoFacts) -> Facts:
     """Reduce what an undo attempt knows to the input of `decide`."""
     stored = facts.stored
@@ -277,13 +292,19 @@ def interpret_undo(facts: UndoFacts) -> Facts:
         stored.was_with_operator and facts.is_adapted
     )
     has_vanished = _may_have_worked(facts) and (facts.is_gone or facts.is_empty or facts.is_blind)
+    may_be_gone = (may_be_manual or has_vanished or _trusts_absence(facts)) and not facts.is_system_unknown
+    # Support may have refunded the charge, or a new lookup may not see it. Only an operator can tell.
+    is_decided = facts.is_explicit or stored.is_confirmed or stored.is_repeat_requested
+    is_harmless = facts.declared.undo_if_unsure or facts.declared.undoes_remainder
+    is_unclear = facts.may_be_right and may_be_gone and not (is_decided or is_harmless)
+    finding = Finding.UNCLEAR_OWNER if is_unclear else _compare_with_result(facts)
     return Facts(
         stage=Stage.UNDO_DUE,
-        finding=Finding.NOTHING if has_vanished else _compare_with_result(facts),
+        finding=Finding.NOTHING if has_vanished else finding,
         has_conflict=facts.has_conflict,
         has_overlap=stored.overlapping_call is not None
         and not (facts.is_explicit or stored.is_repeat_requested),
-        may_be_gone=(may_be_manual or has_vanished or _trusts_absence(facts)) and not facts.is_system_unknown,
+        may_be_gone=may_be_gone,
         may_land=facts.may_land,
     )
 

@@ -41,6 +41,7 @@ from rescind._core.protocol._undo_rules import (
     decide_undo,
     grade_undo,
     has_overruled_lookup,
+    has_refuted_guess,
     interpret_undo,
     is_blind_repeat,
     is_unguarded_repeat,
@@ -50,11 +51,13 @@ from rescind._core.worker import _late_requests, _lookup
 from rescind._core.worker._attempt import AttemptContext, create_read_only_attempt, get_activity_state
 from rescind._core.worker._failures import TooLate, get_tool_error_type
 from rescind._core.worker._isolation import format_conflict
+from rescind._core.worker._key_use import KeyDoubt
 from rescind._core.worker._lookup import NO_SIGHTING, Sighting
 from rescind._core.worker._outages import wait_for_lookup
 from rescind._core.worker._runtime import WorkerRuntime, with_fault_injection
 from rescind._core.worker._step_notices import (
     report_overruled_lookup,
+    report_skipped_baseline,
     report_unguarded_repeat,
     report_unrepeated_undo,
 )
@@ -80,6 +83,11 @@ _SKIPPED_BASELINE_MESSAGE = (
     "the lookup was expected to search by key and did not run before the call, but it read no key. What it finds may "
     f"have existed already, so the compensation was not called. {_RESOLVE_ADVICE}, or `rescind waive` to keep the "
     "effect. To avoid this, declare lookup_by_key=False"
+)
+
+_UNRECORDED_KEY_MESSAGE = (
+    "the lookup finds nothing by key, but the call is not recorded as having sent one. The step may already have been "
+    f"undone by hand, so the compensation was not called. {_RESOLVE_ADVICE}"
 )
 
 _REPLACED_MESSAGE = (
@@ -273,6 +281,7 @@ class Compensation:
         if self._stored.is_repeat_requested:  # the ledger dropped these facts when the step counted as undone
             self._stored = self._stored.model_copy(update={"was_seen": True, "may_be_half_undone": True})
         self._origin = parse_origin(admission.origin)
+        self._guessed_lookup = self._origin.guessed_lookup if self._origin else None
         self._is_adapted = get_step_kind(self._tool).lookup is not None
         self._is_explicit = calls.params.arguments is not None
         self._rejection: str | None = None
@@ -372,23 +381,20 @@ class Compensation:
             is_unchanged=sighting.is_unchanged,
             had_lookup=origin is None or has_lookup(origin.undo),
             is_blind=sighting.is_blind,
+            may_be_right=sighting.is_blind and sighting.key_doubt is KeyDoubt.UNRECORDED,
             lacks_baseline=self._lacks_baseline(sighting),
             identity=self._identify(found.result) if found else None,
             reason=sighting.reason,
         )
 
     def _lacks_baseline(self, sighting: Sighting) -> bool:
-        """Return whether a lookup that was expected to search by key finds an effect in another way."""
+        """Return whether a lookup that was expected to search by key finds a keyless call's effect in another way."""
         if not isinstance(sighting.result, Applied):
             return self._stored.lacks_baseline and sighting.finding not in (
                 Finding.NOTHING,
                 Finding.OTHER_SYSTEM,
             )
-        lookup, guessed = get_step_kind(self._tool).lookup, self._origin and self._origin.guessed_lookup
-        if not (lookup and guessed and sighting.before):
-            return False
-        # Another release's lookup does not refute the guess about a call that has sent its key.
-        return guessed == lookup.checksum or self._stored.is_keyless or self._stored.lacks_baseline
+        return bool(self._guessed_lookup and sighting.before and self._stored.is_keyless)
 
     async def _record_key_use(self, sighting: Sighting, facts: UndoFacts) -> None:
         """Keep what the lookup has shown about the call, because it may fail or find nothing next time."""
@@ -495,6 +501,7 @@ class Compensation:
             was_recreated=facts.was_recreated,
             may_be_repeated=earlier.may_be_repeated if earlier else is_blind_repeat(facts),
             was_blind=earlier.was_blind if earlier else facts.is_blind,
+            was_found_without_key=bool(self._guessed_lookup and facts.before and facts.sees_effect),
             was_unguarded=earlier.was_unguarded
             if earlier
             else is_unguarded_repeat(facts) and restoration.grade is not Grade.NOTHING,
@@ -550,6 +557,8 @@ class Compensation:
                 await report_unguarded_repeat(self._calls.runtime, self._calls.params)
             elif has_overruled_lookup(facts):
                 await report_overruled_lookup(self._calls.runtime, self._calls.params)
+            elif has_refuted_guess(facts, self._guessed_lookup):
+                await report_skipped_baseline(self._calls.runtime, self._calls.params)
         except (LedgerUnavailable, RPCError) as error:
             message = f"the compensation is not called again, but operators could not be told yet: {error}"
             raise EffectRemains(message, timedelta(seconds=TIMINGS.min_verify_poll_seconds)) from error
@@ -596,7 +605,7 @@ class Compensation:
             return Conflict(format_conflict(other, self._tool) if other else _REPLACED_MESSAGE)
         if finding is Finding.UNCLEAR_OWNER:
             message = _SKIPPED_BASELINE_MESSAGE if facts.lacks_baseline else _EARLIER_EFFECT_MESSAGE
-            return sighting.error or UnclearEffect(message)
+            return sighting.error or UnclearEffect(_UNRECORDED_KEY_MESSAGE if facts.may_be_right else message)
         message = (
             f"the workflow called {self._stored.overlapping_call} itself, which may have undone some or all of this "
             f"step, so the compensation was not called. {_RESOLVE_ADVICE}. To avoid this, replace such calls with "

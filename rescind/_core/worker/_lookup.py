@@ -3,7 +3,7 @@
 An `undoable` lookup that does not search by key can find the effect of another call, so it also runs before the call.
 That result, the *baseline*, is stored as the step's before-image, and every later result is compared with it.
 
-A deploy can change the lookup while a step is open, so what was recorded about the call decides what a result proves.
+A deploy can change the lookup while a step is open, so `_key_use.py` decides what "not found" by key proves.
 """
 
 from __future__ import annotations
@@ -24,7 +24,6 @@ from rescind._core.adapters._lookup import (
     AdaptedLookup,
     Baseline,
     Observation,
-    compute_checksum,
     parse_baseline,
 )
 from rescind._core.adapters._step_kind import get_step_kind, states_sharing
@@ -35,7 +34,6 @@ from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.ledger._values import hash_text, resource_scope
 from rescind._core.protocol._evidence import Declared, Finding
-from rescind._core.protocol._payloads import has_lookup
 from rescind._core.worker._attempt import (
     LOST_BEFORE_IMAGE,
     AttemptContext,
@@ -43,6 +41,7 @@ from rescind._core.worker._attempt import (
     get_activity_state,
 )
 from rescind._core.worker._failures import truncated_message
+from rescind._core.worker._key_use import KeyDoubt, find_key_doubt
 from rescind._core.worker._origin import explain_missing_context
 from rescind._core.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline
 from rescind._core.worker._tool_values import StoredStep, read_call, upgrade_step
@@ -72,7 +71,7 @@ class Sighting:
         before: The baseline, or None if the lookup can find only this step's effect.
         error: What the lookup raised.
         mismatch: Why the value, which shows that an effect exists, cannot serve as the call's result.
-        doubts_key: Whether the lookup searched by a key that a call of the step may not have sent.
+        key_doubt: Set if the lookup searched by a key that a call of the step may not have sent.
     """
 
     finding: Finding
@@ -81,24 +80,24 @@ class Sighting:
     before: Baseline | None = None
     error: Exception | None = None
     mismatch: str | None = None
-    doubts_key: bool = False
+    key_doubt: KeyDoubt | None = None
 
     @property
     def proves_key(self) -> bool:
         """Whether the lookup has found an effect by such a key, so that one call did send it."""
-        return self.doubts_key and isinstance(self.result, Applied)
+        return self.key_doubt is not None and isinstance(self.result, Applied)
 
     @property
     def lacks_key(self) -> bool:
-        """Whether the lookup has found an effect without a key, and no call is recorded as having read one."""
+        """Whether a lookup that read no key before the call has found its effect without one, and no call read one."""
         origin = get_activity_state().origin
-        is_keyless = self.now is not None and self.now.is_keyed is False
+        is_keyless = all(each and each.is_keyed is False for each in (self.before, self.now))
         return is_keyless and isinstance(self.result, Applied) and not (origin and origin.has_key)
 
     @property
     def is_blind(self) -> bool:
         """Whether the lookup finds nothing by such a key, which proves nothing."""
-        return self.doubts_key and self.finding is Finding.INCONCLUSIVE
+        return self.key_doubt is not None and self.finding is Finding.INCONCLUSIVE
 
     @property
     def reason(self) -> str:
@@ -176,10 +175,8 @@ class Sighting:
 
 NO_SIGHTING = Sighting(Finding.NO_LOOKUP, Unknown(why="the tool has no lookup"))
 
-_BLIND_SIGHTING = Sighting(
-    Finding.INCONCLUSIVE,
-    Unknown(why="the lookup finds nothing by key, but the call was made without it and may have sent no key"),
-    doubts_key=True,
+_BLIND_RESULT = Unknown(
+    why="the lookup finds nothing by key, but the call is not recorded as having sent one"
 )
 
 
@@ -265,29 +262,10 @@ async def look_up(
         return to_failed_sighting(tool, attempt, error)
     runtime.broken_lookups.discard(tool.name)
     runtime.get_lookup_log(tool.name).record_success()
-    if not (is_keyed and _may_lack_key(tool, attempt)):
-        return sighting
-    if sighting.finding is Finding.NOTHING or sighting.result is EMPTY_RESULT:
-        return replace(_BLIND_SIGHTING, before=sighting.before)
-    return replace(sighting, doubts_key=True)
-
-
-def _may_lack_key(tool: AnyTool, attempt: AttemptContext) -> bool:
-    """Return whether the step was called without a lookup by key, and is not recorded as having read its key."""
-    origin, baseline = get_activity_state().origin, parse_baseline(attempt.before)
-    if origin is None or origin.has_key:
-        return False
-    if origin.has_key is False or not has_lookup(origin.undo):
-        return True
-    if origin.keyless_lookup and tool.lookup:  # an unchanged lookup may read the key only to log it
-        return origin.keyless_lookup != compute_checksum(tool.lookup)
-    lookup = get_step_kind(tool).lookup
-    # An unchanged lookup may have returned before it read its key, for example because the customer did not exist yet.
-    if lookup and baseline and baseline.checksum == lookup.checksum and not lookup.is_declared:
-        return False
-    # A baseline from before 0.8.0 does not say how its lookup searched, but one that states its key rarely took one.
-    is_other_lookup = baseline and baseline.is_keyed is None and lookup and lookup.states_key
-    return bool(is_other_lookup or (baseline and baseline.is_keyed is False))
+    doubt = find_key_doubt(tool, get_activity_state().origin, attempt.before) if is_keyed else None
+    if doubt and (sighting.finding is Finding.NOTHING or sighting.result is EMPTY_RESULT):
+        sighting = Sighting(Finding.INCONCLUSIVE, _BLIND_RESULT, before=sighting.before)
+    return replace(sighting, key_doubt=doubt) if doubt else sighting
 
 
 def _read_observation(

@@ -65,6 +65,20 @@ async def report_overruled_lookup(runtime: WorkerRuntime, step: StepRef) -> None
     await _send(runtime, step, text)
 
 
+async def report_skipped_baseline(runtime: WorkerRuntime, step: StepRef) -> None:
+    """Alert to an undo of what may have existed before the call. Raises as `report_unrepeated_undo` does."""
+    text = NoticeText(
+        key=f"skipped-baseline/{step.step}",
+        what=f"the lookup of {step.step} read no key, but was expected to and so did not run before the call",
+        world="the compensation has run. If the call only found an earlier effect despite its key, that is gone",
+        to_do=(
+            "check with the provider, and restore an earlier effect by hand. Nothing has to be resolved. To prevent "
+            "this alert, declare lookup_by_key=True if the lookup finds only its own step's effect, and otherwise False"
+        ),
+    )
+    await _send(runtime, step, text)
+
+
 async def report_overruled_error(runtime: WorkerRuntime, step: StepRef, error_type: str) -> None:
     """Alert to a step that succeeds with an earlier attempt's effect, although its retry raised a final error.
 

@@ -139,6 +139,11 @@ async def find_with_key(order: str) -> Any:
     return await find_payment() if order else idempotency_key()
 
 
+async def find_own_payment() -> Any:
+    """Another lookup, which comes with `lookup_by_key` unless `same_lookup` is set."""
+    return await find_payment()
+
+
 async def find_payment() -> Any:
     word = await answer("find")
     special = {"part": Applied(result="p1", partial=True), "unknown": Unknown(why="closed")}
@@ -233,6 +238,8 @@ def declare(kind: str, *, lookup: bool = True, by_order: bool = False, **words: 
     if by_order and "effect_id" in options:
         options["effect_id"] = lambda args, _: args.order
     undo = refund_with_key if options.pop("undo_names_key", False) else refund
-    finder = find_with_key if options.pop("lookup_names_key", False) else find_payment
+    is_new = options.get("lookup_by_key") and not options.pop("same_lookup", False)
+    finder = find_own_payment if is_new else find_payment
+    finder = find_with_key if options.pop("lookup_names_key", False) else finder
     undoable(scripted_charge, undo=undo, lookup=finder if lookup else None, **options)
     return UNDOABLE_ACTIVITIES.pop("scripted_charge").tool

@@ -148,6 +148,12 @@ class WorkerScript(Script):
         [effect] = await self._call("list_incomplete", "x", [self.declared.name])
         await self.ledger.complete_effect(effect, _describe_tool(self.declared, "x"))
 
+    async def forget_key_use(self) -> None:
+        """Leave of a step with an empty baseline only what 0.7.0 recorded."""
+        self.has_altered_rows, before = True, '{"rescind.baseline": {"lookup": "absent"}}'
+        update = "update effect set facts = facts - 'has_key', before = %s where key = %s"
+        self.connection.execute(update, [before, self._get_address().key])
+
     async def lose_before_image(self) -> None:
         await self._call("remember", LOST_BEFORE_IMAGE)
 
