@@ -8,8 +8,10 @@ from datetime import timedelta
 from enum import StrEnum
 from pathlib import Path
 
+import pytest
 from temporalio.client import Client
 
+from tests.compat.released.workers import LEDGER_VERSIONS
 from tests.rescind.namespaces import new_namespace
 from tests.support.databases import create_database
 from tests.system.applications.deploys.cells import Cell
@@ -196,7 +198,9 @@ async def _deploy(deployment: Deployment, runs: list[Run], folder: Path, first: 
 
     await deployment.install_commands(old)
     async with deployment.run_worker(old, "old", *_REPLACED_QUEUES):
-        await deployment.enter_async_context(deployment.ledger)
+        with pytest.MonkeyPatch.context() as patch:  # the operator also reads the ledger that 0.7.0 installs
+            patch.setattr("rescind._core.ledger._connection.VERSION", LEDGER_VERSIONS["0.7.0"])
+            await deployment.enter_async_context(deployment.ledger)
         # Sweeps are cheapest while few sagas are open, and retries cost time for as long as they last.
         position = {"unfinished": -1, "interrupted": -1, "retrying": 1}
         await _for_each(sorted(runs, key=lambda run: position.get(run.cell.state, 0)), Run.begin)
