@@ -4,20 +4,22 @@ The lookup with which a step began keeps its meaning. Any other must be able to 
 
 | The step began with | Its call read its key | It did not | That is not recorded |
 |---|---|---|---|
-| A lookup by key | trusted | trusted | trusted |
+| `lookup_by_key=True`, or this lookup, expected to use its key | trusted | trusted | trusted |
+| Another lookup that was expected to use its key | trusted | `UNRECORDED` | `UNRECORDED` |
 | This lookup, which then read no key | trusted | `UNRECORDED` | trusted |
 | Another lookup, which read no key | trusted | `KEYLESS` | `UNRECORDED` |
+| A baseline from before 0.8.0, which does not name its lookup | trusted | `UNRECORDED` | trusted |
 | No lookup | trusted | `KEYLESS` | `KEYLESS` |
 
-A checksum of its code tells one lookup from another. It misses a change inside a client, so the second row doubts a
-call without a key. That row also doubts a lookup that has since been declared `lookup_by_key=True`.
+A checksum of its code tells one lookup from another. It misses a change inside a client, so a call without a key is
+doubted in any case. A lookup that took a baseline and has since got `lookup_by_key=True` is never trusted blindly.
 """
 
 from enum import Enum, auto
 
 from pydantic import JsonValue
 
-from rescind._core.adapters._lookup import Baseline, compute_checksum, parse_baseline
+from rescind._core.adapters._lookup import AdaptedLookup, Baseline, compute_checksum, parse_baseline
 from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._payloads import StepOrigin, has_lookup
@@ -41,18 +43,21 @@ def find_key_doubt(tool: AnyTool, origin: StepOrigin | None, before: JsonValue) 
     if origin.keyless_lookup:  # a `Tool` takes no baseline, and its unchanged lookup may only log the key
         return None if origin.keyless_lookup == compute_checksum(tool.lookup) else KeyDoubt.KEYLESS
     lookup, baseline = get_step_kind(tool).lookup, parse_baseline(before)
-    is_same = bool(lookup and baseline and baseline.checksum == lookup.checksum)
-    has_key = _read_old_key_use(origin, baseline) if origin.has_key is None else origin.has_key
-    if has_key is not None:
-        return None if has_key else KeyDoubt.UNRECORDED if is_same else KeyDoubt.KEYLESS
+    if lookup and origin.guessed_lookup:
+        return None if origin.guessed_lookup == lookup.checksum else KeyDoubt.UNRECORDED
+    if origin.has_key is False:
+        is_same = lookup and baseline and baseline.checksum == lookup.checksum
+        return KeyDoubt.UNRECORDED if is_same else KeyDoubt.KEYLESS
+    return KeyDoubt.UNRECORDED if lookup and baseline and _may_be_replaced(lookup, baseline, origin) else None
+
+
+def _may_be_replaced(lookup: AdaptedLookup, baseline: Baseline, origin: StepOrigin) -> bool:
+    """Judge by the baseline, for a call of which `has_key` says nothing."""
+    if baseline.is_keyed:
+        return False
+    if (
+        baseline.checksum is None and origin.is_detected is not None
+    ):  # before 0.8.0, only this shows the call's key
+        return origin.is_detected
     # An unchanged lookup may have returned before it read its key, for example because the customer did not exist yet.
-    if not (lookup and baseline) or baseline.is_keyed or (is_same and not lookup.is_declared):
-        return None
-    # A baseline that failed, or is from before 0.8.0, does not say how its lookup searched.
-    return KeyDoubt.UNRECORDED if baseline.is_keyed is False or lookup.states_key else None
-
-
-def _read_old_key_use(origin: StepOrigin, baseline: Baseline | None) -> bool | None:
-    """Before 0.8.0, only the fingerprint of a call with a lookup recorded that it had read no key."""
-    is_old = baseline is not None and baseline.checksum is None
-    return not origin.is_detected if is_old and origin.is_detected is not None else None
+    return lookup.is_declared or baseline.checksum not in (None, lookup.checksum)

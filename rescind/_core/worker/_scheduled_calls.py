@@ -39,7 +39,7 @@ async def read_scheduled_call(tool: AnyTool, runtime: WorkerRuntime, params: For
         if not (recorded or _is_from_other_version(tool, params, error.__context__)):
             raise
         is_last = attempt >= (params.tries or math.inf)
-        attempt -= recorded.tries if recorded else 0
+        attempt = max(1, attempt - recorded.tries) if recorded else attempt
         if is_last or attempt >= min(_ALERT_ATTEMPT, _LAST_ATTEMPT):
             await report_unreadable_call(runtime, params)
         if is_last or attempt >= _LAST_ATTEMPT:
