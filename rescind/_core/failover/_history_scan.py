@@ -15,7 +15,8 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core._timings import TIMINGS
 from rescind._core.protocol._keys import get_foreign_namespace_id
-from rescind._core.recovery._history import SagaActivity, UnreadableHistoryError, read_run
+from rescind._core.protocol._saga_activities import RECORD_OVERLAPPING_CALL_ACTIVITY
+from rescind._core.recovery._history import Role, SagaActivity, UnreadableHistoryError, read_run
 from rescind._core.recovery._sweep_workflow import SWEEP_WORKFLOW
 from rescind._core.worker._workflow_status import OPEN_RUNS_QUERY, describe_workflow, list_runs
 
@@ -126,6 +127,9 @@ async def _read_activities(client: Client, listed: WorkflowExecutionInfo) -> lis
     """Return a run's activities that name a saga. The history lacks the attempts of those that are pending."""
     run = await read_run(client, listed.execution.workflow_id, listed.execution.run_id, is_strict=True)
     run.close_time = listed.close_time.ToDatetime(UTC) if listed.HasField("close_time") else None
+    for item in run.activities:
+        if item.name == RECORD_OVERLAPPING_CALL_ACTIVITY.name:
+            item.params["saga"] = item.params.get("root")
     activities = [item for item in run.activities if item.saga]
     unclosed = {item.scheduled.activity_id: item for item in activities if item.closed_at is None}
     if not unclosed:
@@ -135,6 +139,9 @@ async def _read_activities(client: Client, listed: WorkflowExecutionInfo) -> lis
         if activity := unclosed.get(pending.activity_id):
             is_waiting = pending.state == PendingActivityState.PENDING_ACTIVITY_STATE_SCHEDULED
             activity.attempts = pending.attempt - is_waiting
+            if activity.role is Role.UNDO:
+                details = pending.last_failure.application_failure_info.details
+                activity.result = await run.decode(details.payloads, activity)
     return activities
 
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import NamedTuple
+from typing import Any, LiteralString, NamedTuple
 
 from pydantic import BaseModel, JsonValue
 
@@ -84,6 +84,7 @@ class RestoredStep(BaseModel):
         was_pending: A lookup has found a partial effect, whatever later ones found.
         undo_outcome: Why the step is stuck.
         undo_reason: Why the step was undone apart from its saga, as `undo_begin` takes it.
+        is_new: The journal has never had this state, so it replaces a doubt or an earlier call's failure.
         only_start: Restore the start of the call, but not yet its outcome.
         labels: The labels of the step's saga.
     """
@@ -106,6 +107,8 @@ class RestoredStep(BaseModel):
     restoration: JsonValue = None
     undo_outcome: str | None = None
     undo_reason: JsonValue = None
+    is_unrepeated: bool = False
+    is_new: bool = False
     only_start: bool = False
     labels: SagaLabels | None = None
 
@@ -175,7 +178,7 @@ class RestoreCalls(LedgerConnection):
         return await self._call_for_object(SweepCounts, "compare_sweep_count", namespace_id, None, False)  # noqa: FBT003  (SQL arguments are positional)
 
     async def mistrust(self, at: EffectAddress, *, late: float, why: str) -> RecordState | None:
-        """Record that a restored ledger may have lost an attempt of an effect.
+        """Record that the ledger may have lost an attempt of an effect.
 
         A recorded final outcome is kept, and None is returned. Otherwise the effect becomes `intended` with one more
         unreported attempt if it has a before-image, or `in_doubt` if it has none.
@@ -310,3 +313,8 @@ def _encode_step(at: EffectAddress, step: RestoredStep, encryption: EncryptionCo
         ],
     )
     return at.saga, at.key, list(at.seq), document, encode_optional_jsonb(step.request)
+
+
+async def call_function(ledger: RestoreCalls, kind: Any, function: LiteralString, *values: object) -> Any:
+    """Call a function of `failover.sql` that has no method, because the methods of `Ledger` are public."""
+    return await ledger._call_for_value(kind, function, *values)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (this module's class)

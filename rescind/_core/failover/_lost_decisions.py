@@ -1,4 +1,4 @@
-"""Selects the operators' decisions that chose a workflow's path, which a repair must restore in their original order.
+"""Selects and repeats the approval requests and votes that chose a workflow's path.
 
 For example, `bill#1` was declined past the pivot, an operator approved another call, and `bill#2` succeeded. A reset
 takes the same path only if the journal has that decision, and has it before `bill#2`. Otherwise it would bill again. A
@@ -11,31 +11,23 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from rescind._core.approvals._payloads import (
+    RECORD_DECISION_ACTIVITY,
     REQUEST_APPROVAL_ACTIVITY,
+    ApprovalStatus,
+    RecordDecisionInput,
+    RequestApprovalInput,
 )
-from rescind._core.protocol._states import CLEARED_STATES, GateState, RecordState
-from rescind._core.reconciliation._payloads import OPERATOR_ACTION_ACTIVITY, Action
+from rescind._core.ledger._client import Ledger
+from rescind._core.ledger._results import EffectAddress
+from rescind._core.protocol._states import GateState
 from rescind._core.recovery._history import APPROVAL_ACTIVITIES, SagaActivity
+from rescind._core.worker._approvals import record_approval_request
 
 
 def get_request_state(activity: SagaActivity) -> GateState | None:
     """Return the state in which an activity found or left an approval request, or None if it says nothing about one."""
     is_answer = activity.has_succeeded and activity.name in APPROVAL_ACTIVITIES
     return GateState(activity.result["state"]) if is_answer and not activity.result.get("refused") else None
-
-
-def is_confirmation(activity: SagaActivity) -> bool:
-    """Return whether an operator has confirmed a step of a saga that goes forward."""
-    return _is_action(activity) and activity.result.get("confirmed") is not None
-
-
-def is_reopening(activity: SagaActivity) -> bool:
-    """Return whether an operator has made a closed step unresolved again, as `retry` does for an unrepeated undo."""
-    return (
-        _is_action(activity)
-        and (activity.params["verb"] == Action.REOPEN or bool(activity.result.get("was_disputed")))
-        and RecordState(activity.result["state"]) not in CLEARED_STATES
-    )
 
 
 def apply_request_changes(activities: Sequence[SagaActivity]) -> list[SagaActivity]:
@@ -62,12 +54,15 @@ def apply_request_changes(activities: Sequence[SagaActivity]) -> list[SagaActivi
     return [item for items in kept.values() for item in items]
 
 
-def select_decisions(activities: Sequence[SagaActivity], *, has_failed: bool) -> list[SagaActivity]:
-    """Return the decisions among one step's activities, with the request that they answer.
+def select_decisions(
+    activities: Sequence[SagaActivity], *, has_failed: bool, is_confirmed: bool
+) -> list[SagaActivity]:
+    """Return the votes among one step's activities, with the request that they answer.
 
     Args:
         activities: The step's activities, in the order in which they ended.
         has_failed: Whether the step still counted as failed. If not, a reset has called it again after any request.
+        is_confirmed: Whether an operator has confirmed the step.
     """
     asked: list[SagaActivity] = []
     for activity in filter(get_request_state, activities):
@@ -78,16 +73,26 @@ def select_decisions(activities: Sequence[SagaActivity], *, has_failed: bool) ->
             asked.append(activity)
     states = set(map(get_request_state, asked))
     if asked and asked[0].params.get("has_failed"):
-        is_decided = has_failed and (states != {GateState.WAITING} or any(map(is_confirmation, activities)))
-    else:  # an approval that was granted is restored with its step
-        is_decided = bool(states & {GateState.REJECTED, GateState.EXPIRED})
-    actions = [
-        item
-        for item in activities
-        if is_confirmation(item) or (asked and _is_action(item) and item.params["verb"] == Action.ABSENT)
-    ]
-    return [*(asked if is_decided else ()), *actions]
+        return asked if has_failed and (states != {GateState.WAITING} or is_confirmed) else []
+    # An approval that was granted is restored with its step.
+    return asked if states & {GateState.REJECTED, GateState.EXPIRED} else []
 
 
-def _is_action(activity: SagaActivity) -> bool:
-    return activity.has_succeeded and activity.name == OPERATOR_ACTION_ACTIVITY.name
+async def restore_approval(
+    ledger: Ledger, at: EffectAddress, activity: SagaActivity, elapsed: float = 0
+) -> None:
+    """Repeat a request, of whose time `elapsed` seconds have passed, or a vote."""
+    if activity.name == REQUEST_APPROVAL_ACTIVITY.name:
+        seconds, run = max(0, activity.params["seconds"] - elapsed), activity.run
+        request = RequestApprovalInput.model_validate(activity.params | {"seconds": seconds})
+        await record_approval_request(ledger, at, request, workflow_id=run.workflow_id, run_id=run.run_id)
+    elif activity.name == RECORD_DECISION_ACTIVITY.name and not activity.result["refused"]:
+        vote = RecordDecisionInput.model_validate(activity.params)
+        await ledger.decide(
+            at,
+            digest=activity.result.get("digest") or vote.digest,
+            verdict=vote.verdict.value,
+            who=ApprovalStatus.model_validate(activity.result).author or vote.who,
+            note=vote.note,
+            word=vote.word,
+        )

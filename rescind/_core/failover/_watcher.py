@@ -32,6 +32,7 @@ from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._payloads import build_undo_spec
+from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUES
 from rescind._core.recovery._task_queues import confirm_task_queues, record_task_queue
 from rescind._core.worker._isolation import build_step_isolation
@@ -42,7 +43,7 @@ from rescind._core.worker._wakeups import keep_waking
 
 _LOG = logging.getLogger(__name__)
 
-_MAX_CLOCK_SKEW = timedelta(minutes=1)
+_MAX_CLOCK_SKEW, _RESTORE_MARGIN = timedelta(minutes=1), timedelta(minutes=10)
 
 
 class _PauseEnded(Exception):
@@ -57,17 +58,20 @@ async def repair_ledger(
     *,
     forced: timedelta | None = None,
     skip_unreadable: bool = False,
+    rebuilder: LedgerRebuilder | None = None,
+    has_workers: bool = True,
 ) -> set[str]:
     """Restore the lost writes of a paused ledger and resume its sagas. Return the IDs of the repaired sagas.
 
     With `forced`, first pause the sagas as if the writes of that period were lost. If this raises, paused sagas stay
-    paused and the call can be repeated.
+    paused and the call can be repeated. `rebuilder` collects the details. Without `has_workers`, the restored steps
+    get their tools' settings when the workers start.
     """
     if forced:
         # Fail for a missing codec before anything is paused.
         await HistoryScan(client, datetime.now(UTC) - forced, skip_unreadable).run()
         await ledger.force_repair(namespace_id, forced, who)
-    rebuilder = LedgerRebuilder(ledger, namespace_id)
+    rebuilder = rebuilder or LedgerRebuilder(ledger, namespace_id)
     async with run_in_background(_renew_lease(ledger, namespace_id, who)):
         while (status := await ledger.watch_timeline(namespace_id, who)).is_paused:
             await asyncio.sleep(TIMINGS.failover_report_seconds)
@@ -77,10 +81,55 @@ async def repair_ledger(
                 )
             except _PauseEnded:
                 continue
-            await _wait_for_tool_settings(ledger, namespace_id)
+            if has_workers:
+                await _wait_for_tool_settings(ledger, namespace_id)
             await check_for_restore(client, ledger, namespace_id)
             await ledger.finish_repair(namespace_id, status.timeline, who)
     return rebuilder.restored
+
+
+async def measure_backup_age(ledger: Ledger, namespace_id: str) -> timedelta:
+    """Return for how long a restored ledger may lack writes. Workers that ran too early have renewed `complete_at`."""
+    newest, status = (
+        await ledger.sagas(f"{namespace_id}/", limit=1),
+        await ledger.watch_timeline(namespace_id),
+    )
+    started = newest[0].started - _RESTORE_MARGIN if newest else datetime.fromtimestamp(0, UTC)
+    return datetime.now(UTC) - min(started, status.complete_at)
+
+
+async def reconcile_restored_ledger(
+    client: Client, ledger: Ledger, namespace_id: str, *, skip_unreadable: bool = False
+) -> dict[str, RecordState]:
+    """Restore the writes that a backup lacks from Temporal's histories, as after a failover. Safe to run repeatedly.
+
+    A ledger that is known to be behind stays blocked until `bring_in_step`. Any other is paused during the call.
+    The client needs the application's data converter.
+
+    Returns:
+        By effect key, the steps that are not restored in full. `in_doubt` and `stuck` need an operator, and `intended`
+        is settled like a lost response.
+
+    Raises:
+        RescindError: A history cannot be decoded and `skip_unreadable` is not set. Nothing was changed.
+        temporalio.service.RPCError: The server is unavailable. Sagas stay blocked until the call is repeated.
+        rescind.ledger.LedgerError: The ledger is unavailable, with the same result.
+    """
+    age, rebuilder = await measure_backup_age(ledger, namespace_id), LedgerRebuilder(ledger, namespace_id)
+    if (await ledger.read_sweeps(namespace_id)).behind is not None:
+        await rebuilder.apply(await HistoryScan(client, datetime.now(UTC) - age, skip_unreadable).run())
+    else:
+        await repair_ledger(
+            client,
+            ledger,
+            namespace_id,
+            "a restore",
+            forced=age,
+            skip_unreadable=skip_unreadable,
+            rebuilder=rebuilder,
+            has_workers=False,
+        )
+    return rebuilder.open_steps
 
 
 async def _rebuild_paused_sagas(

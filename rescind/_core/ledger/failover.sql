@@ -73,7 +73,7 @@ begin
     return enter(saga_id, caller_epoch);
 end $$;
 
--- Record that a restored ledger may have lost an attempt of an effect with no final outcome. With a before-image, add
+-- Record that the ledger may have lost an attempt of an effect with no final outcome. With a before-image, add
 -- an unreported attempt. Without one, mark the effect in doubt, because a lookup that relies on the before-image could
 -- report an applied effect as absent.
 create or replace function mistrust(saga_id text, effect_key text, place int[], late float8, why text)
@@ -131,7 +131,7 @@ begin
           and (repairer is null or repairer = worker or lease_until < now());
     else
         update watermark set timeline = coalesce(timeline, current_timeline()), complete_at = now()
-        where namespace = namespace_id and worker is not null and timeline is distinct from 'forced'
+        where namespace = namespace_id and worker is not null and timeline is distinct from 'forced' and behind is null
           and coalesce(complete_at, '-infinity') < now() - interval '10 seconds';
     end if;
     return (
@@ -222,6 +222,21 @@ $$;
 
 create or replace function effect_states(keys text[]) returns jsonb language sql stable as $$
     select coalesce(jsonb_object_agg(key, state), '{}') from effect where key = any (keys)
+$$;
+
+-- By step, the journal's decision IDs and changes of state, oldest first. They show how much of a history was not lost.
+create or replace function list_step_changes(saga_ids text[]) returns jsonb language sql stable as $$
+    select jsonb_build_object('changes', coalesce(jsonb_object_agg(key, changes), '{}')) from (
+        select body ->> 'key' as key, jsonb_agg(jsonb_build_array(body -> 'word', body #> '{effect,state}') order by n) as changes
+        from journal where saga = any (saga_ids) and body ? 'key' and (event = 'resolve' or body -> 'effect' ? 'state')
+        group by 1) as steps
+$$;
+
+-- False once another worker has finished the repair, because the caller's histories are then out of date.
+create or replace function is_being_repaired(saga_id text) returns boolean language sql as $$
+    select exists (
+        select from watermark
+        where namespace = split_part(saga_id, '/', 1) and (behind is not null or needs_repair(namespace)))
 $$;
 
 -- Must equal LOST_BEFORE_IMAGE in the worker.
@@ -363,6 +378,10 @@ begin
         return e;
     end if;
     e.fenced := true;
+    if e.undo_try = 0 and (step ->> 'undo_outcome' is not null or step ->> 'state' = 'undone') then
+        e.undo_try := 1;
+        e.undo_unmade := 1;  -- the number of attempts is unknown, so a retry gets all of them
+    end if;
     if step ->> 'state' = 'stuck' then
         e.state := 'stuck';
         e.error := step ->> 'error';
@@ -373,6 +392,11 @@ begin
     e.state := 'undone';
     e.undo_landing := '-infinity';
     e.restoration := step -> 'restoration';
+    e.facts := e.facts - undo_call_facts();
+    if step ->> 'is_unrepeated' = 'true' then
+        e := with_facts(e, '{"is_unrepeated": true}');
+        insert into unrepeated_undo values (e.key) on conflict do nothing;
+    end if;
     return store_repair(e);
 end $$;
 
@@ -384,12 +408,10 @@ declare
     saga_state text := coalesce((select state from saga where id = saga_id for no key update), 'open');
     was effect := find_effect(saga_id, effect_key);
     e effect := was;
+    is_new boolean := step ->> 'is_new' is not distinct from 'true';
     reason jsonb;
 begin
-    if not exists (
-        select from watermark
-        where namespace = split_part(saga_id, '/', 1) and (behind is not null or needs_repair(namespace))
-    ) then  -- another worker has finished the repair, so the caller's histories are out of date
+    if not is_being_repaired(saga_id) then
         return '{"changed": false}';
     end if;
     -- Past a pivot, a reset must not repeat a failed call that a later one has replaced.
@@ -402,7 +424,8 @@ begin
         e := store_repair(e);
         insert into incomplete_effect values (effect_key);
     end if;
-    if accepts_attempt(e) and (case step ->> 'state'
+    -- A reset has called a step again that had failed past the pivot.
+    if (accepts_attempt(e) or (e.state = 'absent' and is_new and step ->> 'state' = 'applied')) and (case step ->> 'state'
         when 'absent' then false
         when 'intended' then saga_state = 'open' and count_unknown_attempts(e, effect_key, step) > 0
         else e.unproven = '{}' or e.state = 'absent' end)
@@ -411,13 +434,12 @@ begin
     end if;
     if step ->> 'only_start' = 'true' then
         return note_loss(split_part(saga_id, '/', 1), e.attempt <> was.attempt);
-    -- Past a pivot, the workflow goes on once a lookup has found a step in doubt. Its commit includes that step.
+    -- A later lookup has settled a step in doubt.
     elsif e.state = 'intended' or (
-        e.state = 'in_doubt' and step ->> 'state' = 'applied' and e.undo_try = 0 and e.request is not null
-        and (select goes_forward(s) from saga as s where id = saga_id))
+        e.state = 'in_doubt' and is_new and step ->> 'state' in ('applied', 'absent') and e.undo_try = 0 and e.request is not null)
     then
         e := restore_outcome(e, step, result_body);
-    -- The same goes for a pending step. The history's last word on an earlier call under this key may also be 'absent'.
+    -- The same goes for a pending step past a pivot. The history's last word on an earlier call under this key may also be 'absent'.
     elsif (select is_pending(s, e) from saga as s where id = saga_id) and (case step ->> 'state'
         when 'absent' then step ->> 'was_pending' = 'true' when 'applied' then result_body <> 'null' end)
     then
@@ -433,6 +455,93 @@ begin
         e := restore_undo(e, step);
     end if;
     return note_loss(split_part(saga_id, '/', 1), (e.state, e.attempt) is distinct from (was.state, was.attempt));
+end $$;
+
+-- Add the facts that outstanding steps lack. With `is_assumed`, do so only if writes are known or declared to be lost,
+-- because a compensation that is unfinished after a lossless switchover has only waited for the ledger.
+create or replace function restore_facts(saga_id text, keys text[], known jsonb, is_assumed boolean) returns jsonb
+language plpgsql as $$
+declare
+    was effect;
+    become effect;
+    entered saga;
+    this saga;
+    is_lost boolean := false;
+begin
+    if is_being_repaired(saga_id) and (not is_assumed or exists (
+        select from watermark
+        where namespace = split_part(saga_id, '/', 1) and (behind is not null or timeline = 'forced' or has_lost_writes)))
+    then
+        for was in select * from effect where key = any (keys) and state not in ('absent', 'undone', 'resolved') order by key
+        loop
+            entered := enter(was.saga, -1);
+            this := entered;
+            was := known_effect(was.saga, was.key);
+            become := was;
+            become.facts := known || coalesce(was.facts, '{}');
+            continue when become.facts = coalesce(was.facts, '{}');
+            if known ? 'unknown_undo' and was.facts -> 'unknown_undo' is null then
+                become := with_unknown_undo(become, clock_timestamp(), '{}');
+            elsif known ? 'undo_requested' and this.state in ('sealed', 'committed') then
+                this.part := array_remove(this.part, was.key) || was.key;
+            end if;
+            perform store('repair', entered, this, was, become);
+            is_lost := not is_assumed;
+        end loop;
+    end if;
+    return note_loss(split_part(saga_id, '/', 1), is_lost);
+end $$;
+
+-- The step as an operator finds it: stuck if it has an effect, and otherwise in doubt.
+create or replace function escalated_effect(saga_id text, effect_key text, place int[]) returns effect
+language plpgsql as $$
+declare
+    e effect := find_effect(saga_id, effect_key);
+begin
+    if e.key is null then
+        e := tombstone(saga_id, effect_key, place);
+    end if;
+    e.state := case when e.state in ('intended', 'absent', 'in_doubt') then 'in_doubt' else 'stuck' end;
+    e.fenced := true;
+    return e;
+end $$;
+
+-- A decision that was accepted proves that its step was unresolved, even if no activity shows how that came about.
+create or replace function restore_escalation(saga_id text, effect_key text, place int[], is_hold boolean) returns jsonb
+language plpgsql as $$
+declare
+    this saga := enter(saga_id, -1);
+    e effect := find_effect(saga_id, effect_key);
+begin
+    if is_being_repaired(saga_id) and (e.key is null or case
+        when e.state = 'intended' then not (is_hold and goes_forward(this))
+        else e.state in ('applied', 'undoing') and not (goes_forward(this) or is_in_commit(this, e)) end)
+    then
+        perform store_repair(escalated_effect(saga_id, effect_key, place), '{"outcome": "failed"}');
+    end if;
+    return note_loss(split_part(saga_id, '/', 1), true);
+end $$;
+
+-- Leave a step whose history cannot be replayed to an operator, unless it is in one of the `expected` states. As after
+-- `reopen`, nothing undoes it until the next decision. `word` marks the end of that history for a later repair.
+create or replace function hand_over(
+    saga_id text, effect_key text, place int[], expected text[], why text, word text
+) returns jsonb language plpgsql as $$
+declare
+    entered saga := enter(saga_id, -1);
+    was effect := find_effect(saga_id, effect_key);
+    become effect := escalated_effect(saga_id, effect_key, place);
+begin
+    if not is_being_repaired(saga_id) or was.state = any (expected) then
+        return '{"state": null}';
+    end if;
+    become.error := why;
+    become.restoration := null;
+    become.facts := become.facts - 'is_disputed' - 'is_unrepeated' - 'is_declared_absent';
+    perform store_reopened(entered, was, with_facts(become, '{"was_with_operator": true}'),
+        jsonb_build_object('who', 'the repair', 'word', word));
+    perform note_loss(split_part(saga_id, '/', 1), true);
+    return jsonb_build_object('state', become.state);
 end $$;
 
 -- Restore the end of an approval request that no operator's vote has caused.

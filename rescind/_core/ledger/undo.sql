@@ -292,7 +292,10 @@ begin
     if is_last and was.state in ('undoing', 'stuck') then
         become.undo_landing := '-infinity';
     end if;
-    if try_outcome = 'undone' and was.state in ('undoing', 'stuck') then
+    -- An attempt that is later than the last recorded one began before a failover, which lost its start.
+    if try_outcome = 'undone' and (was.state in ('undoing', 'stuck') or (was.state = 'applied' and attempt_n > was.undo_try)) then
+        become.fenced := true;
+        become.undo_try := greatest(was.undo_try, attempt_n);
         become.state := case when was.dirty then 'applied' else 'undone' end;
         become.facts := was.facts - undo_call_facts() - 'other_results';
         become.dirty := coalesce(jsonb_array_length(other_results) > 1, false);

@@ -92,10 +92,13 @@ async def record_overlap(
     restoration = Restoration.unverified(
         f"the workflow called the compensation {name} again, which may have undone this step a second time"
     )
-    repeated: list[str] = []
+    repeated, overlapped = list[str](), list[str]()
     async for keys, digests in _iter_overlapped_keys(runtime, params):
         repeated += await runtime.ledger.record_overlapping_call(root, keys, name, restoration, digests)
-    return specs.RecordOverlappingCallResult(repeated=repeated[-_MAX_MATCHES:], restoration=restoration)
+        overlapped += keys
+    return specs.RecordOverlappingCallResult(
+        repeated=repeated[-_MAX_MATCHES:], restoration=restoration, keys=overlapped[-_MAX_MATCHES:]
+    )
 
 
 async def _iter_pages(

@@ -193,10 +193,14 @@ class RecordOverlappingCallInput(FrozenModel):
 
 
 class RecordOverlappingCallResult(FrozenModel):
-    """The keys of the newest steps that the call may undo a second time, and the restoration that they have now."""
+    """The keys of the newest steps that the call may undo a second time, and the restoration that they have now.
+
+    `keys` are those of the newest steps that it may undo at all, which a repair needs.
+    """
 
     repeated: list[str]
     restoration: Restoration
+    keys: list[str] = Field(default=[])
 
 
 class RequestUndoInput(FrozenModel):

@@ -24,9 +24,11 @@ from rescind._core.contract._models import Grade, Restoration
 from rescind._core.protocol._evidence import Action, Declared, Facts, Finding, Stage, decide
 from rescind._core.protocol._payloads import ReturnedCompensation, StepFacts, UnknownCompensation
 
+UNREPEATED_MARK = "It never returned, so check that it did all of its work"
+"""A repair finds this in a result, because workflows reject a `Restoration` with a new field. Do not reword it."""
+
 _UNREPEATED_NOTE = (
-    "the lookup no longer finds the effect, so the compensation was not called again. It never returned, so check "
-    "that it did all of its work"
+    f"the lookup no longer finds the effect, so the compensation was not called again. {UNREPEATED_MARK}"
 )
 
 REPEAT_WARNING = (
@@ -419,6 +421,7 @@ def _grade_absence(facts: UndoFacts) -> Restoration:
     if (facts.was_seen or facts.is_authoritative) and not facts.rejection:
         return Restoration.nothing("the lookup no longer finds the effect")
     outcome = f"was rejected with {facts.rejection}" if facts.rejection else "was not called"
+    outcome += f". {UNREPEATED_MARK}" if is_unrepeated(facts) else ""
     return Restoration.unverified(f"the lookup does not find the effect, and the compensation {outcome}")
 
 

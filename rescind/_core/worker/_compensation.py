@@ -165,6 +165,7 @@ class UndoCalls:
         self.explicit_value: JsonValue = None
         self.has_compensated = False
         self.has_found_nothing = False
+        self.facts: dict[str, JsonValue] | None = None  # the step's, once the attempt is admitted
         kind = get_step_kind(tool)
         self.names_key = kind.undo_names_key if kind.keeps_temporal_semantics else None
         self._keys: list[ProvidedKey] = []
@@ -256,6 +257,7 @@ class UndoCalls:
 
     async def record_fact(self, name: str, value: JsonValue) -> bool:
         """Record a member of `StepFacts`. Return False during an outage, after which the store sends it again."""
+        self.facts = (self.facts or {}) | {name: value}
         with suppress(LedgerUnavailable):
             await self.runtime.steps.record_fact(self.runtime.effect_address(self.params), name, value)
             return True

@@ -22,7 +22,13 @@ from rescind._core.own_undo._activities import add_overlap_doubt, drop_unrelated
 from rescind._core.own_undo._explicit_undo import ExplicitUndoCalls
 from rescind._core.own_undo._opposite_steps import find_overlap_facts
 from rescind._core.protocol._keys import make_effect_key
-from rescind._core.protocol._payloads import ExplicitUndoResult, FailedAttempt, StepFacts, UndoInput
+from rescind._core.protocol._payloads import (
+    ExplicitUndoResult,
+    FailedAttempt,
+    FailedUndo,
+    StepFacts,
+    UndoInput,
+)
 from rescind._core.protocol._saga_activities import CompensateInput
 from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind._core.protocol._system_workflows import SWEEPER_NAME
@@ -50,6 +56,8 @@ from rescind._core.worker._late_requests import get_repeat_delay
 from rescind._core.worker._outages import LookupFailed
 from rescind._core.worker._versions import add_version_note
 from rescind.evidence import Conflict, classify_error
+
+_CALL_FACTS = ("undo", "was_seen", "unknown_undo", "may_be_half_undone")
 
 _KEEP_EFFECT_MESSAGE = "the request specifies that the effect is kept, so no compensation was run"
 
@@ -86,8 +94,11 @@ class _UndoAttempt:
         self._calls = self._explicit or UndoCalls(tool, runtime, params, self.deadline)
 
     async def run(self) -> Restoration:
-        async with self.runtime.reserve_thread(self.tool):
-            restoration = await self._begin_and_execute()
+        try:
+            async with self.runtime.reserve_thread(self.tool):
+                restoration = await self._begin_and_execute()
+        except ApplicationError as error:
+            raise _add_facts(error, self._calls.facts) from error.__cause__
         if self.params.arguments is None:
             return restoration
         return ExplicitUndoResult(**dict(restoration), value=self._calls.explicit_value)
@@ -122,6 +133,7 @@ class _UndoAttempt:
     async def _validate_and_compensate(self, admission: UndoGo) -> Restoration:
         get_activity_state().recorded_attempts = admission.tries  # waits must not lengthen the backoff
         self._calls.reason = _parse_reason(admission.reason)
+        self._calls.facts = admission.facts if isinstance(admission.facts, dict) else {}
         has_returned = StepFacts.model_validate(admission.facts or {}).undo is not None
         if self._explicit:
             if (failure := await self._explicit.find_expired_limit(admission.tries)) and not has_returned:
@@ -244,6 +256,25 @@ class _UndoAttempt:
         return await self.runtime.steps.undo_finish(
             self.address, admission.attempt, outcome, restoration=restoration, error=error
         )
+
+
+def _add_facts(error: ApplicationError, facts: dict[str, JsonValue] | None) -> ApplicationError:
+    """Put what is known about the compensation's calls in the history, in case the ledger loses it."""
+    if facts is None or not (error.details and isinstance(attempt := error.details[0], FailedAttempt)):
+        return error
+    kept = {name: facts[name] for name in _CALL_FACTS if name in facts}
+    if isinstance(returned := kept.get("undo"), dict):  # the compensation's return value may be large
+        kept["undo"] = returned | {"value": None}
+    details = FailedUndo(**dict(attempt), facts=kept)
+    return ApplicationError(
+        error.message,
+        details,
+        *error.details[1:],
+        type=error.type,
+        non_retryable=error.non_retryable,
+        next_retry_delay=error.next_retry_delay,
+        category=error.category,
+    ).with_traceback(error.__traceback__)
 
 
 def _name_versions(message: str) -> str:

@@ -12,7 +12,6 @@ import pytest
 
 from rescind._core._timings import TIMINGS
 from rescind._core.failover._history_scan import HistoryScan
-from rescind._core.failover._ledger_rebuild import reconcile_restored_ledger
 from rescind._core.failover._watcher import repair_ledger
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind._core.recovery._history import Role
@@ -23,7 +22,7 @@ from rescind._operator._submit import send_resolution
 from rescind.cli import Server
 from rescind.ledger import Ledger, LedgerBehind
 from rescind.reconciliation import Action, reconciliation_id
-from rescind.recovery import UndoSagaInput, start_undo
+from rescind.recovery import UndoSagaInput, reconcile_restored_ledger, start_undo
 from tests.rescind.recovery.bank import Account
 from tests.rescind.recovery.conftest import get_saga
 from tests.rescind.recovery.deployment import Deployment, list_charges, resume, wait_for_outcome

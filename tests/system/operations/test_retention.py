@@ -12,10 +12,10 @@ from temporalio import workflow
 from temporalio.client import Client, WorkflowFailureError
 
 from rescind import Saga
-from rescind._core.failover._ledger_rebuild import reconcile_restored_ledger
 from rescind.cli import Server, Stopped
 from rescind.cli._rerun_guard import confirm_rerun
 from rescind.ledger import Ledger, verify_export
+from rescind.recovery import reconcile_restored_ledger
 from tests.rescind.encryption import vault
 from tests.rescind.ledger import steps
 from tests.rescind.ledger.contenders import Contender
