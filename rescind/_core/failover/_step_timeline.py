@@ -336,7 +336,7 @@ def _start_step(activity: SagaActivity) -> RestoredStep:
         and activity.failure.application_failure_info.type == BLOCKED_FAILURE_TYPE
     )
     timeout = scheduled.start_to_close_timeout.ToTimedelta().total_seconds()
-    timeout += activity.params.get("seconds", 0)  # a remote call starts after the activity that records it
+    timeout += activity.params.get("seconds") or 0  # a remote call starts after the activity that records it
     return RestoredStep(
         tool=activity.params.get("tool", ""),
         origin=origin.model_dump(mode="json") | {"sensitive": activity.params.get("sensitive") or []},
