@@ -155,7 +155,7 @@ async def test_scan_returns_only_the_steps_that_were_active_since_the_last_survi
     assert {activity.saga for activity in found if activity.role} == {get_saga(orders["flying"])}
 
 
-async def test_restored_backup_keeps_commits_and_doubts_the_steps_of_other_sagas(
+async def test_restored_backup_gets_every_saga_back_and_lists_the_call_in_flight(
     bank, orders, stack_environment
 ) -> None:
     dsn, namespace_id = install_ledger(stack_environment)[1], await fetch_namespace_id(bank.client)
@@ -165,11 +165,8 @@ async def test_restored_backup_keeps_commits_and_doubts_the_steps_of_other_sagas
 
         marked = await reconcile_restored_ledger(bank.client, ledger, namespace_id)
 
-    doubted = {"open": "charge#1", "flying": "wire#1", "conflict": "hold#1"}
-    assert marked == {f"{get_saga(orders[name])}/{step}": "in_doubt" for name, step in doubted.items()}
-    ended = {name: orders[name] for name in ("sealed", "keyed", "kept", "waived", "partial")}
-    assert await summarize(dsn, ended) == await summarize(bank.dsn, ended)
-    assert (await summarize(dsn, {"open": orders["open"]}))["open"]["locks"] == ["held"]
+    assert marked == {f"{get_saga(orders['flying'])}/wire#1": "intended"}
+    assert await summarize(dsn, orders) == await summarize(bank.dsn, orders)
 
 
 async def test_worker_repairs_the_ledger_after_a_failover_and_recovers_its_sagas(
