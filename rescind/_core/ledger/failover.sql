@@ -436,7 +436,9 @@ begin
         return note_loss(split_part(saga_id, '/', 1), e.attempt <> was.attempt);
     -- A later lookup has settled a step in doubt.
     elsif e.state = 'intended' or (
-        e.state = 'in_doubt' and is_new and step ->> 'state' in ('applied', 'absent') and e.undo_try = 0 and e.request is not null)
+        e.state = 'in_doubt' and e.undo_try = 0 and e.request is not null and case step ->> 'state'
+            when 'applied' then is_new or (select goes_forward(s) from saga as s where id = saga_id)
+            when 'absent' then is_new end)
     then
         e := restore_outcome(e, step, result_body);
     -- The same goes for a pending step past a pivot. The history's last word on an earlier call under this key may also be 'absent'.
