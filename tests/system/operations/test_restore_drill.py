@@ -83,7 +83,7 @@ for function in (pay_out, mail_receipt):
 async def run_command(*words: str) -> str:
     result = await invoke_async(command_line, *words)
     assert result.code == 0, (words, result)
-    return result.stdout
+    return result.out
 
 
 class Order:
@@ -157,6 +157,7 @@ async def play(orders: list[Order], phase: int) -> None:
 async def test_repair_repeats_and_drops_no_refund(stack_environment, tmp_path, loss: str) -> None:
     address, inbox = stack_environment["TEMPORAL_ADDRESS"], Pager()
     BANK.books.clear()
+    BANK.down.clear()
     with run_replicated_ledger() as pair:
         app = App(address, await new_namespace(address, "drill"), pair.dsn)
         orders = [
