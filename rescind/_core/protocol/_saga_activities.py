@@ -60,9 +60,13 @@ SEAL_ACTIVITY = ActivitySpec(SEAL_ACTIVITY_NAME, SealInput, FinalStepTable)
 
 
 class DeclarePivotInput(StepRef):
-    """Announces a call to the saga's pivot. `digest` is that of the applied steps, as for the seal."""
+    """Announces a call to the saga's pivot. `digest` is that of the applied steps, as for the seal.
+
+    `resume` reads `read_only_calls` from the history. Releases before 0.8.0 did not record them.
+    """
 
     digest: str
+    read_only_calls: tuple[str, ...] | None = None
 
 
 DECLARE_PIVOT_ACTIVITY: ActivitySpec[DeclarePivotInput, None] = ActivitySpec(

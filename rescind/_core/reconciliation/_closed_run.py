@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 from collections import defaultdict
 from collections.abc import Sequence
@@ -19,11 +20,15 @@ from rescind._core.approvals._decisions import Verdict
 from rescind._core.approvals._payloads import REQUEST_APPROVAL_ACTIVITY, REQUEST_DECISION_ACTIVITY
 from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.ledger._forward_sagas import StepProgress
-from rescind._core.protocol._keys import parse_saga_id, prefix_with_saga_key, shorten_activity_id
+from rescind._core.protocol._keys import parse_saga_id, prefix_with_saga_key, shorten_activity_id, shorten_id
 from rescind._core.protocol._payloads import StepRef, is_internal_activity
 from rescind._core.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
+from rescind._core.protocol._saga_activities import DECLARE_PIVOT_ACTIVITY
 from rescind._core.protocol._system_workflows import REFRESH_SIGNAL
+from rescind._core.saga._agent_frameworks import get_recorded_name
+from rescind._core.saga._patches import MAX_MARKER_NAME_BYTES, Marker
 from rescind._core.worker._run_events import ActivityEvents, RunEvents, parse_or_none
+from rescind._core.worker._workflow_status import PATCH_MARKER
 
 _REQUESTS = (REQUEST_APPROVAL_ACTIVITY.name, REQUEST_DECISION_ACTIVITY.name)
 
@@ -39,6 +44,7 @@ class RunCall:
     """An activity, child workflow or Nexus operation. `task` and `end` are the events that began and ended it.
 
     A call that `is_forward` carries a step's arguments to the ledger, unlike the step's approval or announcement.
+    `listed_name` is the call's name in reports and in `read_only_calls`, or None for an agent framework's own read.
     """
 
     name: str
@@ -51,6 +57,7 @@ class RunCall:
     is_open_request: bool = False
     is_forward: bool = False
     activity: ActivityEvents | None = None
+    listed_name: str | None = None
 
 
 @dataclass
@@ -96,6 +103,7 @@ class ClosedRun(RunEvents):
         forked_at: The point to which the last reset took the run's predecessor, or 0.
         report: The saga's report as JSON, if its block has ended.
         remote_calls: The activities that allowed a remote step's call, each with the step's tool.
+        read_only_calls: What the saga had declared at its pivot, or None if its release did not record that.
     """
 
     def __init__(self, client: Client, saga: str, run_id: str, steps: Sequence[StepProgress]) -> None:
@@ -111,6 +119,12 @@ class ClosedRun(RunEvents):
         self.message_count = self.forked_at = 0
         self.report: dict[str, Any] = {}
         self.remote_calls: list[tuple[RunCall, str]] = []
+        self.read_only_calls: list[str] | None = None
+        self._markers = set[str]()
+
+    def was_called_in_block(self, name: str) -> bool:
+        """Return whether a saga's block has called this activity other than as a step."""
+        return Marker.UNTRACKED.value + shorten_id(name, MAX_MARKER_NAME_BYTES) in self._markers
 
     async def read(self) -> None:
         """Read the history."""
@@ -146,11 +160,17 @@ class ClosedRun(RunEvents):
             name, end = activity.scheduled.activity_type.name, at if activity.context.is_local else math.inf
             begun[at] = RunCall(name, task, end, activity=activity)
         elif kind == "start_child_workflow_execution_initiated":
-            begun[at] = RunCall(fields.workflow_type.name, task, child=fields.workflow_id)
+            name = fields.workflow_type.name
+            begun[at] = RunCall(name, task, child=fields.workflow_id, listed_name=name)
         elif kind == "nexus_operation_scheduled":
-            begun[at] = RunCall(f"{fields.service}/{fields.operation}", task)
+            name = f"{fields.service}/{fields.operation}"
+            begun[at] = RunCall(name, task, listed_name=f"{fields.endpoint}/{name}")
         elif kind == "signal_external_workflow_execution_initiated" and fields.signal_name != REFRESH_SIGNAL:
-            begun[at] = RunCall(f"the signal {fields.signal_name}", task, at)
+            name = f"the signal {fields.signal_name}"
+            begun[at] = RunCall(name, task, at, listed_name=name)
+        elif kind == "marker_recorded" and fields.marker_name == PATCH_MARKER:
+            for payload in fields.details["patch-data"].payloads:  # the ID ends in the number of the call
+                self._markers.add(json.loads(payload.data)["id"].rpartition("-")[0])
         elif known and kind.endswith(("completed", "failed", "timed_out", "canceled", "terminated")):
             known.end, known.has_failed = at, not kind.endswith("completed")
         else:
@@ -188,6 +208,7 @@ class ClosedRun(RunEvents):
         activity = call.activity
         params: Any = await self._decode(activity, activity.scheduled.input.payloads) if activity else {}
         output: Any = await self._decode(activity, activity.result_payloads) if activity else {}
+        call.listed_name = get_recorded_name(activity.scheduled, params) if activity else call.listed_name
         if activity and activity.context.is_local:  # only its result names a quick step
             params = output if is_internal_activity(call.name) else output.get("order")
         if step := parse_or_none(
@@ -212,6 +233,8 @@ class ClosedRun(RunEvents):
             self.remote_calls.append((call, step.tool))
         if call.saga == self.saga and params and "report" in params:
             self.report = params["report"]
+        if call.saga == self.saga and call.name == DECLARE_PIVOT_ACTIVITY.name:
+            self.read_only_calls = params.get("read_only_calls")
 
     def _take_remote_call(self, call: RunCall) -> RunCall | None:
         """Return the activity that recorded the start of this call, if it is the call of a remote step."""

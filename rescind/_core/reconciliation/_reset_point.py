@@ -111,7 +111,7 @@ async def plan_reset(
         base_run_id="" if run is last else run.run_id,
         event_id=point,
         stopped_by=last.stopped_by or run.stopped_by,
-        repeated_calls=[*dict.fromkeys(call.name for call in repeated)],
+        repeated_calls=_list_names(repeated),
         may_fail_again=bool(resent),
         warnings=[*resent, *_list_warnings(run, point)],
         awaited_steps=[name for name, (start, end) in _list_waits(run) if start < point < end],
@@ -298,6 +298,11 @@ def _list_waits(run: ClosedRun) -> Iterator[tuple[str, _Span]]:
 
 
 def _list_warnings(run: ClosedRun, point: int) -> Iterator[str]:
+    if fallbacks := _list_names(_list_fallbacks(run)):
+        yield (
+            "these calls were already made after the failure, and may have replaced what failed: "
+            f"{', '.join(fallbacks)}. If so, use `keep` instead"
+        )
     for name, step in run.steps.items():
         if step.progress == "rejected" and any(call.task < point for call in run.by_step[name]):
             yield f"corrected data is not read for {name}, because no earlier point is safe"
@@ -307,16 +312,40 @@ def _list_warnings(run: ClosedRun, point: int) -> Iterator[str]:
         yield "a timer that began before the pivot has expired or soon will, and may cancel the remaining work"
 
 
-def _list_repeated_calls(run: ClosedRun, point: int) -> list[RunCall]:
-    """Return the application's calls that would start again. A report's omission shows that one is read-only."""
+def _list_writes(run: ClosedRun) -> list[RunCall]:
+    """Return the calls of the whole workflow that are not steps, and are not known to be read-only."""
+    calls = [
+        call for call in run.calls if call.listed_name and not (call.saga or is_internal_activity(call.name))
+    ]
+    if run.read_only_calls is not None:
+        return [call for call in calls if call.listed_name not in run.read_only_calls]
+    # In a run of an earlier release, only the report shows a read: it omits one that the block has made.
     reported_at = max((call.task for call in run.by_step[""] if call.name in _ENDINGS[1:]), default=0)
     return [
         call
-        for call in run.calls
-        if not (call.saga or is_internal_activity(call.name))
-        and (call.end if call.activity else call.task) >= point
-        and not (call.activity and call.task < reported_at and call.name not in run.report.get("beside", ()))
+        for call in calls
+        if call.listed_name in run.report.get("beside", ())
+        or not (call.activity and call.task < reported_at and run.was_called_in_block(call.name))
     ]
+
+
+def _list_repeated_calls(run: ClosedRun, point: int) -> list[RunCall]:
+    """Return the application's calls that would start again."""
+    return [call for call in _list_writes(run) if (call.end if call.activity else call.task) >= point]
+
+
+def _list_names(calls: Iterable[RunCall]) -> list[str]:
+    return [*dict.fromkeys(call.listed_name or call.name for call in calls)]
+
+
+def _list_fallbacks(run: ClosedRun) -> list[RunCall]:
+    """Return the application's calls that began after the failure that the reset is to repair."""
+    calls = (
+        call for name, step in run.steps.items() if step.progress in _MISSING for call in run.by_step[name]
+    )
+    failures = [call.end for call in calls if call.has_failed or call.name == REQUEST_DECISION_ACTIVITY.name]
+    failed_at = min([*failures, _find_block_end(run) - 1])
+    return [call for call in _list_writes(run) if call.task > failed_at]
 
 
 def _list_recomputed_steps(run: ClosedRun, point: int) -> list[str]:

@@ -7,13 +7,14 @@ run a framework's agent in a saga, with `undoable` activities as its tools, and 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from typing import Literal, TypeAlias, get_args
 from weakref import WeakKeyDictionary
 
 from temporalio import workflow
 from temporalio.api.common.v1 import Payload
+from temporalio.api.history.v1 import ActivityTaskScheduledEventAttributes
 from temporalio.worker import StartActivityInput, StartLocalActivityInput
 
 from rescind._core.protocol._payloads import MODEL_REQUEST_HEADER
@@ -28,6 +29,7 @@ _MODEL_REQUEST_PATTERN = re.compile(
 _DISCOVERY_PATTERN = re.compile(
     r"agent__.+__(get_tools|get_instructions|validate_args)|.+-state(less|ful)-(list-tools|list-prompts|get-prompt.*)"
 )
+_READ_HEADER = "rescind-read"
 _TOOL_CALL_PATTERN = re.compile(r"agent__.+__call_tool")
 _TYPED_READ_PATTERN = re.compile(
     r"(?P<model>invoke_model(_streaming)?)|agent__.+__event_stream_handler|.+-list-tools"
@@ -100,13 +102,18 @@ def _classify_by_types(call: StartActivityInput | StartLocalActivityInput) -> Ac
 
 
 def track_activity_call(context: SagaContext, call: StartActivityInput | StartLocalActivityInput) -> None:
-    """Note an activity that is not a step, unless it only reads. Mark a model request for the worker."""
+    """Note an activity that is not a step, unless it only reads. Mark a read for the history and the worker."""
     if name := get_untracked_name(call):
         context.track_call(name)
         return
-    if _classify_call(call) == "model request":
-        call.headers = {**call.headers, MODEL_REQUEST_HEADER: Payload(metadata={"encoding": b"binary/null"})}
+    kind, mark = _classify_call(call), Payload(metadata={"encoding": b"binary/null"})
+    if kind == "model request":
+        call.headers = {**call.headers, MODEL_REQUEST_HEADER: mark}
         model_request_counts[context] = model_request_counts.get(context, 0) + 1
+    elif (
+        kind == "read" or not context.untracked_calls
+    ):  # a node's tools that may write have been noted by now
+        call.headers = {**call.headers, _READ_HEADER: mark}
     if context.undoable_only and not Patch.AGENT_STATE.is_active():
         context.track_call(call.activity)
 
@@ -121,3 +128,11 @@ def get_untracked_name(call: StartActivityInput | StartLocalActivityInput) -> st
     if _TOOL_CALL_PATTERN.fullmatch(call.activity) and call.args:
         return str(getattr(call.args[0], "name", call.activity))
     return call.activity
+
+
+def get_recorded_name(call: ActivityTaskScheduledEventAttributes, params: Mapping[str, object]) -> str | None:
+    """Like `get_untracked_name`, for an activity in a history. `params` is its first argument."""
+    name, is_marked = call.activity_type.name, {MODEL_REQUEST_HEADER, _READ_HEADER} & {*call.header.fields}
+    if is_marked or _MODEL_REQUEST_PATTERN.fullmatch(name) or _DISCOVERY_PATTERN.fullmatch(name):
+        return None
+    return str(params.get("name", name)) if _TOOL_CALL_PATTERN.fullmatch(name) else name

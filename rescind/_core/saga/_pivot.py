@@ -144,7 +144,11 @@ def admit_step(context: SagaContext, tool: AnyTool) -> bool:
 async def declare_pivot(context: SagaContext, record: Record) -> None:
     """Tell the ledger before the call. A worker of an earlier release would ignore a field in the step's own input."""
     digest = seal_digest(context.get_applied_keys())
-    params = DeclarePivotInput(**dict(context.make_step_ref(record)), digest=digest)
+    params = DeclarePivotInput(
+        **dict(context.make_step_ref(record)),
+        digest=digest,
+        read_only_calls=tuple(sorted(context.read_only_calls)),
+    )
     summary = f"announce the pivot: {record.summary}"
     context.declared_pivot = record
     try:

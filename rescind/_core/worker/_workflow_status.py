@@ -59,7 +59,7 @@ OPEN_RUNS_QUERY = " AND ".join(f"ExecutionStatus != '{name}'" for name in _CLOSE
 
 LOCAL_ACTIVITY_MARKER = "core_local_activity"
 
-_PATCH_MARKER = "core_patch"
+PATCH_MARKER = "core_patch"
 
 _CALL_EVENTS = (
     EventType.EVENT_TYPE_ACTIVITY_TASK_SCHEDULED,
@@ -413,7 +413,7 @@ async def query_untracked_calls(client: Client, workflow_id: str, run_id: str | 
 
 def _is_written_by_plugin(event: HistoryEvent) -> bool:
     marker = event.marker_recorded_event_attributes
-    if marker.marker_name == _PATCH_MARKER:
+    if marker.marker_name == PATCH_MARKER:
         payloads = (payload for details in marker.details.values() for payload in details.payloads)
         return any(CHILD_SAGA_MARKER.encode() in payload.data for payload in payloads)
     return event.activity_task_scheduled_event_attributes.activity_type.name.startswith("rescind.")
