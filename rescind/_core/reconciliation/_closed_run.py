@@ -12,6 +12,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from temporalio.api.common.v1 import Payload
+from temporalio.api.enums.v1 import ParentClosePolicy
 from temporalio.api.history.v1 import HistoryEvent
 from temporalio.client import Client
 from temporalio.converter import WorkflowSerializationContext
@@ -45,6 +46,7 @@ class RunCall:
 
     A call that `is_forward` carries a step's arguments to the ledger, unlike the step's approval or announcement.
     `listed_name` is the call's name in reports and in `read_only_calls`, or None for an agent framework's own read.
+    A `child` that `ends_with_parent` is terminated when the run closes.
     """
 
     name: str
@@ -54,6 +56,8 @@ class RunCall:
     saga: str = ""
     step: str = ""
     child: str = ""
+    child_run_id: str = ""
+    ends_with_parent: bool = False
     is_open_request: bool = False
     is_forward: bool = False
     activity: ActivityEvents | None = None
@@ -161,7 +165,10 @@ class ClosedRun(RunEvents):
             begun[at] = RunCall(name, task, end, activity=activity)
         elif kind == "start_child_workflow_execution_initiated":
             name = fields.workflow_type.name
-            begun[at] = RunCall(name, task, child=fields.workflow_id, listed_name=name)
+            ends = fields.parent_close_policy == ParentClosePolicy.PARENT_CLOSE_POLICY_TERMINATE
+            begun[at] = RunCall(name, task, child=fields.workflow_id, ends_with_parent=ends, listed_name=name)
+        elif known and kind == "child_workflow_execution_started":
+            known.child_run_id = fields.workflow_execution.run_id
         elif kind == "nexus_operation_scheduled":
             name = f"{fields.service}/{fields.operation}"
             begun[at] = RunCall(name, task, listed_name=f"{fields.endpoint}/{name}")

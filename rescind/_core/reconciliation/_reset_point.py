@@ -22,7 +22,12 @@ from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._payloads import is_internal_activity
 from rescind._core.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
 from rescind._core.reconciliation._closed_run import ClosedRun, RunCall
-from rescind._core.worker._workflow_status import OwnerWorkflowStatus, describe_workflow_or_none, is_run_open
+from rescind._core.worker._workflow_status import (
+    OwnerWorkflowStatus,
+    describe_owner_workflow,
+    describe_workflow_or_none,
+    is_run_open,
+)
 
 _ENDINGS = (
     activities.SEAL_ACTIVITY_NAME,
@@ -104,7 +109,7 @@ async def plan_reset(
     elif other:
         obstacle = f"a reset would discard or repeat work of the saga {parse_saga_id(other).short_name}"
     else:
-        obstacle = _find_own_obstacle(run, point)
+        obstacle = _find_own_obstacle(run, point) or await _find_lost_child(client, run, point)
     return ResetPlan(
         obstacle=obstacle,
         run_id=last.run_id,
@@ -310,6 +315,35 @@ def _list_warnings(run: ClosedRun, point: int) -> Iterator[str]:
         yield "later signals and Updates arrive again at once, so the workflow may take another branch than before"
     if any(timer.is_overdue and timer.task < point < timer.end for timer in run.timers.values()):
         yield "a timer that began before the pivot has expired or soon will, and may cancel the remaining work"
+    if operations := _list_names(call for call in _list_unseen_work(run, point) if not call.child):
+        yield f"if {', '.join(operations)} has ended since the workflow stopped, the new run never gets its result"
+
+
+def _list_unseen_work(run: ClosedRun, point: int) -> list[RunCall]:
+    """Return the children and Nexus operations that the new run inherits, and whose end the old one has not seen."""
+    return [
+        call
+        for call in run.calls
+        if call.task < point
+        and call.end == math.inf
+        and not (call.activity or is_internal_activity(call.name))
+    ]
+
+
+async def _find_lost_child(client: Client, run: ClosedRun, point: int) -> str | None:
+    """Temporal tells the new run of a child's end only if the old run has seen it, or if it is still to come."""
+    for call in _list_unseen_work(run, point):
+        if call.child_run_id and (
+            call.ends_with_parent
+            or not is_run_open(
+                (await describe_owner_workflow(client, f"{call.child}/{call.child_run_id}")).run
+            )
+        ):
+            return (
+                f"its child workflow {call.child} has closed since the workflow stopped, and a new run would never "
+                "get that child's result"
+            )
+    return None
 
 
 def _list_writes(run: ClosedRun) -> list[RunCall]:
