@@ -14,6 +14,7 @@ from datetime import datetime, timedelta
 from pydantic import JsonValue
 from pydantic_core import to_json
 from temporalio.client import WorkflowFailureError
+from temporalio.exceptions import WorkflowAlreadyStartedError
 from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
@@ -24,6 +25,7 @@ from rescind._core.protocol._formatting import format_command, format_step_summa
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import SagaReport
 from rescind._core.protocol._system_workflows import choose_operations_queue
+from rescind._core.reconciliation._reset_point import ResetPlan
 from rescind._core.recovery._resume import ResumeSagaInput, ResumeSagaWorkflow
 from rescind._core.worker._workflow_status import describe_owner_workflow
 from rescind._operator._connection import Server, recheck_unpolled_task_types
@@ -274,14 +276,7 @@ def _refuse(saga: str, reason: str, lines: Sequence[str] = ()) -> ResumePreview:
 async def _ask_worker(server: Server, params: ResumeSagaInput) -> ResumeSagaInput:
     """Have a worker plan the reset, or make the one that was planned. Return the request with its plan."""
     try:
-        plan = await server.client.execute_workflow(
-            ResumeSagaWorkflow.run,
-            params,
-            id=f"rescind-resume/{uuid.uuid4()}",
-            task_queue=choose_operations_queue(5),
-            execution_timeout=_WORKER_TIMEOUT,
-            static_summary="Resume a saga" if params.plan else "Preview how a saga would resume",
-        )
+        plan = await _run_in_turn(server, params)
     except (WorkflowFailureError, RPCError) as error:
         if isinstance(error, WorkflowFailureError) and find_failure_type(error) == "NotTaken":
             raise Stopped(f"Not resumed: {get_cause_message(error)}.", ExitCode.BAD_INPUT) from None
@@ -292,6 +287,23 @@ async def _ask_worker(server: Server, params: ResumeSagaInput) -> ResumeSagaInpu
             ExitCode.UNREACHABLE,
         ) from None
     return params.model_copy(update={"plan": plan})
+
+
+async def _run_in_turn(server: Server, params: ResumeSagaInput) -> ResetPlan:
+    """Let one request at a time reset a run. Each gets its own answer, because another operator may be rejected."""
+    workflow_id = f"rescind-resume/{params.plan.run_id if params.plan else uuid.uuid4()}"
+    while True:
+        with suppress(WorkflowAlreadyStartedError):
+            return await server.client.execute_workflow(
+                ResumeSagaWorkflow.run,
+                params,
+                id=workflow_id,
+                task_queue=choose_operations_queue(5),
+                execution_timeout=_WORKER_TIMEOUT,
+                static_summary="Resume a saga" if params.plan else "Preview how a saga would resume",
+            )
+        with suppress(WorkflowFailureError):
+            await server.client.get_workflow_handle(workflow_id).result()
 
 
 async def resume_and_watch(

@@ -14,8 +14,10 @@ from typing import Any
 from temporalio import activity, workflow
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.workflowservice.v1 import ResetWorkflowExecutionRequest
-from temporalio.service import RPCError
+from temporalio.exceptions import ApplicationError
+from temporalio.service import RPCError, RPCStatusCode
 
+from rescind._core._timings import TIMINGS
 from rescind._core.contract._models import FrozenModel
 from rescind._core.identity._errors import ProofRejected
 from rescind._core.identity._statement import Statement
@@ -32,6 +34,8 @@ from rescind._core.worker._attempt import get_client
 from rescind._core.worker._outage_log import OUTAGE_STATUSES
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._workflow_status import describe_owner_workflow, describe_workflow_or_none
+
+_UNKNOWN_OUTCOMES = (*OUTAGE_STATUSES, RPCStatusCode.INTERNAL, RPCStatusCode.UNKNOWN)
 
 
 class ResumeSagaInput(FrozenModel):
@@ -139,15 +143,21 @@ async def _record_and_reset(runtime: WorkerRuntime, params: ResumeSagaInput, pla
         ),
         workflow_task_finish_event_id=plan.event_id,
         reason=f"rescind resume by {author.name}",
-        request_id=str(
-            uuid.uuid5(uuid.NAMESPACE_OID, plan.run_id)
-        ),  # Temporal ignores a repeat of the last request
+        request_id=str(uuid.uuid5(uuid.NAMESPACE_OID, plan.run_id)),
     )
+    if await _was_reset(
+        request.workflow_execution.workflow_id, plan
+    ):  # the ledger may have held this attempt up
+        return True
     try:
-        await client.workflow_service.reset_workflow_execution(request, retry=True)
+        # Since 1.31, Temporal obeys a repeated request. So only a new attempt repeats it, after looking for the reset.
+        await client.workflow_service.reset_workflow_execution(request, retry=False)
     except RPCError as error:
-        if error.status in OUTAGE_STATUSES:
-            raise
+        if error.status in _UNKNOWN_OUTCOMES:
+            raise ApplicationError(
+                f"Temporal has not confirmed the reset ({error.message}); the next attempt checks whether it was made",
+                next_retry_delay=TIMINGS.takeover_retry_delay,  # the request may still be taking effect
+            ) from error
         await runtime.ledger.stop_saga(saga_id)
         raise action_rejected_error(
             f"Temporal has refused the reset ({error.message}); end the saga with keep or undo"
