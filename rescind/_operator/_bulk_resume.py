@@ -101,18 +101,8 @@ class BulkResume(BulkRun[ResumeTarget]):
             return BulkResult(target, "unresolved", f"Skipped, because {target.skipped_for}.")
         preview = await preview_resume(self._server, self._ledger, target.saga, target.step)
         if preview.refusal or preview.concerns:
-            return BulkResult(
-                target,
-                "unresolved",
-                preview.refusal
-                or " ".join(
-                    [
-                        "Skipped. Resume this saga by its name.",
-                        *preview.lines[: len(preview.changed_requests)],
-                        *preview.concerns,
-                    ]
-                ),
-            )
+            reasons = ["Skipped. Resume this saga by its name.", *preview.changed_calls, *preview.concerns]
+            return BulkResult(target, "unresolved", preview.refusal or " ".join(reasons))
         if not preview.actions:
             return BulkResult(target, "cleared", "already resumed")
         [action] = preview.actions
@@ -127,6 +117,6 @@ class BulkResume(BulkRun[ResumeTarget]):
             if isinstance(stopped, RequestChanged) and not is_repeat:
                 return await self._send(target, is_repeat=True)
             goes_on, message = False, str(stopped)
-        if preview.changed_requests:
-            message = f"{preview.lines[0].rstrip('.')}. Result: {message}"
+        if preview.changed_calls:
+            message = f"{' '.join(preview.changed_calls).rstrip('.')}. Result: {message}"
         return BulkResult(target, "cleared" if goes_on else "unresolved", message)

@@ -98,18 +98,22 @@ class ResumePreview:
     """What `resume` would do. Without `actions`, there is a `refusal`, or the saga already goes forward.
 
     `concerns` are those `lines` because of which an operator must look at this saga itself before it is resumed.
+    `changed_calls` are those that show a request that a deploy has changed.
     """
 
     lines: list[str]
     actions: list[ResumeAction] = field(default_factory=list[ResumeAction])
     refusal: str | None = None
     concerns: list[str] = field(default_factory=list[str])
+    changed_calls: list[str] = field(default_factory=list[str])
 
     @property
-    def changed_requests(self) -> list[OpenGate]:
-        """The requests among the actions that a deploy has changed."""
-        subjects = (action.subject for action in self.actions)
-        return [each for each in subjects if isinstance(each, OpenGate) and has_request_changed(each)]
+    def needs_approval(self) -> bool:
+        """Whether resuming would approve a request that a deploy has changed."""
+        requests = (action.subject for action in self.actions if isinstance(action.subject, OpenGate))
+        return bool(self.changed_calls) and any(
+            get_approval_details(each).get("needs_approval") for each in requests
+        )
 
 
 async def preview_resume(server: Server, ledger: Ledger, saga: str, only: str | None = None) -> ResumePreview:
@@ -173,6 +177,8 @@ async def _preview_calls(server: Server, ledger: Ledger, saga: str, only: str | 
             newer = None if only else await _fetch_newer_call(server, request)
             call = f"arguments that have changed: {newer}" if newer else _format_arguments(request)
             preview.lines.append(f"{step.step} is called again with {call}. It failed with: {step.error}")
+            if has_request_changed(request):
+                preview.changed_calls.append(preview.lines[-1])
             if get_approval_details(request).get("needs_approval"):
                 options = ("--step", step.step, "--digest", request.digest)
                 approve = format_command("rescind", "approve", strip_namespace(saga), options=options)

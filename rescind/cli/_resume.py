@@ -112,7 +112,7 @@ class _ResumeCommand(BulkCommand):
                 raise Stopped(preview.refusal, ExitCode.BAD_INPUT)
             goes_on, message = True, "Nothing was sent"
             if is_sent := bool(preview.actions) and not self.dry_run:
-                if preview.changed_requests and preview.concerns and (self.yes or not sys.stdin.isatty()):
+                if preview.needs_approval and (self.yes or not sys.stdin.isatty()):
                     raise Stopped(
                         "The changed request needs a new approval, and its step still waits. Run the command above, "
                         "or resume on a terminal without --yes.",
