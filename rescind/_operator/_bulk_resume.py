@@ -14,7 +14,7 @@ from rescind._core.worker._workflow_status import describe_owner_workflow
 from rescind._operator._bulk_run import DEFAULT_CONCURRENCY, BulkResult, BulkRun
 from rescind._operator._connection import Server
 from rescind._operator._errors import ExitCode, Stopped
-from rescind._operator._resume import RequestChanged, preview_resume, resume_and_watch
+from rescind._operator._resume import RequestChanged, list_run_concerns, preview_resume, resume_and_watch
 from rescind.identity import Proof, Statement
 from rescind.ledger import Ledger
 
@@ -45,15 +45,14 @@ async def list_resume_targets(
     async def find_stop(saga: str) -> str | None:
         async with slots:
             owner = await describe_owner_workflow(server.client, strip_namespace(saga))
+            concerns = await list_run_concerns(server, ledger, saga, owner.run)
         if owner.run and owner.run.raw_description.workflow_extended_info.cancel_requested:
             return "its workflow was cancelled"
-        if owner.state == "running":
-            return None if saga in awaited else "its workflow has gone on without it"
-        return (
-            f"its workflow is {owner.status_text}"
-            if owner.run is None or owner.status_text == "terminated"
-            else None
-        )
+        if owner.state == "running" and saga not in awaited:
+            return "its workflow has gone on without it"
+        if owner.run is None or owner.status_text == "terminated":
+            return f"its workflow is {owner.status_text}"
+        return "; ".join(concerns) or None
 
     try:
         stops = dict(zip(ids, await asyncio.gather(*map(find_stop, ids)), strict=True))

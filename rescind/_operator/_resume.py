@@ -8,12 +8,12 @@ import time
 import uuid
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
 from pydantic import JsonValue
 from pydantic_core import to_json
-from temporalio.client import WorkflowFailureError
+from temporalio.client import Client, WorkflowExecutionDescription, WorkflowFailureError
 from temporalio.exceptions import WorkflowAlreadyStartedError
 from temporalio.service import RPCError
 
@@ -27,7 +27,12 @@ from rescind._core.protocol._report import SagaReport
 from rescind._core.protocol._system_workflows import choose_operations_queue
 from rescind._core.reconciliation._reset_point import ResetPlan
 from rescind._core.recovery._resume import ResumeSagaInput, ResumeSagaWorkflow
-from rescind._core.worker._workflow_status import describe_owner_workflow
+from rescind._core.worker._versions import get_pinned_version
+from rescind._core.worker._workflow_status import (
+    describe_owner_workflow,
+    describe_workflow_or_none,
+    is_run_open,
+)
 from rescind._operator._connection import Server, recheck_unpolled_task_types
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._submit import (
@@ -48,6 +53,9 @@ from rescind.saga import QUERY
 
 _WORKER_TIMEOUT = timedelta(seconds=90)
 _OUTCOME_SECONDS, _POLL_SECONDS = 10.0, 0.25
+
+_LIVE_ROUTE_SECONDS = 15.0
+"""A worker renews its route about every four seconds."""
 
 _BLOCKING = ("held", "running", "in_doubt", "stuck")
 
@@ -142,19 +150,56 @@ async def preview_resume(server: Server, ledger: Ledger, saga: str, only: str | 
                 f"No worker polls the task queue {owner.task_queue!r}. Nothing was changed. Start one.",
                 ExitCode.UNREACHABLE,
             )
+        warnings = [f"WARNING: {each}." for each in await list_run_concerns(server, ledger, saga, owner.run)]
     except RPCError as error:
         raise Stopped(
             f"The request to Temporal at {server.where} failed: {error.message}. Nothing was changed.",
             ExitCode.UNREACHABLE,
         ) from None
     if owner.state == "running" and not await _has_stopped(ledger, saga):
-        return await _preview_calls(server, ledger, saga, only)
-    return await _preview_reset(
-        server,
-        ledger,
-        saga,
-        ResumeSagaInput(saga=strip_namespace(saga), task_queue=owner.task_queue, keeps_input=bool(only)),
-    )
+        preview = await _preview_calls(server, ledger, saga, only)
+    else:
+        request = ResumeSagaInput(
+            saga=strip_namespace(saga), task_queue=owner.task_queue, keeps_input=bool(only)
+        )
+        preview = await _preview_reset(server, ledger, saga, request)
+    if not preview.actions:
+        return preview
+    return replace(preview, lines=[*warnings, *preview.lines], concerns=[*warnings, *preview.concerns])
+
+
+async def list_run_concerns(
+    server: Server, ledger: Ledger, saga: str, run: WorkflowExecutionDescription | None
+) -> list[str]:
+    """Return what speaks against continuing the last run of the saga with this ledger ID, apart from its history.
+
+    Raises:
+        temporalio.service.RPCError: The server is unavailable.
+    """
+    concerns = list[str]()
+    if run and await _has_parent_seen_end(server.client, run):
+        concerns.append(
+            f"its parent workflow {run.parent_id} has seen it end, and will not get the new result. Check that the "
+            "parent has not replaced the failed step, and whether its own work is unfinished"
+        )
+    if run and (version := get_pinned_version(run.raw_info.versioning_info)):
+        routes = await ledger.list_live_routes(saga.partition("/")[0], _LIVE_ROUTE_SECONDS)
+        served = {(route.task_queue, route.deployment_version) for route in routes if route.has_workflows}
+        if (run.task_queue, version) not in served:
+            concerns.append(
+                f"its workflow is pinned to version {version}, which has no worker. It cannot continue until one starts"
+            )
+    return concerns
+
+
+async def _has_parent_seen_end(client: Client, run: WorkflowExecutionDescription) -> bool:
+    """Only a parent that closed first has not. It still lists the child as pending, and no reset has replaced it."""
+    if is_run_open(run) or not run.parent_id:
+        return False
+    parent = await describe_workflow_or_none(client, run.parent_id, run.parent_run_id)
+    if parent is None or is_run_open(parent) or parent.raw_description.workflow_extended_info.reset_run_id:
+        return True
+    return all(child.workflow_id != run.id for child in parent.raw_description.pending_children)
 
 
 async def _has_stopped(ledger: Ledger, saga: str) -> bool:

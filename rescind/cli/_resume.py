@@ -65,7 +65,8 @@ def add_resume_command(app: typer.Typer, connect: ServerConnector, ledger: Calla
         needs approval, --yes is then not enough: answer the prompt, or run `approve --digest`.
 
         With --tool, it skips and lists each saga that needs a look of its own: a step is held, pending, in doubt or
-        possibly replaced, somebody stopped the workflow, or a reset would repeat an undeclared call.
+        possibly replaced, somebody stopped the workflow, or its preview has a warning, such as an undeclared call that
+        a reset would repeat.
 
         Exits with 2 if the saga cannot be resumed, and with 3 if a step failed again or was skipped. An operator policy
         must allow you to approve the failed steps, or the pivot if none has failed.

@@ -139,7 +139,8 @@ def _format_version(version: WorkerDeploymentVersion) -> str | None:
     return f"{version.deployment_name}.{version.build_id}" if version.build_id else None
 
 
-def _get_pinned_version(info: WorkflowExecutionVersioningInfo) -> str | None:
+def get_pinned_version(info: WorkflowExecutionVersioningInfo) -> str | None:
+    """Return the version to which a run is pinned, if any."""
     override = info.versioning_override
     if override.auto_upgrade:
         return None
@@ -198,7 +199,7 @@ class UndoQueues:
         # A quick step can precede the end of the first workflow task, which is what sets the behavior.
         if origin.scheduled_at is None and not (info.behavior or info.HasField("versioning_override")):
             return origin.deployment_version
-        return _get_pinned_version(info)
+        return get_pinned_version(info)
 
     async def _describe_run(self, workflow_id: str, run_id: str) -> WorkflowExecutionVersioningInfo | None:
         try:
@@ -215,7 +216,7 @@ class UndoQueues:
         info = await self._fetch_once(
             self._describe_run, caller.workflow_id or "", caller.workflow_run_id or ""
         )
-        return info is None or _get_pinned_version(info) is not None
+        return info is None or get_pinned_version(info) is not None
 
     async def _find_current_route(self, task_queue: str, tool: str) -> WorkerRoute | None:
         """Return the route to a live worker of the current version that has the tool on this task queue."""
