@@ -11,6 +11,7 @@ from temporalio.service import RPCError
 from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._operator_calls import OpenSaga
 from rescind._core.ledger._report import strip_namespace
+from rescind._core.ledger._views import SagaView
 from rescind._core.protocol._formatting import format_untracked_calls
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._pivot_advice import (
@@ -19,16 +20,18 @@ from rescind._core.protocol._pivot_advice import (
     format_past_pivot,
     list_saga_options,
 )
-from rescind._core.protocol._states import RecordState
+from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.reconciliation._alerts import LAST_ERROR_PREFIX, SweepFinding
 from rescind._core.reconciliation._reset_point import plan_reset
 from rescind._core.worker._attempt import get_client
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._saga_history import SagaHistory
+from rescind._core.worker._versions import get_pinned_version
 from rescind._core.worker._workflow_status import (
     OwnerWorkflowStatus,
     SagaWorkflowState,
     describe_owner_workflow,
+    has_had_worker,
     is_run_open,
 )
 
@@ -85,6 +88,22 @@ async def describe_unfinished_saga(runtime: WorkerRuntime, saga: OpenSaga) -> tu
     error = LAST_ERROR_PREFIX + saga.error if saga.error else ""
     await runtime.ledger.describe_stop(saga.id, f"{finding.what}; {finding.world}{error}", finding.to_do)
     return finding, is_running or bool(unread)
+
+
+async def find_awaited_worker(view: SagaView | None) -> str | None:
+    """Describe the worker that a resumed saga still lacks, if none has taken up its new run."""
+    journal = view.journal if view and view.state is SagaState.OPEN else ()
+    reset_runs = [
+        line.body["run"] for line in journal if line.event == "resume" and isinstance(line.body, dict)
+    ]
+    if not (view and reset_runs):
+        return None
+    run = (await describe_owner_workflow(get_client(), strip_namespace(view.id))).run
+    # The decision is recorded before the reset, so the new run may not exist yet.
+    if run is None or (run.run_id not in reset_runs and await has_had_worker(get_client(), run)):
+        return None
+    version = get_pinned_version(run.raw_info.versioning_info)
+    return f"a worker{f' of version {version}' if version else ''} on the task queue {run.task_queue!r}"
 
 
 async def _describe_after_exit(client: Client, saga: str) -> OwnerWorkflowStatus:

@@ -437,6 +437,16 @@ async def has_sealed_saga(client: Client, run: WorkflowExecutionDescription) -> 
     return False
 
 
+async def has_had_worker(client: Client, run: WorkflowExecutionDescription) -> bool:
+    """Return whether a worker has started a workflow task of a run, apart from those that a reset has copied."""
+    async for event in _read_history_backwards(client, run):
+        if event.workflow_task_failed_event_attributes.base_run_id:
+            break
+        if event.event_type == EventType.EVENT_TYPE_WORKFLOW_TASK_STARTED:
+            return True
+    return False
+
+
 async def _read_history_backwards(
     client: Client, run: WorkflowExecutionDescription
 ) -> AsyncIterator[HistoryEvent]:
