@@ -4,15 +4,23 @@ import asyncio
 import json
 from collections import defaultdict
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from datetime import timedelta
 
 import pytest
 from temporalio import activity, workflow
-from temporalio.exceptions import ActivityError, ApplicationError
+from temporalio.api.workflowservice.v1 import SetWorkerDeploymentCurrentVersionRequest
+from temporalio.common import VersioningBehavior, WorkerDeploymentVersion
+from temporalio.exceptions import ActivityError, ApplicationError, ChildWorkflowError
+from temporalio.service import RPCError, RPCStatusCode
+from temporalio.worker import WorkerDeploymentConfig
+from temporalio.workflow import ParentClosePolicy
 
 from rescind import Risk, Saga, get_saga_report, idempotency_key, undoable, undoable_remote
+from rescind._core.protocol._saga_activities import DeclarePivotInput
+from rescind._core.protocol._system_workflows import reconciliation_id
 from rescind.ledger import Ledger, install
-from tests.rescind.adapters.steps.app import App, RunBody, call, get_outcome, pause, retries
+from tests.rescind.adapters.steps.app import BODIES, App, RunBody, call, get_outcome, pause, retries
 from tests.rescind.cli.views import Views
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.reconciliation.pager import Pager
@@ -66,6 +74,16 @@ async def read_street() -> str:
     return "wrong" if activity.info().workflow_id in BROKEN else "right"
 
 
+@activity.defn
+async def invoke_model_activity() -> None:
+    """Has the name of an agent framework's model request."""
+
+
+@activity.defn
+async def grant_credit() -> None:
+    await call_courier("")
+
+
 async def find_postage() -> str | None:
     return next((books[key] for books in BOOKS.values() if (key := idempotency_key()) in books), None)
 
@@ -85,7 +103,15 @@ async def views(stack_environment: dict[str, str]) -> AsyncIterator[Views]:
     app = App(address, await new_namespace(address, "resume"), dsn)
     with point_at(address, app.namespace, dsn):
         async with (
-            app.serve(*STEPS, read_street, cache=100, operations=True, alerts=[inbox]),
+            app.serve(
+                *STEPS,
+                read_street,
+                invoke_model_activity,
+                grant_credit,
+                cache=100,
+                operations=True,
+                alerts=[inbox],
+            ),
             Ledger(dsn, connections=2) as ledger,
         ):
             yield Views(app, ledger, None, inbox)
@@ -318,3 +344,180 @@ async def test_tool_resumes_waiting_and_expired_sagas_but_not_stopped_ones(views
     assert (resumed.code, json.loads(resumed.out)["remaining"]) == (3, 2), resumed
     await asyncio.gather(*map(get_outcome, orders))
     assert [read_books(order).count("label") for order in orders] == [1, 1, 0, 0]
+
+
+async def expire(*, before=None, after=None, **options) -> None:
+    """Run a saga whose label fails, and whose wait for an operator expires."""
+    if not workflow.unsafe.is_replaying():
+        BROKEN[workflow.info().workflow_id] = "Declined"
+    wait = timedelta(seconds=0.1)
+    async with Saga(pivot=take_payment, approved=STEPS, approval_within=wait, **options) as saga:
+        awaited = await before() if before else None
+        await call(take_payment, fresh())
+        if after:
+            await after()
+        await label()
+        if awaited:
+            await awaited
+        await saga.commit()
+
+
+async def wait_until_unfinished(views, order_id: str):
+    order = views.app.client.get_workflow_handle(order_id)
+    await get_alert(views, order, "unfinished")
+    await get_outcome(order)
+    del BROKEN[order_id]
+    return order
+
+
+async def preview(views, order) -> list[str]:
+    result = await views.run("resume", order.id, "--dry-run", "--json")
+    return [line for line in json.loads(result.out)["preview"] if line.startswith("WARNING")]
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("is_recorded", [True, False])
+@pytest.mark.parametrize(("where", "warnings"), [("nowhere", 0), ("branch", 1), ("except", 2)])
+async def test_preview_names_writes_outside_the_block_but_no_reads(
+    views, monkeypatch, is_recorded, where, warnings
+):
+    async def read() -> None:
+        has_paid.set()
+        await call(read_street)
+        await call(invoke_model_activity)
+
+    async def branch() -> None:
+        await has_paid.wait()
+        if where == "branch":
+            await call(grant_credit)
+
+    async def body() -> None:
+        nonlocal has_paid
+        has_paid = asyncio.Event()
+        try:
+            await asyncio.gather(expire(key="k", after=read, read_only_calls=[read_street]), branch())
+        finally:
+            if where == "except":
+                await call(grant_credit)
+
+    has_paid = None
+    if not is_recorded:  # as in 0.7.0
+        monkeypatch.setattr(
+            "rescind._core.saga._pivot.DeclarePivotInput",
+            lambda read_only_calls, **fields: DeclarePivotInput(**fields),
+        )
+    lines = await preview(views, await wait_until_unfinished(views, (await views.app.start(body)).id))
+    assert ["grant_credit" in line for line in lines] == [True] * warnings
+    assert not any("read_street" in line or "invoke_model" in line for line in lines)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("child", ["terminated", "ends unseen", "ends in time", "still runs"])
+async def test_child_from_before_the_pivot_is_an_obstacle_only_if_it_closed_unseen(views, child):
+    async def start_child():
+        policy = ParentClosePolicy.TERMINATE if child == "terminated" else ParentClosePolicy.ABANDON
+        started[:] = [await workflow.start_child_workflow(RunBody.run, id=name, parent_close_policy=policy)]
+        return started[0]
+
+    async def see_child_end() -> None:
+        if child == "ends in time":
+            await started[0]
+
+    name, started = f"papers-{child}", []
+    BODIES[name], papers = pause, views.app.client.get_workflow_handle(name)
+    order = await views.app.start(lambda: expire(before=start_child, after=see_child_end))
+    if child == "ends in time":
+        await eventually(lambda: read_books(order))
+        await papers.signal(RunBody.resume)
+    order = await wait_until_unfinished(views, order.id)
+    if child == "ends unseen":
+        await papers.signal(RunBody.resume)
+        await papers.result()
+    run, result = (await order.describe()).run_id, await views.run("resume", order.id)
+    if child in ("terminated", "ends unseen"):
+        assert (result.code, (await order.describe()).run_id, read_books(order)) == (2, run, ["pay"])
+        return
+    if child == "still runs":
+        await papers.signal(RunBody.resume)
+    assert (result.code, await get_outcome(order), read_books(order)) == (0, None, ["pay", "label"])
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("has_seen", [True, False])
+async def test_tool_skips_a_child_whose_parent_has_seen_it_fail(views, has_seen):
+    async def parent() -> None:
+        policy = ParentClosePolicy.ABANDON
+        child = await workflow.start_child_workflow(RunBody.run, id=name, parent_close_policy=policy)
+        if has_seen:
+            with suppress(ChildWorkflowError):
+                await child
+
+    BODIES[name := f"fulfil-{has_seen}"] = expire
+    parent_id = (handle := await views.app.start(parent)).id
+    await handle.result()
+    order = await wait_until_unfinished(views, name)
+    assert [parent_id in line for line in await preview(views, order)] == [True] * has_seen
+    await views.run("resume", "--tool", "buy_postage", "--yes")
+    assert await get_outcome(order) == ("UndoIncomplete" if has_seen else None)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("status", [RPCStatusCode.UNAVAILABLE, RPCStatusCode.INTERNAL])
+async def test_lost_reply_and_a_second_terminal_reset_once(views, monkeypatch, status):
+    async def lose_reply(rpc: str, *args, **options):
+        reply = await send(rpc, *args, **options)
+        if rpc == "reset_workflow_execution":
+            resets.append(options["retry"])
+            raise RPCError("lost", status, b"")
+        return reply
+
+    order = await wait_until_unfinished(views, (await views.app.start(expire)).id)
+    send, resets = views.app.client.service_client._rpc_call, []
+    monkeypatch.setattr(views.app.client.service_client, "_rpc_call", lose_reply)
+    results = await asyncio.gather(*(views.run("resume", order.id) for _ in range(2)))
+    assert ([result.code for result in results], resets) == ([0, 0], [False]), results
+    assert (await get_outcome(order), read_books(order)) == (None, ["pay", "label"])
+
+
+@pytest.mark.release
+async def test_resume_on_a_retired_version_warns_and_holds_the_all_clear(views):
+    def serve(build: str):
+        config = WorkerDeploymentConfig(
+            WorkerDeploymentVersion("post", build), True, VersioningBehavior.PINNED
+        )
+        return app.serve(
+            *STEPS, cache=100, alerts=[views.inbox], worker_options={"deployment_config": config}
+        )
+
+    async def make_current(build: str) -> bool:
+        request = SetWorkerDeploymentCurrentVersionRequest(
+            namespace=app.namespace, deployment_name="post", build_id=build, ignore_missing_task_queues=True
+        )
+        with suppress(RPCError):
+            return bool(await app.client.workflow_service.set_worker_deployment_current_version(request))
+        return False
+
+    async def is_held_back() -> bool:
+        name = reconciliation_id(f"{order.id}/{started.first_execution_run_id}")
+        pending = (await app.client.get_workflow_handle(name).describe()).raw_description.pending_activities
+        return any(each.attempt > 3 for each in pending)
+
+    def count_all_clears() -> int:
+        return sum(order.id in each.text and not each.number for each in views.inbox.alerts[known:])
+
+    app = App(views.app.address, views.app.namespace, views.app.dsn)
+    async with serve("old"):
+        await until(lambda: make_current("old"))
+        order = await wait_until_unfinished(views, (started := await app.start(expire)).id)
+        assert await preview(views, order) == []
+    async with serve("new"):
+        await until(lambda: make_current("new"))
+        await until(lambda: preview(views, order))
+        await views.run("resume", "--tool", "buy_postage", "--yes")
+        assert await get_outcome(order) == "UndoIncomplete"
+        known, result = len(views.inbox.alerts), await views.run("resume", order.id)
+        await until(is_held_back)
+        assert (result.code, "post.old" in result.out, count_all_clears()) == (0, True, 0)
+        async with serve("old"):
+            assert (await get_outcome(order), read_books(order)) == (None, ["pay", "label"])
+            await eventually(count_all_clears)
