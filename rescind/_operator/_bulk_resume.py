@@ -45,7 +45,7 @@ async def list_resume_targets(
     async def find_stop(saga: str) -> str | None:
         async with slots:
             owner = await describe_owner_workflow(server.client, strip_namespace(saga))
-            concerns = await list_run_concerns(server, ledger, saga, owner.run)
+            concerns = await list_run_concerns(server, ledger, saga, owner.run, owner.pinned_version)
         if owner.run and owner.run.raw_description.workflow_extended_info.cancel_requested:
             return "its workflow was cancelled"
         if owner.state == "running" and saga not in awaited:

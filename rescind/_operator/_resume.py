@@ -13,9 +13,11 @@ from datetime import datetime, timedelta
 
 from pydantic import JsonValue
 from pydantic_core import to_json
+from temporalio.api.common.v1 import WorkflowExecution
+from temporalio.api.workflowservice.v1 import DescribeWorkflowExecutionRequest
 from temporalio.client import Client, WorkflowExecutionDescription, WorkflowFailureError
 from temporalio.exceptions import WorkflowAlreadyStartedError
-from temporalio.service import RPCError
+from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import get_cause_message
@@ -25,14 +27,8 @@ from rescind._core.protocol._formatting import format_command, format_step_summa
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import SagaReport
 from rescind._core.protocol._system_workflows import choose_operations_queue
-from rescind._core.reconciliation._reset_point import ResetPlan
 from rescind._core.recovery._resume import ResumeSagaInput, ResumeSagaWorkflow
-from rescind._core.worker._versions import get_pinned_version
-from rescind._core.worker._workflow_status import (
-    describe_owner_workflow,
-    describe_workflow_or_none,
-    is_run_open,
-)
+from rescind._core.worker._workflow_status import describe_owner_workflow
 from rescind._operator._connection import Server, recheck_unpolled_task_types
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._submit import (
@@ -150,7 +146,7 @@ async def preview_resume(server: Server, ledger: Ledger, saga: str, only: str | 
                 f"No worker polls the task queue {owner.task_queue!r}. Nothing was changed. Start one.",
                 ExitCode.UNREACHABLE,
             )
-        warnings = [f"WARNING: {each}." for each in await list_run_concerns(server, ledger, saga, owner.run)]
+        concerns = await list_run_concerns(server, ledger, saga, owner.run, owner.pinned_version)
     except RPCError as error:
         raise Stopped(
             f"The request to Temporal at {server.where} failed: {error.message}. Nothing was changed.",
@@ -165,11 +161,16 @@ async def preview_resume(server: Server, ledger: Ledger, saga: str, only: str | 
         preview = await _preview_reset(server, ledger, saga, request)
     if not preview.actions:
         return preview
+    warnings = [f"WARNING: {each}." for each in concerns]
     return replace(preview, lines=[*warnings, *preview.lines], concerns=[*warnings, *preview.concerns])
 
 
 async def list_run_concerns(
-    server: Server, ledger: Ledger, saga: str, run: WorkflowExecutionDescription | None
+    server: Server,
+    ledger: Ledger,
+    saga: str,
+    run: WorkflowExecutionDescription | None,
+    pinned_version: str | None,
 ) -> list[str]:
     """Return what speaks against continuing the last run of the saga with this ledger ID, apart from its history.
 
@@ -182,24 +183,36 @@ async def list_run_concerns(
             f"its parent workflow {run.parent_id} has seen it end, and will not get the new result. Check that the "
             "parent has not replaced the failed step, and whether its own work is unfinished"
         )
-    if run and (version := get_pinned_version(run.raw_info.versioning_info)):
+    if run and pinned_version:
         routes = await ledger.list_live_routes(saga.partition("/")[0], _LIVE_ROUTE_SECONDS)
         served = {(route.task_queue, route.deployment_version) for route in routes if route.has_workflows}
-        if (run.task_queue, version) not in served:
+        if (run.task_queue, pinned_version) not in served:
             concerns.append(
-                f"its workflow is pinned to version {version}, which has no worker. It cannot continue until one starts"
+                f"its workflow is pinned to version {pinned_version}, which has no worker. It cannot continue until "
+                "one starts"
             )
     return concerns
 
 
 async def _has_parent_seen_end(client: Client, run: WorkflowExecutionDescription) -> bool:
     """Only a parent that closed first has not. It still lists the child as pending, and no reset has replaced it."""
-    if is_run_open(run) or not run.parent_id:
+    if not (run.close_time and run.parent_id):
         return False
-    parent = await describe_workflow_or_none(client, run.parent_id, run.parent_run_id)
-    if parent is None or is_run_open(parent) or parent.raw_description.workflow_extended_info.reset_run_id:
+    execution = WorkflowExecution(workflow_id=run.parent_id, run_id=run.parent_run_id or "")
+    request = DescribeWorkflowExecutionRequest(namespace=client.namespace, execution=execution)
+    try:
+        parent = await client.workflow_service.describe_workflow_execution(
+            request, retry=True, timeout=TIMINGS.workflow_describe_timeout
+        )
+    except RPCError as error:
+        if error.status is not RPCStatusCode.NOT_FOUND:
+            raise
         return True
-    return all(child.workflow_id != run.id for child in parent.raw_description.pending_children)
+    if parent.workflow_extended_info.reset_run_id or not parent.workflow_execution_info.HasField(
+        "close_time"
+    ):
+        return True
+    return all(child.workflow_id != run.id for child in parent.pending_children)
 
 
 async def _has_stopped(ledger: Ledger, saga: str) -> bool:
@@ -327,7 +340,7 @@ def _refuse(saga: str, reason: str, lines: Sequence[str] = ()) -> ResumePreview:
 async def _ask_worker(server: Server, params: ResumeSagaInput) -> ResumeSagaInput:
     """Have a worker plan the reset, or make the one that was planned. Return the request with its plan."""
     try:
-        plan = await _run_in_turn(server, params)
+        return await _run_in_turn(server, params)
     except (WorkflowFailureError, RPCError) as error:
         if isinstance(error, WorkflowFailureError) and find_failure_type(error) == "NotTaken":
             raise Stopped(f"Not resumed: {get_cause_message(error)}.", ExitCode.BAD_INPUT) from None
@@ -337,15 +350,14 @@ async def _ask_worker(server: Server, params: ResumeSagaInput) -> ResumeSagaInpu
             "this release is running, and repeat the command.",
             ExitCode.UNREACHABLE,
         ) from None
-    return params.model_copy(update={"plan": plan})
 
 
-async def _run_in_turn(server: Server, params: ResumeSagaInput) -> ResetPlan:
+async def _run_in_turn(server: Server, params: ResumeSagaInput) -> ResumeSagaInput:
     """Let one request at a time reset a run. Each gets its own answer, because another operator may be rejected."""
     workflow_id = f"rescind-resume/{params.plan.run_id if params.plan else uuid.uuid4()}"
     while True:
         with suppress(WorkflowAlreadyStartedError):
-            return await server.client.execute_workflow(
+            plan = await server.client.execute_workflow(
                 ResumeSagaWorkflow.run,
                 params,
                 id=workflow_id,
@@ -353,6 +365,7 @@ async def _run_in_turn(server: Server, params: ResumeSagaInput) -> ResetPlan:
                 execution_timeout=_WORKER_TIMEOUT,
                 static_summary="Resume a saga" if params.plan else "Preview how a saga would resume",
             )
+            return params.model_copy(update={"plan": plan})
         with suppress(WorkflowFailureError):
             await server.client.get_workflow_handle(workflow_id).result()
 

@@ -26,7 +26,6 @@ from rescind._core.reconciliation._reset_point import plan_reset
 from rescind._core.worker._attempt import get_client
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._saga_history import SagaHistory
-from rescind._core.worker._versions import get_pinned_version
 from rescind._core.worker._workflow_status import (
     OwnerWorkflowStatus,
     SagaWorkflowState,
@@ -98,12 +97,14 @@ async def find_awaited_worker(view: SagaView | None) -> str | None:
     ]
     if not (view and reset_runs):
         return None
-    run = (await describe_owner_workflow(get_client(), strip_namespace(view.id))).run
+    owner = await describe_owner_workflow(get_client(), strip_namespace(view.id))
     # The decision is recorded before the reset, so the new run may not exist yet.
-    if run is None or (run.run_id not in reset_runs and await has_had_worker(get_client(), run)):
+    if (run := owner.run) is None or (
+        run.run_id not in reset_runs and await has_had_worker(get_client(), run)
+    ):
         return None
-    version = get_pinned_version(run.raw_info.versioning_info)
-    return f"a worker{f' of version {version}' if version else ''} on the task queue {run.task_queue!r}"
+    version = f" of version {owner.pinned_version}" if owner.pinned_version else ""
+    return f"a worker{version} on the task queue {run.task_queue!r}"
 
 
 async def _describe_after_exit(client: Client, saga: str) -> OwnerWorkflowStatus:

@@ -20,8 +20,7 @@ from datetime import timedelta
 from typing import Any, TypeVar
 
 from temporalio import activity
-from temporalio.api.deployment.v1 import WorkerDeploymentVersion
-from temporalio.api.enums.v1 import TaskQueueType, VersioningBehavior
+from temporalio.api.enums.v1 import TaskQueueType
 from temporalio.api.taskqueue.v1 import TaskQueue
 from temporalio.api.workflow.v1 import WorkflowExecutionVersioningInfo
 from temporalio.api.workflowservice.v1 import DescribeTaskQueueRequest
@@ -37,7 +36,7 @@ from rescind._core.protocol._payloads import ForwardInput, StepOrigin
 from rescind._core.worker._application_calls import WrapperInterceptor
 from rescind._core.worker._attempt import get_client
 from rescind._core.worker._presence import has_workers
-from rescind._core.worker._workflow_status import describe_workflow
+from rescind._core.worker._workflow_status import describe_workflow, format_version, get_pinned_version
 
 _NO_ANSWER = (RPCStatusCode.NOT_FOUND, RPCStatusCode.PERMISSION_DENIED)
 """Unlike an outage, these do not pass, so the recorded facts must decide."""
@@ -120,7 +119,7 @@ async def can_reach_workers(
         if error.status not in _NO_ANSWER:
             raise
         return if_unknown
-    current = _format_version(described.versioning_info.current_deployment_version)
+    current = format_version(described.versioning_info.current_deployment_version)
     return any(route.polled_queue == queue and route.deployment_version == current for route in routes)
 
 
@@ -133,21 +132,6 @@ async def lacks_current_version(
     return any(route.deployment_version for route in routes) and not any(
         [await can_reach_workers(client, queue, routes) for queue in {route.polled_queue for route in routes}]
     )
-
-
-def _format_version(version: WorkerDeploymentVersion) -> str | None:
-    return f"{version.deployment_name}.{version.build_id}" if version.build_id else None
-
-
-def get_pinned_version(info: WorkflowExecutionVersioningInfo) -> str | None:
-    """Return the version to which a run is pinned, if any."""
-    override = info.versioning_override
-    if override.auto_upgrade:
-        return None
-    if override.HasField("pinned"):
-        return _format_version(override.pinned.version)
-    is_pinned = info.behavior == VersioningBehavior.VERSIONING_BEHAVIOR_PINNED
-    return _format_version(info.deployment_version) if is_pinned else None
 
 
 class UndoQueues:

@@ -11,10 +11,16 @@ from enum import StrEnum
 
 from temporalio import common
 from temporalio.api.common.v1 import Header, WorkflowExecution
-from temporalio.api.enums.v1 import ContinueAsNewInitiator, EventType, QueryRejectCondition
+from temporalio.api.deployment.v1 import WorkerDeploymentVersion
+from temporalio.api.enums.v1 import (
+    ContinueAsNewInitiator,
+    EventType,
+    QueryRejectCondition,
+    VersioningBehavior,
+)
 from temporalio.api.history.v1 import HistoryEvent
 from temporalio.api.query.v1 import WorkflowQuery
-from temporalio.api.workflow.v1 import WorkflowExecutionInfo
+from temporalio.api.workflow.v1 import WorkflowExecutionInfo, WorkflowExecutionVersioningInfo
 from temporalio.api.workflowservice.v1 import (
     DescribeWorkflowExecutionRequest,
     GetWorkflowExecutionHistoryReverseRequest,
@@ -114,6 +120,27 @@ class OwnerWorkflowStatus:
     run: WorkflowExecutionDescription | None = None
     is_unconfirmed: bool = False
     is_unchanged: bool = False
+
+    @property
+    def pinned_version(self) -> str | None:
+        """The version to which the latest run is pinned, if any."""
+        return get_pinned_version(self.run.raw_info.versioning_info) if self.run else None
+
+
+def format_version(version: WorkerDeploymentVersion) -> str | None:
+    """Return a version as `<deployment>.<build ID>`, or None if it is unset."""
+    return f"{version.deployment_name}.{version.build_id}" if version.build_id else None
+
+
+def get_pinned_version(info: WorkflowExecutionVersioningInfo) -> str | None:
+    """Return the version to which a run is pinned, if any."""
+    override = info.versioning_override
+    if override.auto_upgrade:
+        return None
+    if override.HasField("pinned"):
+        return format_version(override.pinned.version)
+    is_pinned = info.behavior == VersioningBehavior.VERSIONING_BEHAVIOR_PINNED
+    return format_version(info.deployment_version) if is_pinned else None
 
 
 def is_run_open(run: WorkflowExecutionDescription | None) -> bool:
