@@ -125,7 +125,7 @@ def add_reconciliation_commands(
         """Record that a step was undone manually.
 
         If the step's lookup still finds the effect, the command asks first on a terminal. It then records the decision,
-        lists the step as disputed and exits with 3.
+        lists the step as disputed and exits with 3. A database step's marker is not held against the decision.
         """
         submit(Action.RESOLVE, saga, step, who, key, as_json=as_json, note=note)
 
