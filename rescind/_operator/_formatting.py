@@ -108,6 +108,12 @@ def format_stall(stall: StalledSaga) -> str:
     return f"{stall.problem}\n  next action: " + stall.action.replace("\n", "\n    ")
 
 
+UNDO_CAVEAT = (
+    "The preview does not check for every conflict. A step whose undo finds one stays applied, and the other steps "
+    "are still undone."
+)
+
+
 def format_undo_heading(preview: SagaUndoPreview) -> str:
     """Say how many of the preview's steps would be undone."""
     undone, total = len([step for step in preview.steps if not step.left]), len(preview.steps)

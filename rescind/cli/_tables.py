@@ -14,6 +14,7 @@ from rescind._core.protocol._system_workflows import format_undo_reason
 from rescind._core.reconciliation._payloads import advise_on_step
 from rescind._core.recovery._preview_workflow import SagaUndoPreview, StepUndoPreview
 from rescind._operator._formatting import (
+    UNDO_CAVEAT,
     format_headline,
     format_step_note,
     format_step_state,
@@ -39,7 +40,7 @@ def render_undo_preview(preview: SagaUndoPreview, *, is_partial: bool) -> Render
             _render_undo_window(step),
             _render_preview_details(step),
         )
-    parts: list[RenderableType] = [Text(format_undo_heading(preview), "bold"), table]
+    parts: list[RenderableType] = [Text(format_undo_heading(preview), "bold"), table, Text(UNDO_CAVEAT)]
     if is_partial and preview.untouched:
         parts.append(Text(f"Not affected: {', '.join(preview.untouched)}.", "dim"))
     if preview.untracked_calls:
