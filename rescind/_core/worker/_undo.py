@@ -12,6 +12,7 @@ from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
 from rescind._core.adapters._declines import ADVICE_PREFIX
+from rescind._core.adapters._step_kind import get_step_kind, has_marker_lookup
 from rescind._core.contract._errors import error_if_serializable
 from rescind._core.contract._models import Applied, Receipt, Restoration, UndoReason
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool, get_activity_names
@@ -91,6 +92,9 @@ class _UndoAttempt:
         self.timeout = (self._explicit or self).tool.undo_timeout * (2 if params.look_first else 1)
         self.deadline = _runtime.compute_attempt_deadline(self.timeout)
         self.max_attempts = params.last_try or tool.undo_retries.tries
+        if has_marker_lookup(tool) and not get_step_kind(tool).is_transactional:
+            # A missing marker does not show that the effect is gone. Only the compensation checks that.
+            params = params.model_copy(update={"look_first": False})
         self._calls = self._explicit or UndoCalls(tool, runtime, params, self.deadline)
 
     async def run(self) -> Restoration:
@@ -134,7 +138,9 @@ class _UndoAttempt:
         get_activity_state().recorded_attempts = admission.tries  # waits must not lengthen the backoff
         self._calls.reason = _parse_reason(admission.reason)
         self._calls.facts = admission.facts if isinstance(admission.facts, dict) else {}
-        has_returned = StepFacts.model_validate(admission.facts or {}).undo is not None
+        stored = StepFacts.model_validate(admission.facts or {})
+        get_activity_state().undo = self.runtime.ledger, self.address, stored
+        has_returned = stored.undo is not None
         if self._explicit:
             if (failure := await self._explicit.find_expired_limit(admission.tries)) and not has_returned:
                 await self._record_outcome(admission, UndoOutcome.UNMADE, error=failure.message)

@@ -8,6 +8,10 @@ restored dump, only `postgres.migrate` is still undone, because its marker moves
 escalated. If a new major version prints a definition differently, as PostgreSQL 16 does for views, the undo is a
 conflict.
 
+Each change commits with a marker in the schema `rescind_marks`, which shows only that the step ran. It is therefore
+never held against `rescind resolve`. If it is missing, the undo is a conflict while the step's objects are still there.
+So is that of a migration which changed only data, unless an earlier attempt of the undo may have committed.
+
 The rest of this text describes `postgres.migrate`.
 
 **Scripts.** Matching `BEGIN` and `COMMIT` are accepted, and several blocks become one transaction. The section markers
@@ -44,6 +48,8 @@ approval, and its undo is `unverified` and can overwrite later edits.
 - An object that the migration changes has been altered since, or `down` would drop a newer one, such as an index on an
   added column.
 - `down` would delete or overwrite later writes, bring back deleted rows, or set a sequence back over values in use.
+- `down` would change values that are already the originals, and other values of the migration are not. Rescind cannot
+  tell a partial manual undo from an application that wrote an original value again.
 - `down` would drop a table or column that existed before `up`, and no loss was approved.
 - A later migration that is still applied changed or relies on the same objects or values. The undo is retried when that
   migration's saga is undone.
@@ -53,6 +59,10 @@ partition is a conflict if `down` would drop its column or index. A later migrat
 object back to the same state, or only found it in place and has a `down` that removes it. One whose scripts change
 nothing relies on all rows of the tables that they name. If `up` changed nothing, as with `IF NOT EXISTS`, a `down` that
 would change the schema is skipped unless a loss was approved.
+
+**Manual undo.** `down` is skipped if the migration's objects and data are as before `up`, or if its tables were all
+dropped. That is `unverified` if the tables have changed in other ways too. A renamed object does not count as dropped.
+Restored data is not recognized in a table that is too large to scan, or for a migration of 0.2.0 or earlier.
 
 **Grades.** The undo is at best `equivalent` if columns changed order, a sequence advanced or a materialized view was
 refreshed. It is `unverified` after a large table, converted later writes, a generated default in later rows, or a rare

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from rescind._core.contract._models import FrozenModel
+from rescind.tools.postgres._table_content import Table
 from rescind.tools.postgres._table_diff import WHOLE_ROWS, TableDiff, find_surplus
 
 MAX_LISTED_ENTRIES = 10_000
@@ -58,13 +59,15 @@ class UnexpectedChange:
     is_certain: bool = True
 
 
-def record_footprints(diffs: list[TableDiff]) -> Footprints:
-    """Summarize the rows and values that are missing from the targets."""
+def record_footprints(diffs: list[TableDiff], limit: int | None = None) -> Footprints:
+    """Summarize the rows and values that are missing from the targets, or a sample of `limit` for each column."""
     footprints: Footprints = {}
     for diff in diffs:
         for column, _, entries in _iter_entries(diff):
             if entries:
-                footprints.setdefault(diff.source.name, {})[column] = _build_footprint(entries)
+                footprints.setdefault(diff.source.name, {})[column] = _build_footprint(
+                    sorted(entries)[:limit]
+                )
     return footprints
 
 
@@ -87,6 +90,15 @@ def count_recorded(footprints: Footprints, table: str, column: str) -> int:
     """Return how many rows or values were recorded."""
     footprint = footprints.get(table, {}).get(column)
     return footprint.size if footprint else 0
+
+
+def find_present(table: Table, column: str, footprint: Footprint, *, by_key: bool = False) -> list[bool]:
+    """Return for each listed entry whether the table holds it now. With `by_key`, an edited row counts too."""
+    keys = table.hash_rows([each for each in table.columns if each.is_key] or table.columns)
+    values = table.hash_rows(each for each in table.columns if column in (WHOLE_ROWS, each.name))
+    shift = _VALUE_BITS if by_key else 0
+    present = {(key << _VALUE_BITS | value) >> shift for key, value in zip(keys, values, strict=True)}
+    return [entry >> shift in present for entry in footprint.decode_entries()]
 
 
 def has_new_generated_values(diff: TableDiff, expected: Footprints) -> bool:

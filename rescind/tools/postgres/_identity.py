@@ -23,7 +23,7 @@ class _DatabaseRequest(Protocol):
 async def identify_database(request: _DatabaseRequest) -> str:
     """Return the database's name, its OID and its cluster's system identifier. A restored dump has another."""
     async with open_read_only(request.database) as cursor:
-        return await _read_identity(cursor)
+        return await read_identity(cursor)
 
 
 async def identify_migrated_database(request: Migrate) -> str:
@@ -37,7 +37,7 @@ async def read_migration_identity(cursor: Cursor, request: Migrate) -> str:
 
     A dump or an upgrade carries the marker into a new cluster. The undo still works there, because it uses no OIDs.
     """
-    current = await _read_identity(cursor)
+    current = await read_identity(cursor)
     for marker in await search_markers(cursor, request.name, MigrationMarker):
         recorded = marker.trial.system if marker.trial and marker.name == request.name else None
         if recorded and recorded.rpartition(" (")[0] == current.rpartition(" (")[0]:
@@ -45,7 +45,8 @@ async def read_migration_identity(cursor: Cursor, request: Migrate) -> str:
     return current
 
 
-async def _read_identity(cursor: Cursor) -> str:
+async def read_identity(cursor: Cursor) -> str:
+    """Return the name of this database. Recorded OIDs have a meaning only while it stays the same."""
     name, oid, can_read_cluster = await fetch_one(cursor, _DATABASE_QUERY)
     cluster = "unknown"
     if can_read_cluster:  # granted to every role, but an administrator can revoke it

@@ -10,18 +10,27 @@ from contextlib import asynccontextmanager
 from psycopg import errors
 from pydantic import BaseModel, Field
 
-from rescind import Restoration
+from rescind import Grade, Restoration
+from rescind._core.ledger._recovery import EffectOutline
+from rescind._core.protocol._keys import provider_key, provider_undo_key
+from rescind._core.protocol._states import RecordState
+from rescind._core.worker._attempt import get_activity_state
 from rescind._core.worker._isolation import StepConflict
 from rescind.evidence import Conflict
+from rescind.tools.postgres._manual_undo import build_scope, find_manual_undo
 from rescind.tools.postgres._migration_models import MigrationMarker, Touched, Trial
+from rescind.tools.postgres._observer import Observer, observe
 from rescind.tools.postgres._table_diff import WHOLE_ROWS
 from rescind.tools.postgres._transaction import (
     Cursor,
     ResultT,
     format_database_error,
     read_later_markers,
+    replace_marker,
     undo_once,
 )
+
+ALREADY_UNDONE = Restoration.nothing("this change was never applied or is already undone")
 
 
 class _AnyMarker(BaseModel):
@@ -39,27 +48,44 @@ class _AnyMarker(BaseModel):
 
 
 async def undo_step(
-    database: str, key: str, model: type[ResultT], undo: Callable[[Cursor, ResultT], Awaitable[Restoration]]
+    database: str,
+    key: str,
+    model: type[ResultT],
+    undo: Callable[[Cursor, ResultT], Awaitable[Restoration]],
+    check_unmarked: Callable[[Cursor], Awaitable[Restoration | None]],
 ) -> Restoration:
-    """Call `undo_once`, and attribute a conflict to the newest later step on the same tables."""
+    """Call `undo_once`, and attribute a conflict to the newest later step on the same tables.
+
+    If the marker is missing, `check_unmarked` grades what is left, or returns None if the change may still be there.
+    """
+
+    async def require_gone(cursor: Cursor) -> Restoration:
+        if restoration := await check_unmarked(cursor):
+            return restoration
+        raise Conflict(
+            f"the step's marker is missing from the schema rescind_marks in {database!r}, but its change may still be "
+            "there. Nothing was changed. Check the database, undo manually what is left, and resolve the step"
+        )
 
     async def undo_and_attribute(cursor: Cursor, marker: ResultT) -> Restoration:
         async with _attribute_conflicts(cursor, key, marker):
             return await undo(cursor, marker)
 
-    return await undo_once(database, key, model, undo_and_attribute)
+    return await undo_once(database, key, model, undo_and_attribute, require_gone)
 
 
 @asynccontextmanager
 async def _attribute_conflicts(cursor: Cursor, key: str, marker: BaseModel) -> AsyncGenerator[None]:
     later = await read_later_markers(cursor, key, _AnyMarker)
     tables = _AnyMarker.model_validate(marker, from_attributes=True).tables
+    later = {other: found for other, found in later.items() if not (found.trial and found.trial.manual_undo)}
     related = [other for other, found in later.items() if found.tables & tables]
     try:
         yield
     except Conflict as error:
-        if related and not isinstance(error, StepConflict):
-            raise StepConflict(str(error), related[0]) from error
+        for other in () if isinstance(error, StepConflict) else related:
+            if not is_resolved(await fetch_step(other)):
+                raise StepConflict(str(error), other) from error
         raise
     except errors.DependentObjectsStillExist as error:
         detail = error.diag.message_detail or ""
@@ -78,16 +104,57 @@ async def require_no_dependents(
 ) -> None:
     """Raise `Conflict` if a later migration changed or relies on these objects, or on the rows of this trial."""
     for other, later in (await read_later_markers(cursor, key, MigrationMarker)).items():
-        if later.trial is None:
+        if later.trial is None or later.trial.manual_undo:
             continue
         shared = later.objects.intersection(objects)
         shared.update(_iter_shared_data(trial, later.trial) if trial else ())
-        if shared:
+        if shared and not await _is_undone_manually(cursor, other, later, later.trial):
             raise StepConflict(
                 f"the later migration {later.name!r} also relies on {', '.join(sorted(shared))}. Nothing was changed. "
-                "Keep this step's effect, or undo the later migration first",
+                "Keep this step's effect, or undo the later migration first. If that was waived and is gone, remove "
+                f"its marker {other} from the schema rescind_marks",
                 other,
             )
+
+
+async def fetch_step(key: str) -> EffectOutline | None:
+    """Return the ledger's record of the later step that has this marker, or None outside a saga's undo."""
+    if (undo := get_activity_state().undo) is None:
+        return None
+    ledger, address, _ = undo
+    # Only this call finds a saga by a marker's key. The second one withdraws the conflict that the first records.
+    saga = await ledger.record_conflict(address, key)
+    await ledger.record_conflict(address, "")
+    outline = await ledger.outline(saga or address.saga)
+    return next(
+        (step for step in (outline.effects if outline else ()) if provider_key(step.key) == key), None
+    )
+
+
+def is_resolved(step: EffectOutline | None) -> bool:
+    """Return whether an operator has reported the step as undone. A waiver has the grade `residue`."""
+    return (
+        step is not None
+        and step.state is RecordState.RESOLVED
+        and Restoration.model_validate(step.restoration).grade is not Grade.RESIDUE
+    )
+
+
+async def _is_undone_manually(cursor: Cursor, key: str, marker: MigrationMarker, trial: Trial) -> bool:
+    """Return whether the database or an operator says so. The former is recorded for that migration's own undo."""
+    step = await fetch_step(key)
+
+    async def check(observer: Observer) -> Restoration | None:
+        current = await observer.lock_and_read()
+        return await find_manual_undo(cursor, marker, trial, current, has_seed=step is not None)
+
+    async with cursor.connection.transaction(force_rollback=True):  # releases the locks
+        secret = provider_undo_key(step.key) if step else ""
+        found = await observe(cursor, check, secret=secret, script=[], scope=build_scope(marker, trial))
+    if found:
+        noted = marker.model_copy(update={"trial": trial.model_copy(update={"manual_undo": found})})
+        await replace_marker(cursor, key, "postgres.migrate", noted)
+    return found is not None or is_resolved(step)
 
 
 def _iter_shared_data(earlier: Trial, later: Trial) -> Iterator[str]:

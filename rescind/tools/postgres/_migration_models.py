@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 from pydantic import Field, ValidationInfo, field_validator
 from temporalio import workflow
 
-from rescind import Request, Result, WhenNew
+from rescind import Request, Restoration, Result, WhenNew
 from rescind._core.contract._models import NEW, FrozenModel
 from rescind.tools.postgres._footprint import Footprints, RowClaims
 from rescind.tools.postgres._introspection import TableDefinition
@@ -117,6 +117,10 @@ class Trial(FrozenModel):
         applied_at: The server's time in microseconds.
         settings: The session settings that `down` ran with.
         max_rows: The limit on scanned rows that the trial had.
+        created: The OID and column number of each object that `up` created. None up to 0.7.0.
+        restored_sample: A listed part of each footprint in `restored`, if one of those is too large to list.
+        manual_undo: Set once an earlier step's undo has found this migration reverted, because that undo then changes
+            the objects that showed it.
     """
 
     ran_down: bool
@@ -137,6 +141,9 @@ class Trial(FrozenModel):
     applied_at: int | None = None
     settings: dict[str, str] = Field(default_factory=dict[str, str])
     max_rows: int = 0
+    created: list[tuple[int, int]] | None = None
+    restored_sample: Footprints = Field(default_factory=Footprints)
+    manual_undo: Restoration | None = None
 
 
 class MigrationMarker(Migration):

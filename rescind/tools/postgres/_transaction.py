@@ -30,6 +30,7 @@ Cursor: TypeAlias = psycopg.AsyncCursor[TupleRow]
 Connection: TypeAlias = psycopg.AsyncConnection[TupleRow]
 ResultT = TypeVar("ResultT", bound=Result)
 MarkerT = TypeVar("MarkerT", bound=BaseModel)
+LookupT = TypeVar("LookupT")
 
 # Stored and compared.
 AUTO_CREATED_COMMENT: LiteralString = "Made by Rescind when it was needed; dropped when it is empty."
@@ -131,20 +132,27 @@ async def apply_once(
 
 
 async def undo_once(
-    database: str, key: str, model: type[ResultT], undo: Callable[[Cursor, ResultT], Awaitable[Restoration]]
+    database: str,
+    key: str,
+    model: type[ResultT],
+    undo: Callable[[Cursor, ResultT], Awaitable[Restoration]],
+    check_unmarked: Callable[[Cursor], Awaitable[Restoration]],
 ) -> Restoration:
-    """Undo the change and remove its marker in one transaction. Skip the undo if there is no marker.
+    """Undo the change and remove its marker in one transaction. Without a marker, only `check_unmarked` runs.
 
     Raises:
         Conflict: The affected objects were modified after the step. Nothing was changed.
     """
     async with _open_locked_transaction(database, key) as cursor:
-        result = await _read_marker(cursor, key, model)
-        restoration = Restoration.nothing("this change was never applied or is already undone")
-        if result is not None:
+        if (result := await _read_marker(cursor, key, model)) is None:
+            restoration = await check_unmarked(cursor)
+        else:
             restoration = await undo(cursor, result)
             await _remove_marker(cursor, key)
-    leftover = await _drop_marker_schema_if_empty(database)
+    try:
+        leftover = await _drop_marker_schema_if_empty(database)
+    except (NothingHappened, Refused):  # the next attempt must know that this one may have removed the marker
+        raise ConnectionError(f"the undo was committed, but {database!r} then refused a connection") from None
     return Restoration.equivalent(leftover) if leftover and restoration.grade is Grade.EXACT else restoration
 
 
@@ -157,6 +165,20 @@ async def look_up_outcome(
             return Unknown(why=f"the database {database!r} is a standby and may be out of date")
         result = await _read_marker(cursor, key, model)
         return Absent() if result is None else Applied[model](result=result)  # type: ignore[valid-type]
+
+
+def reads_marker(lookup: LookupT) -> LookupT:
+    """Tell the engine that this lookup cannot see a manual undo."""
+    vars(lookup)["rescind_reads_marker"] = True
+    return lookup
+
+
+async def replace_marker(cursor: Cursor, key: str, tool: str, marker: Result) -> None:
+    """Rewrite another step's marker, unless that step's undo has removed it meanwhile."""
+    await cursor.execute(_ACQUIRE_LOCKS_QUERY, (key, _MARKERS_LOCK_ID))
+    if await _read_marker(cursor, key, type(marker)):
+        await _remove_marker(cursor, key)
+        await _write_marker(cursor, key, tool, marker)
 
 
 @asynccontextmanager

@@ -8,7 +8,12 @@ from psycopg import errors
 
 from rescind import require_approval
 from rescind.evidence import Conflict, Refused
-from rescind.tools.postgres._footprint import Footprints, record_footprints, record_row_claims
+from rescind.tools.postgres._footprint import (
+    MAX_LISTED_ENTRIES,
+    Footprints,
+    record_footprints,
+    record_row_claims,
+)
 from rescind.tools.postgres._identity import read_migration_identity
 from rescind.tools.postgres._introspection import (
     TableDefinition,
@@ -239,6 +244,8 @@ def _record_trial(before: Snapshot, applied: Snapshot, undone: Snapshot | None, 
     if findings.lost:
         _add_own_values(removed, before, applied)
     checksums_before, checksums_after = before.compute_checksums(), applied.compute_checksums()
+    restored = record_footprints(written)
+    is_listed = all(each.entries for columns in restored.values() for each in columns.values())
     return Trial(
         ran_down=undone is not None,
         is_no_op=checksums_before == checksums_after and not _has_other_changes(before, applied),
@@ -249,7 +256,12 @@ def _record_trial(before: Snapshot, applied: Snapshot, undone: Snapshot | None, 
         checksums_after=checksums_after,
         column_order={table.name: [column.name for column in table.columns] for table in before.tables},
         removed=removed,
-        restored=record_footprints(written),
+        restored=restored,
+        restored_sample={} if is_listed else record_footprints(written, MAX_LISTED_ENTRIES),
+        created=sorted(
+            {(each.oid, each.column) for name, each in applied.schema.items() if name in applied.changes}
+            - {(each.oid, each.column) for each in before.schema.values()}
+        ),
         initial_values={
             diff.source.name: _list_initial_values(diff, before) for diff in diffs if diff.dropped
         },

@@ -3,7 +3,9 @@
 import asyncio
 from dataclasses import dataclass
 
-from rescind import Restoration
+from psycopg import errors
+
+from rescind import Grade, Restoration
 from rescind.evidence import Conflict
 from rescind.tools.postgres._footprint import (
     Footprints,
@@ -22,12 +24,12 @@ from rescind.tools.postgres._later_writes import (
     require_no_later_writes,
 )
 from rescind.tools.postgres._logical_schema import describe_unrestored_objects, get_digest
+from rescind.tools.postgres._manual_undo import build_scope, find_manual_undo, is_restored_twice
 from rescind.tools.postgres._migration_file import Script
 from rescind.tools.postgres._migration_models import Migrate, Migration, Touched, Trial
 from rescind.tools.postgres._observer import Observer, Scope, Snapshot, observe, select_skipped
 from rescind.tools.postgres._relations import Relation, Relations
 from rescind.tools.postgres._session import apply_settings, defer_constraints
-from rescind.tools.postgres._table_content import get_max_rows
 from rescind.tools.postgres._table_diff import WHOLE_ROWS, TableDiff, diff_tables
 from rescind.tools.postgres._transaction import Cursor
 
@@ -71,14 +73,7 @@ class MigrationUndo:
 
     @property
     def _scope(self) -> Scope:
-        trial, changes = self.trial, (self.migration.changes or {}).values()
-        digests = {*trial.down_objects.values(), *(c.before for c in changes), *(c.after for c in changes)}
-        return Scope(
-            max_rows=max(trial.max_rows, get_max_rows()),
-            names={*trial.checksums_after, *trial.initial_values, *trial.sequences},
-            scanned=trial.checksums_after,
-            digests=set(filter(None, digests)),
-        )
+        return build_scope(self.migration, self.trial)
 
     async def run(self, cursor: Cursor) -> Restoration:
         """Run `down` as the trial did. Raise `Conflict`, which rolls it back, if it would destroy later work."""
@@ -108,12 +103,28 @@ class MigrationUndo:
         require_no_later_writes(self.request, await find_filled_columns(observer, self.trial.initial_values))
         unedited = await self._check_large_created_tables(observer)
         current = await observer.lock_and_read()
+        manual = await find_manual_undo(observer.cursor, self.migration, self.trial, current)
+        if manual and manual.grade is Grade.NOTHING:
+            if not (
+                current.sequences and (observer.setval_targets or "RESTART" in self.request.down.upper())
+            ):
+                return manual
+            manual = Restoration.unverified(
+                f"{manual.detail}; its sequences were not compared with the original"
+            )
+        # `down` may still be due for later rows or a sequence. It counts only if it passes every check.
         changes = self.migration.changes or {}
-        self._require_unaltered(
-            [name for name, change in changes.items() if get_digest(current.schema, name) != change.after]
-        )
-        undone = await observer.run(self.down, current)
-        return await self._check_and_grade(observer, current, undone, unedited)
+        try:
+            self._require_unaltered(
+                [name for name, change in changes.items() if get_digest(current.schema, name) != change.after]
+            )
+            async with observer.cursor.connection.transaction():
+                undone = await observer.run(self.down, current)
+                return await self._check_and_grade(observer, current, undone, unedited)
+        except (Conflict, errors.IntegrityError, errors.DataError):
+            if manual is None:
+                raise
+            return manual
 
     async def _check_and_grade(
         self, observer: Observer, current: Snapshot, undone: Snapshot, unedited: set[str]
@@ -125,6 +136,7 @@ class MigrationUndo:
             [name for name, change in undone.changes.items() if change.before != expected.get(name)]
         )
         effect = await asyncio.to_thread(_compute_effect, current, undone)
+        await asyncio.to_thread(self._require_not_restored, effect)
         unscanned = [
             diff for diff in effect.removed if not diff.is_compared and diff.source.name not in unedited
         ]
@@ -141,6 +153,16 @@ class MigrationUndo:
                 f"objects in {self.request.database!r} were created, altered or dropped after the migration "
                 f"{self.request.name!r}: {', '.join(objects)}. Nothing was changed. Revert that and retry, or undo "
                 "the migration manually"
+            )
+
+    def _require_not_restored(self, effect: _DownEffect) -> None:
+        if tables := [
+            diff.source.name for diff in effect.removed if is_restored_twice(self.migration, self.trial, diff)
+        ]:
+            raise Conflict(
+                f"some data in {', '.join(tables)} is already as it was before the migration {self.request.name!r}, "
+                "and `down` would change it again. Nothing was changed. Do not run `down`: restore any other rows "
+                "manually, and resolve the step"
             )
 
     def _require_originals_kept(self, undone: Snapshot) -> None:

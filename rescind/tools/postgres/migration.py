@@ -1,5 +1,6 @@
 """Tool that runs a PostgreSQL migration, given both its `up` and its `down` SQL."""
 
+import re
 from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
@@ -7,10 +8,12 @@ from functools import partial
 from temporalio import activity
 
 from rescind import Absent, Applied, Call, Receipt, Restoration, Risk, Tool, Unknown
+from rescind._core.worker._attempt import get_activity_state
 from rescind.evidence import Refused
 from rescind.evidence.postgres import proves
 from rescind.tools.postgres._identity import identify_migrated_database
-from rescind.tools.postgres._later_steps import require_no_dependents, undo_step
+from rescind.tools.postgres._later_steps import ALREADY_UNDONE, require_no_dependents, undo_step
+from rescind.tools.postgres._logical_schema import get_digest, read_schema
 from rescind.tools.postgres._migration_file import (
     Script,
     parse_down,
@@ -20,13 +23,15 @@ from rescind.tools.postgres._migration_file import (
 )
 from rescind.tools.postgres._migration_models import Migrate, Migration, MigrationMarker, Touched
 from rescind.tools.postgres._observer import Scope, observe
-from rescind.tools.postgres._table_content import get_max_rows
+from rescind.tools.postgres._table_content import get_max_rows, use_canonical_settings
 from rescind.tools.postgres._transaction import (
     LOCK_RETRIES,
     Cursor,
     apply_once,
     look_up_outcome,
     read_marker_transaction_id,
+    reads_marker,
+    search_markers,
 )
 from rescind.tools.postgres._trial import UNDO_TIMEOUT_SECONDS, apply_with_trial
 from rescind.tools.postgres._undo_migration import MigrationUndo
@@ -59,10 +64,11 @@ async def migrate(call: Call[Migrate]) -> Migration:
 
 @activity.defn
 async def migrate_back(receipt: Receipt[Migrate, Migration]) -> Restoration:
-    """Run `down` and compare the result with the state before `up`.
+    """Run `down` and compare the result with the state before `up`. Skip it if the migration was reverted by hand.
 
     Raises:
-        Conflict: `down` would destroy data or objects that were written after the migration. Nothing was changed.
+        Conflict: `down` would destroy data or objects that were written after the migration, or change data that is
+            already restored, or the marker is missing. Nothing was changed.
     """
     call, request = receipt.call, receipt.call.request
 
@@ -75,6 +81,8 @@ async def migrate_back(receipt: Receipt[Migrate, Migration]) -> Restoration:
             )
             scope = Scope(get_max_rows())
             return await observe(cursor, old.run, secret=call.undo_key, script=up + down, scope=scope)
+        if marker.trial.manual_undo:
+            return marker.trial.manual_undo
         up, down = _parse_scripts(request, parse_recorded_up)
         work = MigrationUndo(request, up, down, marker, marker.trial, call.undo_key)
         if not work.is_needed:
@@ -82,9 +90,39 @@ async def migrate_back(receipt: Receipt[Migrate, Migration]) -> Restoration:
         await require_no_dependents(cursor, call.key, marker.objects, marker.trial)
         return await work.run(cursor)
 
-    return await undo_step(request.database, call.key, MigrationMarker, undo)
+    return await undo_step(
+        request.database, call.key, MigrationMarker, undo, partial(_check_unmarked, receipt)
+    )
 
 
+async def _check_unmarked(receipt: Receipt[Migrate, Migration], cursor: Cursor) -> Restoration | None:
+    """Grade a migration without a marker, or return None if it may be applied. Its result describes no data."""
+    request, result, undo = receipt.call.request, receipt.result, get_activity_state().undo
+    changes, made = result.changes or {}, {oid for oid, entry in result.touched.items() if entry.made}
+    async with use_canonical_settings(cursor):
+        schema = await read_schema(cursor, {d for c in changes.values() for d in (c.before, c.after) if d})
+    kept = made & {entry.oid for entry in schema.values()}
+    if undo and not (undo[2].unknown_undo or undo[2].undo):  # no earlier attempt can have removed the marker
+        is_gone = changes and not kept and all(get_digest(schema, n) == c.before for n, c in changes.items())
+        detail = "the marker is missing, and the schema is as before the migration; the data was not compared"
+        return Restoration.unverified(detail) if is_gone else None
+    # A finished undo leaves what `down` does not remove, and another saga may have run the same migration since.
+    is_applied = (
+        changes
+        and kept == made
+        and (
+            request.restores == "exact"
+            or re.search(r"(?i)\b(drop|alter|create)\b", request.down or request.up)
+        )
+        and all(get_digest(schema, name) == change.after for name, change in changes.items())
+        and all(
+            other.changes != changes for other in await search_markers(cursor, min(changes), MigrationMarker)
+        )
+    )
+    return None if is_applied else ALREADY_UNDONE
+
+
+@reads_marker
 @activity.defn
 async def find_migration(call: Call[Migrate]) -> Applied[Migration] | Absent | Unknown:
     """Look up the marker that was committed with the migration."""

@@ -20,7 +20,13 @@ from rescind.tools.postgres._introspection import (
     read_column_definition,
     read_table_definitions,
 )
-from rescind.tools.postgres._later_steps import require_no_dependents, undo_step
+from rescind.tools.postgres._later_steps import (
+    ALREADY_UNDONE,
+    fetch_step,
+    is_resolved,
+    require_no_dependents,
+    undo_step,
+)
 from rescind.tools.postgres._transaction import (
     LOCK_RETRIES,
     Cursor,
@@ -28,6 +34,8 @@ from rescind.tools.postgres._transaction import (
     fetch_one,
     look_up_outcome,
     read_later_markers,
+    reads_marker,
+    search_markers,
 )
 
 
@@ -107,7 +115,11 @@ async def rename_table_back(receipt: Receipt[RenameTable, RenamedTable]) -> Rest
         if current.digest != result.definition:
             raise Conflict(f"{subject} was altered after this step; it keeps its new name")
         renames = await read_later_markers(cursor, receipt.call.key, RenamedTable)
-        if any(later.oid == oid for later in renames.values()):
+        if [
+            key
+            for key, later in renames.items()
+            if later.oid == oid and not is_resolved(await fetch_step(key))
+        ]:
             raise Conflict(f"{subject} has its name from a later step and keeps it. Undo that step first")
         if await find_relation(cursor, request.schema_name, request.table):
             raise Conflict(f"{subject} cannot be renamed back: the name {request.table!r} is now in use")
@@ -115,9 +127,19 @@ async def rename_table_back(receipt: Receipt[RenameTable, RenamedTable]) -> Rest
         await _execute_rename(cursor, request.schema_name, request.to, request.table)
         return Restoration.exact()
 
-    return await undo_step(request.database, receipt.call.key, RenamedTable, undo)
+    async def check_unmarked(cursor: Cursor) -> Restoration | None:
+        result = receipt.result
+        is_renamed = (
+            result.changed and await find_table_oid(cursor, request.schema_name, request.to) == result.oid
+        )
+        # Another saga may have made the same change after this one's undo.
+        is_left = is_renamed and result not in await search_markers(cursor, result.definition, RenamedTable)
+        return None if is_left else ALREADY_UNDONE
+
+    return await undo_step(request.database, receipt.call.key, RenamedTable, undo, check_unmarked)
 
 
+@reads_marker
 @activity.defn
 async def find_renamed_table(call: Call[RenameTable]) -> Applied[RenamedTable] | Absent | Unknown:
     """Look up the marker that was committed with the rename."""
@@ -238,9 +260,13 @@ async def drop_column(receipt: Receipt[AddColumn, AddedColumn]) -> Restoration:
         )
         return Restoration.exact()
 
-    return await undo_step(request.database, receipt.call.key, AddedColumn, undo)
+    async def check_unmarked(cursor: Cursor) -> Restoration | None:
+        return None if await _has_column(cursor, receipt.result) else ALREADY_UNDONE
+
+    return await undo_step(request.database, receipt.call.key, AddedColumn, undo, check_unmarked)
 
 
+@reads_marker
 @activity.defn
 async def find_added_column(call: Call[AddColumn]) -> Applied[AddedColumn] | Absent | Unknown:
     """Look up the marker that was committed with the column."""

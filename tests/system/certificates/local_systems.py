@@ -241,7 +241,7 @@ def widened(dsn: str) -> tuple[AddColumn, Database]:
 
 
 def migrated(dsn: str) -> tuple[Migrate, Database]:
-    """A migration that makes a table; where that is gone, its undo asks a person, since `up` may have done more."""
+    """A migration that makes a table."""
     up, down = "CREATE TABLE settings (name text PRIMARY KEY)", "DROP TABLE settings"
     world = Database(dsn, change=up, removal=down, disturbance="INSERT INTO settings VALUES ('theirs')")
     return Migrate(database="postgres.migrate", name="settings", up=up, down=down, restores="exact"), world
