@@ -148,7 +148,10 @@ def find_file(call: Call[WriteFile]) -> Applied[WrittenFile] | Absent | Unknown:
         temp_files = location.list_temp_files(call.key)  # first, so that a concurrent rename is not missed
         current = location.read_snapshot()
         if current is not None and current.key == call.key:
-            return Applied(result=_build_result(request))
+            # An edit in place keeps the key, which shows only that the step once wrote the file.
+            is_restored = before.file and _hash_text(request) != current.digest == before.file.digest
+            why = f"the step wrote {location.display_name}, which now has its previous content again"
+            return Unknown(why=why) if is_restored else Applied(result=_build_result(request))
         if _matches_before_image(current, before):
             if not temp_files:
                 doubt = _explain_other_host(location, before)
