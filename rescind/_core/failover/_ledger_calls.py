@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any, LiteralString, NamedTuple
+from typing import NamedTuple
 
 from pydantic import BaseModel, JsonValue
 
@@ -313,8 +313,3 @@ def _encode_step(at: EffectAddress, step: RestoredStep, encryption: EncryptionCo
         ],
     )
     return at.saga, at.key, list(at.seq), document, encode_optional_jsonb(step.request)
-
-
-async def call_function(ledger: RestoreCalls, kind: Any, function: LiteralString, *values: object) -> Any:
-    """Call a function of `failover.sql` that has no method, because the methods of `Ledger` are public."""
-    return await ledger._call_for_value(kind, function, *values)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (this module's class)

@@ -10,7 +10,7 @@ from functools import partial
 from pydantic import JsonValue
 
 from rescind._core.approvals._payloads import REQUEST_APPROVAL_ACTIVITY
-from rescind._core.failover._ledger_calls import REPAIR_EPOCH, call_function
+from rescind._core.failover._ledger_calls import REPAIR_EPOCH
 from rescind._core.failover._lost_decisions import apply_request_changes, restore_approval
 from rescind._core.failover._step_timeline import (
     StepChanges,
@@ -22,6 +22,7 @@ from rescind._core.failover._step_timeline import (
     seconds_since,
 )
 from rescind._core.ledger._client import Ledger
+from rescind._core.ledger._connection import call_function
 from rescind._core.ledger._errors import IllegalTransition
 from rescind._core.ledger._results import StepIsolation
 from rescind._core.protocol import _saga_activities

@@ -16,9 +16,10 @@ from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.contract._models import Restoration
 from rescind._core.contract._tool import Risk
 from rescind._core.contract._tool_names import format_tool_name
-from rescind._core.failover._ledger_calls import REPAIR_EPOCH, RestoredStep, call_function
+from rescind._core.failover._ledger_calls import REPAIR_EPOCH, RestoredStep
 from rescind._core.failover._lost_decisions import get_request_state, restore_approval, select_decisions
 from rescind._core.ledger._client import Ledger
+from rescind._core.ledger._connection import call_function
 from rescind._core.ledger._facts import FACTS
 from rescind._core.ledger._operator_calls import LookupFinding
 from rescind._core.ledger._results import EffectAddress, StepIsolation

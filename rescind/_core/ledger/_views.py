@@ -12,7 +12,7 @@ import psycopg
 from pydantic import BeforeValidator, JsonValue
 
 from rescind._core.contract._models import Repeat
-from rescind._core.ledger._connection import LedgerConnection, ResultDecoder, object_decoder
+from rescind._core.ledger._connection import LedgerConnection, ResultDecoder, call_function, object_decoder
 from rescind._core.ledger._errors import LedgerKeyUnavailable, LedgerUnavailable
 from rescind._core.ledger._locks import LockEntry
 from rescind._core.ledger._operator_calls import OpenSaga, with_plain_digest
@@ -249,7 +249,7 @@ class ViewCalls(LedgerConnection):
 
 async def fetch_possible_duplicate(ledger: LedgerConnection, at: EffectAddress) -> bool:
     """Return whether a step may have taken effect twice. This is no method of `Ledger`, whose methods are public."""
-    return await ledger._call_for_value(bool, "show", at.saga, at.key)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (same package)
+    return bool(await call_function(ledger, bool, "show", at.saga, at.key))
 
 
 class BrowseCalls(LedgerConnection):

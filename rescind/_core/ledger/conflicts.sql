@@ -511,8 +511,27 @@ begin
     other_saga := coalesce(other_saga, find_purged_conflict(e));
 end $$;
 
--- Record the saga of the later step that a running compensation found in its way. `call_key` is that step's
--- idempotency key, which ends with a hash of its effect key.
+-- The later steps of other sagas on the effect's resources that have this idempotency key, which ends with a hash of
+-- their effect key.
+create or replace function later_steps_with_key(e effect, call_key text) returns setof effect language sql stable as $$
+    select other.* from uses_since(e.saga, e.resources, e.first_turn) as other
+    where right(call_key, 32) = left(encode(sha256(convert_to(other.key, 'utf8')), 'hex'), 32)
+$$;
+
+-- For a compensation that finds a later step's marker: that step's key, and whether an operator has undone it by hand.
+create or replace function find_later_step(saga_id text, effect_key text, call_key text) returns jsonb
+language sql stable as $$
+    select jsonb_build_object('step', (
+        select jsonb_build_array(other.key, other.state = 'resolved' and other.restoration ->> 'grade' <> 'residue')
+        from effect as e, lateral (
+            select * from later_steps_with_key(e, call_key)
+            union all
+            select * from effect
+            where saga = saga_id and right(call_key, 32) = left(encode(sha256(convert_to(key, 'utf8')), 'hex'), 32)) as other
+        where e.key = effect_key and e.saga = saga_id limit 1))
+$$;
+
+-- Record the saga of the later step that a running compensation found in its way. `call_key` is that step's key.
 create or replace function record_conflict(saga_id text, effect_key text, call_key text) returns jsonb
 language plpgsql as $$
 declare
@@ -520,9 +539,7 @@ declare
     was effect := known_effect(saga_id, effect_key);
     become effect := was;
 begin
-    select other.saga into become.conflict_saga
-    from uses_since(saga_id, was.resources, was.first_turn) as other
-    where right(call_key, 32) = left(encode(sha256(convert_to(other.key, 'utf8')), 'hex'), 32);
+    select other.saga into become.conflict_saga from later_steps_with_key(was, call_key) as other;
     if was.state = 'undoing' and become is distinct from was then
         perform store('record_conflict', entered, entered, was, become, '{}');
     end if;

@@ -10,12 +10,8 @@ from contextlib import asynccontextmanager
 from psycopg import errors
 from pydantic import BaseModel, Field
 
-from rescind import Grade, Restoration
-from rescind._core.ledger._recovery import EffectOutline
-from rescind._core.protocol._keys import provider_key, provider_undo_key
-from rescind._core.protocol._states import RecordState
-from rescind._core.worker._attempt import get_activity_state
-from rescind._core.worker._isolation import StepConflict
+from rescind import Restoration
+from rescind._core.worker._isolation import StepConflict, fetch_later_step
 from rescind.evidence import Conflict
 from rescind.tools.postgres._manual_undo import build_scope, find_manual_undo
 from rescind.tools.postgres._migration_models import MigrationMarker, Touched, Trial
@@ -84,7 +80,7 @@ async def _attribute_conflicts(cursor: Cursor, key: str, marker: BaseModel) -> A
         yield
     except Conflict as error:
         for other in () if isinstance(error, StepConflict) else related:
-            if not is_resolved(await fetch_step(other)):
+            if not await is_resolved(other):
                 raise StepConflict(str(error), other) from error
         raise
     except errors.DependentObjectsStillExist as error:
@@ -117,44 +113,25 @@ async def require_no_dependents(
             )
 
 
-async def fetch_step(key: str) -> EffectOutline | None:
-    """Return the ledger's record of the later step that has this marker, or None outside a saga's undo."""
-    if (undo := get_activity_state().undo) is None:
-        return None
-    ledger, address, _ = undo
-    # Only this call finds a saga by a marker's key. The second one withdraws the conflict that the first records.
-    saga = await ledger.record_conflict(address, key)
-    await ledger.record_conflict(address, "")
-    outline = await ledger.outline(saga or address.saga)
-    return next(
-        (step for step in (outline.effects if outline else ()) if provider_key(step.key) == key), None
-    )
-
-
-def is_resolved(step: EffectOutline | None) -> bool:
-    """Return whether an operator has reported the step as undone. A waiver has the grade `residue`."""
-    return (
-        step is not None
-        and step.state is RecordState.RESOLVED
-        and Restoration.model_validate(step.restoration).grade is not Grade.RESIDUE
-    )
+async def is_resolved(key: str) -> bool:
+    """Return whether an operator has reported the later step with this marker as undone by hand."""
+    return (await fetch_later_step(key))[1]
 
 
 async def _is_undone_manually(cursor: Cursor, key: str, marker: MigrationMarker, trial: Trial) -> bool:
     """Return whether the database or an operator says so. The former is recorded for that migration's own undo."""
-    step = await fetch_step(key)
+    secret, is_reported = await fetch_later_step(key)
 
     async def check(observer: Observer) -> Restoration | None:
         current = await observer.lock_and_read()
-        return await find_manual_undo(cursor, marker, trial, current, has_seed=step is not None)
+        return await find_manual_undo(cursor, marker, trial, current, has_seed=secret is not None)
 
     async with cursor.connection.transaction(force_rollback=True):  # releases the locks
-        secret = provider_undo_key(step.key) if step else ""
-        found = await observe(cursor, check, secret=secret, script=[], scope=build_scope(marker, trial))
+        found = await observe(cursor, check, secret=secret or "", script=[], scope=build_scope(marker, trial))
     if found:
         noted = marker.model_copy(update={"trial": trial.model_copy(update={"manual_undo": found})})
         await replace_marker(cursor, key, "postgres.migrate", noted)
-    return found is not None or is_resolved(step)
+    return found is not None or is_reported
 
 
 def _iter_shared_data(earlier: Trial, later: Trial) -> Iterator[str]:

@@ -22,7 +22,6 @@ from rescind.tools.postgres._introspection import (
 )
 from rescind.tools.postgres._later_steps import (
     ALREADY_UNDONE,
-    fetch_step,
     is_resolved,
     require_no_dependents,
     undo_step,
@@ -115,11 +114,7 @@ async def rename_table_back(receipt: Receipt[RenameTable, RenamedTable]) -> Rest
         if current.digest != result.definition:
             raise Conflict(f"{subject} was altered after this step; it keeps its new name")
         renames = await read_later_markers(cursor, receipt.call.key, RenamedTable)
-        if [
-            key
-            for key, later in renames.items()
-            if later.oid == oid and not is_resolved(await fetch_step(key))
-        ]:
+        if [key for key, later in renames.items() if later.oid == oid and not await is_resolved(key)]:
             raise Conflict(f"{subject} has its name from a later step and keeps it. Undo that step first")
         if await find_relation(cursor, request.schema_name, request.table):
             raise Conflict(f"{subject} cannot be renamed back: the name {request.table!r} is now in use")
