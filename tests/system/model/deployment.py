@@ -4,7 +4,7 @@ import asyncio
 import os
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -26,7 +26,7 @@ from tests.rescind.sagas import until
 from tests.support.faults.process import Process
 from tests.support.postgres_cluster import ReplicatedLedger, run_replicated_ledger
 from tests.system.harness import fetch_namespace_id
-from tests.system.model.driver import STALL_SECONDS, Driver
+from tests.system.model.driver import STALL_SECONDS, Driver, Servers
 from tests.system.model.oracle import Rule
 from tests.system.model.pivots.driver import PivotDriver
 from tests.system.model.pivots.series_driver import SeriesDriver
@@ -51,6 +51,12 @@ class Mutation:
     disabled_predicate: str = ""
 
 
+def _build_driver(client: Client, scenario: Scenario, servers: Servers) -> Driver:
+    if not scenario.first.sagas[0].pivot:
+        return Driver(client, scenario, servers)
+    return (PivotDriver if scenario.first.shape == "one saga" else SeriesDriver)(client, scenario, servers)
+
+
 async def run_scenarios(
     scenarios: Sequence[Scenario],
     servers: Description | DevServers,
@@ -59,6 +65,8 @@ async def run_scenarios(
     *,
     processes: int = 1,
     keys: str = "",
+    build_driver: Callable[[Client, Scenario, Servers], Driver] = _build_driver,
+    inspect: Callable[[Client, ReplicatedLedger], Awaitable[None]] | None = None,
 ) -> list[Driver]:
     """Play the scenarios and let recovery finish.
 
@@ -69,6 +77,8 @@ async def run_scenarios(
         mutations: The faults to build into the engine.
         processes: How many worker processes serve every queue: one or two.
         keys: The encryption keys of all workers and clients.
+        build_driver: Creates the caller and operator of a scenario.
+        inspect: Awaited once the workers have stopped, while the ledger still runs.
     """
     own_servers = servers if isinstance(servers, DevServers) else None
     description = servers.description if isinstance(servers, DevServers) else servers
@@ -89,7 +99,12 @@ async def run_scenarios(
             "RESCIND_KEYS": keys,
             "MODEL_DISABLED_PREDICATES": " ".join(mutation.disabled_predicate for mutation in mutations),
         }
-        return await _Deployment(client, own_servers, ledger, environment, logs).run(scenarios, processes)
+        deployment = _Deployment(client, own_servers, ledger, environment, logs)
+        drivers = {each.name: build_driver(client, each, deployment) for each in scenarios}
+        await deployment.run(drivers, processes)
+        if inspect:
+            await inspect(client, ledger)
+        return list(drivers.values())
 
 
 def count_events(drivers: Sequence[Driver]) -> Counter[str]:
@@ -106,12 +121,6 @@ def count_events(drivers: Sequence[Driver]) -> Counter[str]:
     for driver in drivers:
         counts += driver.operator.accepted + driver.disruptions
     return counts
-
-
-def _choose_driver(scenario: Scenario) -> type[Driver]:
-    if not scenario.first.sagas[0].pivot:
-        return Driver
-    return PivotDriver if scenario.first.shape == "one saga" else SeriesDriver
 
 
 class _Deployment:
@@ -135,9 +144,8 @@ class _Deployment:
         self._series_slots = asyncio.Semaphore(_CONCURRENT_SERIES)
         self._running: set[Driver] = set()
 
-    async def run(self, scenarios: Sequence[Scenario], processes: int) -> list[Driver]:
+    async def run(self, drivers: dict[str, Driver], processes: int) -> None:
         self._namespace_id = await fetch_namespace_id(self._client)
-        drivers = {each.name: _choose_driver(each)(self._client, each, self) for each in scenarios}
         providers = {name: driver.provider for name, driver in drivers.items()}
         async with (
             serve_providers(providers) as port,
@@ -158,7 +166,6 @@ class _Deployment:
                 )
             for driver in drivers.values():
                 await driver.audit_ledger()
-        return list(drivers.values())
 
     async def fetch_saga(self, saga_id: str) -> SagaView | None:
         async with self._outage_lock, asyncio.timeout(STALL_SECONDS):

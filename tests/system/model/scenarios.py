@@ -265,6 +265,7 @@ class SagaProgram(BaseModel):
         pivot: The only step of one of its groups. No earlier step has the same tool.
         starts_run: Whether the workflow continues as new before the block.
         waits_for_operator: Whether the workflow waits after the block until its sagas up to this one have ended.
+        undoes_last_step: Whether the workflow calls `saga.undo` after its commit. Only the cuts draw and judge that.
     """
 
     name: str
@@ -281,6 +282,7 @@ class SagaProgram(BaseModel):
     once: bool = False
     starts_run: bool = False
     waits_for_operator: bool = False
+    undoes_last_step: bool = False
 
     @property
     def later_work(self) -> list[Work]:

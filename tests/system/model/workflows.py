@@ -70,6 +70,8 @@ class RunSagas:
             outcome = await self._run_block(saga)
             if outcome == "committed":
                 self._kept.add(saga.name)
+                if saga.undoes_last_step:
+                    await self.entered[saga.name].undo(self.entered[saga.name].report().steps[-1].step)
                 await self._run_work(saga.after_block)
         except PlannedError:
             outcome = "abandoned"
