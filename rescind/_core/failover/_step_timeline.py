@@ -68,7 +68,7 @@ class StepTimeline:
         changes: StepChanges,
         restored: set[str],
     ) -> None:
-        seq = next((tuple(item.params["seq"]) for item in activities if item.params.get("seq")), ())
+        seq = next((tuple(item.params["seq"]) for item in activities if item.params.get("seq")), (0,))
         self.address = EffectAddress(address.saga, address.epoch, address.key, seq)
         self.is_unsettled = self._is_closed = False
         self.handed_over: RecordState | None = None
@@ -101,7 +101,13 @@ class StepTimeline:
                 is_closed = False
             elif _is_undo(item) and not is_closed:  # the undo of a closed step succeeds without a call
                 writes.append(self._write(item, self._restore_undo, item, item.reported_state not in seen))
-        return [*writes, *self._list_call_writes(calls, seen)]
+        writes += self._list_call_writes(calls, seen)
+        # An undo shows that a step exists, even a quick one whose workflow task had not ended.
+        if self._state is None and any(
+            _is_undo(item) or item.name == CLAIM_SAGA_ACTIVITY.name for item in self._all
+        ):
+            writes.append(self._write(self._all[-1], self._hand_over_unless, *RecordState))
+        return writes
 
     def _write(
         self, at: SagaActivity | datetime, restore: Callable[..., Awaitable[object]], *args: object

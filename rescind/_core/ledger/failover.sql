@@ -256,7 +256,7 @@ begin
     end if;
     select coalesce((body ->> 'activity_attempt')::int, was.attempt) into recorded
     from journal
-    where saga = was.saga and event = 'begin' and body ->> 'key' = effect_key
+    where saga = was.saga and event in ('begin', 'repair') and body ->> 'key' = effect_key
       and body ->> 'run' = step #>> '{origin,run_id}'
       and (was.unproven <> '{}' or coalesce((origin_of(was) ->> 'scheduled_at')::timestamptz = scheduled_at, true))
     order by n desc limit 1;
@@ -314,7 +314,8 @@ begin
     this.owner := coalesce(this.owner, step #>> '{origin,run_id}');
     this.labels := coalesce(this.labels, nullif(step -> 'labels', 'null'));
     this.min_version := greatest(this.min_version, 5);  -- older workers would take the marker for a before-image
-    perform store('repair', entered, this, was, become);
+    perform store('repair', entered, this, was, become, case when (step ->> 'activity_attempts')::int > 0  -- for a later repair
+        then jsonb_build_object('run', step #> '{origin,run_id}', 'activity_attempt', step -> 'activity_attempts') else '{}' end);
     insert into incomplete_effect select effect_key where was.key is null;
     if this.pivots is not null then  -- as in `begin`, a reset may have continued the saga
         delete from stall where saga = saga_id and kind = 'unfinished';
@@ -351,7 +352,7 @@ end $$;
 create or replace function restore_outcome(e effect, step jsonb, result_body jsonb) returns effect
 language plpgsql as $$
 begin
-    if may_lack_before(e) then
+    if may_lack_before(e) and not starts_with(e.tool, 'remote.') then  -- that has at most a baseline, whose lack shows
         e.before := lost_before_image();
     end if;
     if step ->> 'state' in ('absent', 'in_doubt') then
@@ -564,6 +565,7 @@ declare
     entered saga;
     this saga;
 begin
+    perform enter(saga_id, -1) where claim_epoch > 0;  -- no history may show the quick steps that preceded the claim
     select * into entered from saga where id = saga_id for no key update;
     if entered.state = 'open' and wanted = 'committed' then
         perform restore_saga(saga_id, 'sealed', 0, null, null, '{}');
@@ -578,6 +580,9 @@ begin
     if claim_epoch > this.epoch then
         this.epoch := claim_epoch;
         this.owner := claimant;
+        if entered.state = 'committed' then
+            author := author || jsonb_build_object('locked', grant_locks(saga_id, 'undo', locks_to_retake(saga_id)));
+        end if;
         this.part := array(select key from effect as e
             where e.saga = saga_id and key = any (this.part || keys) and may_be_applied(e) and not has_residue(e)
               and not is_no_op(e) order by seq, key);
