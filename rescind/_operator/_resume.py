@@ -207,7 +207,7 @@ async def _has_parent_seen_end(client: Client, run: WorkflowExecutionDescription
     except RPCError as error:
         if error.status is not RPCStatusCode.NOT_FOUND:
             raise
-        return True
+        return False  # its retention has ended before the child's
     if parent.workflow_extended_info.reset_run_id or not parent.workflow_execution_info.HasField(
         "close_time"
     ):

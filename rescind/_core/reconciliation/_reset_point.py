@@ -341,7 +341,8 @@ async def _find_lost_child(client: Client, run: ClosedRun, point: int) -> str | 
         ):
             return (
                 f"its child workflow {call.child} has closed since the workflow stopped, and a new run would never "
-                "get that child's result"
+                "get that child's result. Only if the workflow never waits for that child, you can continue it with "
+                f"`temporal workflow reset`, at event {point}"
             )
     return None
 

@@ -33,6 +33,8 @@ from rescind.tools.postgres._session import apply_settings, defer_constraints
 from rescind.tools.postgres._table_diff import WHOLE_ROWS, TableDiff, diff_tables
 from rescind.tools.postgres._transaction import Cursor
 
+_EQUAL_DATA = Restoration.unverified("the data is as it was before the migration, so `down` was not run")
+
 
 @dataclass(frozen=True, slots=True)
 class _DownEffect:
@@ -108,7 +110,8 @@ class MigrationUndo:
             if not (
                 current.sequences and (observer.setval_targets or "RESTART" in self.request.down.upper())
             ):
-                return manual
+                # The application may have written the original values itself.
+                return manual if self.migration.changes or not current.tables else _EQUAL_DATA
             manual = Restoration.unverified(
                 f"{manual.detail}; its sequences were not compared with the original"
             )

@@ -37,7 +37,8 @@ def prices(database):
 @pytest.mark.parametrize(
     ("scripts", "later", "grade"),
     [
-        *((each, "", Grade.NOTHING) for each in (CENTS, KEYLESS, TABLE, COLUMN, FUNCTION, BOTH, RENAME)),
+        *((each, "", Grade.NOTHING) for each in (TABLE, COLUMN, FUNCTION, BOTH, RENAME)),
+        *((each, "", Grade.UNVERIFIED) for each in (CENTS, KEYLESS)),
         *((each, INSERT, Grade.UNVERIFIED) for each in (CENTS, COLUMN, BOTH)),
         (CENTS, "DROP TABLE price", Grade.NOTHING),
     ],
