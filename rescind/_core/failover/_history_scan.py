@@ -137,8 +137,8 @@ async def _read_activities(client: Client, listed: WorkflowExecutionInfo) -> lis
     description = await describe_workflow(client, run.workflow_id, run.run_id)
     for pending in description.raw_description.pending_activities:
         if activity := unclosed.get(pending.activity_id):
-            is_waiting = pending.state == PendingActivityState.PENDING_ACTIVITY_STATE_SCHEDULED
-            activity.attempts = pending.attempt - is_waiting
+            activity.is_waiting = pending.state == PendingActivityState.PENDING_ACTIVITY_STATE_SCHEDULED
+            activity.attempts = pending.attempt - activity.is_waiting
             if activity.role is Role.UNDO:
                 details = pending.last_failure.application_failure_info.details
                 activity.result = await run.decode(details.payloads, activity)

@@ -190,10 +190,9 @@ class StepTimeline:
         if failed := parse_or_none(undo.result, FailedUndo):
             is_lost |= await restore_facts(self._ledger, at.saga, [at.key], failed.facts)
         # As after a worker's death, the lookup decides about the repeat of a call that may have been made.
-        if undo.role is Role.UNDO and undo.attempts and not (failed and undo.failure):
-            await restore_facts(
-                self._ledger, at.saga, [at.key], {"unknown_undo": {}, "was_seen": True}, is_assumed=True
-            )
+        if undo.role is Role.UNDO and undo.attempts and not (failed and (undo.failure or undo.is_waiting)):
+            facts: dict[str, JsonValue] = {"unknown_undo": {}, "may_have_returned": True, "was_seen": True}
+            await restore_facts(self._ledger, at.saga, [at.key], facts, is_assumed=True)
         return is_lost
 
     async def _reopen_for_undo(self, claim: SagaActivity) -> bool:

@@ -61,6 +61,7 @@ class OpenEffect:
     Likewise, one that `is_unrepeated` is undone, but its compensation never returned and may have stopped halfway.
     `is_confirmed` means that its result is from an operator, and `result_fields` are those that a `confirm` takes.
     `is_reopened` means that an operator has withdrawn a decision and not yet made another, whatever `how` says.
+    It `is_handed_over` if a repair did that instead, because it could not replay the step's history.
 
     `goes_forward` means that the saga is past its pivot, so that nothing undoes the step. If it `has_failed` there, it
     is absent or partly applied, and its lookup is repeated while it `is_pending`. In a rollback, an earlier step
@@ -98,6 +99,7 @@ class OpenEffect:
     is_pending: bool = False
     can_hold_forward: bool = False
     has_expired_hold: bool = False
+    is_handed_over: bool = False
 
     @property
     def remains(self) -> Remains:

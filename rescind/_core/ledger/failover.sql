@@ -460,8 +460,9 @@ begin
     return note_loss(split_part(saga_id, '/', 1), (e.state, e.attempt) is distinct from (was.state, was.attempt));
 end $$;
 
--- Add the facts that outstanding steps lack. With `is_assumed`, do so only if writes are known or declared to be lost,
--- because a compensation that is unfinished after a lossless switchover has only waited for the ledger.
+-- Add the facts that outstanding steps lack. One that `is_assumed` needs evidence of a loss, because a compensation that
+-- is unfinished after a lossless switchover has only waited for the ledger. A forced repair is evidence enough for a
+-- step that has no running undo on record.
 create or replace function restore_facts(saga_id text, keys text[], known jsonb, is_assumed boolean) returns jsonb
 language plpgsql as $$
 declare
@@ -471,27 +472,27 @@ declare
     this saga;
     is_lost boolean := false;
 begin
-    if is_being_repaired(saga_id) and (not is_assumed or exists (
-        select from watermark
-        where namespace = split_part(saga_id, '/', 1) and (behind is not null or timeline = 'forced' or has_lost_writes)))
-    then
-        for was in select * from effect where key = any (keys) and state not in ('absent', 'undone', 'resolved') order by key
-        loop
-            entered := enter(was.saga, -1);
-            this := entered;
-            was := known_effect(was.saga, was.key);
-            become := was;
-            become.facts := known || coalesce(was.facts, '{}');
-            continue when become.facts = coalesce(was.facts, '{}');
-            if known ? 'unknown_undo' and was.facts -> 'unknown_undo' is null then
-                become := with_unknown_undo(become, clock_timestamp(), '{}');
-            elsif known ? 'undo_requested' and this.state in ('sealed', 'committed') then
-                this.part := array_remove(this.part, was.key) || was.key;
-            end if;
-            perform store('repair', entered, this, was, become);
-            is_lost := not is_assumed;
-        end loop;
-    end if;
+    for was in
+        select e.* from effect as e, watermark as w
+        where key = any (keys) and state not in ('absent', 'undone', 'resolved') and is_being_repaired(saga_id)
+          and w.namespace = split_part(saga_id, '/', 1)
+          and (not is_assumed or behind is not null or has_lost_writes or (timeline = 'forced' and state <> 'undoing'))
+        order by key
+    loop
+        entered := enter(was.saga, -1);
+        this := entered;
+        was := known_effect(was.saga, was.key);
+        become := was;
+        become.facts := known || coalesce(was.facts, '{}');
+        continue when become.facts = coalesce(was.facts, '{}');
+        if known ? 'unknown_undo' then
+            become := with_unknown_undo(become, clock_timestamp(), '{}');
+        elsif known ? 'undo_requested' and this.state in ('sealed', 'committed') then
+            this.part := array_remove(this.part, was.key) || was.key;
+        end if;
+        perform store('repair', entered, this, was, become);
+        is_lost := not is_assumed;
+    end loop;
     return note_loss(split_part(saga_id, '/', 1), is_lost);
 end $$;
 
@@ -542,7 +543,7 @@ begin
     become.restoration := null;
     become.facts := become.facts - 'is_disputed' - 'is_unrepeated' - 'is_declared_absent';
     perform store_reopened(entered, was, with_facts(become, '{"was_with_operator": true}'),
-        jsonb_build_object('who', 'the repair', 'word', word));
+        jsonb_build_object('who', 'the repair', 'word', word, 'is_handed_over', true));
     perform note_loss(split_part(saga_id, '/', 1), true);
     return jsonb_build_object('state', become.state);
 end $$;

@@ -49,7 +49,7 @@ $$;
 
 -- The facts that concern the compensation's calls for one effect, and not for a second or a corrected one.
 create or replace function undo_call_facts() returns text[] language sql immutable as $$
-    select '{undo,undo_names_key,was_seen,unknown_undo,may_be_half_undone,is_repeat_requested}'::text[]
+    select '{undo,undo_names_key,was_seen,unknown_undo,may_have_returned,may_be_half_undone,is_repeat_requested}'::text[]
 $$;
 
 -- A workflow that does not know of an operator's waiver, as after a reset, must not report the saga as undone.

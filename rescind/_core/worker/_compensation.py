@@ -353,7 +353,11 @@ class Compensation:
             or bool(unknown and unknown.has_read_key)
             or (kind.undo_names_key and not self._calls.has_compensated),
             names_key=self._calls.names_key,
-            repeat_delay=_late_requests.get_repeat_delay(tool),
+            # The provider may still be processing a refund whose return the ledger has lost.
+            repeat_delay=max(
+                _late_requests.get_repeat_delay(tool),
+                self._verify_within if self._stored.may_have_returned else 0,
+            ),
             undo_delay=tool.verify_within.total_seconds() if tool.verify_within else 0,
             has_effect_id=tool.effect_id is not None,
             states_sharing=states_sharing(tool),

@@ -12,6 +12,7 @@ import pytest
 
 from rescind._core._timings import TIMINGS
 from rescind._core.failover._history_scan import HistoryScan
+from rescind._core.failover._ledger_rebuild import LedgerRebuilder
 from rescind._core.failover._watcher import repair_ledger
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind._core.recovery._history import Role
@@ -238,3 +239,17 @@ async def test_repair_restores_the_undo_after_a_lost_reopening(
             monkeypatch.setattr(HistoryScan, "run", AsyncMock(return_value=history))
             await repair_ledger(bank.client, ledger, namespace_id, "anna", forced=timedelta(hours=1))
             assert [row.state for row in (await ledger.show(f"{namespace_id}/{saga}")).effects] == [state]
+
+
+async def test_step_whose_decision_does_not_fit_goes_to_an_operator(bank, orders, stack_environment) -> None:
+    """The waiver is in no history, so the reopening finds nothing to reopen. A second repair changes nothing."""
+    saga, namespace_id = get_saga(orders["reopened"]), await fetch_namespace_id(bank.client)
+    found = await HistoryScan(bank.client, datetime.now(UTC) - timedelta(hours=1)).run()
+    history = [item for item in found if item.saga == saga and item.params.get("verb") != Action.WAIVE]
+    async with Ledger(install_ledger(stack_environment)[1], connections=1) as ledger:
+        await ledger.force_repair(namespace_id, timedelta(hours=1), "anna")
+        for expected in ({f"{saga}/wire#1": "stuck"}, {}):
+            await (rebuilder := LedgerRebuilder(ledger, namespace_id)).apply(history)
+            assert rebuilder.handed_over == expected
+        [effect] = (await ledger.desk())[0].effects
+        assert (effect.is_handed_over, effect.is_reopened, "reopen" in effect.error) == (True, True, True)
