@@ -25,7 +25,6 @@ from rescind._core.recovery._history import parse_or_none, read_steps_from_histo
 from rescind._core.recovery._payloads import UNDO_REFUSED
 from rescind._core.recovery._saga_report import FAILURE_TYPES_WITH_REPORT, get_refreshed_report
 from rescind._core.recovery._waits import Wait, fetch_waits
-from rescind._core.saga._saga import QUERY
 from rescind._core.worker._workflow_status import describe_workflow
 from rescind._operator._connection import Server, fetch_namespace_id
 from rescind._operator._errors import ExitCode, Stopped
@@ -34,6 +33,7 @@ from rescind._operator._submit import find_failure_type
 from rescind.agents._payloads import AGENT_REFUSED
 from rescind.ledger import SagaStatus, SagaView
 from rescind.plans._payloads import PLAN_REFUSED
+from rescind.saga import QUERY
 
 _EXIT_CODES_BY_OUTCOME: Mapping[Outcome, ExitCode] = {
     Outcome.COMPLETED: ExitCode.DONE,

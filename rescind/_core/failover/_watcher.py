@@ -88,7 +88,7 @@ async def repair_ledger(
     return rebuilder.restored
 
 
-async def measure_backup_age(ledger: Ledger, namespace_id: str) -> timedelta:
+async def _measure_backup_age(ledger: Ledger, namespace_id: str) -> timedelta:
     """Return for how long a restored ledger may lack writes. Workers that ran too early have renewed `complete_at`."""
     newest, status = (
         await ledger.sagas(f"{namespace_id}/", limit=1),
@@ -96,6 +96,36 @@ async def measure_backup_age(ledger: Ledger, namespace_id: str) -> timedelta:
     )
     started = newest[0].started - _RESTORE_MARGIN if newest else datetime.fromtimestamp(0, UTC)
     return datetime.now(UTC) - min(started, status.complete_at)
+
+
+async def check_and_repair(
+    client: Client,
+    ledger: Ledger,
+    namespace_id: str,
+    who: str,
+    forced: timedelta | None,
+    *,
+    skip_unreadable: bool,
+) -> LedgerRebuilder:
+    """Finish a failover's repair, or else treat the ledger as a backup, which can look complete."""
+    rebuilder, is_paused = (
+        LedgerRebuilder(ledger, namespace_id),
+        (await ledger.watch_timeline(namespace_id)).is_paused,
+    )
+    since = (
+        forced if is_paused else max(forced or timedelta(), await _measure_backup_age(ledger, namespace_id))
+    )
+    await repair_ledger(
+        client,
+        ledger,
+        namespace_id,
+        who,
+        forced=since,
+        skip_unreadable=skip_unreadable,
+        rebuilder=rebuilder,
+        has_workers=bool(forced or is_paused),
+    )
+    return rebuilder
 
 
 async def reconcile_restored_ledger(
@@ -115,20 +145,14 @@ async def reconcile_restored_ledger(
         temporalio.service.RPCError: The server is unavailable. Sagas stay blocked until the call is repeated.
         rescind.ledger.LedgerError: The ledger is unavailable, with the same result.
     """
-    age, rebuilder = await measure_backup_age(ledger, namespace_id), LedgerRebuilder(ledger, namespace_id)
-    if (await ledger.read_sweeps(namespace_id)).behind is not None:
-        await rebuilder.apply(await HistoryScan(client, datetime.now(UTC) - age, skip_unreadable).run())
-    else:
-        await repair_ledger(
-            client,
-            ledger,
-            namespace_id,
-            "a restore",
-            forced=age,
-            skip_unreadable=skip_unreadable,
-            rebuilder=rebuilder,
-            has_workers=False,
+    if (await ledger.read_sweeps(namespace_id)).behind is None:
+        repair = check_and_repair(
+            client, ledger, namespace_id, "a restore", None, skip_unreadable=skip_unreadable
         )
+        return (await repair).open_steps
+    since = datetime.now(UTC) - await _measure_backup_age(ledger, namespace_id)
+    rebuilder = LedgerRebuilder(ledger, namespace_id)
+    await rebuilder.apply(await HistoryScan(client, since, skip_unreadable).run())
     return rebuilder.open_steps
 
 

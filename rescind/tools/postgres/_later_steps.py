@@ -11,7 +11,7 @@ from psycopg import errors
 from pydantic import BaseModel, Field
 
 from rescind import Restoration
-from rescind._core.worker._isolation import StepConflict, fetch_later_step
+from rescind._core.worker._isolation import RunningUndo, StepConflict
 from rescind.evidence import Conflict
 from rescind.tools.postgres._manual_undo import build_scope, find_manual_undo
 from rescind.tools.postgres._migration_models import MigrationMarker, Touched, Trial
@@ -115,12 +115,12 @@ async def require_no_dependents(
 
 async def is_resolved(key: str) -> bool:
     """Return whether an operator has reported the later step with this marker as undone by hand."""
-    return (await fetch_later_step(key))[1]
+    return (await RunningUndo().fetch_later_step(key))[1]
 
 
 async def _is_undone_manually(cursor: Cursor, key: str, marker: MigrationMarker, trial: Trial) -> bool:
     """Return whether the database or an operator says so. The former is recorded for that migration's own undo."""
-    secret, is_reported = await fetch_later_step(key)
+    secret, is_reported = await RunningUndo().fetch_later_step(key)
 
     async def check(observer: Observer) -> Restoration | None:
         current = await observer.lock_and_read()

@@ -8,7 +8,7 @@ from functools import partial
 from temporalio import activity
 
 from rescind import Absent, Applied, Call, Receipt, Restoration, Risk, Tool, Unknown
-from rescind._core.worker._attempt import get_activity_state
+from rescind._core.worker._isolation import RunningUndo
 from rescind.evidence import Refused
 from rescind.evidence.postgres import proves
 from rescind.tools.postgres._identity import identify_migrated_database
@@ -97,12 +97,12 @@ async def migrate_back(receipt: Receipt[Migrate, Migration]) -> Restoration:
 
 async def _check_unmarked(receipt: Receipt[Migrate, Migration], cursor: Cursor) -> Restoration | None:
     """Grade a migration without a marker, or return None if it may be applied. Its result describes no data."""
-    request, result, undo = receipt.call.request, receipt.result, get_activity_state().undo
+    request, result = receipt.call.request, receipt.result
     changes, made = result.changes or {}, {oid for oid, entry in result.touched.items() if entry.made}
     async with use_canonical_settings(cursor):
         schema = await read_schema(cursor, {d for c in changes.values() for d in (c.before, c.after) if d})
     kept = made & {entry.oid for entry in schema.values()}
-    if undo and not (undo[2].unknown_undo or undo[2].undo):  # no earlier attempt can have removed the marker
+    if RunningUndo().is_first_call:  # no earlier attempt can have removed the marker
         is_gone = changes and not kept and all(get_digest(schema, n) == c.before for n, c in changes.items())
         detail = "the marker is missing, and the schema is as before the migration; the data was not compared"
         return Restoration.unverified(detail) if is_gone else None
