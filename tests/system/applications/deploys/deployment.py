@@ -71,6 +71,7 @@ class Deployment(AsyncExitStack):
     def __init__(self, client: Client, dsn: str, provider: FaultyProvider) -> None:
         super().__init__()
         self.client, self.ledger, self.provider, self._port = client, Ledger(dsn), provider, 0
+        self.dsn = dsn
         self._environment = {
             "TEMPORAL_ADDRESS": client.service_client.config.target_host,
             "TEMPORAL_NAMESPACE": client.namespace,

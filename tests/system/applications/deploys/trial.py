@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from temporalio.client import Client
 
+from rescind.ledger import install
 from tests.compat.released.workers import LEDGER_VERSIONS
 from tests.rescind.namespaces import new_namespace
 from tests.support.databases import create_database
@@ -206,6 +207,8 @@ async def _deploy(deployment: Deployment, runs: list[Run], folder: Path, first: 
         await _for_each(sorted(runs, key=lambda run: position.get(run.cell.state, 0)), Run.begin)
         await _wait_for_alerts(deployment)
 
+    if second != first:  # an upgrade begins with the ledger
+        await asyncio.to_thread(install, deployment.dsn)
     warned = await deployment.replay(new)
     for run in runs:
         run.is_warned = run.order.id in warned
