@@ -13,7 +13,7 @@ from pydantic import BaseModel, Field
 from rescind import Restoration
 from rescind._core.worker._isolation import RunningUndo, StepConflict
 from rescind.evidence import Conflict
-from rescind.tools.postgres._manual_undo import build_scope, find_manual_undo
+from rescind.tools.postgres._manual_undo import build_scope, doubt_equal_data, find_manual_undo
 from rescind.tools.postgres._migration_models import MigrationMarker, Touched, Trial
 from rescind.tools.postgres._observer import Observer, observe
 from rescind.tools.postgres._table_diff import WHOLE_ROWS
@@ -124,7 +124,8 @@ async def _is_undone_manually(cursor: Cursor, key: str, marker: MigrationMarker,
 
     async def check(observer: Observer) -> Restoration | None:
         current = await observer.lock_and_read()
-        return await find_manual_undo(cursor, marker, trial, current, has_seed=secret is not None)
+        found = await find_manual_undo(cursor, marker, trial, current, has_seed=secret is not None)
+        return found and doubt_equal_data(found, marker, current)
 
     async with cursor.connection.transaction(force_rollback=True):  # releases the locks
         found = await observe(cursor, check, secret=secret or "", script=[], scope=build_scope(marker, trial))

@@ -56,6 +56,13 @@ async def find_manual_undo(
     return Restoration(grade=grade, detail="; ".join([_REVERTED, *residue, *caveat]))
 
 
+def doubt_equal_data(found: Restoration, migration: Migration, current: Snapshot) -> Restoration:
+    """Withdraw a clean grade that rests on values alone, because the application may have written them itself."""
+    if found.grade is not Grade.NOTHING or migration.changes or not current.tables:
+        return found
+    return Restoration.unverified("the data is as it was before the migration, so `down` was not run")
+
+
 def _may_be_renamed(migration: Migration, trial: Trial, current: Snapshot, *, has_same_oids: bool) -> bool:
     """Return whether an object that `up` created may still exist under another name."""
     changes, touched = migration.changes or {}, migration.touched

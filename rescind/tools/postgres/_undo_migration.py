@@ -24,7 +24,12 @@ from rescind.tools.postgres._later_writes import (
     require_no_later_writes,
 )
 from rescind.tools.postgres._logical_schema import describe_unrestored_objects, get_digest
-from rescind.tools.postgres._manual_undo import build_scope, find_manual_undo, is_restored_twice
+from rescind.tools.postgres._manual_undo import (
+    build_scope,
+    doubt_equal_data,
+    find_manual_undo,
+    is_restored_twice,
+)
 from rescind.tools.postgres._migration_file import Script
 from rescind.tools.postgres._migration_models import Migrate, Migration, Touched, Trial
 from rescind.tools.postgres._observer import Observer, Scope, Snapshot, observe, select_skipped
@@ -32,8 +37,6 @@ from rescind.tools.postgres._relations import Relation, Relations
 from rescind.tools.postgres._session import apply_settings, defer_constraints
 from rescind.tools.postgres._table_diff import WHOLE_ROWS, TableDiff, diff_tables
 from rescind.tools.postgres._transaction import Cursor
-
-_EQUAL_DATA = Restoration.unverified("the data is as it was before the migration, so `down` was not run")
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,8 +113,7 @@ class MigrationUndo:
             if not (
                 current.sequences and (observer.setval_targets or "RESTART" in self.request.down.upper())
             ):
-                # The application may have written the original values itself.
-                return manual if self.migration.changes or not current.tables else _EQUAL_DATA
+                return doubt_equal_data(manual, self.migration, current)
             manual = Restoration.unverified(
                 f"{manual.detail}; its sequences were not compared with the original"
             )
