@@ -114,7 +114,7 @@ def find_changed_steps(before: View, after: View, harm: str) -> Iterator[Finding
 
 def judge_step(true: StepState, found: StepState, unfinished: Role | None) -> str | None:
     """Return the harm to one step. An `unfinished` last call may or may not have been made."""
-    is_guarded = found.may_be_undone or found.status in (*_WITH_OPERATOR, "undoing")
+    is_guarded = found.may_be_undone or found.status in _WITH_OPERATOR
     is_open, is_repeatable = true.status not in _CLOSED, found.status not in (*_CLOSED, "unrepeated")
     harms = {
         "hold lost": true.status == "held" != found.status,

@@ -26,7 +26,7 @@ _EVENTS_BY_ACTIVITY = {
     "rescind.take_word": ("resolve",),
     "rescind.take_approval": ("approve", "reject"),
     "rescind.seal": ("seal", "promote"),
-    "rescind.take_over": ("claim",),
+    "rescind.take_over": ("claim", "resolve"),  # it first reopens a disputed step
     "rescind.keep_effects": ("keep",),
     "rescind.open_unwind": ("unwind",),
     "rescind.request_undo": ("record_facts",),
