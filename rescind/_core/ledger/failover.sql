@@ -460,9 +460,9 @@ begin
     return note_loss(split_part(saga_id, '/', 1), (e.state, e.attempt) is distinct from (was.state, was.attempt));
 end $$;
 
--- Add the facts that outstanding steps lack. One that `is_assumed` needs evidence of a loss, because a compensation that
--- is unfinished after a lossless switchover has only waited for the ledger. A forced repair is evidence enough for a
--- step that has no running undo on record.
+-- Add the facts that outstanding steps lack. One that `is_assumed` needs a loss that is known or declared, because a
+-- compensation that is unfinished after a lossless switchover has only waited for the ledger. If an attempt on record has
+-- ended without `was_seen`, the lookup may never see the effect, and assuming otherwise would drop the compensation.
 create or replace function restore_facts(saga_id text, keys text[], known jsonb, is_assumed boolean) returns jsonb
 language plpgsql as $$
 declare
@@ -476,14 +476,15 @@ begin
         select e.* from effect as e, watermark as w
         where key = any (keys) and state not in ('absent', 'undone', 'resolved') and is_being_repaired(saga_id)
           and w.namespace = split_part(saga_id, '/', 1)
-          and (not is_assumed or behind is not null or has_lost_writes or (timeline = 'forced' and state <> 'undoing'))
+          and (not is_assumed or behind is not null or has_lost_writes or timeline = 'forced')
         order by key
     loop
         entered := enter(was.saga, -1);
         this := entered;
         was := known_effect(was.saga, was.key);
         become := was;
-        become.facts := known || coalesce(was.facts, '{}');
+        become.facts := known - case when is_assumed and was.state = 'undoing' and not isfinite(was.undo_landing)
+            then 'was_seen' else '' end || coalesce(was.facts, '{}');
         continue when become.facts = coalesce(was.facts, '{}');
         if known ? 'unknown_undo' then
             become := with_unknown_undo(become, clock_timestamp(), '{}');

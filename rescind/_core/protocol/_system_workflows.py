@@ -83,6 +83,7 @@ class ReconciliationProgress(BaseModel):
         told: The channels that delivered an alert. They are also notified when the reconciliation ends.
         has_stopped: Whether operators have been alerted that the saga is unfinished.
         group_key: That of the last alert.
+        handed_over: The steps that are known to have been handed over by a repair.
     """
 
     alerts: int = 0
@@ -95,6 +96,7 @@ class ReconciliationProgress(BaseModel):
     told: list[str] = []
     has_stopped: bool = False
     group_key: str = ""
+    handed_over: list[str] = []
 
     def close(self, step: str, resolution: str) -> None:
         """Record how a step was resolved. Every alert carries these entries, so the oldest are dropped."""
