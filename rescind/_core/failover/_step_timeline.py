@@ -84,7 +84,7 @@ class StepTimeline:
     def list_writes(self) -> list[Write]:
         """Return the writes that may be missing."""
         writes, calls = list(self._list_votes()), list[SagaActivity]()
-        seen, is_closed = self._seen, self._is_closed
+        seen, is_closed, undos = self._seen, self._is_closed, list(filter(_is_undo, self._all))
         for item in self._activities:
             if item.role in (Role.FORWARD, Role.SETTLE):
                 calls.append(item)
@@ -100,11 +100,19 @@ class StepTimeline:
                 writes.append(self._write(item, self._reopen_for_undo, item))
                 is_closed = False
             elif _is_undo(item) and not is_closed:  # the undo of a closed step succeeds without a call
-                writes.append(self._write(item, self._restore_undo, item, item.reported_state not in seen))
+                # A retry can fail as an earlier undo did, after the ledger has recorded only its start.
+                is_unfinished = (
+                    self._state is RecordState.UNDOING and item is undos[-1] and bool(item.failure)
+                )
+                writes.append(
+                    self._write(
+                        item, self._restore_undo, item, is_unfinished or item.reported_state not in seen
+                    )
+                )
         writes += self._list_call_writes(calls, seen)
         # An undo shows that a step exists, even a quick one whose workflow task had not ended.
-        if self._state is None and any(
-            _is_undo(item) or item.name == CLAIM_SAGA_ACTIVITY.name for item in self._all
+        if self._state is None and (
+            undos or any(item.name == CLAIM_SAGA_ACTIVITY.name for item in self._all)
         ):
             writes.append(self._write(self._all[-1], self._hand_over_unless, *RecordState))
         return writes
