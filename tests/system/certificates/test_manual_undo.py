@@ -16,7 +16,7 @@ from temporalio import activity, workflow
 from temporalio.client import Client
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
-from activities.catalogue import TOOLS
+from activities import catalogue
 from rescind import Saga, SagaReport, undoable, undoable_remote
 from rescind._core.worker._compensation import UndoCalls
 from rescind.agents import AgentCalls
@@ -38,7 +38,10 @@ from tests.system.certificates.cases import (
 )
 from tests.system.certificates.generate import FOLDER
 
-REVERSIBLE = [tool for tool in TOOLS if tool.is_reversible and not tool.read_only]
+TOOLS = {tool.name: tool for tool in catalogue.TOOLS}
+# Its undo would otherwise last for the five minutes that EC2 may need.
+TOOLS["vm.launch"] = TOOLS["vm.launch"].model_copy(update={"late_for": timedelta(seconds=1)})
+REVERSIBLE = [tool for tool in TOOLS.values() if tool.is_reversible and not tool.read_only]
 CASES = sorted((each.tool, each.case) for each in read_certificates(FOLDER) if TOOLS[each.tool] in REVERSIBLE)
 MOMENTS = ("committed", "stuck, resolve", "stuck, retry")
 WALLET = {"dsn": ""}
