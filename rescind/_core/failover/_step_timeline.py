@@ -257,7 +257,7 @@ async def restore_facts(
 ) -> bool:
     """Add the facts that outstanding steps lack, and return whether a recorded one was missing."""
     known = JsonDocument(facts, encrypt=[name for name in facts if FACTS[name].encrypted])
-    return await call_function(ledger, bool, "restore_facts", saga, keys, known, is_assumed)
+    return bool(await call_function(ledger, bool, "restore_facts", saga, keys, known, is_assumed))
 
 
 def list_step_names(activity: SagaActivity) -> list[str]:
