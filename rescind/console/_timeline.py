@@ -26,7 +26,7 @@ _EVENT_LABELS = {
     "lock_wait": "waiting for a lock",
     "force_release": "lock released by force",
     "mistrust": "marked in doubt after a restore",
-    "repair": "repaired after a failover",
+    "repair": "repaired after a failover or a restore",
 }
 _FAILED_STEP_LABELS = {
     "ask": "failed, and waits for an operator",
