@@ -142,6 +142,10 @@ class StepTimeline:
         for later in calls:  # a reset repeats a failed call's activity, but the step keeps its place
             if later.role is Role.FORWARD and not (call.has_succeeded or step.state is RecordState.ABSENT):
                 call = later
+            if (
+                later.reported_state is RecordState.APPLIED
+            ):  # any further activity was refused or got this result
+                break
         if (
             step.is_new and step.state is RecordState.APPLIED
         ):  # the ledger accepts no request once a step is applied
