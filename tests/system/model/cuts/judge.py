@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import psycopg
 
 from rescind._core.recovery._history import Role, SagaActivity
+from rescind._core.worker._attempt import LOST_BEFORE_IMAGE
 from tests.system.model.cuts.moments import get_key
 from tests.system.model.cuts.recording import Entry
 
@@ -216,9 +217,13 @@ class Comparison:
 
     def _find_unfinished(self, key: str) -> Role | None:
         """Return the role of the step's last call, if that has not ended, has timed out or was cancelled."""
-        last = max(
-            self._list_calls(key), key=lambda each: each.scheduled_at or each.last_active, default=None
-        )
+        # After a reset, the ledger refuses the call of a step whose undo is unfinished. Its details name no state.
+        calls = [
+            each
+            for each in self._list_calls(key)
+            if not (each.failure and each.result) or each.reported_state
+        ]
+        last = max(calls, key=lambda each: each.scheduled_at or each.last_active, default=None)
         return last.role if last and last.ending in (None, "timed_out", "canceled") else None
 
     def _find_step_limit(self, key: str, harm: str) -> str | None:
@@ -246,6 +251,8 @@ class Comparison:
             ):
                 if found.lacks_settings and not found.row["resources"]:
                     return "the resources of a rebuilt step, which need its tool"
+                if found.row.get("before") == LOST_BEFORE_IMAGE and not found.row["resources"]:
+                    return "the resources that were recorded with a lost before-image"
                 if not found.row and (limit := self._find_step_limit(key, "call forgotten")):
                     return limit
         return None
