@@ -246,13 +246,14 @@ class Comparison:
         """Locks and conflicts depend on what the steps of these sagas have recorded about their resources."""
         for key, true in self.true.steps.items():
             found = self.found.steps.get(key, StepState())
+            is_undetected = true.row["detects_conflicts"] and not found.row.get("detects_conflicts")
+            if true.saga in sagas and is_undetected and found.row.get("before") == LOST_BEFORE_IMAGE:
+                return "the conflict detection that was recorded with a lost before-image"
             if true.saga in sagas and any(
                 true.row[column] and not found.row.get(column) for column in ("resources", "fingerprint")
             ):
                 if found.lacks_settings and not found.row["resources"]:
                     return "the resources of a rebuilt step, which need its tool"
-                if found.row.get("before") == LOST_BEFORE_IMAGE and not found.row["resources"]:
-                    return "the resources that were recorded with a lost before-image"
                 if not found.row and (limit := self._find_step_limit(key, "call forgotten")):
                     return limit
         return None
