@@ -234,7 +234,7 @@ class Comparison:
             for entry in self.lost
             if entry.body.get("key") == key and all(end < entry.at for end in ends)
             if harm in _HARMS_BY_EVENT.get(entry.event, ())
-            if entry.event == "begin" or "state" in entry.body["effect"]  # a retry changes no state
+            if entry.event.endswith("begin") or "state" in entry.body["effect"]  # a retry changes no state
         }
         if unseen & {"begin", "undo_begin"} and not self._find_unfinished(key):
             return "a local activity whose workflow task had not ended"
