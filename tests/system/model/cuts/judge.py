@@ -11,7 +11,6 @@ from typing import Any, NamedTuple
 import psycopg
 
 from rescind._core.recovery._history import Role, SagaActivity
-from rescind._core.worker._attempt import LOST_BEFORE_IMAGE
 from tests.system.model.cuts.moments import get_key
 from tests.system.model.cuts.recording import Entry
 
@@ -164,7 +163,10 @@ class Comparison:
                     f"{harm}: {true.status} -> {found.status}", key, self._find_step_limit(key, harm)
                 )
             elif true.conflict and not found.conflict and found.status not in (*_CLOSED, *_WITH_OPERATOR):
-                yield Finding("conflict lost", key, self._find_isolation_limit(true.saga, true.conflict))
+                limit = self._find_detection_limit(key) or self._find_isolation_limit(
+                    true.saga, true.conflict
+                )
+                yield Finding("conflict lost", key, limit)
         for saga, true in self.true.sagas.items():
             found = self.found.sagas.get(saga, SagaState())
             if harm := self._judge_saga(saga, true, found):
@@ -242,13 +244,20 @@ class Comparison:
             "an outcome reported after its activity had ended" if unseen & {"finish", "undo_finish"} else None
         )
 
+    def _find_detection_limit(self, key: str) -> str | None:
+        """A history shows declared conflict detection, but not the detection that a before-image turned on."""
+        found = self.found.steps.get(key, StepState())
+        is_lost = not found.row.get("detects_conflicts") and any(
+            entry.body["effect"].get("detects_conflicts")
+            for entry in self.lost
+            if entry.event == "remember" and entry.body.get("key") == key
+        )
+        return "the conflict detection that was recorded with a lost before-image" if is_lost else None
+
     def _find_isolation_limit(self, *sagas: str) -> str | None:
         """Locks and conflicts depend on what the steps of these sagas have recorded about their resources."""
         for key, true in self.true.steps.items():
             found = self.found.steps.get(key, StepState())
-            is_undetected = true.row["detects_conflicts"] and not found.row.get("detects_conflicts")
-            if true.saga in sagas and is_undetected and found.row.get("before") == LOST_BEFORE_IMAGE:
-                return "the conflict detection that was recorded with a lost before-image"
             if true.saga in sagas and any(
                 true.row[column] and not found.row.get(column) for column in ("resources", "fingerprint")
             ):
