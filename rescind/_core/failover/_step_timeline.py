@@ -78,7 +78,7 @@ class StepTimeline:
             self._state = state or self._state
             self._seen.add(self._state)
             if word and (ends := [n for n, item in enumerate(self._all, 1) if _has_id(item, word)]):
-                self._activities, self._seen = self._all[ends[-1] :], {self._state}
+                self._activities, self._seen = self._all[ends[-1] :], set[RecordState | None]([self._state])
                 self._is_closed = self._state in CLEARED_STATES
 
     def list_writes(self) -> list[Write]:
@@ -95,7 +95,7 @@ class StepTimeline:
                     self._write(item, self._restore_decision, item),
                 ]
                 state = RecordState(item.result["state"])
-                seen, calls, is_closed = {state}, [], state in CLEARED_STATES
+                seen, calls, is_closed = set[RecordState | None]([state]), [], state in CLEARED_STATES
             elif item.name == CLAIM_SAGA_ACTIVITY.name and RecordState.RESOLVED in seen:
                 writes.append(self._write(item, self._reopen_for_undo, item))
                 is_closed = False
@@ -177,7 +177,7 @@ class StepTimeline:
 
     async def _restore_vote(self, activity: SagaActivity) -> None:
         await restore_approval(self._ledger, self.address, activity)
-        if (state := get_request_state(activity)) in (GateState.GRANTED, GateState.EXPIRED):
+        if (state := get_request_state(activity)) and state in (GateState.GRANTED, GateState.EXPIRED):
             await self._ledger.restore_request_end(self.address, state)
 
     async def _restore_call(self, step: RestoredStep, call: SagaActivity) -> bool:
