@@ -13,8 +13,6 @@ from datetime import datetime, timedelta
 
 from pydantic import JsonValue
 from pydantic_core import to_json
-from temporalio.api.common.v1 import WorkflowExecution
-from temporalio.api.workflowservice.v1 import DescribeWorkflowExecutionRequest
 from temporalio.client import Client, WorkflowExecutionDescription, WorkflowFailureError
 from temporalio.exceptions import WorkflowAlreadyStartedError
 from temporalio.service import RPCError, RPCStatusCode
@@ -28,7 +26,7 @@ from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import SagaReport
 from rescind._core.protocol._system_workflows import choose_operations_queue
 from rescind._core.recovery._resume import ResumeSagaInput, ResumeSagaWorkflow
-from rescind._core.worker._workflow_status import describe_owner_workflow
+from rescind._core.worker._workflow_status import describe_owner_workflow, describe_workflow
 from rescind._operator._connection import Server, recheck_unpolled_task_types
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._submit import (
@@ -198,12 +196,8 @@ async def _has_parent_seen_end(client: Client, run: WorkflowExecutionDescription
     """Only a parent that closed first has not. It still lists the child as pending, and no reset has replaced it."""
     if not (run.close_time and run.parent_id):
         return False
-    execution = WorkflowExecution(workflow_id=run.parent_id, run_id=run.parent_run_id or "")
-    request = DescribeWorkflowExecutionRequest(namespace=client.namespace, execution=execution)
     try:
-        parent = await client.workflow_service.describe_workflow_execution(
-            request, retry=True, timeout=TIMINGS.workflow_describe_timeout
-        )
+        parent = (await describe_workflow(client, run.parent_id, run.parent_run_id)).raw_description
     except RPCError as error:
         if error.status is not RPCStatusCode.NOT_FOUND:
             raise

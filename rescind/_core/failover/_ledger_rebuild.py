@@ -17,6 +17,7 @@ from rescind._core.failover._step_timeline import (
     StepTimeline,
     Write,
     get_address,
+    get_start,
     list_step_names,
     restore_facts,
     seconds_since,
@@ -63,7 +64,7 @@ class LedgerRebuilder:
         steps = await self._build_timelines(activities)
         # An announcement that is still running may have been written and lost. One without a call does no harm.
         writes: list[Write] = [
-            (item.scheduled_at or item.last_active, partial(self._restore_pivot, item))
+            (get_start(item), partial(self._restore_pivot, item))
             for item in activities
             if item.name == _saga_activities.DECLARE_PIVOT_ACTIVITY.name and item.failure is None
         ]
@@ -143,12 +144,8 @@ class LedgerRebuilder:
 
     async def _restore_decision(self, activity: SagaActivity) -> bool:
         """Return True if the write is known to have been missing."""
-        ledger, address, params, result = (
-            self._ledger,
-            self._address(activity),
-            activity.params,
-            activity.result,
-        )
+        ledger, address = self._ledger, self._address(activity)
+        params, result = activity.params, activity.result
         match activity.name:
             case WAIT_FOR_LOCKS_ACTIVITY.name if params["take"]:
                 await ledger.restore_locks(address, StepIsolation(tuple(params["resources"]), lock=True))

@@ -13,7 +13,6 @@ from datetime import UTC, datetime
 from pydantic import JsonValue
 
 from rescind._core.contract._errors import truncate_and_escape
-from rescind._core.contract._models import Restoration
 from rescind._core.contract._tool import Risk
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.failover._ledger_calls import REPAIR_EPOCH, RestoredStep
@@ -27,7 +26,11 @@ from rescind._core.ledger._values import JsonDocument, truncate_message
 from rescind._core.protocol._keys import get_application_queue, make_effect_key
 from rescind._core.protocol._locks import BLOCKED_FAILURE_TYPE
 from rescind._core.protocol._payloads import UNKNOWN_TOOL_UNDO_SPEC, FailedUndo, StepOrigin, UsedResources
-from rescind._core.protocol._saga_activities import CANCELLED_OUT, RECORD_EXPLICIT_UNDO_ACTIVITY
+from rescind._core.protocol._saga_activities import (
+    CANCELLED_OUT,
+    RECORD_EXPLICIT_UNDO_ACTIVITY,
+    UNDONE_AFTER_COMMIT,
+)
 from rescind._core.protocol._states import CLEARED_STATES, GateState, OperatorAction, RecordState
 from rescind._core.protocol._undo_rules import UNREPEATED_MARK
 from rescind._core.reconciliation._activities import VERDICT_BY_ACTION
@@ -54,7 +57,6 @@ StepChanges = list[tuple[str | None, RecordState | None]]
 
 _MAX_QUOTED_EVENTS = 8
 _EXPIRED_HOLD_SECONDS = 1e-6
-_OWN_UNDO = Restoration.unverified("the workflow called the compensation after the commit")
 
 
 class StepTimeline:
@@ -132,29 +134,23 @@ class StepTimeline:
         """Return the call's start and end with their times, because conflict detection compares their order."""
         if not (step := _fold_calls(calls)):
             return
-        call, has_ended, step.is_new = (
-            calls[0],
-            step.state is not RecordState.INTENDED,
-            step.state not in seen,
-        )
+        call, has_ended = calls[0], step.state is not RecordState.INTENDED
+        step.is_new = step.state not in seen
         if has_ended and step.state is self._state and not (step.is_new or step.was_pending):
             return
         for later in calls:  # a reset repeats a failed call's activity, but the step keeps its place
             if later.role is Role.FORWARD and not (call.has_succeeded or step.state is RecordState.ABSENT):
                 call = later
-            if (
-                later.reported_state is RecordState.APPLIED
-            ):  # any further activity was refused or got this result
-                break
-        if (
-            step.is_new and step.state is RecordState.APPLIED
-        ):  # the ledger accepts no request once a step is applied
+            if later.reported_state is RecordState.APPLIED:
+                break  # any further activity was refused or got this result
+        # The ledger accepts no request once a step is applied.
+        if step.is_new and step.state is RecordState.APPLIED:
             for item in self._activities:
                 if get_request_state(item) and not item.params.get("has_failed"):
-                    at = min(item.last_active, _get_start(call))
+                    at = min(item.last_active, get_start(call))
                     yield self._write(at, restore_approval, self._ledger, self.address, item)
         yield self._write(
-            _get_start(call), self._restore_call, step.model_copy(update={"only_start": has_ended}), call
+            get_start(call), self._restore_call, step.model_copy(update={"only_start": has_ended}), call
         )
         if has_ended:
             yield self._write(call, self._restore_call, step, call)
@@ -288,14 +284,15 @@ def seconds_since(moment: datetime) -> float:
     return (datetime.now(UTC) - moment).total_seconds()
 
 
-def _get_start(activity: SagaActivity) -> datetime:
+def get_start(activity: SagaActivity) -> datetime:
+    """Return when an activity was scheduled. A local one has only the time of its marker."""
     return activity.scheduled_at or activity.last_active
 
 
 def _get_time(activity: SagaActivity) -> datetime:
     """A decision or a claim wakes other workflows, whose next activity can end before its own does."""
     is_early = _is_decision(activity) or activity.name == CLAIM_SAGA_ACTIVITY.name
-    return _get_start(activity) if is_early else activity.last_active
+    return get_start(activity) if is_early else activity.last_active
 
 
 def _get_id(activity: SagaActivity) -> str:
@@ -410,7 +407,7 @@ def _describe_undo(undo: SagaActivity) -> RestoredStep:
                 or f"{format_tool_name(step.tool)} cannot be undone and needs an operator"
             )
         case RecordState.UNDONE if undo.role is Role.RECORD:
-            restoration = CANCELLED_OUT if undo.params.get("reversed_by") else _OWN_UNDO
+            restoration = CANCELLED_OUT if undo.params.get("reversed_by") else UNDONE_AFTER_COMMIT
             step.state, step.restoration = state, restoration.model_dump(mode="json")
         case RecordState.UNDONE if not failure:
             step.state, step.restoration = (

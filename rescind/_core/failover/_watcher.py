@@ -43,7 +43,10 @@ from rescind._core.worker._wakeups import keep_waking
 
 _LOG = logging.getLogger(__name__)
 
-_MAX_CLOCK_SKEW, _RESTORE_MARGIN = timedelta(minutes=1), timedelta(minutes=10)
+_MAX_CLOCK_SKEW = timedelta(minutes=1)
+
+_RESTORE_MARGIN = timedelta(minutes=10)
+"""The assumed upper bound on the skew between Temporal's clock and that of a restored ledger."""
 
 
 class _PauseEnded(Exception):

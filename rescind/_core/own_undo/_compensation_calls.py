@@ -21,7 +21,6 @@ from rescind._core.adapters._remote import RemoteDeclaration, find_remote_declar
 from rescind._core.adapters._signature import decode_value, encode_value, get_set_fields
 from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
-from rescind._core.contract._models import Restoration
 from rescind._core.own_undo._call_as_undo import compensate_if_open
 from rescind._core.own_undo._matching import (
     CompensationCall,
@@ -39,7 +38,7 @@ from rescind._core.protocol import _saga_activities as activities
 from rescind._core.protocol._keys import shorten_id
 from rescind._core.protocol._payloads import StepRef
 from rescind._core.protocol._report import Outcome, Record, sort_newest_first
-from rescind._core.protocol._saga_activities import COMPENSATED_STATES, MatchedStep
+from rescind._core.protocol._saga_activities import COMPENSATED_STATES, UNDONE_AFTER_COMMIT, MatchedStep
 from rescind._core.protocol._states import CLEARED_STATES, RecordState
 from rescind._core.saga import _call_scope
 from rescind._core.saga._block import SagaBlock, enclosing_blocks
@@ -68,9 +67,6 @@ from rescind._core.saga._unwind import make_record_from_effect, store_report_aga
 HandleT = TypeVar("HandleT")
 
 _WAIT = workflow.ActivityCancellationType.WAIT_CANCELLATION_COMPLETED
-
-_UNDONE_AFTER_COMMIT = Restoration.unverified("the workflow called the compensation after the commit")
-"""What the ledger's SQL function `record_explicit_undo` stores."""
 
 
 @dataclass(slots=True)
@@ -489,8 +485,8 @@ async def _record_undone(match: MatchedStep) -> None:
     if registry and recorded.state is RecordState.UNDONE:
         for kept in registry.list_steps(match.saga):
             if kept.step == match.step:
-                kept.state, kept.restoration = recorded.state, _UNDONE_AFTER_COMMIT
-        add_reported_grades(match.saga, [_UNDONE_AFTER_COMMIT.grade])
+                kept.state, kept.restoration = recorded.state, UNDONE_AFTER_COMMIT
+        add_reported_grades(match.saga, [UNDONE_AFTER_COMMIT.grade])
 
 
 async def _skip_or_fail(record: Record, call: OutboundCall, match: MatchedStep | None = None) -> None:

@@ -259,6 +259,9 @@ class RecordExplicitUndoInput(SagaRef):
     reversed_by: str | None = None
 
 
+UNDONE_AFTER_COMMIT = Restoration.unverified("the workflow called the compensation after the commit")
+"""What the ledger's SQL function `record_explicit_undo` stores."""
+
 CANCELLED_OUT = Restoration.unverified("the workflow made two calls that compensate each other")
 
 _ALL_SAGAS_TIMEOUT = timedelta(minutes=10)
