@@ -112,7 +112,7 @@ class LockCalls(LedgerConnection):
 
     async def conflict_of(self, key: str) -> str | None:
         """Return the ledger ID of the saga that an undo of the effect would conflict with."""
-        return await self._call_for_value(str | None, "conflict_of", key)
+        return await self._call_for_value(str | None, "conflict_of", key, None)
 
     async def find_undo_lock_holder(self, saga: str) -> str | None:
         """Return the ledger ID of a saga that holds a lock for which an undo of this saga would wait."""

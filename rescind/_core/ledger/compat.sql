@@ -213,3 +213,9 @@ create or replace function list_workflow_effects(root text, tools text[], after 
 language sql stable as $$
     select list_workflow_effects(root, tools, after, row_limit, '{}'::jsonb)
 $$;
+
+-- Until `first` is 10 -------------------------------------------------------------------------------------------------
+
+create or replace function conflict_of(effect_key text) returns jsonb language sql stable as $$
+    select conflict_of(effect_key, null)
+$$;

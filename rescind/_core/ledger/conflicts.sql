@@ -358,6 +358,52 @@ begin
         where is_same_effect(e, other);
 end $$;
 
+-- The time before which an effect must have been complete for this step's lookup to have seen it, or null if the step
+-- lacks the fact `new_name`. A step that a repair has restored has lost the time at which it began.
+create or replace function visible_before(e effect) returns timestamptz language plpgsql stable as $$
+begin
+    if (e.facts ? 'new_name') is not true then
+        return null;
+    end if;
+    return (
+        select case when event = 'begin' then at - make_interval(secs => (e.facts #>> '{new_name,lead}')::float8) end
+        from journal where saga = e.saga and body ->> 'key' = e.key and body #> '{effect,first_turn}' <> 'null'
+        order by n limit 1);
+end $$;
+
+-- When the effect was applied and its last attempt had ended, or null if its outcome is still unknown.
+create or replace function completed_at(e effect) returns timestamptz language plpgsql stable as $$
+begin
+    return (
+        select greatest(at, e.landing) from journal
+        where saga = e.saga and body ->> 'key' = e.key and e.state not in ('intended', 'in_doubt')
+          and (body -> 'effect' ? 'unproven' or body #>> '{effect,state}' = 'applied')
+        order by n desc limit 1);
+end $$;
+
+-- Whether the step has created its effect again, after somebody had removed an earlier one with the same ID:
+-- see _reused_names.py. `ids` has the earlier effect's fingerprints.
+create or replace function is_name_reused(e effect, visible timestamptz, completed timestamptz, ids text[], result jsonb)
+returns boolean language sql immutable as $$
+    select coalesce(completed < visible, false) and (e.facts #> '{new_name,has_generated_id}' = 'true'
+        and (e.facts ->> 'detected' = any (ids) or e.result = result)) is not true
+$$;
+
+create or replace function is_name_reused(e effect, visible timestamptz, other effect) returns boolean
+language plpgsql stable as $$
+begin
+    return visible is not null and is_name_reused(
+        e, visible, completed_at(other), array[other.fingerprint, other.facts ->> 'detected'], other.result);
+end $$;
+
+create or replace function is_purged_name_reused(e effect, visible timestamptz, other purged_effect) returns boolean
+language plpgsql stable as $$
+begin
+    return visible is not null and is_name_reused(
+        e, visible, coalesce(other.completed, (select purged from purged_saga where id = other.saga)),
+        array[other.fingerprint, other.detected], null);
+end $$;
+
 -- The paths of the locks that may protect an effect, found without reading the other steps.
 create or replace function candidate_locks(e effect) returns setof text language plpgsql stable as $$
 begin
@@ -406,6 +452,7 @@ end $$;
 create or replace function find_purged_restart(e effect) returns text language plpgsql stable as $$
 declare
     is_indexed boolean;
+    visible timestamptz := visible_before(e);
 begin
     if not may_be_restart(e.saga,
         (select id from purged_saga where is_under(id, workflow_of(e.saga)) order by id limit 1),
@@ -430,7 +477,9 @@ begin
             select other from purged_effect as other
             where not is_indexed and digest is not null and is_under(saga, workflow_of(e.saga))
             offset 0) as found
-        where is_restart_of(e.saga, (other).saga) and is_same_purged_effect(e, other) limit 1);
+        where is_restart_of(e.saga, (other).saga) and is_same_purged_effect(e, other)
+          and not is_purged_name_reused(e, visible, other)
+        limit 1);
 end $$;
 
 -- The purged saga that an undo of the effect conflicts with, by the rules of `find_conflict`, or null.
@@ -438,6 +487,7 @@ create or replace function find_purged_conflict(e effect) returns text language 
 declare
     may_share boolean := e.fingerprint is not null or e.unproven <> '{}';
     may_share_earlier boolean := may_share and starts_with(e.fingerprint, 'previous:') is not true;
+    visible timestamptz := visible_before(e);
 begin
     return (
         select other.saga
@@ -455,7 +505,7 @@ begin
         select other.saga
         from unnest(used_paths(e)) as wanted, previous_purged_user(e, wanted) as previous cross join lateral (
             select * from purged_effect where saga = previous and digest is not null offset 0) as other
-        where may_share_earlier and is_same_purged_effect(e, other)
+        where may_share_earlier and is_same_purged_effect(e, other) and not is_purged_name_reused(e, visible, other)
         union all
         select restarted from find_purged_restart(e) as restarted where may_share_earlier and restarted is not null
         limit 1);
@@ -467,6 +517,7 @@ create or replace function find_conflict(e effect, out other_saga text, out unde
 language plpgsql stable as $$
 declare
     may_share boolean := e.fingerprint is not null or e.unproven <> '{}';
+    visible timestamptz := visible_before(e);
     candidate record;
     other effect;
     is_due boolean;
@@ -492,7 +543,7 @@ begin
         where may_share and starts_with(e.fingerprint, 'previous:') is not true
     loop
         other := candidate.step;
-        continue when not may_be_applied(other);
+        continue when not may_be_applied(other) or is_name_reused(e, visible, other);
         is_due := is_undo_due(other);
         -- An earlier effect that is being undone waits for this one, and not the other way around. Of two concurrent
         -- calls, only the before-images show which was earlier.
@@ -560,7 +611,9 @@ create or replace function is_conflict_cleared(e effect) returns boolean languag
         then (find_conflict(e)).other_saga is null and not has_recorded_conflict(e) and not awaits_decision(e) else false end
 $$;
 
--- For a dry run: the saga that an undo of the effect would conflict with.
-create or replace function conflict_of(effect_key text) returns jsonb language sql stable as $$
-    select jsonb_build_object('saga', (select (find_conflict(e)).other_saga from effect as e where key = effect_key))
+-- For a dry run: the saga that an undo of the effect would conflict with, once it has recorded this `new_name`.
+create or replace function conflict_of(effect_key text, new_name jsonb) returns jsonb language sql stable as $$
+    select jsonb_build_object('saga', (
+        select (find_conflict(with_facts(e, jsonb_strip_nulls(jsonb_build_object('new_name', new_name))))).other_saga
+        from effect as e where key = effect_key))
 $$;

@@ -166,7 +166,8 @@ begin
     insert into purged_saga (id, state, has_effects, started, n, head)
     values (s.id, s.state, exists (select from effect as e where e.saga = s.id and may_be_applied(e)), s.started, s.n, s.head);
     insert into purged_effect
-    select s.id, u.path, u.last_turn, e.changed, e.fields, case when may_share then e.digest end, e.fingerprint
+    select s.id, u.path, u.last_turn, e.changed, e.fields, case when may_share then e.digest end, e.fingerprint,
+        greatest(last_change(s), e.landing), e.facts ->> 'detected'
     from effect as e left join resource_use as u using (key)
     -- The fingerprint is unknown if a lookup found the effect or an older worker applied it.
     cross join lateral (select e.fingerprint is not null or e.unproven <> '{}' or e.first_turn is null) as call (may_share)

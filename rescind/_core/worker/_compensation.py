@@ -54,6 +54,7 @@ from rescind._core.worker._isolation import format_conflict
 from rescind._core.worker._key_use import KeyDoubt
 from rescind._core.worker._lookup import NO_SIGHTING, Sighting
 from rescind._core.worker._outages import wait_for_lookup
+from rescind._core.worker._reused_names import describe_new_name, fetch_conflict
 from rescind._core.worker._runtime import WorkerRuntime, with_fault_injection
 from rescind._core.worker._step_notices import (
     report_overruled_lookup,
@@ -305,6 +306,7 @@ class Compensation:
         if self._stored.undo:
             self._calls.explicit_value = self._stored.undo.value
         sighting = await self._calls.check_system(self._receipt.call) or await self._look_up()
+        await self._check_new_name(sighting)
         while True:
             facts = self._collect_facts(sighting)
             action = decide_undo(facts)
@@ -330,6 +332,28 @@ class Compensation:
                     raise RuntimeError(message) from sighting.error
                 case _:
                     raise self._build_escalation(sighting, facts)
+
+    async def _check_new_name(self, sighting: Sighting) -> None:
+        """End the attempt if its conflict may be with a removed effect, whose name the step has used again."""
+        is_open = self._admission.conflict and not (
+            self._stored.new_name or self._stored.undo or sighting.error
+        )
+        if not (is_open and (fact := describe_new_name(self._tool, self._receipt, self._calls.before))):
+            return
+        seconds = TIMINGS.min_verify_poll_seconds
+        if isinstance(sighting.result, Applied):
+            await self._calls.record_fact("new_name", fact)
+        with suppress(LedgerUnavailable):
+            key = self._calls.params.key
+            if await fetch_conflict(self._calls.runtime.ledger, key, fact) == self._admission.conflict:
+                return
+        if not isinstance(sighting.result, Applied):  # the lookup may not show the step's effect yet
+            waited = (self._calls.now() - activity.info().scheduled_time).total_seconds()
+            if waited >= _late_requests.get_repeat_delay(self._tool):
+                return
+            seconds = max(seconds, waited / 2)
+        message = "the undo waits, because the effect may be a new one that has an earlier effect's name"
+        raise EffectRemains(message, timedelta(seconds=seconds))
 
     def _collect_facts(self, sighting: Sighting) -> UndoFacts:
         tool, admission, origin, receipt = self._tool, self._admission, self._origin, self._receipt

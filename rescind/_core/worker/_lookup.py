@@ -271,12 +271,12 @@ async def look_up(
 def _read_observation(
     tool: AnyTool, lookup: AdaptedLookup, call: Call[Any], observation: Observation, before: Baseline | None
 ) -> Sighting:
-    now, mismatch = (
-        observation.to_baseline().model_copy(
-            update={"is_keyed": observation.is_keyed, "checksum": lookup.checksum}
-        ),
-        None,
-    )
+    key_use = {
+        "is_keyed": observation.is_keyed,
+        "has_read_key": (observation.has_read_key and not observation.is_keyed) or None,
+        "checksum": lookup.checksum,
+    }
+    now, mismatch = observation.to_baseline().model_copy(update=key_use), None
     if now.lookup == "empty" and not (before and before.lookup == "absent"):
         return Sighting(Finding.INCONCLUSIVE, EMPTY_RESULT, now, before)
     try:

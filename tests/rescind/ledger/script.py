@@ -108,6 +108,7 @@ MOVE_CLOCK_SQL = """
     update gate set until = until - {0} where saga {1};
     update journal set at = at - {0} where saga {1};
     update saga set started = started - {0} where id {1};
+    update purged_effect set completed = completed - {0} where saga {1};
     update resource_lock set since = since - {0}, until = until - {0} where saga {1};
     update lock_request set expires = expires - {0} where saga {1};
     update watermark set lease_until = lease_until - {0}, looked_at = looked_at - {0} where namespace || '/' {1}"""

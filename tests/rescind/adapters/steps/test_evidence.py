@@ -14,10 +14,13 @@ from rescind import (
     Grade,
     Outcome,
     Retries,
+    Saga,
     get_saga_report,
     undoable,
     undoable_remote,
 )
+from rescind._core.protocol._system_workflows import choose_operations_queue
+from rescind._core.recovery._preview_workflow import PreviewUndoInput, PreviewUndoWorkflow
 from rescind.ledger import Ledger
 from tests.rescind.adapters.steps.app import (
     SECOND,
@@ -447,3 +450,31 @@ async def test_thread_that_outlives_its_failed_call_is_awaited_and_undone(app: A
         may_pay.set()
         await asyncio.gather(*map(get_outcome, handles))
     assert (close_times, payments) == ([None, None], [])
+
+
+@pytest.mark.ci
+async def test_membership_that_was_added_again_is_undone_as_its_preview_says(app: App) -> None:
+    group = Group()
+    group.declare(idempotent=True, effect_id=lambda args, _: args.user, max_provider_delay=0 * SECOND)
+
+    async def join() -> None:
+        async with Saga() as saga:
+            await call(group.add, "ada")
+            await saga.commit(final=True)
+
+    async with app.serve(group.add, operations=True):
+        first = await app.start(join)
+        await first.result()
+        group.members.clear()
+        second = await app.start(join)
+        await second.result()
+        for handle, is_removed in ((first, False), (second, True)):
+            params = PreviewUndoInput(
+                saga=f"{handle.id}/{handle.first_execution_run_id}", task_queue=app.queue
+            )
+            preview = await app.client.execute_workflow(
+                PreviewUndoWorkflow.run, params, id=params.saga, task_queue=choose_operations_queue(5)
+            )
+            assert preview.steps[0].conflict is not is_removed
+            assert (await app.undo(handle)).is_fully_undone is is_removed
+            assert ("ada" in group.members) is not is_removed
