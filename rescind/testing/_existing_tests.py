@@ -6,11 +6,12 @@ import functools
 import logging
 import os
 from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from typing import Any, cast
 from unittest import mock
 
+from pydantic_core import to_jsonable_python
 from temporalio.client import Client
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import (
@@ -23,6 +24,14 @@ from temporalio.worker import (
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters import _declaration
+from rescind._core.adapters._declaration import UndoableDeclaration
+from rescind._core.adapters._detection import (
+    CompletedCall,
+    is_name,
+    list_returned_ids,
+    may_call_idempotency_key,
+)
+from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._tool import AnyTool, ToolOptions
 from rescind._core.ledger._values import resource_scope
@@ -114,12 +123,46 @@ def _build_tool(name: str, bound: Mapping[str, Callable[..., Any]]) -> AnyTool:
     if declared.undo_name:  # a test of the successful path often registers no compensation
         bound = {declared.undo_name: refuse_undo, **bound}
     tool = declared.build_tool(bound)
-    # A mocked lookup decides for itself, and `undo_if_unsure` asks for the compensation after an error.
-    if not declared.is_replaced_in(bound) or tool.lookup or tool.undo_if_unsure:
+    if not declared.is_replaced_in(bound):
         return tool
-    options = {key: value for key, value in declared.options.items() if key != "proves"}
-    options["classify_error"] = _classify_mock_error
-    return replace(declared, options=cast("ToolOptions", options)).build_tool(bound)
+    options: dict[str, Any] = {**declared.options}
+    # A mocked lookup decides for itself, and `undo_if_unsure` asks for the compensation after an error.
+    if not (tool.lookup or tool.undo_if_unsure):
+        options.pop("proves", None)
+        options["classify_error"] = _classify_mock_error
+    return _ignore_fixed_ids(replace(declared, options=cast("ToolOptions", options)), bound)
+
+
+def _ignore_fixed_ids(declared: UndoableDeclaration, bound: Mapping[str, Callable[..., Any]]) -> AnyTool:
+    """Build a mock's tool, whose calls share an effect only where the provider would have returned one ID too.
+
+    Two charges that both return `pay_123` are two payments, but two calls that add `ada` to a group are one membership.
+    """
+    is_keyed = declared.lookup_by_key or any(
+        map(may_call_idempotency_key, filter(None, (declared.do, declared.lookup)))
+    )
+    if effect_id := declared.options.get("effect_id"):
+
+        def identify(args: Any, result: Any) -> object:
+            found, arguments = effect_id(args, result), to_jsonable_python(vars(args), fallback=str)
+            with suppress(Exception):  # the function may need the result
+                if found is None or is_name(str(found), arguments) or found == effect_id(args, None):
+                    return found
+            return None if is_keyed or not declared.idempotent else (found, arguments)
+
+        declared = replace(declared, options=declared.options | {"effect_id": identify})
+    tool = declared.build_tool(bound)
+    describe = (kind := get_step_kind(tool)).describe_call
+
+    def describe_call(request: Any, result: Any) -> CompletedCall | None:
+        call = None if is_keyed else describe(request, result)
+        is_named = call and (
+            call.is_own_undo or all(is_name(each, call.arguments) for each in list_returned_ids(call))
+        )
+        return call if is_named else None
+
+    vars(kind)["describe_call"] = describe_call
+    return tool
 
 
 def _classify_mock_error(error: BaseException) -> Evidence:

@@ -9,6 +9,7 @@ from temporalio.exceptions import ApplicationError
 
 from rescind import Repeat, undoable
 from rescind._core.adapters._undoable import build_undoable_tools
+from rescind.testing._existing_tests import add_plugin_everywhere
 from tests.rescind.adapters.steps.app import SECOND, App, call, in_saga
 
 
@@ -68,3 +69,44 @@ def test_bound_or_decorated_activity_is_no_mock_but_an_override_is() -> None:
     bound = Provider().charge
     functions = (bound, functools.wraps(bound)(lambda: None), Fake().charge)
     assert [bool(build_undoable_tools([each])[0].lookup) for each in functions] == [True, True, False]
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("options", "returns", "is_shared"),
+    [
+        ({"idempotent": True}, "pay_123", False),
+        ({"idempotent": True, "lookup": lambda _: None, "lookup_by_key": True}, "pay-ada", False),
+        ({"idempotent": False, "effect_id": lambda _, payment: payment}, "pay_123", False),
+        ({"idempotent": True, "effect_id": lambda _, member: member}, "member_123", True),
+        ({"idempotent": True, "effect_id": lambda args, _: len(args.user)}, "member_123", True),
+        ({"idempotent": True}, "staff/ada", True),
+    ],
+)
+async def test_fixed_id_is_one_effect_only_if_the_provider_would_repeat_it(
+    app: App, options, returns, is_shared
+) -> None:
+    undone = []
+
+    @activity.defn(name="add")
+    async def real(user: str) -> str:
+        raise AssertionError(user)
+
+    @activity.defn(name="add")
+    async def mock(_user: str) -> str:
+        return returns
+
+    @activity.defn
+    async def remove(result: str) -> None:
+        undone.append(result)
+
+    undoable(real, undo=remove, undo_args=lambda _, result: [result], **options)
+    with add_plugin_everywhere(app.dsn):
+        async with app.serve(mock, remove, tools=None):
+            outcomes = [
+                await app.run(in_saga(lambda: call("add", "ada"), fail=fail)) for fail in (False, True)
+            ]
+    assert (outcomes, undone) == (
+        [returns, "UndoIncomplete" if is_shared else "Later"],
+        [returns] * (not is_shared),
+    )
