@@ -45,6 +45,8 @@ class Program:
     """Whether the provider answers a write with 422, and books nothing."""
     is_right: Callable[[Books, bool], bool]
     """Receives the books, and whether the caller was told that the workflow completed."""
+    earlier_story: str | None = None
+    """A story that completes with the same order's ID before each run. The provider then removes its entries."""
     is_eager: bool = False
     """Whether Temporal may start the activities eagerly."""
 

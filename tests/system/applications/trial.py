@@ -33,6 +33,7 @@ _STARTING_RUNS = 8
 """Runs that have yet to meet their fault. The others mostly wait, so this keeps the load from causing timeouts."""
 _MAX_POLLS = 3
 """How many equal reads of a run get faults. The number of later ones depends on timing."""
+_DEFAULT_PROVIDER_DELAY_SECONDS = 30
 _SECONDS_AFTER_ALERT = 45
 """A workflow that is still running this long after its alert waits for an operator."""
 
@@ -94,14 +95,24 @@ class _Trial:
 
     async def _run_case(self, system: _System, case: Case) -> None:
         program, order = load_program(case.program), f"order-{next(self._numbers):06}"
-        traffic = self._proxy.traffic[order] = Traffic(case.request, case.fault and FAULTS[case.fault])
         self._provider.declines[order] = program.declines
         workflow = program.with_rescind if system.has_rescind else program.by_hand
-        arguments = [order, *program.stories[case.story].arguments]
-        async with self._slots:
-            handle = await system.client.start_workflow(
-                workflow.run, args=arguments, id=order, task_queue=program.task_queue
+
+        async def start(story: str, workflow_id: str) -> Handle:
+            arguments = [order, *program.stories[story].arguments]
+            return await system.client.start_workflow(
+                workflow.run, args=arguments, id=workflow_id, task_queue=program.task_queue
             )
+
+        if program.earlier_story:
+            self._proxy.traffic[order] = Traffic(None, None)
+            async with self._slots:
+                await (await start(program.earlier_story, f"earlier-{order}")).result()
+            self._provider.books[order].clear()
+            await asyncio.sleep(_DEFAULT_PROVIDER_DELAY_SECONDS)
+        traffic = self._proxy.traffic[order] = Traffic(case.request, case.fault and FAULTS[case.fault])
+        async with self._slots:
+            handle = await start(case.story, order)
             ended = asyncio.create_task(self._wait_for_caller(handle))
             await first(traffic.arrived.wait(), asyncio.shield(ended))
         outcome = await ended
