@@ -96,3 +96,61 @@ def test_step_with_its_key_in_a_unique_column_passes_check_saga_on_sqlite(tmp_pa
     (tmp_path / "test_bookings.py").write_text(CHECK_BOOKING)
     process = run_pytest(tmp_path, "test_bookings.py", "--tb=short", BOOKINGS_URL=f"sqlite:///{tmp_path}/db")
     assert "1 passed" in process.stdout, process.stdout + process.stderr
+
+
+CHECK_TENANTS = """
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg, pytest
+from temporalio.client import Client, WorkflowFailureError
+from temporalio.worker import Worker
+
+import tenants
+from rescind import RescindPlugin
+
+@pytest.mark.asyncio
+async def test_name_is_reserved_until_its_database_is_gone(rescind_test_ledger, rescind_test_temporal, monkeypatch):
+    monkeypatch.setenv("TENANTS_DSN", rescind_test_ledger)
+    plugin = RescindPlugin(ledger=rescind_test_ledger, sweeping=None)
+    client = await Client.connect(rescind_test_temporal, plugins=[plugin])
+    activities = [tenants.register, tenants.unregister, tenants.create_database, tenants.drop_database]
+
+    def start(owner):
+        return client.start_workflow(tenants.SignUp.run, args=["acme", owner], id=owner, task_queue="q")
+
+    async def fail(handle):
+        await handle.signal("verify", False)
+        with pytest.raises(WorkflowFailureError) as failure:
+            await handle.result()
+        return failure.value.cause
+
+    pool = ThreadPoolExecutor(100)
+    async with Worker(
+        client, task_queue="q", workflows=[tenants.SignUp], activities=activities, activity_executor=pool
+    ):
+        first = await start("ada")
+        while not tenants.find_database("acme"):
+            await asyncio.sleep(0.1)
+        with psycopg.connect(rescind_test_ledger, dbname="acme"):
+            assert (await fail(first)).type == "UndoIncomplete"
+            assert (await fail(await start("bob"))).cause.type == "Taken"
+        while tenants.owners:
+            await asyncio.sleep(0.1)
+    assert tenants.find_database("acme") is None
+"""
+
+
+@pytest.mark.release
+@pytest.mark.timeout(600)
+def test_tenant_keeps_its_name_while_its_database_cannot_be_dropped(tmp_path: Path) -> None:
+    """Each compensation gets one attempt, which saves two minutes of retries."""
+    write_files("docs/isolation.md", tmp_path)
+    sample = tmp_path / "tenants.py"
+    code = sample.read_text().replace("import Saga,", "import Retries, Saga,")
+    sample.write_text(
+        code.replace("idempotent=True,", "idempotent=True, undo_retries=Retries(maximum_attempts=1),")
+    )
+    (tmp_path / "test_tenants.py").write_text(CHECK_TENANTS)
+    process = run_pytest(tmp_path, "test_tenants.py", "--tb=short")
+    assert "1 passed" in process.stdout, process.stdout + process.stderr

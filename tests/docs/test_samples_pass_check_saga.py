@@ -92,7 +92,7 @@ NOT_CHECKED = {
         "agents": "notes.py",
         "changes": "test_deploys.py",
         "evidence": "providers.py",
-        "isolation": "two_orders.py:Order",
+        "isolation": "two_orders.py:Order tenants.py:SignUp",
         "mcp-declarations": "crm_workflow.py:RenameContact",
         "migrations": "release.py:Release",
         "ready-made-tools": "preview.py:CreatePreview",
