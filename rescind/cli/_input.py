@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import json
 import uuid
-from contextlib import suppress
-from copy import deepcopy
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import typer
 from pydantic import BaseModel, JsonValue, ValidationError
@@ -16,6 +13,7 @@ from pydantic_core import ErrorDetails
 from rescind import parsing
 from rescind._core.protocol._formatting import escape_control_characters
 from rescind._operator._errors import ExitCode, Stopped
+from rescind.parsing._typed_input import TypedInput
 
 ModelT = TypeVar("ModelT", bound=BaseModel)
 
@@ -84,15 +82,17 @@ def refuse_beside_file(context: typer.Context, *taken: str) -> None:
 def _validate_input(
     data: JsonValue, model: type[ModelT], *, source: str, document: parsing.Document | None
 ) -> ModelT:
+    typed = TypedInput(document)
     try:
         parsing.reject_lone_surrogates(data)
-        instance = _validate_with_coercion(model, data)
+        instance = typed.validate(model, data)
     except parsing.Unreadable as error:
         raise _build_bad_input_error(f"{source}: {error}.") from None
     except ValidationError as error:
         errors = error.errors(include_url=False)
         problems = "\n".join(
-            f"  - {_format_input_error(model, detail, document)}" for detail in errors[:_MAX_ERRORS_PRINTED]
+            f"  - {_format_input_error(model, typed.quote(detail, detail['loc']), document)}"
+            for detail in errors[:_MAX_ERRORS_PRINTED]
         )
         omitted = len(errors) - _MAX_ERRORS_PRINTED
         more = f"\n  … and {omitted} more" if omitted > 0 else ""
@@ -103,48 +103,13 @@ def _validate_input(
     return instance
 
 
-def _validate_with_coercion(model: type[ModelT], data: JsonValue) -> ModelT:
-    try:
-        return parsing.validate_new_input(model, data)
-    except ValidationError as error:
-        return parsing.validate_new_input(model, _parse_string_scalars(data, error))
-
-
 def _format_input_error(
     model: type[BaseModel], error: ErrorDetails, document: parsing.Document | None
 ) -> str:
     problem = parsing.explain_validation_error(model, error)
-    message = problem.about(".".join(map(str, error["loc"])))
+    message = escape_control_characters(problem.about(".".join(map(str, error["loc"]))))
     line = document.places.lines.get(error["loc"]) if document else None
-    if document and isinstance(value := error["input"], float | bool):  # parsing turned 42.00 into 42.0
-        message = message.replace(str(value), document.places.written.get(error["loc"], str(value)), 1)
     return f"{message}{f' (line {line})' if line else ''}{f'. {problem.remedy}' if problem.remedy else ''}"
-
-
-def _parse_string_scalars(data: JsonValue, error: ValidationError) -> JsonValue:
-    """Convert strings to numbers or booleans where the model needs them, because options arrive as strings."""
-    converted = deepcopy(data)
-    for detail in error.errors(include_url=False):
-        *parents, last = detail["loc"] or ("",)
-        container: Any = converted
-        for name in parents:
-            container = container[name] if _is_key_or_index(container, name) else None
-        if detail["type"] in ("int_type", "float_type", "bool_type") and _is_key_or_index(container, last):
-            container[last] = _parse_json_if_lossless(container[last])
-    return converted
-
-
-def _is_key_or_index(value: object, name: str | int) -> bool:
-    return (isinstance(value, dict) and name in value) or (isinstance(value, list) and isinstance(name, int))
-
-
-def _parse_json_if_lossless(text: JsonValue) -> JsonValue:
-    """Parse a string as JSON only if it round-trips exactly; otherwise return it unchanged."""
-    with suppress(TypeError, ValueError):
-        value: JsonValue = json.loads(str(text))
-        if isinstance(text, str) and json.dumps(value) == text:
-            return value
-    return text
 
 
 def _build_bad_input_error(message: str) -> Stopped:

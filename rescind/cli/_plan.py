@@ -67,7 +67,7 @@ def plan_command(
         """
         catalogue = list(tools())
         approved = resolve_tool_names(catalogue, pre_approve or ())
-        check_result = plans.check(parse_input_file(file).plain, catalogue)
+        check_result = plans.check(parse_input_file(file), catalogue)
         plan = _require_valid_plan(check_result, file, as_json=as_json)
         if dry_run:
             steps = plans.preview(check_result, catalogue, pre_approved=approved, grade_of=grade_of)

@@ -18,6 +18,9 @@ from rescind.parsing._suggestions import nearest as _nearest
 
 _MAX_VALUE_CHARS = 60
 
+TYPED_KEY = "rescind_typed"
+"""In an error's context, the rejected value as it was typed."""
+
 _TYPE_ERROR_MESSAGES = {
     "string_type": "expected a string",
     "int_type": "expected an integer",
@@ -52,7 +55,7 @@ def explain_validation_error(
     """Explain one Pydantic validation error. `nearest` suggests similar names for an unknown field."""
     path, kind = error["loc"], error["type"]
     if kind == "extra_forbidden":
-        suggestion = nearest(str(path[-1]), _find_field_names(model, path[:-1])).rstrip(".")
+        suggestion = nearest(str(path[-1]), find_field_names(model, path[:-1])).rstrip(".")
         remedy = f"Remove it, or correct its name.{suggestion}" if suggestion else "Remove it"
         return ErrorExplanation("unknown field", remedy)
     if kind == "value_error":
@@ -69,13 +72,17 @@ def explain_validation_error(
 def _explain_invalid_value(error: ErrorDetails, example: str) -> ErrorExplanation:
     kind, value = error["type"], error["input"]
     remedy = f"Example: {example}" if example else ""
+    typed: str | None = error.get("ctx", {}).get(TYPED_KEY)
+    got = f", got {truncate_text(typed, _MAX_VALUE_CHARS) if typed else format_input_value(value)}"
+    if kind == "string_type" and isinstance(value, float) and not typed:  # 1234e56 would show as 1.234e+59
+        return ErrorExplanation("expected a string, got a number", "Put it in quotes")
     if kind in _TYPE_ERROR_MESSAGES:
-        problem = f"{_TYPE_ERROR_MESSAGES[kind]}{_format_got_suffix(value)}"
-        return ErrorExplanation(problem, _suggest_conversion(kind, value) or remedy)
+        advice = _suggest_conversion(kind, value, typed)
+        return ErrorExplanation(f"{_TYPE_ERROR_MESSAGES[kind]}{got}", advice or remedy)
     if kind == "string_pattern_mismatch" and example:
-        return ErrorExplanation(f"invalid format{_format_got_suffix(value)}", remedy)
+        return ErrorExplanation(f"invalid format{got}", remedy)
     message = error["msg"]
-    return ErrorExplanation(f"{message[:1].lower()}{message[1:]}{_format_got_suffix(value)}", remedy)
+    return ErrorExplanation(f"{message[:1].lower()}{message[1:]}{got}", remedy)
 
 
 def format_input_value(given: object) -> str:
@@ -87,26 +94,23 @@ def format_input_value(given: object) -> str:
     return truncate_text(json.dumps(given, ensure_ascii=False, default=str), _MAX_VALUE_CHARS)
 
 
-def _format_got_suffix(value: object) -> str:
-    return f", got {format_input_value(value)}"
-
-
-def _suggest_conversion(kind: str, value: object) -> str:
+def _suggest_conversion(kind: str, value: object, typed: str | None) -> str:
     """Suggest how to write the value as the expected type, if that is obvious."""
     if kind == "string_type" and isinstance(value, bool | int | float):
-        return f"Quote it: {json.dumps(json.dumps(value))}"
-    if kind == "list_type" and isinstance(value, dict):
+        return f"Quote it: {json.dumps(typed or json.dumps(value))}"
+    if kind == "list_type" and isinstance(value, dict | str):
         return "Use a list: start each item with '- ' in YAML, or enclose the items in [ ] in JSON"
     return ""
 
 
 def _find_schema_example(model: type[BaseModel], path: ValuePath) -> str:
-    examples = (example for schema in _find_schemas_at(model, path) for example in schema.get("examples", ()))
+    examples = (example for schema in find_schemas_at(model, path) for example in schema.get("examples", ()))
     return next((str(example) for example in examples), "")
 
 
-def _find_field_names(model: type[BaseModel], path: ValuePath) -> set[str]:
-    return {name for schema in _find_schemas_at(model, path) for name in schema.get("properties", ())}
+def find_field_names(model: type[BaseModel], path: ValuePath) -> set[str]:
+    """Return the field names of the object at `path`."""
+    return {name for schema in find_schemas_at(model, path) for name in schema.get("properties", ())}
 
 
 @lru_cache(maxsize=32)
@@ -117,7 +121,7 @@ def _get_schema_or_empty(model: type[BaseModel]) -> dict[str, Any]:
         return {}
 
 
-def _find_schemas_at(model: type[BaseModel], path: ValuePath) -> list[Schema]:
+def find_schemas_at(model: type[BaseModel], path: ValuePath) -> list[Schema]:
     """Return the schemas at `path`, skipping Pydantic's union member labels."""
     root = _get_schema_or_empty(model)
     definitions = root.get("$defs", {})

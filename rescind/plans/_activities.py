@@ -29,7 +29,11 @@ def create_activities(runtime: WorkerRuntime) -> list[Callable[..., Any]]:
 
     @activity.defn(name=_payloads.VALIDATE_PLAN.name)
     async def check_plan(params: _payloads.ExecutePlanInput) -> _payloads.PlanValidationResult:
-        return _to_validation_result(check(params.plan, _get_plan_tools(runtime)))
+        checked = check(params.plan, _get_plan_tools(runtime))
+        pairs = zip(checked.plan.steps if checked.plan else (), params.plan.steps, strict=False)
+        # Compare JSON, because 1.0 equals 1.
+        respelled = [new for new, old in pairs if new.model_dump_json() != old.model_dump_json()]
+        return _to_validation_result(checked).model_copy(update={"respelled": respelled})
 
     @activity.defn(name=_payloads.REDACT_PROGRESS.name)
     async def redact(params: _payloads.PlanProgress) -> _payloads.PlanProgress:

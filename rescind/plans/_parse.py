@@ -11,6 +11,7 @@ from pydantic_core import ErrorDetails, to_json
 
 from rescind import parsing
 from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES
+from rescind.parsing._typed_input import TypedInput
 from rescind.plans._plan import (
     MAX_STEPS,
     Plan,
@@ -23,6 +24,7 @@ from rescind.plans._plan import (
 )
 
 MAX_PLAN_DEPTH = 32
+_DURATION_FIELDS = ("timeout", "undo_within")
 ModelT = TypeVar("ModelT", bound=BaseModel)
 
 
@@ -32,37 +34,39 @@ class ParsedPlan:
 
     Attributes:
         frame: The plan-level options, or None if they are invalid.
-        steps: The well-formed steps by index.
+        steps: The well-formed steps by index. The finished steps before a replan have negative indexes.
+        typed: The plan as it was typed, for error messages.
     """
 
     frame: PlanOptions | None = None
     steps: dict[int, Step] = field(default_factory=dict[int, Step])
     problems: list[Problem] = field(default_factory=list[Problem])
+    typed: TypedInput = field(default_factory=TypedInput)
 
     @property
     def plan(self) -> Plan | None:
         """The plan, or None if it is malformed."""
         if self.frame is None or self.problems:
             return None
-        return Plan(**dict(self.frame), steps=list(self.steps.values()))
+        return Plan(**dict(self.frame), steps=[step for index, step in self.steps.items() if index >= 0])
 
 
-def parse_plan(data: JsonValue) -> ParsedPlan:
+def parse_plan(data: JsonValue, typed: TypedInput) -> ParsedPlan:
     """Parse a plan. Input that exceeds the size or depth limit is rejected without further checks."""
-    parsed, suggest = ParsedPlan(problems=list(_check_plan_limits(data))), parsing.Nearest()
+    parsed, suggest = ParsedPlan(problems=list(_check_plan_limits(data)), typed=typed), parsing.Nearest()
     if parsed.problems:
         return parsed
     if not isinstance(data, dict):
         problem = _malformed_problem((), "a plan must be an object", 'Use {"goal": "...", "steps": [...]}')
         return ParsedPlan(problems=[problem])
     options = {name: value for name, value in data.items() if name != "steps"}
-    parsed.frame = _parse_model(PlanOptions, options, (), parsed.problems, suggest)
+    parsed.frame = _parse_model(PlanOptions, options, (), parsed, suggest)
     steps = data.get("steps")
     if not isinstance(steps, list) or not steps:
         parsed.problems.append(_missing_steps_problem(steps))
         return parsed
     for index, item in enumerate(steps):
-        step = _parse_model(Step, item, ("steps", index), parsed.problems, suggest)
+        step = _parse_model(Step, item, ("steps", index), parsed, suggest)
         if step is not None:
             parsed.steps[index] = step
     return parsed
@@ -98,12 +102,13 @@ def _measure_json_bytes(data: JsonValue) -> int | None:
 
 
 def _parse_model(
-    model: type[ModelT], data: JsonValue, path: ValuePath, problems: list[Problem], suggest: parsing.Nearest
+    model: type[ModelT], data: JsonValue, path: ValuePath, parsed: ParsedPlan, suggest: parsing.Nearest
 ) -> ModelT | None:
     try:
-        return parsing.validate_new_input(model, data)
+        return parsed.typed.validate(model, data, path, _DURATION_FIELDS)
     except ValidationError as error:
-        problems += [_field_problem(model, item, path, suggest) for item in error.errors(include_url=False)]
+        errors = (parsed.typed.quote(item, (*path, *item["loc"])) for item in error.errors(include_url=False))
+        parsed.problems += [_field_problem(model, item, path, suggest) for item in errors]
         return None
 
 

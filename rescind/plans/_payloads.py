@@ -204,13 +204,15 @@ class ValidateReplanInput(FrozenModel):
 class PlanValidationResult(FrozenModel):
     """The first validation errors and their total count (`found`), or the stages of a valid plan.
 
-    `dry_run` describes the steps for approvers. It is set only when replanning.
+    `dry_run` describes the steps for approvers. It is set only when replanning. `respelled` has the steps whose
+    arguments were accepted in another spelling, as they must run.
     """
 
     problems: list[Problem]
     found: int
     stages: list[list[str]]
     dry_run: str = ""
+    respelled: list[Step] = Field(default=[])
 
 
 class StepStatus(StrEnum):

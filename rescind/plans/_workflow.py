@@ -13,6 +13,7 @@ from rescind._core.saga._saga import Saga
 from rescind._core.saga._scheduling import start_internal_activity
 from rescind.plans import _payloads
 from rescind.plans._executor import PlanExecutor
+from rescind.plans._plan import Plan
 from rescind.plans._replan import Replanner
 
 _MAX_PROBLEMS_IN_MESSAGE = 10
@@ -34,14 +35,14 @@ class ExecutePlan:
             UndoIncomplete: A step failed and some effects may remain. The report lists them.
         """
         catalogue = get_worker_catalogue()
-        stages = await _validate_plan(order)
+        plan, stages = await _validate_plan(order)
         async with Saga(
             approved=order.pre_approved,
             approval_within=order.approval_within,
             reference=order.plan.goal or None,
             parallel_undo=order.parallel_undo,
         ) as saga:
-            executor = PlanExecutor(saga, order.plan, catalogue)
+            executor = PlanExecutor(saga, plan, catalogue)
             replanner = Replanner(saga, order, executor)
             while stages:
                 try:
@@ -53,8 +54,8 @@ class ExecutePlan:
         return _payloads.PlanDone(steps=_drop_oversized_results(executor.done))
 
 
-async def _validate_plan(params: _payloads.ExecutePlanInput) -> list[list[str]]:
-    """Return the plan's stages. An activity validates, so that changes to rules or tools cannot break replay."""
+async def _validate_plan(params: _payloads.ExecutePlanInput) -> tuple[Plan, list[list[str]]]:
+    """Return the plan and its stages. An activity validates, so that changes to rules or tools cannot break replay."""
     summary = f"validate the plan ({len(params.plan.steps)} steps)"
     validation = await start_internal_activity(_payloads.VALIDATE_PLAN, params, "check", summary)
     if validation.found:
@@ -63,7 +64,9 @@ async def _validate_plan(params: _payloads.ExecutePlanInput) -> list[list[str]]:
         more = f"; and {omitted} more" if omitted > 0 else ""
         message = f"the plan is invalid, so no step was started: {listed}{more}"
         raise ApplicationError(message, *validation.problems, type=_payloads.PLAN_REFUSED, non_retryable=True)
-    return validation.stages
+    respelled = {step.id: step for step in validation.respelled}
+    steps = [respelled.get(step.id, step) for step in params.plan.steps]
+    return params.plan.model_copy(update={"steps": steps}), validation.stages
 
 
 def _drop_oversized_results(done: dict[str, _payloads.StepDone]) -> dict[str, _payloads.StepDone]:

@@ -1,13 +1,15 @@
 """Formatting and parsing of money. Elsewhere, amounts are integers in the currency's smallest unit."""
 
 import re
+from functools import partial
 from typing import Annotated, Any, TypeAlias, cast
 
 import iso4217
-from pydantic import BeforeValidator, Field
+from pydantic import BeforeValidator, Field, JsonValue
 
 from rescind import WhenNew
 from rescind.parsing import nearest
+from rescind.parsing._typed_input import AmountError
 
 _DECIMAL_PLACES = {
     currency.code.lower(): currency.exponent
@@ -61,17 +63,35 @@ def with_currency(given: Any) -> Any:
         return {**fields, "amount": int(text)}
     if not (match := _AMOUNT_WITH_CURRENCY_PATTERN.fullmatch(text)):
         return fields
+    amount, currency = _to_minor_units(
+        f"amount: {text}", match, fields.get("currency", match[3]), at_stripe=True
+    )
+    return {**fields, "amount": amount, "currency": currency}
+
+
+def _to_minor_units(
+    subject: str, match: re.Match[str], stated: object, *, at_stripe: bool
+) -> tuple[int, str]:
     whole, fraction, currency = match[1], match[2] or "", match[3].lower()
-    digits = decimals(currency, at_stripe=True)
+    digits = decimals(currency, at_stripe=at_stripe)
     if fraction and len(fraction) != digits:
         raise ValueError(
-            f"amount: {text} has {len(fraction)} decimals, but {currency.upper()} has {digits or 'none'}"
+            f"{subject} has {len(fraction)} decimals, but {currency.upper()} has {digits or 'none'}"
         )
-    if _lowercase_currency(fields.get("currency", currency)) != currency:
-        raise ValueError(
-            f"amount: {text} does not match the currency {fields['currency']}. Specify only one currency"
-        )
-    return {**fields, "amount": int(whole + fraction.ljust(digits, "0")), "currency": currency}
+    if _lowercase_currency(stated) != currency:
+        raise ValueError(f"{subject} does not match the currency {stated}. Specify only one currency")
+    return int(whole + fraction.ljust(digits, "0")), currency
+
+
+def _read_typed_amount(text: str, stated: JsonValue, *, at_stripe: bool) -> tuple[int, str] | None:
+    """Also read `EUR 42.00`, `€42.00` and `1,042.00 EUR`. Several currencies share the other symbols."""
+    words = re.sub(r"^([A-Za-z]{3}) ?(.+)", r"\2\1", " ".join(text.replace("€", "EUR").split()))
+    if re.match(r"[1-9][0-9]{0,2}(,[0-9]{3})+\.", words):  # without the point, a comma may start the decimals
+        words = words.replace(",", "")
+    if not (match := _AMOUNT_WITH_CURRENCY_PATTERN.fullmatch(words)):
+        return None
+    _validate_currency(match[3].lower())
+    return _to_minor_units(text, match, stated or match[3], at_stripe=at_stripe)
 
 
 def _lowercase_currency(value: Any) -> Any:
@@ -92,12 +112,13 @@ Currency: TypeAlias = Annotated[
 """An ISO 4217 currency code in either case. It is stored in lowercase, as used by Stripe."""
 
 
-def _validate_integer_amount(value: Any) -> None:
+def _validate_integer_amount(value: Any, *, at_stripe: bool = False) -> None:
     """Reject non-integers, because 42.00 would be coerced to 42, which means 0.42 EUR."""
     if isinstance(value, bool) or not isinstance(value, int):
         problem = "the value is missing" if value in (None, "") else f"{value} is ambiguous"
-        raise ValueError(
-            f"{problem}. Use an integer in the currency's smallest unit, such as 4200 for 42.00 EUR"
+        raise AmountError(
+            f"{problem}. Use an integer in the currency's smallest unit, such as 4200 for 42.00 EUR",
+            partial(_read_typed_amount, at_stripe=at_stripe),
         )
 
 
@@ -106,13 +127,18 @@ def _parse_quoted_integer(value: Any) -> Any:
 
 
 WHOLE = WhenNew(_validate_integer_amount, first=True)
-"""Validator for a field that holds an amount in the currency's smallest unit."""
+"""Validator for a field that holds an amount in the currency's smallest unit, as ISO 4217 defines it.
+
+If the model also has a `currency` field, a plan or an input file may give both as `42.00 EUR`.
+"""
+
+_WHOLE_AT_STRIPE = WhenNew(partial(_validate_integer_amount, at_stripe=True), first=True)
 
 QUOTED = BeforeValidator(_parse_quoted_integer)
 """Accepts "4200" as 4200. List it after `WHOLE`, so that it runs first."""
 
-Amount: TypeAlias = Annotated[int, Field(gt=0, le=99_999_999), WHOLE, QUOTED]
-"""An amount within Stripe's limits, in the currency's smallest unit."""
+Amount: TypeAlias = Annotated[int, Field(gt=0, le=99_999_999), _WHOLE_AT_STRIPE, QUOTED]
+"""An amount within Stripe's limits, in the currency's smallest unit as Stripe defines it. See `WHOLE`."""
 
 
 # Names of earlier releases.

@@ -24,6 +24,11 @@ async def test_steps_side_by_side(plans: Plans) -> None:
     assert "make after" not in plans.world.log
 
 
+async def test_plan_that_no_client_checked_runs_with_the_standard_spelling(plans: Plans) -> None:
+    step = {"id": "hut", "tool": "site.build", "arguments": {"place": "hill", "floors": 2.0}}
+    assert (await plans.done(step)).steps["hut"].result["number"] == "hill"
+
+
 async def test_no_more_at_a_time_than_the_plan_says(plans: Plans) -> None:
     """With one at a time they run in the plan's order, and each is over before the next."""
     plans.world.plan["make a"] = ["held"]

@@ -57,7 +57,7 @@ def the_same_id(steps: Steps, at: int, chance: random.Random) -> None:
 def a_wrong_argument(steps: Steps, at: int, chance: random.Random) -> None:
     bad: list[dict[str, Any]] = [
         {"floors": 0},
-        {"floors": "1"},
+        {"floors": "one"},
         {"colour": "pink"},
         {"plaice": "x"},
         {"parts": [{}]},

@@ -43,7 +43,7 @@ def test_plan_model_instance_is_accepted_like_json() -> None:
         ({"steps": ["a"]}, "not_a_plan", "/steps/0"),
         ({"steps": [{"id": "a"}]}, "not_a_plan", "/steps/0/tool"),
         ({"steps": [step("a b")]}, "not_a_plan", "/steps/0/id"),
-        ({"steps": [step("a", timeout="1")]}, "not_a_plan", "/steps/0/timeout"),
+        ({"steps": [step("a", timeout="1:30")]}, "not_a_plan", "/steps/0/timeout"),
         ({"steps": [step("a", timeout=-1)]}, "not_a_plan", "/steps/0/timeout"),
         ({"steps": [step("a", undo="rm")]}, "not_a_plan", "/steps/0/undo"),
         ({"steps": [step("a", on_failure=[{"action": "panic"}])]}, "not_a_plan", "/steps/0/on_failure/0"),
@@ -106,7 +106,7 @@ def test_nested_too_deep() -> None:
             "/floors",
             "floors: input should be less than or equal to 9, got 10",
         ),
-        ({"place": "p", "floors": "2"}, "/floors", 'floors: expected an integer, got "2"'),
+        ({"place": "p", "floors": "two"}, "/floors", 'floors: expected an integer, got "two"'),
         (
             {"place": "p", "name": "Hut"},
             "/name",

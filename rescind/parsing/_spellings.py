@@ -1,0 +1,126 @@
+"""Converts other spellings of a value to the standard one. A spelling that has two meanings is left as it is."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import date
+from decimal import Decimal
+
+from pydantic import JsonValue
+
+from rescind.parsing._json import from_json
+from rescind.parsing._schema_walker import Schema
+
+_BOOLEANS = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
+
+_NUMBER = re.compile(r"[-+]?(0?[0-9]|[1-9][0-9]{1,14})(\.(?![0-9]{3}$)[0-9]+)?")
+"""Excludes 010, which may be octal, and 1.000, which may be a thousand."""
+
+_MONEY_NAME = re.compile(
+    r"(\b|_|(?=[A-Z]))(?i:amount|balance|budget|cent|charge|cost|credit|debit|deposit|discount|fare|fee|minor|money"
+    r"|paid|pay|pence|price|refund|rent|salary|subtotal|sum|tax|tip|total|value)"
+)
+
+_MONTHS = (
+    "january", "february", "march", "april", "may", "june", "july", "august", "september", "october", "november",
+    "december",
+)  # fmt: skip
+_YEAR, _MONTH, _DAY = r"(?P<year>[12][0-9]{3})", r"(?P<month>[a-z]{3,})", r"(?P<day>[0-9]{1,2})(st|nd|rd|th)?"
+_GAP = r"[-/., ]+"
+_DATE_FORMS = (
+    rf"{_YEAR}{_GAP}(?P<month>[0-9]{{1,2}}|[a-z]{{3,}}){_GAP}{_DAY}",
+    rf"{_DAY}( of)?{_GAP}{_MONTH}{_GAP}{_YEAR}",
+    rf"{_MONTH}{_GAP}{_DAY}{_GAP}{_YEAR}",
+)
+"""The year comes first, or the month is a name. The order of 10/01/2099 depends on the country."""
+
+_DURATION_PART = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,2})?) ?([a-z]+) ?")
+_UNITS = {
+    "ms millisecond milliseconds": Decimal("0.001"),
+    "s sec secs second seconds": Decimal(1),
+    "m min mins minute minutes": Decimal(60),
+    "h hr hrs hour hours": Decimal(3_600),
+    "d day days": Decimal(86_400),
+    "w week weeks": Decimal(604_800),
+}
+_SECONDS = {name: seconds for names, seconds in _UNITS.items() for name in names.split()}
+
+
+def respell_scalar(
+    value: JsonValue, typed: str, name: str, schemas: Sequence[Schema], *, has_currency: bool
+) -> JsonValue:
+    """Convert a value to the number or boolean that the field `name` takes. `typed` is the value's source text.
+
+    An integer field may count cents without declaring it, and 42.00 would then be read as 0.42. A decimal therefore
+    stays as it is if its two places, the field's name or a `currency` field beside it suggest an amount.
+    """
+    if isinstance(value, bool) or not isinstance(value, str | float):
+        return value
+    types, text = {str(schema.get("type")) for schema in schemas}, typed.strip()
+    if "boolean" in types and text.lower() in _BOOLEANS:
+        return _BOOLEANS[text.lower()]
+    is_number = abs(value) < 1e15 if isinstance(value, float) else _NUMBER.fullmatch(text)
+    if is_number and "number" in types:
+        return float(text)
+    if is_number and "integer" in types:
+        number, is_decimal = Decimal(text), isinstance(value, float) or "." in text
+        is_small = any(schema.get("maximum", 1_000) < 1_000 for schema in schemas)
+        may_be_money = _MONEY_NAME.search(name) or ((has_currency or ".00" in text) and not is_small)
+        return value if number != int(number) or (is_decimal and may_be_money) else int(number)
+    with suppress(ValueError):
+        parsed = from_json(text)
+        if json.dumps(parsed) == value and not isinstance(parsed, dict | list):  # such as null or 1e+20
+            return parsed
+    return value
+
+
+def respell_text(text: str, schemas: Sequence[Schema]) -> str:
+    """Convert a date, an IBAN or a phone number, if the field's format or example says that it holds one.
+
+    Raises:
+        ValueError: The date does not exist.
+    """
+    examples = [str(example) for schema in schemas for example in schema.get("examples", ())]
+
+    def has_example(pattern: str) -> bool:
+        return any(re.fullmatch(pattern, example) for example in examples)
+
+    if has_example(r"\d{4}-\d\d-\d\d") or any(schema.get("format") == "date" for schema in schemas):
+        return _respell_date(text)
+    compact = re.sub(r"[\s-]", "", text)
+    if has_example(r"[A-Z]{2}\d\d[A-Z\d]{11,30}") and compact.isascii():
+        return compact.upper().removeprefix("IBAN").removeprefix(":")
+    return compact if has_example(r"\+\d{7,15}") else text
+
+
+def _respell_date(text: str) -> str:
+    words = " ".join(text.lower().split())
+    if not (match := next(filter(None, (re.fullmatch(form, words) for form in _DATE_FORMS)), None)):
+        return text
+    month = next((n for n, name in enumerate(_MONTHS, 1) if name.startswith(match["month"])), match["month"])
+    try:
+        return date(int(match["year"]), int(month), int(match["day"])).isoformat()
+    except ValueError:
+        raise ValueError(f"{text} is not a valid date. Use YYYY-MM-DD, such as 2026-11-30") from None
+
+
+def respell_duration(text: str) -> JsonValue:
+    """Convert `90s`, `5 min` or `1h30m` to seconds. `5M` is left, because it may mean months."""
+    words = " ".join(text.lower().split())
+    parts = _DURATION_PART.findall(words)
+    if not parts or _DURATION_PART.sub("", words) or re.search(r"M(?![A-Za-z])", text):
+        return text
+    is_known = all(unit in _SECONDS for _, unit in parts)
+    return float(sum(Decimal(count) * _SECONDS[unit] for count, unit in parts)) if is_known else text
+
+
+def respell_list(value: JsonValue, items: Sequence[Schema]) -> JsonValue:
+    """Put a single item in a list. Text with a separator is left, because it may be one item or several."""
+    if isinstance(value, dict):
+        is_item = bool(value) and any(value.keys() <= item.get("properties", {}).keys() for item in items)
+    else:
+        is_item = isinstance(value, int | float) or bool(re.fullmatch(r"[^\s,;|\[\]]+", str(value or "")))
+    return [value] if is_item else value
