@@ -83,7 +83,8 @@ def add_tools(
     """Add a `tools` node that runs each tool call in the model's last message as a saga step.
 
     The model node routes to `tools` whenever it makes a call, even a malformed one, and `tools` routes back.
-    Do not use LangGraph's `interrupt()`, which reruns its node. Steps that require approval wait automatically.
+    Never call LangGraph's `interrupt()` in a node that runs steps, because it reruns the node. Steps that require
+    approval wait automatically.
 
     Give any other node that only queries a model the metadata `"model_request": True`, so that it counts as a read.
     Such a node should add its text as a user message, because Anthropic and Gemini reject a conversation that ends with
@@ -158,8 +159,8 @@ async def run_graph(
         activity_classifier.set(outer_classifier)
     if "__interrupt__" in final_state:
         raise GivenUp(
-            "its graph stopped at `interrupt()`, which is not supported. Remove it: steps that require approval "
-            "wait automatically"
+            "its graph stopped at `interrupt()`, which `run_graph` cannot resume. To wait for an answer, follow "
+            '"Ask the user with interrupt()" in docs/agents.md. Steps that require approval wait automatically'
         )
     last = final_state["messages"][-1] if final_state.get("messages") else None
     if isinstance(last, AIMessage) and get_tool_calls(last):

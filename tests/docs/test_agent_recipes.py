@@ -1,5 +1,6 @@
 """The recipes of the page on agents, in the generated project, with a provider that accepts a second payment."""
 
+import json
 import os
 import re
 import sys
@@ -115,3 +116,90 @@ def test_parent_recovers_from_failed_sub_agents_with_one_payment(
         model.answers = [*attempt, failed, *attempt, Http(400), *attempt, DONE, DONE]
         assert run_python(project, stack_environment, "ask.py", queue, "Pay") == "done\n"
     assert run_python(project, stack_environment, "shop.py") == "order 1 (chair): payment-3\n"
+
+
+ANSWERING_USER = """
+import asyncio, sys
+from temporalio.client import WorkflowFailureError
+from temporalio.langgraph import LangGraphPlugin
+from temporalio.worker import Replayer, Worker
+from asking import Assistant
+from order_graph import graph
+from rescind import RescindPlugin, get_saga_report
+from rescind.cli import connect, run
+from toolbox import TOOLS
+
+async def main(queue, cache):
+    plugins = [LangGraphPlugin(graphs={"orders": graph}), RescindPlugin(TOOLS)]
+    client = await connect(plugins=plugins)
+    histories = []
+    async with Worker(client, task_queue=queue, workflows=[Assistant], max_cached_workflows=int(cache)):
+        for number, count in enumerate([3, 1, 0]):
+            handle = await client.start_workflow(Assistant.run, "Pay", id=f"{queue}-{number}", task_queue=queue)
+            for _ in range(count or 1):
+                while not (question := await handle.query(Assistant.get_question)):
+                    await asyncio.sleep(0.2)
+                await (handle.signal(Assistant.answer, args=[question, question.upper()]) if count else handle.cancel())
+            try:
+                print(await handle.result())
+            except WorkflowFailureError:
+                report = await get_saga_report(handle)
+                print(report.outcome, *report.beside)
+            histories.append(await handle.fetch_history())
+    for history in histories:
+        await Replayer(workflows=[Assistant], plugins=plugins).replay_workflow(history)
+    return 0
+
+run(main(*sys.argv[1:]))
+"""
+
+
+@pytest.mark.parametrize("cache", [0, 10])
+def test_graph_that_asks_the_user_charges_once_and_replays(
+    cache: int, project: Path, queue: str, stack_environment: dict[str, str]
+) -> None:
+    """One order commits after three questions, one fails after its answer, and one is cancelled while it waits."""
+    graph = project / "order_graph.py"
+    replace_text(graph, "from toolbox", "from ask_user import ASKING, ask_user\nfrom toolbox")
+    replace_text(graph, "AgentOutcome])", "AgentOutcome, ask_user])")
+    replace_text(graph, 'model="call_model")', 'model="call_model", **ASKING)')
+
+    def ask(*questions: str):
+        return [("ask_user", {"question": question}) for question in questions]
+
+    def finish(*, success: bool):
+        return calls(("AgentOutcome", {"success": success, "summary": "done"}))
+
+    runs = [
+        [calls(charge("1", "charge"), *ask("colour?", "size?")), calls(*ask("gift?")), finish(success=True)],
+        [calls(charge("2", "charge")), calls(*ask("colour?")), finish(success=False)],
+        [calls(charge("3", "charge"), *ask("colour?"))],
+    ]
+    with scripted_model() as model:
+        model.answers = [answer for run in runs for answer in run]
+        environment = stack_environment | model.environment() | {"TEMPORAL_DEBUG": "1"}
+        printed = run_python(project, environment, "-c", ANSWERING_USER, queue, str(cache))
+    assert printed.splitlines() == ["done", "undone", "canceled"]
+    assert re.findall(r"[A-Z]+\?", json.dumps(model.asked[2])) == ["COLOUR?", "SIZE?", "GIFT?"]
+    assert run_python(project, stack_environment, "shop.py") == "order 1 (chair): payment-1\n"
+
+
+def test_guardrail_that_trips_after_a_charge_refunds_it_and_answers(
+    project: Path, queue: str, stack_environment: dict[str, str]
+) -> None:
+    assistant = (project / "guarded.py").replace(project / "assistant.py")
+    imports, plugin = FRAMEWORKS["with_openai_agents.py"]
+    worker = project / "agent_worker.py"
+    replace_text(worker, "PydanticAIPlugin()", plugin)
+    replace_text(
+        worker, "from assistant import Assistant", f"{imports}\nfrom assistant import Assistant, moderate"
+    )
+    replace_text(worker, "[Assistant],", "[Assistant], activities=[moderate],")
+    wait_for_charge = "import shop, time\n    while not shop.list_records():\n        time.sleep(0.1)"
+    replace_text(assistant, 'return "stolen"', f'{wait_for_charge}\n    return "stolen"')
+    with scripted_model() as model, run_worker(project, stack_environment, model):
+        model.answers = [calls(("charge", {"order": "1", "item": "chair"})), DONE]
+        assert run_python(project, stack_environment, "ask.py", queue, "Pay with a stolen card").startswith(
+            "Sorry"
+        )
+    assert "payment" not in run_python(project, stack_environment, "shop.py")

@@ -102,7 +102,8 @@ NOT_CHECKED = {
     "It is a declaration without its functions.": {"errors": "declaration.py"},
     "The page shows it as the wrong way.": {"existing-application": "transfer_before.py:SendMoney"},
     "It declares no step, but offers those of the scenario `agent` to a model in another way.": {
-        "agents": "chat.py:Chat own_order.py with_langgraph.py:Assistant with_openai_agents.py:Assistant",
+        "agents": "asking.py:Assistant chat.py:Chat guarded.py:Assistant own_order.py with_langgraph.py:Assistant "
+        "with_openai_agents.py:Assistant",
         "agent-activities": "openai_activities.py:Assistant strands_activities.py:Assistant",
     },
 }
