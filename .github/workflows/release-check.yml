@@ -31,10 +31,11 @@ jobs:
           name: test-results
           path: build/test-results
 
-  # Users may install any later temporalio 1.x, while every other job runs the version in constraints.txt.
-  newest-temporalio:
+  # Rescind reads private names of temporalio, the agent frameworks and the providers' clients. Users may install later
+  # releases of them, while every other job runs the versions in constraints.txt.
+  newest-dependencies:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v5
         with:
@@ -42,8 +43,20 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
+      # Strands cannot share .venv, so its tests install it from this file into an environment of their own.
+      - run: sed -i '/strands-agents==/d' constraints.txt
       - run: make venv PYTHON=python
-      # The extras add the newest releases of Temporal's agent integrations that Rescind accepts.
-      - run: .venv/bin/python -m pip install --upgrade --editable '.[langgraph,openai-agents]' temporalio temporalio-langgraph temporalio-openai-agents
-      - run: .venv/bin/python -m pip show temporalio
+      # One command resolves them together, within the bounds of Rescind's extras and of Temporal's integrations.
+      - run: >-
+          .venv/bin/python -m pip install --upgrade
+          --editable '.[aws,http,langgraph,openai-agents,pydantic-ai,sqlalchemy,stripe]'
+          temporalio temporalio-langgraph temporalio-openai-agents
+          langchain langchain-core langgraph langgraph-prebuilt openai-agents 'pydantic-ai-slim[anthropic,google,openai]'
+          boto3 botocore s3transfer httpx stripe SQLAlchemy
+      - run: .venv/bin/python -m pip list
       - run: make --keep-going test test-ci
+      # Most tests of the frameworks are release checks.
+      - if: ${{ !cancelled() }}
+        run: make release-check AREA=rescind/agents
+      - if: ${{ !cancelled() }}
+        run: .venv/bin/python -m pytest tests/docs/test_agent_activities_page.py -k strands
