@@ -16,7 +16,8 @@ A rejected atomic push updates no ref, so errors are classified as follows.
 By default, the aliases are the remotes of the worker's repository. The tools assume that a request acts within five
 seconds, so a later effect can be missed.
 
-If the new branch is protected, its undo needs an operator.
+Each branch has a marker under `refs/rescind/` on the remote. Only the undo removes it, so it outlives a branch that you
+delete. If the marker is missing or the new branch is protected, the undo needs an operator.
 """
 
 from rescind.tools._packages import guard_imports

@@ -101,7 +101,8 @@ def parse_down(up: str, down: str) -> Script:
     if not down:
         if section is None:
             raise ValueError(
-                "`down` is required, because `up` has no down section. Add the SQL that undoes `up`"
+                "`down` is missing or empty, and `up` has no down section. Add the SQL that undoes `up`. If there is "
+                "none, pass `SELECT 1`; a rollback then leaves the migration's changes in place"
             )
         return section
     script = _parse_sections(down, "down")["down"]
