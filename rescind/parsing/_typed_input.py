@@ -138,13 +138,14 @@ def _find_parent(root: JsonValue, error: ErrorDetails) -> Any:
 
     Return None for a value in a union, which another member may take as it is, or in a plan's `$` expression.
     """
-    parent: Any = None
-    value: Any = root
+    parent: JsonValue = None
+    value = root
     for name in error["loc"]:
-        if str(name).startswith("$") or not isinstance(value, list if isinstance(name, int) else dict):
-            return None
-        try:
-            parent, value = value, value[name]
-        except LookupError:
+        parent = value
+        if isinstance(value, dict) and name in value and not str(name).startswith("$"):
+            value = value[str(name)]
+        elif isinstance(value, list) and isinstance(name, int) and name < len(value):
+            value = value[name]
+        else:
             return None
     return parent if value == error["input"] else None
