@@ -89,4 +89,9 @@ async def test_decisions_print_the_same_json_fields(release: str, server: Server
     with own_temporal() as address:
         session = PantrySession(server, uuid.uuid4().hex, address)
         await session.run_decisions()
-    assert find_breaks(load_snapshot(f"{release}/pantry_commands.json"), session.commands) == []
+    released = load_snapshot(f"{release}/pantry_commands.json")
+    # Those releases disputed every manual undo of a database step, because its marker stays.
+    resolve = released["resolve disputed add_label#1 --note removed --who anna"]
+    resolve["exit code"] = 0
+    resolve["fields"][".disagreement: NoneType"] = resolve["fields"].pop(".disagreement: str")
+    assert find_breaks(released, session.commands) == []
