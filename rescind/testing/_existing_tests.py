@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import functools
+import inspect
 import logging
 import os
 from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from typing import Any, cast
 from unittest import mock
 
-from pydantic_core import to_jsonable_python
 from temporalio.client import Client
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import (
@@ -24,19 +24,15 @@ from temporalio.worker import (
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters import _declaration
-from rescind._core.adapters._declaration import UndoableDeclaration
-from rescind._core.adapters._detection import (
-    CompletedCall,
-    is_name,
-    list_returned_ids,
-    may_call_idempotency_key,
-)
+from rescind._core.adapters._detection import list_returned_ids, may_call_idempotency_key
+from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._tool import AnyTool, ToolOptions
 from rescind._core.ledger._values import resource_scope
 from rescind._core.plugin import _housekeeping, _plugin
 from rescind._core.worker._application_calls import WrapperInterceptor
+from rescind._core.worker._lookup import has_meaningless_id, identify_effect
 from rescind._temporal_compat import get_activity_name
 from rescind.evidence import Evidence, Refused
 from rescind.evidence._classification import MockEvidence
@@ -90,6 +86,10 @@ def _drop_logs(subjects: list[str], logger: str) -> Generator[None]:
         yield
 
 
+_REGISTERED: dict[str, Callable[..., Any]] = {}
+"""The function that a worker last registered under each name. A remote step's mock runs on another worker."""
+
+
 class _TestPlugin(_plugin.RescindPlugin):
     """Accepts workers that register mocks, or only the activities that their test needs."""
 
@@ -105,6 +105,7 @@ class _TestPlugin(_plugin.RescindPlugin):
         if _is_check_saga(config):  # it must find what a production worker would do
             return super()._adapt_activities(activities, config)
         bound = {name: each for each in activities if (name := get_activity_name(each))}
+        _REGISTERED.update(bound)
         with _drop_logs(["_keep_registered"], _declaration.__name__):  # a mock needs no lookup here
             return [_build_tool(name, bound) for name in bound if name in UNDOABLE_ACTIVITIES]
 
@@ -123,46 +124,47 @@ def _build_tool(name: str, bound: Mapping[str, Callable[..., Any]]) -> AnyTool:
     if declared.undo_name:  # a test of the successful path often registers no compensation
         bound = {declared.undo_name: refuse_undo, **bound}
     tool = declared.build_tool(bound)
-    if not declared.is_replaced_in(bound):
-        return tool
-    options: dict[str, Any] = {**declared.options}
     # A mocked lookup decides for itself, and `undo_if_unsure` asks for the compensation after an error.
-    if not (tool.lookup or tool.undo_if_unsure):
-        options.pop("proves", None)
-        options["classify_error"] = _classify_mock_error
-    return _ignore_fixed_ids(replace(declared, options=cast("ToolOptions", options)), bound)
+    if not declared.is_replaced_in(bound) or tool.lookup or tool.undo_if_unsure:
+        return tool
+    options = {key: value for key, value in declared.options.items() if key != "proves"}
+    options["classify_error"] = _classify_mock_error
+    return replace(declared, options=cast("ToolOptions", options)).build_tool(bound)
 
 
-def _ignore_fixed_ids(declared: UndoableDeclaration, bound: Mapping[str, Callable[..., Any]]) -> AnyTool:
-    """Build a mock's tool, whose calls share an effect only where the provider would have returned one ID too.
+def _has_meaningless_id(tool: AnyTool, request: Any, result: Any) -> bool:
+    """Return whether a mock's ID does not show that two calls share an effect, as when each charge returns `pay_123`.
 
-    Two charges that both return `pay_123` are two payments, but two calls that add `ada` to a group are one membership.
+    A mock that keeps state computes its IDs, so a test can still show that two sagas share a customer.
     """
-    is_keyed = declared.lookup_by_key or any(
-        map(may_call_idempotency_key, filter(None, (declared.do, declared.lookup)))
+    local = next(
+        (each.declared for each in UNDOABLE_ACTIVITIES.values() if each.tool.name == tool.name), None
     )
-    if effect_id := declared.options.get("effect_id"):
+    declared = local or REMOTE_DECLARATIONS.get(tool.name)
+    if not declared or declared.name not in _REGISTERED or (local and not local.is_replaced_in(_REGISTERED)):
+        return False
+    if tool.effect_id:
+        if identify_effect(tool, request, result) == identify_effect(tool, request, tool.result_type()):
+            return False  # the arguments name the effect
+    elif local and may_call_idempotency_key(local.do):
+        return True
+    call, constants = (
+        get_step_kind(tool).describe_call(request, result),
+        _list_constants(_REGISTERED[declared.name]),
+    )
+    returned = [declared.decode_result(result.value), *(list_returned_ids(call) if call else ())]
+    return any(
+        type(each) is type(value) and each == value for each in constants for value in returned if value
+    )
 
-        def identify(args: Any, result: Any) -> object:
-            found, arguments = effect_id(args, result), to_jsonable_python(vars(args), fallback=str)
-            with suppress(Exception):  # the function may need the result
-                if found is None or is_name(str(found), arguments) or found == effect_id(args, None):
-                    return found
-            return None if is_keyed or not declared.idempotent else (found, arguments)
 
-        declared = replace(declared, options=declared.options | {"effect_id": identify})
-    tool = declared.build_tool(bound)
-    describe = (kind := get_step_kind(tool)).describe_call
-
-    def describe_call(request: Any, result: Any) -> CompletedCall | None:
-        call = None if is_keyed else describe(request, result)
-        is_named = call and (
-            call.is_own_undo or all(is_name(each, call.arguments) for each in list_returned_ids(call))
-        )
-        return call if is_named else None
-
-    vars(kind)["describe_call"] = describe_call
-    return tool
+def _list_constants(function: Callable[..., Any]) -> list[object]:
+    """Return the values that a function's code has or names, and the `return_value` of each `Mock` among them."""
+    if not inspect.isfunction(code := inspect.unwrap(getattr(function, "__func__", function))):
+        return [getattr(function, "return_value", None)]
+    named = inspect.getclosurevars(code)
+    values = [*code.__code__.co_consts, *named.nonlocals.values(), *named.globals.values()]
+    return [each.return_value if isinstance(each, mock.Mock) else each for each in values]
 
 
 def _classify_mock_error(error: BaseException) -> Evidence:
@@ -182,4 +184,5 @@ class _TestActivityInbound(WrapperInterceptor):
     async def intercept(self, call: ExecuteActivityInput) -> Any:
         # Two tests on one server whose fakes both return "payment-1" must not share that payment, or its lock.
         resource_scope.set(os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0])
+        has_meaningless_id.set(_has_meaningless_id)
         return await self.proceed(call)

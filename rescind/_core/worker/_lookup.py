@@ -12,7 +12,9 @@ import asyncio
 import inspect
 import json
 import time
+from collections.abc import Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any, cast
@@ -52,6 +54,11 @@ DECLARED_ID_PREFIX = "effect:"
 
 _ROW_PREFIX = "row:"
 """Marks the fingerprint of a database step, which the ledger matches only with an equal one."""
+
+has_meaningless_id = ContextVar[Callable[[AnyTool, Any, Any], bool]](
+    "rescind_meaningless_id", default=lambda *_: False
+)
+"""Whether a call's result identifies nothing. Set only by tests, whose mocks may always return the same ID."""
 
 _AMBIGUITIES = {
     "found": "it already found one before the call",
@@ -418,6 +425,8 @@ def compute_fingerprint(
     Raises:
         Exception: The error of the tool's `effect_id`.
     """
+    if has_meaningless_id.get()(tool, request, result):
+        return None
     scope = resource_scope.get()
     if tool.effect_id:
         effect_id = _hash_effect_id(tool, request, result)

@@ -1,13 +1,14 @@
 """A worker that registers a mock under a step's name calls nothing that the declaration names."""
 
 import functools
+from types import FunctionType
 from typing import Any
 
 import pytest
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind import Repeat, undoable
+from rescind import Repeat, idempotency_key, undoable, undoable_remote
 from rescind._core.adapters._undoable import build_undoable_tools
 from rescind.testing._existing_tests import add_plugin_everywhere
 from tests.rescind.adapters.steps.app import SECOND, App, call, in_saga
@@ -71,42 +72,56 @@ def test_bound_or_decorated_activity_is_no_mock_but_an_override_is() -> None:
     assert [bool(build_undoable_tools([each])[0].lookup) for each in functions] == [True, True, False]
 
 
+async def fixed(_user: str) -> str:
+    return "pay_123"
+
+
+async def computed(user: str) -> str:
+    return f"pay_{len(user)}00"
+
+
+async def real(user: str) -> str:
+    raise AssertionError(user)
+
+
+async def real_with_key(_user: str) -> str:
+    return idempotency_key()
+
+
 @pytest.mark.ci
 @pytest.mark.parametrize(
-    ("options", "returns", "is_shared"),
+    ("declared", "mock", "effect_id", "is_shared"),
     [
-        ({"idempotent": True}, "pay_123", False),
-        ({"idempotent": True, "lookup": lambda _: None, "lookup_by_key": True}, "pay-ada", False),
-        ({"idempotent": False, "effect_id": lambda _, payment: payment}, "pay_123", False),
-        ({"idempotent": True, "effect_id": lambda _, member: member}, "member_123", True),
-        ({"idempotent": True, "effect_id": lambda args, _: len(args.user)}, "member_123", True),
-        ({"idempotent": True}, "staff/ada", True),
+        (real, fixed, None, False),
+        (real, fixed, lambda _, payment: payment, False),
+        (real_with_key, computed, None, False),
+        (None, fixed, None, False),
+        (real, fixed, lambda args, _: args[0], True),
+        (real, computed, None, True),
     ],
 )
-async def test_fixed_id_is_one_effect_only_if_the_provider_would_repeat_it(
-    app: App, options, returns, is_shared
+async def test_only_a_fixed_id_or_a_key_keeps_two_mocked_calls_apart(
+    app: App, declared, mock, effect_id, is_shared
 ) -> None:
+    """Without a declared activity, the step is a remote one."""
     undone = []
 
-    @activity.defn(name="add")
-    async def real(user: str) -> str:
-        raise AssertionError(user)
-
-    @activity.defn(name="add")
-    async def mock(_user: str) -> str:
-        return returns
+    def define(function: Any) -> Any:
+        return activity.defn(name="pay")(FunctionType(function.__code__, globals()))
 
     @activity.defn
-    async def remove(result: str) -> None:
+    async def repay(result: str) -> None:
         undone.append(result)
 
-    undoable(real, undo=remove, undo_args=lambda _, result: [result], **options)
+    options = {"undo_args": lambda _, result: [result], "idempotent": True, "effect_id": effect_id}
+    if declared:
+        undoable(define(declared), undo=repay, **options)
+    else:
+        undoable_remote("pay", task_queue=app.queue, undo="repay", **options)
     with add_plugin_everywhere(app.dsn):
-        async with app.serve(mock, remove, tools=None):
-            outcomes = [
-                await app.run(in_saga(lambda: call("add", "ada"), fail=fail)) for fail in (False, True)
-            ]
-    assert (outcomes, undone) == (
-        [returns, "UndoIncomplete" if is_shared else "Later"],
-        [returns] * (not is_shared),
-    )
+        async with app.serve(define(mock), repay, tools=None):
+            body = functools.partial(
+                call, "pay", "ada", task_queue=app.queue, schedule_to_close_timeout=60 * SECOND
+            )
+            payment, outcome = [await app.run(in_saga(body, fail=fail)) for fail in (False, True)]
+    assert (outcome, undone) == (("UndoIncomplete", []) if is_shared else ("Later", [payment]))
