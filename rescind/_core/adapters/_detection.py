@@ -3,11 +3,11 @@
 | Without | This module guesses |
 |---|---|
 | `effect_id` | from the look of a result, whether equal calls yielded one effect |
-| `effect_id` from the arguments alone | from the look of an ID, whether it is a name that can be used again |
 | `acts_on` | from the request fields that a tool read, which record its `SetFields` describes |
 | `lookup_by_key` | from its call to `idempotency_key()`, that a lookup searches by key |
 
-The first three can only stop a saga or an undo, with a message that names the option.
+The first two can only stop a saga or an undo, with a message that names the option. `is_name` only limits the
+evidence of `worker/_reused_names.py`.
 """
 
 from __future__ import annotations
@@ -104,7 +104,8 @@ def is_name(identifier: JsonValue, arguments: JsonValue) -> bool:
         (at for at, word in enumerate(words) if word not in given and _SERIAL.fullmatch(word)), default=-1
     )
     rest = f" {' '.join(words[end + 1 :])} "
-    return given.issuperset(words) or any(f" {' '.join(text)} " in rest for text in texts)
+    is_path = any(str(identifier).endswith(f"/{value}") for _, value in _iter_scalars(arguments))
+    return is_path or given.issuperset(words) or any(f" {' '.join(text)} " in rest for text in texts)
 
 
 def _split_words(value: JsonValue) -> list[str]:

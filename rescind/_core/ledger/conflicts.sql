@@ -382,27 +382,34 @@ begin
 end $$;
 
 -- Whether the step has created its effect again, after somebody had removed an earlier one with the same ID:
--- see _reused_names.py. `ids` has the earlier effect's fingerprints.
-create or replace function is_name_reused(e effect, visible timestamptz, completed timestamptz, ids text[], result jsonb)
-returns boolean language sql immutable as $$
-    select coalesce(completed < visible, false) and (e.facts #> '{new_name,has_generated_id}' = 'true'
-        and (e.facts ->> 'detected' = any (ids) or e.result = result)) is not true
-$$;
-
+-- see _reused_names.py. The worker has listed as `replaced` the steps whose request and result it has compared.
 create or replace function is_name_reused(e effect, visible timestamptz, other effect) returns boolean
 language plpgsql stable as $$
 begin
-    return visible is not null and is_name_reused(
-        e, visible, completed_at(other), array[other.fingerprint, other.facts ->> 'detected'], other.result);
+    if visible is null then
+        return false;
+    end if;
+    return coalesce(completed_at(other) < visible and (e.facts #> '{new_name,replaced}' ? other.key
+        or (other.digest = e.digest and e.facts #> '{new_name,has_generated_id}' = 'false')), false);
 end $$;
 
+-- The same for an effect of which only hashes remain.
 create or replace function is_purged_name_reused(e effect, visible timestamptz, other purged_effect) returns boolean
 language plpgsql stable as $$
 begin
-    return visible is not null and is_name_reused(
-        e, visible, coalesce(other.completed, (select purged from purged_saga where id = other.saga)),
-        array[other.fingerprint, other.detected], null);
+    return coalesce(other.digest = e.digest
+        and (e.facts #> '{new_name,has_generated_id}' = 'false' or e.facts ->> 'detected' <> other.detected)
+        and coalesce(other.completed, (select purged from purged_saga where id = other.saga)) < visible, false);
 end $$;
+
+-- The saga and key of the earlier effects that may be the same external effect. Any beyond the limit stay a conflict.
+create or replace function list_namesakes(effect_key text) returns jsonb language sql stable as $$
+    select jsonb_build_object('steps', coalesce(jsonb_agg(jsonb_build_array(saga, key)), '[]'))
+    from (
+        select other.saga, other.key
+        from effect as e, lateral (select * from shared_effects(e) union all select * from restarted_effects(e)) as other
+        where e.key = effect_key and may_be_applied(other) limit 20) as found
+$$;
 
 -- The paths of the locks that may protect an effect, found without reading the other steps.
 create or replace function candidate_locks(e effect) returns setof text language plpgsql stable as $$

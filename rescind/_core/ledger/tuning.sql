@@ -20,7 +20,7 @@ begin
             'list_cases', 'describe_cases', 'list_waiting_steps', 'list_forward_steps',
             'has_neighbour', 'record_lookup_failure', 'newest_sagas', 'list_saga_ids', 'match_sagas', 'find_purged',
             'list_workflow_sagas', 'list_workflow_effects', 'find_later_saga', 'find_unfinished_sibling', 'pending_gates',
-            'gates', 'desk', 'list_summaries', 'read_gauges', 'export_page')
+            'list_namesakes', 'gates', 'desk', 'list_summaries', 'read_gauges', 'export_page')
     loop
         execute format(
             'alter function %s set plan_cache_mode = force_generic_plan set enable_seqscan = off'

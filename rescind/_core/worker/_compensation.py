@@ -54,7 +54,7 @@ from rescind._core.worker._isolation import format_conflict
 from rescind._core.worker._key_use import KeyDoubt
 from rescind._core.worker._lookup import NO_SIGHTING, Sighting
 from rescind._core.worker._outages import wait_for_lookup
-from rescind._core.worker._reused_names import describe_new_name, fetch_conflict
+from rescind._core.worker._reused_names import describe_new_name, fetch_conflict, list_replaced_steps
 from rescind._core.worker._runtime import WorkerRuntime, with_fault_injection
 from rescind._core.worker._step_notices import (
     report_overruled_lookup,
@@ -340,18 +340,28 @@ class Compensation:
         )
         if not (is_open and (fact := describe_new_name(self._tool, self._receipt, self._calls.before))):
             return
-        seconds = TIMINGS.min_verify_poll_seconds
-        if isinstance(sighting.result, Applied):
-            await self._calls.record_fact("new_name", fact)
-        with suppress(LedgerUnavailable):
-            key = self._calls.params.key
-            if await fetch_conflict(self._calls.runtime.ledger, key, fact) == self._admission.conflict:
-                return
+        ledger, key, seconds = (
+            self._calls.runtime.ledger,
+            self._calls.params.key,
+            TIMINGS.min_verify_poll_seconds,
+        )
+        waited = (self._calls.now() - activity.info().scheduled_time).total_seconds()
         if not isinstance(sighting.result, Applied):  # the lookup may not show the step's effect yet
-            waited = (self._calls.now() - activity.info().scheduled_time).total_seconds()
             if waited >= _late_requests.get_repeat_delay(self._tool):
                 return
             seconds = max(seconds, waited / 2)
+        else:
+            look_up = functools.partial(self._calls.look_up, share=0.5)
+            try:
+                fact["replaced"] = await list_replaced_steps(ledger, key, self._tool, self._receipt, look_up)
+                await self._calls.record_fact("new_name", fact)
+                if await fetch_conflict(ledger, key, fact) == self._admission.conflict:
+                    return
+            except LedgerUnavailable:
+                pass
+            except Exception as error:  # noqa: BLE001  (the lookup failed, and is repeated for as long as usual)
+                await self._calls.wait_for_lookup(error)
+                return
         message = "the undo waits, because the effect may be a new one that has an earlier effect's name"
         raise EffectRemains(message, timedelta(seconds=seconds))
 

@@ -5,14 +5,16 @@ same ID. The second effect is a new one, and its undo is no conflict, if all of 
 
 1. Its lookup found nothing before the call, and read no key.
 2. That lookup finds the effect now. One that forgets old payments, or omits refunded ones, still finds nothing.
-3. The earlier effect had been complete for longer than the provider's delay, so the lookup could not miss it.
+3. The lookup would have found the earlier effect. One that also compares a DNS record's address misses an old address.
 4. The two calls did not return the same ID of the provider's own making.
+5. The earlier effect had been complete for longer than the provider's delay.
 
-This module describes the step. `is_name_reused` in conflicts.sql compares it with the earlier effect.
+`is_name_reused` in conflicts.sql checks the last, and for equal requests without a generated ID it needs no more.
 """
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
@@ -20,31 +22,62 @@ from pydantic import JsonValue
 from pydantic_core import to_jsonable_python
 
 from rescind._core.adapters._detection import is_name, list_returned_ids
-from rescind._core.adapters._lookup import parse_baseline
+from rescind._core.adapters._lookup import Baseline, parse_baseline
 from rescind._core.adapters._step_kind import get_step_kind
-from rescind._core.contract._models import Receipt
+from rescind._core.contract._models import Call, Receipt
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._connection import call_function
+from rescind._core.ledger._results import EffectAddress
 from rescind._core.ledger._values import JsonDocument
 from rescind._core.worker._late_requests import get_repeat_delay
-from rescind._core.worker._lookup import identify_effect
+from rescind._core.worker._lookup import Sighting, identify_effect
+from rescind._core.worker._tool_values import UnreadableStepError, read_receipt, to_stored_step
 
 
-def describe_new_name(tool: AnyTool, receipt: Receipt[Any, Any], before: JsonValue) -> JsonValue:
+def describe_new_name(
+    tool: AnyTool, receipt: Receipt[Any, Any], before: JsonValue
+) -> dict[str, JsonValue] | None:
     """Return the fact `new_name`, or None if the step may have got an earlier effect whenever that was made."""
-    baseline, request = parse_baseline(before), receipt.call.request
-    if not baseline or baseline.lookup != "absent" or baseline.is_keyed is not False or baseline.has_read_key:
+    baseline = parse_baseline(before)
+    if not (baseline and baseline.lookup == "absent" and _is_keyless(baseline)):
         return None
     with suppress(Exception):  # the result may not suit the author's functions
-        if call := get_step_kind(tool).describe_call(request, receipt.result):
-            has_generated_id = not all(is_name(each, call.arguments) for each in list_returned_ids(call))
-            if _declares_name(tool, receipt, call.arguments) if tool.effect_id else not has_generated_id:
-                return {
-                    "lead": get_repeat_delay(tool) + (baseline.age or 0),
-                    "has_generated_id": has_generated_id,
-                }
+        generated = _list_generated_ids(tool, receipt)
+        if _declares_name(tool, receipt) if tool.effect_id else not generated:
+            return {"lead": get_repeat_delay(tool) + (baseline.age or 0), "has_generated_id": bool(generated)}
     return None
+
+
+async def list_replaced_steps(
+    ledger: Ledger,
+    key: str,
+    tool: AnyTool,
+    receipt: Receipt[Any, Any],
+    look_up: Callable[[Call[Any]], Awaitable[Sighting]],
+) -> JsonValue:
+    """Return the keys of the earlier steps with the same name that meet the third and fourth conditions.
+
+    Raises:
+        Exception: The lookup's error.
+    """
+    replaced, generated = list[JsonValue](), _list_generated_ids(tool, receipt)
+    for saga, other_key in await call_function(ledger, list[tuple[str, str]], "list_namesakes", key):
+        if not (recorded := await ledger.fetch_step(EffectAddress(saga, 0, other_key, ()))):
+            continue
+        try:
+            other = read_receipt(tool, to_stored_step(other_key, recorded))
+        except UnreadableStepError:
+            continue
+        if generated & _list_generated_ids(tool, other):
+            continue
+        if other.call.request != receipt.call.request:
+            if (found := await look_up(other.call)).error:
+                raise found.error
+            if not (found.now and found.now.lookup == "found" and _is_keyless(found.now)):
+                continue
+        replaced.append(other_key)
+    return replaced
 
 
 async def fetch_conflict(ledger: Ledger, key: str, new_name: JsonValue) -> str | None:
@@ -52,11 +85,20 @@ async def fetch_conflict(ledger: Ledger, key: str, new_name: JsonValue) -> str |
     return await call_function(ledger, str | None, "conflict_of", key, JsonDocument(new_name))
 
 
-def _declares_name(tool: AnyTool, receipt: Receipt[Any, Any], arguments: JsonValue) -> bool:
+def _is_keyless(found: Baseline) -> bool:
+    return found.is_keyed is False and not found.has_read_key
+
+
+def _list_generated_ids(tool: AnyTool, receipt: Receipt[Any, Any]) -> set[object]:
+    call = get_step_kind(tool).describe_call(receipt.call.request, receipt.result)
+    return {each for each in list_returned_ids(call) if not is_name(each, call.arguments)} if call else set()
+
+
+def _declares_name(tool: AnyTool, receipt: Receipt[Any, Any]) -> bool:
     """Return whether the `effect_id` follows from the arguments alone, or is a result that repeats them."""
-    request, effect_id = receipt.call.request, tool.effect_id
-    if identify_effect(tool, request, tool.result_type()) == identify_effect(tool, request, receipt.result):
+    request, result = receipt.call.request, receipt.result
+    if identify_effect(tool, request, tool.result_type()) == identify_effect(tool, request, result):
         return True
-    return effect_id is not None and is_name(
-        to_jsonable_python(effect_id(request, receipt.result), fallback=str), arguments
-    )
+    call = get_step_kind(tool).describe_call(request, result)
+    effect_id = tool.effect_id and to_jsonable_python(tool.effect_id(request, result), fallback=str)
+    return call is not None and is_name(effect_id, call.arguments)

@@ -9,6 +9,7 @@ from rescind._core.adapters._detection import is_name
     ("identifier", "arguments"),
     [
         ("on-call/ada", ["on-call", "ada"]),
+        ("groups/7/members/42", [7, 42]),
         ("7/42", {"group": 7, "user": 42}),
         ("groups/on-call/members/42", ["on-call", 42]),
         ("arn:aws:iam::123456789012:user/ada", ["ada"]),

@@ -236,7 +236,8 @@ def declare(kind: str, *, lookup: bool = True, by_order: bool = False, **words: 
         return Tool(name="shop.pay", description="Pay.", is_reversible=True, **functions, **options)
     options["undo_args"] = None if by_order else lambda _, payment: [payment]
     if by_order and "effect_id" in options:
-        options["effect_id"] = lambda args, _: args.order
+        is_one_name = options.pop("is_one_name", False)
+        options["effect_id"] = lambda args, _: "name" if is_one_name else args.order
     undo = refund_with_key if options.pop("undo_names_key", False) else refund
     is_new = options.get("lookup_by_key") and not options.pop("same_lookup", False)
     finder = find_own_payment if is_new else find_payment
