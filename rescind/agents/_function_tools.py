@@ -14,7 +14,6 @@ from typing import Any
 
 from pydantic import ValidationError
 from temporalio import activity
-from temporalio.exceptions import ApplicationError
 from typing_extensions import Unpack
 
 from rescind._core.adapters._activity_context import wait_if_awaitable
@@ -27,7 +26,6 @@ from rescind._core.contract._tool import AnyTool, Risk, ToolOptions
 from rescind.agents._framework_tools import FrameworkFunction, read_framework_tool
 from rescind.agents._snapshots import Callback, ResultStore
 from rescind.evidence import Refused
-from rescind.evidence._exception_utils import error_message, iter_wrapped
 
 _LOG = logging.getLogger(__name__)
 
@@ -36,9 +34,6 @@ _FUNCTION_NAME_PATTERN = re.compile(r"[A-Za-z_][A-Za-z0-9_-]{0,63}")
 _DEFAULT_TIMEOUT = timedelta(minutes=1)
 
 _UNDO_OPTIONS = ("authoritative_lookup", "undo_within", "undoes_remainder", "verify_within")
-
-_ERRORS_FOR_THE_MODEL = frozenset({"ModelRetry", "ToolFailed", "ToolException"})
-"""With these, tools of pydantic-ai and LangChain reject a call. If one wraps another error, it proves nothing."""
 
 
 @dataclass(frozen=True)
@@ -101,6 +96,7 @@ def undoable_tool(
         refused: Exception types, or their names, which guarantee that the call had no effect. The model receives their
             message. So it does for a `ModelRetry`, `ToolFailed` or `ToolException` that no other error caused. After
             any other exception, the outcome is unknown. `NON_RETRYABLE` works as in `undoable(rejected=...)`.
+            Do not list `ModelRetry` itself. Raise it `from` the client's error, which `classify_error` then receives.
         deps: What a function that takes the run's context finds in `ctx.deps` or `ctx.context`. It belongs to the
             worker, because a compensation may run after the agent has ended.
         name: The tool name, stored permanently in the ledger. Defaults to `function.` plus the tool's name.
@@ -123,9 +119,10 @@ def undoable_tool(
     do = _adapt(
         function,
         function.build_signature(),
-        lambda arguments: _check_call(function, arguments, refusals),
+        lambda arguments: _check_call(function, arguments, refusals, declared),
         results.store,
     )
+    vars(do)["rescind_refusals"] = refusals  # for the warning of a catch-all
     setattr(
         do,
         _WRAPPED_ATTRIBUTE,
@@ -153,7 +150,7 @@ def undoable_tool(
         setattr(undo_function, OWN_UNDO_ATTRIBUTE, True)
     vars(do)["adapt_undo_args"] = partial(results.adapt_callback, "undo_args")  # for the default `undo_args`
     is_first = name not in UNDOABLE_ACTIVITIES  # the workflow sandbox imports the declaration again
-    declared = undoable(
+    declared: AnyTool = undoable(
         activity.defn(name=name)(do),
         undo=undo_function,
         undo_args=results.adapt_callback("undo_args", undo_args),
@@ -289,7 +286,7 @@ def _adapt(
 
 @contextmanager
 def _check_call(
-    function: FrameworkFunction, arguments: dict[str, Any], refusals: ErrorTypes
+    function: FrameworkFunction, arguments: dict[str, Any], refusals: ErrorTypes, tool: AnyTool
 ) -> Generator[dict[str, Any]]:
     """Validate the arguments, and convert the errors that guarantee no effect to `Refused`."""
     try:
@@ -301,10 +298,6 @@ def _check_call(
     try:
         yield validated
     except Exception as error:
-        types = {base.__name__ for base in type(error).__mro__}
-        is_own_rejection = types & _ERRORS_FOR_THE_MODEL and not (error.__cause__ or error.__context__)
-        bases = (base for each in iter_wrapped(error) for base in type(each).__mro__)
-        has_listed_type = isinstance(error, ApplicationError) and error.type in refusals
-        if is_own_rejection or has_listed_type or any(map(refusals.has_class, bases)):
-            raise Refused(error_message(error) or type(error).__name__) from None
+        if stated := refusals.state_evidence(tool, error):
+            raise stated from None
         raise

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from rescind._core.adapters._declaration import get_adapter
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
+from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._models import Repeat
 from rescind._core.contract._tool import AnyTool
 
@@ -84,7 +85,9 @@ def explain_lost_work(tool: AnyTool, *, is_from_saga: bool = True) -> str:
     """
     if tool.effect_id and is_from_saga:
         return f"`effect_id` is false: it must return one ID for all calls that share an effect. Or {_NARROW_UNDO}"
-    by_id = ", declare `effect_id`" if is_from_saga else ""
+    by_id = get_step_kind(tool).note_exclusions(tool, ", declare `effect_id`") if is_from_saga else ""
+    if get_step_kind(tool).is_transactional:  # its lookup is fixed
+        return f"Return whether the step created its row, and spare any other{by_id}, or {_NARROW_UNDO}"
     if not _is_activity(tool):
         return f"Return a result with `changed=False` if the effect already exists{by_id}, or {_NARROW_UNDO}"
     if tool.lookup is None:
@@ -116,25 +119,36 @@ def explain_second_effect(tool: AnyTool) -> str:
     """Advise on a repeated call that had an effect of its own, which its undo left behind."""
     if tool.effect_id:
         return "`effect_id` is false: it must return different IDs, or None, for calls with separate effects"
-    if _is_activity(tool) and tool.lookup and is_idempotent(tool):
-        return (
+    if (
+        _is_activity(tool)
+        and tool.lookup
+        and is_idempotent(tool)
+        and not get_step_kind(tool).is_transactional
+    ):
+        return get_step_kind(tool).note_exclusions(
+            tool,
             "`idempotent=True` and a lookup that finds an earlier call's effect state that the call adds nothing. "
-            f"If it does, {_SEARCH_BY_KEY} and declare `lookup_by_key=True`"
+            f"If it does, {_SEARCH_BY_KEY} and declare `lookup_by_key=True`",
         )
     return "Make the compensation remove the effect of its own call"
 
 
 def explain_shared_effect(tool: AnyTool) -> str:
     """Advise on a repeated call that was escalated, although no work was lost."""
-    if not _is_activity(tool) or tool.effect_id:
+    if not _is_activity(tool) or tool.effect_id or get_step_kind(tool).is_transactional:
         return ""
-    if tool.lookup is None:
-        return "A lookup that finds an existing effect, with `effect_id`, would avoid the alert."
-    return "`effect_id`, or a lookup by key with `lookup_by_key=True`, would avoid the alert."
+    remedy = (
+        "`effect_id`, or a lookup by key with `lookup_by_key=True`"
+        if tool.lookup
+        else "A lookup that finds an existing effect, with `effect_id`"
+    )
+    return get_step_kind(tool).note_exclusions(tool, f"{remedy}, would avoid the alert.")
 
 
 def explain_other_instance(tool: AnyTool) -> str:
     """Advise on a step that was concluded from what another instance of the provider showed."""
+    if get_step_kind(tool).is_transactional:  # it cannot declare `system`
+        return "A database step cannot tell instances apart. Give all of its workers the same database"
     if tool.system:
         return "`system` is false, because it returns the same name for both instances. Include what differs"
     return "`system` is missing. Declare a function that names the account, region or host"

@@ -1,4 +1,4 @@
-"""`NON_RETRYABLE`: which errors count as a step's own, and how to declare those that left a step in doubt."""
+"""Which errors count as a step's own under `NON_RETRYABLE` or a catch-all, and how to declare the others."""
 
 from __future__ import annotations
 
@@ -6,13 +6,22 @@ import json
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
+from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
 from pydantic import JsonValue
 from temporalio.exceptions import ApplicationError
 
-from rescind._core.adapters._step_kind import TOOL_KIND, get_step_kind, is_remote_tool
+from rescind._core.adapters._catch_alls import (
+    find_catch_alls,
+    format_replacement,
+    is_client_error,
+    is_for_the_model,
+)
+from rescind._core.adapters._step_kind import TOOL_KIND, get_step_kind
 from rescind._core.contract._tool import AnyTool
+from rescind.evidence._classification import Evidence, run_classifier
 from rescind.evidence._exception_utils import error_message
 
 NON_RETRYABLE: Final[str] = "rescind.NON_RETRYABLE"
@@ -40,15 +49,31 @@ _INTERRUPTION = re.compile(
 A remote error has only a name. Matching too much is safe, because the lookup or an operator then decides.
 """
 
+_UNSENT = re.compile(
+    r"^(Connect(Error|Timeout|TimeoutError)|PoolTimeout|ConnectionTimeoutError|ClientConnector\w*Error|gaierror"
+    r"|(New|Endpoint)ConnectionError|ConnectionRefusedError|NameResolutionError|SSLCertVerificationError"
+    r"|SMTPConnect\w*Error)$"
+)
+"""What common clients raise, or wrap, if they could not even send the request."""
+
+_SENT = re.compile(r"(Read|Write|Socket)(Error|Timeout)|Disconnected$|ProtocolError$|ConnectionClosedError")
+"""The interruptions that cannot be just another form of one of those."""
+
 _SERVER_ERROR_MESSAGE = re.compile(
-    r"Server error '5\d\d |\b5\d\d Server Error: |\b5\d\d, message=|HTTP Error 5\d\d: |failed with status code 5\d\d\b"
-    r"|too many 5\d\d error responses"
+    r"(?:Server error '|HTTP Error |failed with status code )(5\d\d)\b"
+    r"|\b(5\d\d)(?: Server Error: |, message=| error responses)"
 )
 """How httpx, requests, aiohttp, urllib, axios and urllib3 word a 5xx response, for errors without a status."""
 
 _DECODING_ERROR = re.compile(r"Decod(e|ing)Error$|^(ContentType|Parse|Expat|XMLSyntax)Error$")
 
 _MAX_ADVISED_TYPES, _MAX_TYPE_CHARS = 3, 100
+
+_LISTING_MARK = "!"
+"""Precedes a recorded type that needs a listing. Workers of 0.7.0 could not read a third item."""
+
+_INTERNAL_TYPES = ("NothingHappened", "TooLate", "LookupFailed", "InFlight", "NotFoundError")
+"""Rescind or Temporal raises these in place of a call, or the step has already classified them."""
 
 
 class OwnError(NamedTuple):
@@ -57,9 +82,77 @@ class OwnError(NamedTuple):
     type: str
     is_final: bool
 
+    @property
+    def name(self) -> str:
+        """The failure type."""
+        return self.type.removeprefix(_LISTING_MARK)
+
+    @property
+    def needs_listing(self) -> bool:
+        """Whether neither `NON_RETRYABLE` nor the declared classifier makes it a decline."""
+        return self.type.startswith(_LISTING_MARK)
+
     def to_facts(self, attempt: int) -> dict[str, JsonValue]:
         """Return the member of a step's facts from which the ledger's `fence` reads it."""
         return {f"error_{attempt}": [self.type[:_MAX_TYPE_CHARS], self.is_final]}
+
+
+def describe_for_advice(
+    error: BaseException, own: OwnError, *, is_classified: bool = False
+) -> OwnError | None:
+    """Return what to record of a call's error, or None if an alert must not advise declaring it.
+
+    A SOAP service declines with a 500, and IAM with a 409 that its classifier leaves open. Only the author knows that.
+    """
+    if not _can_be_advised(error):
+        return None
+    is_open = is_classified or is_inconclusive(error, has_lookup=False)
+    return own._replace(type=_LISTING_MARK + own.type) if is_open else own
+
+
+def _can_be_advised(error: BaseException) -> bool:
+    statuses = _find_server_statuses(error)
+    is_wrapped_500 = statuses == {500} and not is_client_error(error)
+    return not (is_interruption(error) or _may_be_unread_response(error)) and (is_wrapped_500 or not statuses)
+
+
+def classify_call_error(tool: AnyTool, error: BaseException) -> Evidence | None:
+    """Apply the declaration to an error of the step's call, as opposed to its lookup or compensation."""
+    kind, evidence = get_step_kind(tool), tool.proves(error) if tool.proves else None
+    if evidence and kind.is_caught_by_catch_all(error) and needs_lookup(tool, error):
+        return replace(evidence, nothing_happened=False)
+    # Without `from`, the tool may have made another request since the error that it was handling.
+    if (
+        evidence is None
+        and is_for_the_model(error)
+        and error.__cause__
+        and (proves := kind.get_classifier(tool))
+    ):
+        return run_classifier(error.__cause__, proves)
+    return evidence
+
+
+def needs_lookup(tool: AnyTool, error: BaseException) -> bool:
+    """Return whether the lookup decides about an error that only a catch-all lists.
+
+    Without a lookup by key, the declaration stands: a preliminary read that times out would otherwise need an operator.
+    """
+    kind = get_step_kind(tool)
+    if not (kind.lookup and kind.lookup.is_keyed and is_lost_response(error)):
+        return False
+    evidence = run_classifier(error, proves) if (proves := kind.get_classifier(tool)) else None
+    return not (evidence and evidence.nothing_happened)
+
+
+def is_lost_response(error: BaseException) -> bool:
+    """Return whether an error is, or was raised from, a timeout after sending, a lost connection, a 502 or a 504."""
+    names = [_get_type_name(each) for each in _iter_chain(error)]
+    later = list(takewhile(lambda name: not _UNSENT.match(name), names))
+    # A failure to connect explains its own wrappers and causes, but not another request's error.
+    is_cut_short = (
+        is_interruption(error) if later == names else "TimeoutError" in later or any(map(_SENT.search, names))
+    )
+    return is_cut_short or not _find_server_statuses(error).isdisjoint((502, 504))
 
 
 def is_inconclusive(error: BaseException | None, *, has_lookup: bool) -> bool:
@@ -69,7 +162,7 @@ def is_inconclusive(error: BaseException | None, *, has_lookup: bool) -> bool:
     reading a successful response, but also from a price list before any request. So it counts only if a lookup can
     tell which it was, and otherwise the author's declaration stands.
     """
-    has_server_error = any(map(_is_server_error, _iter_chain(error)))
+    has_server_error = bool(_find_server_statuses(error))
     return is_interruption(error) or has_server_error or (has_lookup and _may_be_unread_response(error))
 
 
@@ -87,19 +180,19 @@ def is_interruption(error: BaseException | None) -> bool:
     )
 
 
-def _is_server_error(error: BaseException) -> bool:
-    if _SERVER_ERROR_MESSAGE.search(error_message(error)):
-        return True
-    # `code` is left out, because SMTP's 550 is a real decline.
-    names = ("status_code", "status", "http_status")
-    with suppress(
-        Exception
-    ):  # a client's property may raise anything, and only botocore's response is a mapping
-        response: Any = getattr(error, "response", None)
-        if any(getattr(each, name, None) in range(500, 600) for each in (error, response) for name in names):
-            return True
-        return response["ResponseMetadata"]["HTTPStatusCode"] in range(500, 600)
-    return False
+def _find_server_statuses(error: BaseException | None) -> set[int]:
+    """Return the status of each 5xx response that led to the error."""
+    found: list[Any] = []
+    for each in _iter_chain(error):
+        found += [int(match[1] or match[2]) for match in _SERVER_ERROR_MESSAGE.finditer(error_message(each))]
+        # A client's property may raise anything, and only botocore's response is a mapping.
+        with suppress(Exception):
+            response: Any = getattr(each, "response", None)
+            # `code` is left out, because SMTP's 550 is a real decline.
+            for name in ("status_code", "status", "http_status"):
+                found += [getattr(each, name, None), getattr(response, name, None)]
+            found.append(response["ResponseMetadata"]["HTTPStatusCode"])
+    return {int(status) for status in found if status in range(500, 600)}
 
 
 def _may_be_unread_response(error: BaseException | None) -> bool:
@@ -146,23 +239,59 @@ def format_advice(tool: AnyTool, errors: Sequence[OwnError | None]) -> str:
     remedies = [] if tool.lookup else ["declare lookup= with a function that finds the call's effect"]
     known = sorted({error for error in errors if error})
     if all(errors) and 0 < len(known) <= _MAX_ADVISED_TYPES:
-        remedies.insert(
-            0, f"{_format_declaration(tool, known)} if such errors always mean that the call had no effect"
-        )
+        remedies.insert(0, _format_declaration(tool, known))
     return ADVICE_PREFIX + "; otherwise ".join(remedies) if remedies else ""
 
 
 def _format_declaration(tool: AnyTool, errors: Sequence[OwnError]) -> str:
-    if get_step_kind(tool) is TOOL_KIND:
-        name = "Refused" if all(error.is_final for error in errors) else "NothingHappened"
-        types = ", ".join(error.type for error in errors)
-        return f"raise rescind.evidence.{name} instead of {types} (or declare classify_error=)"
-    # The name `ApplicationError` would also match the errors that mean something else.
-    final = [error.type for error in errors if error.is_final and error.type != "ApplicationError"]
-    retried = [error.type for error in errors if not error.is_final]
-    options = ["rejected=NON_RETRYABLE"] if len(retried) < len(errors) else []
-    options += [f"(or just rejected={json.dumps(final)})"] if final else []
-    options += ["and"] if options and retried else []
-    options += [f"refused={json.dumps(retried)}"] if retried else []
-    options += ["(or classify_error=)"] if retried and not is_remote_tool(tool.name) else []
-    return " ".join(["declare", *options])
+    kind = get_step_kind(tool)
+    # `NON_RETRYABLE` is safe for a catch-all, because it leaves out timeouts and 5xx responses.
+    flagged = [each for each in errors if each.is_final and not each.needs_listing and kind is not TOOL_KIND]
+    general = find_catch_alls(*(error.name for error in errors if error not in flagged))
+    others = [error for error in errors if error not in flagged and error.name not in general]
+    options = ["rejected=NON_RETRYABLE"] if flagged else []
+    if final := [error.name for error in flagged if not find_catch_alls(error.name)]:
+        options[0] += f" (or just rejected={json.dumps(final)})"
+    if listed := [error.name for error in others if error.needs_listing]:
+        options.append(f"{kind.decline_option}={json.dumps(listed)}")
+    if retried := [error.name for error in others if not error.needs_listing]:
+        classifier = " (or classify_error=)" if kind.takes_classifier else ""
+        final_option = (
+            "" if kind.decline_option == "refused" else ", or the same in `rejected` to end the retries,"
+        )
+        options.append(f"refused={json.dumps(retried)}{classifier}{final_option}")
+    own = options and f"declare {' and '.join(options)}"
+    if own and kind is TOOL_KIND:
+        name = "Refused" if all(error.is_final for error in others) else "NothingHappened"
+        types = ", ".join(error.name for error in others)
+        own = f"raise rescind.evidence.{name} instead of {types} (or declare classify_error=)"
+    remedies = [f"{own} if such errors always mean that the call had no effect"] if own else []
+    replacement = kind.format_replacement(tool, general, is_open=any(error.needs_listing for error in errors))
+    return "; also ".join([*remedies, replacement] if general else remedies)
+
+
+def format_rejected_undo_advice(tool: AnyTool, error: BaseException) -> str:
+    """Return the sentence for a compensation that is stuck only because a catch-all lists a passing error."""
+    kind = get_step_kind(tool)
+    if not (kind.is_caught_by_catch_all(error) and is_inconclusive(error, has_lookup=True)):
+        return ""
+    names, remedy = ", ".join(sorted(kind.catch_alls)), kind.format_replacement(tool, kind.catch_alls)
+    return f"{ADVICE_PREFIX}remove {names} from the listed errors, and {remedy}"
+
+
+def format_stall_advice(error: str) -> str:
+    """Return the sentence that shows how to end the retries of a call, given its error as `Type: message`."""
+    name = error.partition(": ")[0]
+    failure, is_general = ApplicationError(error, type=name), bool(find_catch_alls(name))
+    is_outage = not _can_be_advised(failure) or (is_general and _find_server_statuses(failure))
+    if is_outage or name in _INTERNAL_TYPES or not name.isidentifier():
+        return ""
+    remedy = (
+        format_replacement({}, option="rejected", can_classify=False)
+        if is_general
+        else f"declare rejected={json.dumps([name])}, and do not also list it in `refused`"
+    )
+    return (
+        f". If this error means that the call had no effect and cannot succeed, {remedy}. A `Tool` raises "
+        "rescind.evidence.Refused instead"
+    )

@@ -17,6 +17,7 @@ from temporalio.exceptions import ActivityError, WorkflowAlreadyStartedError
 from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
 
 from rescind._core._timings import TIMINGS
+from rescind._core.adapters._declines import format_stall_advice
 from rescind._core.contract._errors import get_cause_message, truncate_text
 from rescind._core.contract._models import FrozenModel
 from rescind._core.ledger._errors import LedgerBehind
@@ -268,13 +269,15 @@ def stalled_step_finding(saga: str, seconds: float, cause: Wait, pivot: str | No
     if pivot and cause.kind is WaitKind.CALL and cause.step and cause.step != pivot:
         hold = format_command("rescind", "hold", saga, cause.step, options=("--for", "30m"))
         fix += f". Or run `{hold}` and, only if that succeeds, do the work manually and run `rescind confirm`"
+    is_call = cause.kind is WaitKind.CALL and cause.step and cause.attempts > 1
+    advice = format_stall_advice(cause.last_error or "") if is_call else ""
     return SweepFinding(
         key=f"held-up/{saga}",
         what=f"{saga} has made no progress for {format_duration(seconds)}: {_format_cause(cause)}",
         world="nothing is being undone, and the saga keeps any locks that it holds",
         to_do=_advise("unpause it with Temporal's CLI", "terminate the workflow to undo the saga", pivot)
         if cause.state is WaitState.PAUSED
-        else _advise(fix, "cancel the workflow to undo the saga", pivot),
+        else _advise(fix, "cancel the workflow to undo the saga", pivot) + advice,
     )
 
 

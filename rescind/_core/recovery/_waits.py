@@ -40,6 +40,7 @@ from rescind._core.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY
 from rescind._core.reconciliation._alerts import LAST_ERROR_PREFIX
 from rescind._core.recovery._history_cache import HistoryCache
 from rescind._core.recovery._saga_work import SagaWork
+from rescind._core.worker._late_requests import RETRY_WAIT_PREFIX
 from rescind._core.worker._run_events import STEP_ACTIVITY_ID
 from rescind._core.worker._workflow_status import (
     describe_owner_workflow,
@@ -275,6 +276,8 @@ def add_ledger_facts(waits: Sequence[Wait], saga: str, effects: Sequence[EffectV
         is_recorded = kind in (WaitKind.CALL, WaitKind.COMPENSATION, WaitKind.VERIFICATION)
         if error and error.endswith(_ENCODED_MESSAGE) and is_recorded and step in by_step:
             error = by_step[step].error or error
+        if error and error.startswith(RETRY_WAIT_PREFIX) and step in by_step and by_step[step].error:
+            error = f"{by_step[step].error}; {error}"
         error = error and mask_text(error, secrets)
         return wait.model_copy(update={"step": step, "kind": kind, "last_error": error})
 

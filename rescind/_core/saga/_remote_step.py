@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from base64 import b64decode
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Collection, Generator, Mapping
 from contextvars import ContextVar
 from datetime import timedelta
 from typing import Any, NoReturn
@@ -31,7 +31,7 @@ from temporalio.workflow import NexusOperationHandle
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import FIRST_RUN_PREFIX
-from rescind._core.adapters._declines import OwnError, is_inconclusive
+from rescind._core.adapters._declines import OwnError, describe_for_advice, is_inconclusive, needs_lookup
 from rescind._core.adapters._remote import RemoteDeclaration
 from rescind._core.adapters._result_checks import ReturnedFailure, find_returned_failure
 from rescind._core.adapters._signature import decode_value, encode_value
@@ -285,11 +285,18 @@ class RemoteStep:
         )
         own = self._own_error
         is_decline = own and own.is_final and self._declared.rejected.has_non_retryable
+        is_decline = is_decline and not self._is_inconclusive
         return (
             error.started_event_id
-            if isinstance(error, ActivityError) and (is_decline or get_failure_type(error) in types)
+            if isinstance(error, ActivityError) and (is_decline or self._is_listed(error, types))
             else 0
         )
+
+    def _is_listed(self, error: BaseException, types: Collection[str]) -> bool:
+        """Return whether a failure has one of these types, unless that is a catch-all for a lost response."""
+        name = get_failure_type(error)
+        is_doubted = name in self._declared.catch_alls and needs_lookup(self._declared.tool, error)
+        return name in types and not is_doubted
 
     @property
     def _is_inconclusive(self) -> bool:
@@ -301,11 +308,16 @@ class RemoteStep:
         """The other service's own error, unless an earlier attempt may have failed in another way."""
         error = self._error
         cause = next((each for each in iter_causes(error) if isinstance(each, ApplicationError)), None)
-        if cause is None or self._is_inconclusive:
+        if cause is None:
             return None
         is_final = self._activity is not None and self._has_failed_definitely
         can_be_listed = is_final or (self._has_one_attempt if self._activity else not self._declared.lookup)
         return OwnError(cause.type or "ApplicationError", is_final) if can_be_listed else None
+
+    @property
+    def _advised_error(self) -> OwnError | None:
+        own, cause = self._own_error, self._error and self._error.__cause__
+        return describe_for_advice(cause, own) if own and cause and self._is_inconclusive else own
 
     @property
     def _failed_event_id(self) -> int:
@@ -339,7 +351,7 @@ class RemoteStep:
         if timeout := _get_timeout_type(error):  # its cause is the failure of an earlier attempt
             is_refused = timeout is TimeoutType.SCHEDULE_TO_START and self._has_one_attempt
         elif self._activity:  # for a later attempt, `_rejected_event_id` decides
-            is_refused = get_failure_type(error) in self._declared.refused and self._has_one_attempt
+            is_refused = self._is_listed(error, self._declared.refused) and self._has_one_attempt
         else:
             # Temporal does not record a Nexus operation's attempts, so only a lookup can check the declaration.
             is_refused = self._declared.lookup is None and any(
@@ -402,7 +414,7 @@ class RemoteStep:
             contradicts_lookup=self._declared.needs_baseline and self._has_failed_definitely,
             rejected_event_id=self._rejected_event_id,
             failed_event_id=self._failed_event_id,
-            own_error=self._own_error,
+            own_error=self._advised_error,
             attempt=began.attempt,
             begun_by=began.run_id,
             cancelled_call=self._get_call_id(params) if is_cancelled else None,

@@ -12,6 +12,9 @@ from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._results import UndoGo
 from rescind._core.worker._attempt import get_activity_state
 
+RETRY_WAIT_PREFIX = "the call is not repeated yet, because "
+"""Starts the error of an attempt that made no call, and only waits for the previous request."""
+
 
 def compute_default_wait(tool: AnyTool, unanswered_for: float | None) -> float:
     """Return the seconds until the default delay has passed. A negative number is the time since then."""

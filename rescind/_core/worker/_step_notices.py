@@ -3,6 +3,7 @@
 from temporalio import activity
 from temporalio.service import RPCError
 
+from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.protocol._formatting import format_command
@@ -170,6 +171,8 @@ async def _send(runtime: WorkerRuntime, step: StepRef, text: NoticeText) -> None
     run = await describe_workflow_or_none(get_client(), *split_saga_id(step.saga))
     queue = get_application_queue((run or activity.info()).task_queue)
     reference = sagas[0].reference if sagas else None  # the ledger has no saga before its first attempt
+    if tool := runtime.catalogue.get(step.tool):
+        text = text.model_copy(update={"to_do": get_step_kind(tool).note_exclusions(tool, text.to_do)})
     notice = Notice(saga=step.saga, task_queue=queue, reference=reference, cause=text)
     await send_notice(get_client(), notice)
 

@@ -11,7 +11,7 @@ from pydantic import JsonValue
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind._core.adapters._declines import ADVICE_PREFIX
+from rescind._core.adapters._declines import ADVICE_PREFIX, format_rejected_undo_advice
 from rescind._core.adapters._step_kind import get_step_kind, has_marker_lookup
 from rescind._core.contract._errors import error_if_serializable
 from rescind._core.contract._models import Applied, Receipt, Restoration, UndoReason
@@ -185,7 +185,8 @@ class _UndoAttempt:
             if is_wrapped and self.tool.undoes_remainder:
                 await self._handle_failure(admission, error, wait=get_repeat_delay(self.tool))
             if is_non_retryable(self.tool, error):
-                message = _name_versions(truncated_message(error)) + (_WRAPPED_ADVICE if is_wrapped else "")
+                advice = _WRAPPED_ADVICE if is_wrapped else format_rejected_undo_advice(self.tool, error)
+                message = self._complete_reason(truncated_message(error)) + advice
                 await self._record_outcome(admission, UndoOutcome.FINAL, error=message)
                 failure = permanent_error(message, RecordState.STUCK, type=get_tool_error_type(error))
                 raise failure from error_if_serializable(error)
@@ -242,6 +243,9 @@ class _UndoAttempt:
             next_retry_delay=delay,
         ) from error_if_serializable(error)
 
+    def _complete_reason(self, reason: str) -> str:
+        return _name_versions(get_step_kind(self.tool).note_exclusions(self.tool, reason))
+
     async def _mark_stuck_without_call(
         self, admission: UndoGo, reason: str, error: Exception | None
     ) -> NoReturn:
@@ -250,7 +254,7 @@ class _UndoAttempt:
         await self._mark_stuck(reason, error)
 
     async def _mark_stuck(self, reason: str, error: Exception | None) -> NoReturn:
-        reason = _name_versions(reason)
+        reason = self._complete_reason(reason)
         await self.runtime.ledger.give_up(self.address, reason)
         cause = None if error is None else error_if_serializable(error)
         message = f"{self.params.step} could not be undone and is still applied: {reason}"

@@ -18,6 +18,7 @@ from temporalio.client import Client, Plugin, WorkflowExecutionStatus
 from temporalio.runtime import LoggingConfig, Runtime, TelemetryConfig, TelemetryFilter
 from temporalio.worker import Worker
 
+from rescind._core.adapters._step_kind import get_step_kind
 from rescind._temporal_compat import get_workflow_name, is_dynamic_workflow
 from rescind.testing._temporal import own_temporal
 from rescind.testing.saga._expected_state import ExpectedState
@@ -153,6 +154,7 @@ async def check_saga(
         told,
     )
     points = tuple(map(oracle.evaluate_run, runs))
+    tools = (tool for run in (baseline, *runs) for tool in run.injector.tools.values())
     return SagaCheck(
         workflow=name,
         steps=tuple(baseline.injector.steps.values()),
@@ -161,6 +163,11 @@ async def check_saga(
         seconds=time.monotonic() - started,
         without_faults=tuple(call.description for call in baseline.bypassed),
         varying=tuple(dict.fromkeys(change for outcome in explorer.outcomes for change in outcome.varying)),
+        _warnings=tuple(
+            dict.fromkeys(
+                warning for tool in tools for warning in get_step_kind(tool).iter_catch_all_warnings(tool)
+            )
+        ),
         _passed_with_operator=sum(
             bool(point.found is RunVerdict.TOLD or run.sagas.alerts or run.sagas.unrepeated)
             for point, run in zip(points, runs, strict=True)

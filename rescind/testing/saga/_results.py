@@ -153,6 +153,7 @@ class SagaCheck:
     varying: tuple[str, ...] = ()
     without_faults: tuple[str, ...] = ()
     _passed_with_operator: int = field(default=0, repr=False, compare=False)
+    _warnings: tuple[str, ...] = field(default=(), repr=False, compare=False)
 
     @property
     def wrong(self) -> tuple[Point, ...]:
@@ -167,7 +168,8 @@ class SagaCheck:
         return self
 
     def __str__(self) -> str:
-        return "\n".join([*format_result_rows(self.points), self._summary])
+        warnings = (f"WARN {warning}" for warning in self._warnings)
+        return "\n".join([*format_result_rows(self.points), *warnings, self._summary])
 
     def as_markdown(self) -> str:
         """Return the results as a Markdown table."""
@@ -178,7 +180,8 @@ class SagaCheck:
             for point in self.points
         ]
         head = ["| | Fault | External state | Workflow status |", "|---|---|---|---|"]
-        return "\n".join([*head, *rows, "", self._summary, ""])
+        warnings = (f"\n{_MARKDOWN_MARKS['WARN']}: {escape_markdown(warning)}" for warning in self._warnings)
+        return "\n".join([*head, *rows, *warnings, "", self._summary, ""])
 
     @property
     def _summary(self) -> str:

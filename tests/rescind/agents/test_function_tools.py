@@ -19,6 +19,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.testing import ActivityEnvironment
 
 from rescind import Call, Receipt, Repeat, Risk, ToolRefused
+from rescind._core.adapters._undoable import iter_declaration_warnings
 from rescind._core.own_undo._matching import find_reversed_tools
 from rescind._core.plugin._payload_converter import MixedPayloadConverter
 from rescind.agents import undoable_tool
@@ -224,6 +225,22 @@ async def test_refused_names_the_type_of_an_application_error() -> None:
         await run(wrap(pay, refused=["Declined"]), day="2027-01-10")
     with pytest.raises(ApplicationError, check=lambda error: error.type == "Declined"):
         await run(wrap(pay, refused=["Busy"]), day="2027-01-10")
+
+
+@pytest.mark.parametrize(
+    ("listed", "by_key", "raised"),
+    [(ToolException, True, Unproven), ("Exception", True, Unproven), (ToolException, False, Refused)],
+)
+async def test_lookup_by_key_decides_about_a_timeout_behind_a_catch_all(
+    listed: Any, by_key: bool, raised: type[Exception]
+) -> None:
+    wrapped = wrap(book, refused=[listed], lookup=lambda day: None, lookup_by_key=by_key)
+    with pytest.raises(raised):
+        await run(wrapped, guest={"name": "timeout"}, day="2027-01-10")
+    with pytest.raises(Refused):
+        await run(wrapped, guest={"name": "retry"}, day="2027-01-10")
+    [warning] = iter_declaration_warnings(wrapped)
+    assert "classify_error=http.proves" in warning
 
 
 @pytest.mark.parametrize("form", FORMS)

@@ -13,6 +13,7 @@ from json import JSONDecodeError
 from typing import Any
 
 import httpx
+from botocore.exceptions import ClientError
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
@@ -34,7 +35,7 @@ from rescind import (
 )
 from rescind._core.adapters._activity_context import AttemptContext, get_current_attempt
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
-from rescind.evidence import REFUSED, Conflict, NothingHappened, Refused, Unproven
+from rescind.evidence import REFUSED, Conflict, NothingHappened, Refused, Unproven, aws, http
 
 
 def _wrap(cause: Exception, error_type: str | None = None) -> Exception:
@@ -45,6 +46,19 @@ def _wrap(cause: Exception, error_type: str | None = None) -> Exception:
 
 def _build_http_error(status: int) -> Exception:
     return httpx.HTTPStatusError("failed", request=None, response=httpx.Response(status))
+
+
+class ModelRetry(Exception):
+    """Stands in for pydantic-ai's, which is known by its name."""
+
+
+class EntityAlreadyExistsException(ClientError):
+    """Like the class that boto3 generates for IAM."""
+
+
+def _tell_model(cause: Exception, *, link: str = "__cause__") -> Exception:
+    setattr(error := ModelRetry("failed"), link, cause)
+    return error
 
 
 ERRORS = {
@@ -59,6 +73,20 @@ ERRORS = {
     "gave_up": lambda: _wrap(TimeoutError()),
     "wrapped_402": lambda: _wrap(_build_http_error(402)),
     "wrapped_504": lambda: _wrap(_build_http_error(504)),
+    "wrapped_500": lambda: _wrap(_build_http_error(500)),
+    "fault_500": lambda: _wrap(_build_http_error(500), "SoapFault"),
+    **{
+        f"http_{status}": functools.partial(_build_http_error, status)
+        for status in (402, 409, 500, 502, 503, 504)
+    },
+    "read_timeout": lambda: httpx.ReadTimeout(""),
+    "unsent": lambda: httpx.ConnectTimeout(""),
+    "model_404": lambda: _tell_model(_build_http_error(404)),
+    "model_after_404": lambda: _tell_model(_build_http_error(404), link="__context__"),
+    "model_timeout": lambda: _tell_model(httpx.ReadTimeout("")),
+    "exists": lambda: EntityAlreadyExistsException(
+        {"ResponseMetadata": {"HTTPStatusCode": 409}}, "CreateUser"
+    ),
     "declined_504": lambda: _wrap(_build_http_error(504), "PermissionError"),
     "wrapped_json": lambda: _wrap(JSONDecodeError("no JSON", "", 0)),
     "wrapped_key": lambda: _wrap(KeyError("no such item")),
@@ -216,6 +244,16 @@ OPTIONS = {
 }
 """The value that `+option` stands for, unless it is True."""
 
+SHORTHANDS = {
+    "rejects_http": {"rejected": [httpx.HTTPError]},
+    "rejects_name": {"rejected": ["HTTPError", "ModelRetry"]},
+    "rejects_all": {"rejected": [Exception, "PermissionError"]},
+    "refuses_http": {"refused": [httpx.HTTPError]},
+    "http": {"classify_error": http.proves},
+    "aws": {"classify_error": aws.proves},
+}
+"""The options that `+word` stands for."""
+
 DURATIONS = ("timeout", "undo_timeout", "max_provider_delay", "verify_within")
 
 
@@ -230,6 +268,8 @@ def declare(kind: str, *, lookup: bool = True, by_order: bool = False, **words: 
         options["rejected"] = (
             [NON_RETRYABLE, *options["rejected"]] if "rejected" in options else NON_RETRYABLE
         )
+    for word in options.keys() & SHORTHANDS:
+        options |= options.pop(word) and SHORTHANDS[word]
     if kind == "tool":
         finder = find_by_key if options.pop("lookup_by_key", False) else find
         functions = {"forward": pay, "compensate": repay, "lookup": finder if lookup else None}

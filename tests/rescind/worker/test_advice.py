@@ -1,0 +1,180 @@
+"""A declaration that a message suggests is accepted on import, and ends the problem. `script.py` has the notation."""
+
+# ruff: noqa: F811  (the fixture `new_script` is imported)
+
+import re
+from typing import Any
+
+import pytest
+
+from rescind import NON_RETRYABLE, evidence
+from rescind._core.adapters._undoable import iter_declaration_warnings
+from rescind._core.recovery._sweep_alerts import stalled_step_finding
+from rescind._core.recovery._waits import Wait, WaitKind, WaitState, add_ledger_facts
+from rescind._core.worker._late_requests import RETRY_WAIT_PREFIX
+from tests.rescind.worker.provider import OPTIONS
+from tests.rescind.worker.script import WorkerScript
+from tests.rescind.worker.test_rules import keep_notice, new_script  # noqa: F401  (a fixture)
+
+pytestmark = [pytest.mark.ci, pytest.mark.parametrize("new_script", ["plain"], indirect=True)]
+
+DOUBT = "forward do:{0}; settle_step -> in_doubt"
+DECLINE = "forward do:{0} -> failed absent"
+SHARED = "forward do:p1; B forward do:p1; B commit; compensate "
+EXISTING = "forward find:p1 do:none; compensate find:p1 -> "
+LATER = "forward do:p1; commit; B forward do:p2; B commit; claim whole; compensate "
+REPEAT = "forward do:p1; compensate find:p1 undo:lost; compensate find:none "
+OVERLAP = "forward do:p1; record_overlapping_call; compensate "
+
+CASES = [
+    # The declaration, a script that shows the problem, the suggested option, and a script that shows its end.
+    ("-lookup", DOUBT.format("final"), "rejected", DECLINE.format("final")),
+    ("-lookup", DOUBT.format("unretried"), "just rejected", DECLINE.format("unretried")),
+    ("-lookup", DOUBT.format("odd"), "refused", "forward do:odd; settle_step -> absent"),
+    ("-lookup", DOUBT.format("fault_500"), "rejected", DECLINE.format("fault_500")),
+    ("-lookup +non_retryable", DOUBT.format("fault_500"), "rejected", DECLINE.format("fault_500")),
+    ("-lookup +aws", DOUBT.format("exists"), "rejected", DECLINE.format("exists")),
+    ("-lookup", DOUBT.format("http_402"), "classify_error", DECLINE.format("http_402")),
+    ("-lookup", DOUBT.format("model_404"), "classify_error", DECLINE.format("model_404")),
+    ("-lookup", DOUBT.format("lost"), "lookup", "forward find:none do:lost; settle_step find:p1 -> applied"),
+    ("-lookup", SHARED + "-> Conflict", "detect_conflicts", SHARED + "undo:ok -> undone"),
+    ("-lookup +acts_on +lock", LATER + "-> Conflict", "detect_conflicts", LATER + "undo:ok -> undone"),
+    (
+        "-lookup +acts_on +detect_conflicts",
+        LATER + "-> Conflict",
+        "detect_conflicts",
+        LATER + "undo:ok -> undone",
+    ),
+    (
+        "+lookup_names_key",
+        "forward do:p1; compensate find:p1 -> stuck",
+        "lookup_by_key",
+        "forward find:none do:p1; compensate find:p1 undo:ok find:none -> undone",
+    ),
+    (
+        "+lookup_names_key",
+        "forward do:keyed_p1; compensate find:p1 undo:ok find:none; notices -> [skipped]",
+        "lookup_by_key",
+        "forward do:keyed_p1; compensate find:p1 undo:ok find:none; notices -> []",
+    ),
+    (
+        "+lookup_by_key",
+        REPEAT + "; notices -> [unrepeated]",
+        "authoritative_lookup",
+        REPEAT + "; notices -> []",
+    ),
+    (
+        "+lookup_by_key",
+        REPEAT + "; notices -> [unrepeated]",
+        "undoes_remainder",
+        REPEAT + "undo:ok find:none; notices -> []",
+    ),
+    (
+        "+lookup_by_key +idempotent +undo_names_key",
+        REPEAT + "undo:ok find:none; notices -> [unguarded]",
+        "undoes_remainder",
+        REPEAT + "undo:ok find:none; notices -> []",
+    ),
+    (
+        "-lookup",
+        "forward do:lost; forward do:p2; compensate undo:ok -> PossibleDuplicate",
+        "idempotent",
+        "forward do:lost; forward do:p1; compensate undo:ok -> undone",
+    ),
+    ("+by_order", EXISTING + "stuck", "effect_id", EXISTING + "undone nothing"),
+    ("+by_order -detect_conflicts", EXISTING + "stuck", "effect_id", EXISTING + "undone nothing"),
+    ("-lookup", OVERLAP + "-> stuck", "undoes_remainder", OVERLAP + "undo:ok -> undone"),
+    (
+        "-lookup",
+        "forward do:p1; compensate undo:gave_up -> stuck",
+        "undoes_remainder",
+        "forward do:p1; compensate undo:gave_up -> retried; compensate undo:ok -> undone",
+    ),
+    (
+        "+lookup_by_key +undo_if_unsure",
+        "forward do:p1; compensate find:none undo:busy; compensate find:none undo:busy; "
+        "compensate find:none undo:busy -> stuck",
+        "authoritative_lookup",
+        "forward do:p1; compensate find:none -> undone",
+    ),
+    (
+        "+by_order +idempotent",
+        "forward find:none do:none; compensate find:p1 undo:ok find:none -> unverified",
+        "effect_id",
+        "forward find:none do:none; compensate find:p1 undo:ok find:none -> equivalent",
+    ),
+    (
+        "-lookup +rejects_http",
+        "forward do:p1; compensate undo:http_503 -> stuck",
+        "classify_error",
+        "forward do:p1; compensate undo:http_503 -> retried; compensate undo:ok -> undone",
+    ),
+]
+
+
+def follow(message: str, option: str, declaration: str, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Return the declaration with the message's option and value, and without what the message says to remove."""
+    found = re.search(rf"\b{option}[=`](\[.*?\]|\w+\.proves|\w+|)(?: \(in place of (\w+)=)?", message)
+    assert found, message
+    name = option.rsplit(maxsplit=1)[-1]
+    removed = [found[2], name, "rejects_http" if re.search(r"remove HTTPError|Remove it", message) else None]
+    words = [word for word in declaration.split() if word[1:] not in (*removed, "non_retryable")]
+    if found[1]:
+        value = eval(found[1], {"NON_RETRYABLE": NON_RETRYABLE, **vars(evidence)})
+        monkeypatch.setitem(OPTIONS, name, value)
+    return " ".join([*words, f"{'-' if found[1] == 'False' else '+'}{name}"])
+
+
+async def run(script: WorkerScript, declaration: str, calls: str) -> Any:
+    """Return the step's row."""
+    await script.run(f"undoable +fresh {declaration}; {calls}")
+    return (await script.ledger.show(script._get_address().saga)).effects[0]
+
+
+@pytest.mark.parametrize(("declaration", "problem", "option", "solved"), CASES)
+async def test_suggested_option_ends_the_problem(
+    new_script, monkeypatch, declaration, problem, option, solved
+):
+    notices = []
+
+    async def keep_text(runtime, step, text):
+        notices.append(text.to_do)
+        await keep_notice(runtime, step, text)
+
+    monkeypatch.setattr("rescind._core.worker._step_notices._send", keep_text)
+    effect = await run(new_script(), declaration, problem)
+    message = notices[0] if notices else effect.error or effect.restoration["detail"]
+    await run(new_script(), follow(message, option, declaration, monkeypatch), solved)
+
+
+@pytest.mark.parametrize("declaration", ["-lookup", "-lookup +http"])
+@pytest.mark.parametrize("error", ["http_402", "http_409", "http_500", "wrapped_500", "model_after_404"])
+async def test_no_catch_all_is_suggested(new_script, declaration, error):
+    effect = await run(new_script(), declaration, f"forward do:{error}; settle_step")
+    assert not re.search(r"(rejected|refused)=\[", effect.error)
+    if "+http" in declaration or "500" in error:  # a classifier would change nothing
+        assert "classify_error=" not in effect.error
+
+
+async def test_worker_warning_names_the_classifier_that_ends_it(new_script, monkeypatch):
+    script, declaration = new_script(), "+lookup_by_key +idempotent +rejects_http"
+    await run(script, declaration, DECLINE.format("http_500"))
+    [warning] = iter_declaration_warnings(script.declared)
+    script, calls = (
+        new_script(),
+        "forward do:http_500 -> retried; forward find:none do:http_402; settle_step find:none",
+    )
+    await run(script, follow(warning, "classify_error", declaration, monkeypatch), calls + " -> absent")
+    assert not [*iter_declaration_warnings(script.declared)]
+
+
+async def test_stall_alert_names_the_type_that_ends_the_retries(new_script, monkeypatch):
+    """Most attempts of a step without keys only wait, which must not hide the provider's error."""
+    script, declaration = new_script(), "+aws -idempotent"
+    calls = "default_delay 1; forward find:none do:exists -> retried; forward find:none -> retried InFlight"
+    effect = await run(script, declaration, calls)
+    saga, _, step = effect.key.rpartition("/")
+    wait = Wait(kind=WaitKind.CALL, state=WaitState.BACKING_OFF, workflow_id="A", step=step, attempts=9)
+    [wait] = add_ledger_facts([wait.model_copy(update={"last_error": RETRY_WAIT_PREFIX})], saga, [effect])
+    followed = follow(stalled_step_finding(saga, 900, wait).to_do, "rejected", declaration, monkeypatch)
+    await run(new_script(), followed, "forward find:none do:exists -> failed absent")
