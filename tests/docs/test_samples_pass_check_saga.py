@@ -72,6 +72,9 @@ CHECKED_BY = {
     "docs/test_learning_path.py::test_sale_passes_check_saga": {
         "first-saga": "steps.py tickets.py:SellTicket"
     },
+    "rescind/testing/test_catch_all_warning.py::test_report_warns_until_the_classifier_replaces_the_catch_all": {
+        "first-saga": "http_checkout.py:PayOverHttp"
+    },
     "docs/test_existing_application_page.py::test_transfer_passes_check_saga": {
         "existing-application": "activities.py workflows.py:SendMoney"
     },
