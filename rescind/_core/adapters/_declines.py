@@ -118,7 +118,8 @@ def _can_be_advised(error: BaseException) -> bool:
 
 def classify_call_error(tool: AnyTool, error: BaseException) -> Evidence | None:
     """Apply the declaration to an error of the step's call, as opposed to its lookup or compensation."""
-    kind, evidence = get_step_kind(tool), tool.proves(error) if tool.proves else None
+    kind = get_step_kind(tool)
+    evidence: Evidence | None = tool.proves(error) if tool.proves else None
     if evidence and kind.is_caught_by_catch_all(error) and needs_lookup(tool, error):
         return replace(evidence, nothing_happened=False)
     # Without `from`, the tool may have made another request since the error that it was handling.
