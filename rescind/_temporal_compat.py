@@ -713,3 +713,27 @@ def hook_openai_runs(
 
     runner_class._prepare_workflow_run = prepare_and_configure  # noqa: SLF001  (see the docstring)
     runner_class.run, runner_class.run_streamed = run, run_streamed
+
+
+def hook_openai_tools(around: Callable[[object], AbstractContextManager[None]]) -> None:
+    """Call each function tool of OpenAI Agents inside `around`, which receives the tool.
+
+    The SDK runs its hooks in tasks of their own, so a context variable that they set does not reach the function.
+
+    Remove this once the SDK has a hook around a tool's function.
+    """
+    module, name = "agents.run_internal.tool_execution", "_invoke_function_tool_with_metadata"
+    invoke = _import_or_none(f"{module}:{name}")
+    if invoke is None:
+        message = (
+            f"{module} has changed, so the tasks of a tool function are not held back after a failure, and workflows "
+            "that have run such a function may not replay. Upgrade Rescind."
+        )
+        warnings.warn(message, RuntimeWarning, stacklevel=2)
+        return
+
+    async def invoke_inside(*args: Any, **options: Any) -> Any:
+        with around(options.get("function_tool")):
+            return await invoke(*args, **options)
+
+    setattr(pkgutil.resolve_name(module), name, invoke_inside)

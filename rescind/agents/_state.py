@@ -20,8 +20,9 @@ from temporalio.exceptions import ApplicationError
 from rescind._core.contract._errors import SagaRefused
 from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._report import Record
-from rescind._core.saga._model_calls import ModelResponse
+from rescind._core.saga._model_calls import ModelResponse, ToolFunction
 from rescind._core.saga._patches import Patch
+from rescind._core.saga._saga import get_saga_context, saga_of_this_workflow
 from rescind._core.saga._savepoint import Mark
 from rescind._core.saga._state import (
     SagaContext,
@@ -230,13 +231,13 @@ class AgentRun:
         response: The latest response.
         steps: The steps of the run and its sub-agents, each with its saga.
         deferred: Their deferred calls.
-        delegations: The IDs of the run's calls to sub-agents.
+        delegations: The IDs of the run's calls to sub-agents, each with the workflow time at which it times out.
     """
 
     response: ModelResponse = field(default_factory=ModelResponse)
     steps: list[tuple[SagaContext, Record]] = field(default_factory=list[tuple[SagaContext, Record]])
     deferred: list[DeferredCall] = field(default_factory=list[DeferredCall])
-    delegations: set[str] = field(default_factory=set[str])
+    delegations: dict[str, float] = field(default_factory=dict[str, float])
 
     def begin_response(self) -> None:
         """Note that the model is asked again, and so sees the results of its calls."""
@@ -257,6 +258,7 @@ class AgentRun:
             mark_agent_run(),
             _set_variable(enclosing_runs, (*enclosing_runs.get(), self)),
             _set_variable(ModelResponse.source, lambda: self.response),
+            find_tool_functions_with(lambda: None),  # a sub-agent's hooks are not part of its parent's tool
         ):
             yield
 
@@ -268,6 +270,29 @@ enclosing_runs = ContextVar[tuple[AgentRun, ...]]("rescind_agent_runs", default=
 def mark_agent_run() -> AbstractContextManager[None]:
     """Attribute the steps of the block, and of tasks created in it, to an agent."""
     return _set_variable(step_listener, _note_agent_step)
+
+
+def find_tool_functions_with(find: Callable[[], ToolFunction | None]) -> AbstractContextManager[None]:
+    """Let `find` say which tool function the block, or a task created in it, is running."""
+    return _set_variable(ToolFunction.source, find)
+
+
+def begin_tool_function(package: str) -> ToolFunction | None:
+    """Return a new run of a tool function of this framework, or None outside a saga."""
+    saga = saga_of_this_workflow() if workflow.in_workflow() else None
+    return ToolFunction(package, get_saga_context(saga)) if saga else None
+
+
+@contextmanager
+def mark_tool_function(package: str) -> Generator[None]:
+    """Attribute the calls of the block, and of tasks created in it, to one tool function of the enclosing run."""
+    function = begin_tool_function(package) if enclosing_runs.get() else None
+    try:
+        with find_tool_functions_with(lambda: function):
+            yield
+    finally:
+        if function:
+            function.end()
 
 
 def _note_agent_step(context: SagaContext, record: Record) -> None:

@@ -11,7 +11,7 @@ from uuid import UUID
 from langchain_core.callbacks import AsyncCallbackHandler
 from langchain_core.messages import AIMessage
 from langchain_core.runnables import RunnableConfig
-from langchain_core.runnables.config import merge_configs
+from langchain_core.runnables.config import merge_configs, var_child_runnable_config
 from langchain_core.tools import BaseTool, StructuredTool
 from langgraph.graph import END, StateGraph
 from langgraph.prebuilt import ToolNode
@@ -22,6 +22,7 @@ from temporalio.langgraph import graph as registered
 from rescind._core.contract._errors import ToolRefused
 from rescind._core.contract._tool import AnyTool
 from rescind._core.saga._agent_frameworks import activity_classifier, node_classifiers
+from rescind._core.saga._model_calls import ToolFunction
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._saga import get_current_saga
 from rescind.agents._errors import GivenUp, agent_config_error
@@ -31,7 +32,7 @@ from rescind.agents._langgraph_nodes import OUTCOME_KEY, TOOLS_NODE, UNTRACKED_N
 from rescind.agents._outcome import AgentOutcome
 from rescind.agents._payloads import Function
 from rescind.agents._rich_output import unpack_output
-from rescind.agents._state import Limits, mark_agent_run
+from rescind.agents._state import Limits, begin_tool_function, find_tool_functions_with, mark_agent_run
 from rescind.agents._tool_calls import AgentCalls, track_framework_tool
 from rescind.plans._call_arguments import replace_maps
 from rescind.saga import Saga
@@ -153,7 +154,7 @@ async def run_graph(
         config = merge_configs(config, {"callbacks": [tracker]})
     activity_classifier.set(tracker.classify_activity)
     try:
-        with mark_agent_run():
+        with mark_agent_run(), find_tool_functions_with(tracker.find_tool_function):
             final_state = cast("dict[str, Any]", await compiled.ainvoke(assign_message_ids(state), config))
     finally:
         activity_classifier.set(outer_classifier)
@@ -211,6 +212,12 @@ class _CallTracker(AsyncCallbackHandler):
 
     def __init__(self) -> None:
         self._model_runs = set[UUID | None]()
+        self._functions: dict[object, ToolFunction | None] = {}
+
+    def find_tool_function(self) -> ToolFunction | None:
+        """LangChain gives a tool's function, but not its callbacks, a configuration whose parent is the tool's run."""
+        callbacks = (var_child_runnable_config.get() or {}).get("callbacks")
+        return self._functions.get(getattr(callbacks, "parent_run_id", None))
 
     def classify_activity(self, activity: str) -> _NodeKind:
         is_in_chat_model = _current_model_run.get() in self._model_runs
@@ -227,10 +234,18 @@ class _CallTracker(AsyncCallbackHandler):
         self._model_runs.discard(run_id)
 
     async def on_tool_start(
-        self, serialized: dict[str, Any], *_: Any, tags: list[str] | None = None, **__: Any
+        self, serialized: dict[str, Any], *_: Any, run_id: UUID, tags: list[str] | None = None, **__: Any
     ) -> None:
+        self._functions[run_id] = begin_tool_function("langchain_core")
         if _SAGA_TOOL_TAG not in (tags or ()):
             track_framework_tool(serialized["name"])
+
+    async def on_tool_end(self, *_: Any, run_id: UUID, **__: Any) -> None:
+        if function := self._functions.get(run_id):
+            function.end()
+
+    async def on_tool_error(self, *_: Any, run_id: UUID, **__: Any) -> None:
+        await self.on_tool_end(run_id=run_id)
 
 
 class _NullCache(dict[str, Any]):

@@ -88,6 +88,7 @@ OPTIONAL_HOOKS = {
     "NoSerializationContextRunner",
     "patch_openai_model_input",
     "hook_openai_runs",
+    "hook_openai_tools",
 }
 """These have checks of their own, or do nothing on an SDK that has changed."""
 PUBLIC_NAMES = "activity ret_type metadata headers namespace data_converter is_running HasField model_fields"

@@ -25,10 +25,11 @@ from rescind._core.contract._tool import AnyTool
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.protocol._states import RecordState
 from rescind._core.saga._agent_frameworks import model_request_counts
+from rescind._core.saga._concurrency import is_workflow_cancelled
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._state import SagaContext
 
-# An application needs no import of Rescind's to give a framework its activities, so only the stack shows who calls.
+# An application needs no adapter to give a framework its activities, and then only the stack shows who calls.
 _TOOL_MODULE_PATTERN = re.compile(
     # These are `activity_as_tool`, which makes one call. The first kind ends the run if that call raises.
     r"(?P<needs_text>temporalio\.(contrib\.)?(openai_agents|google_adk(_agents)?)\.workflow)"
@@ -60,9 +61,47 @@ class ModelResponse:
     failed: dict[ModelCall, tuple[str, int]] = field(default_factory=dict["ModelCall", tuple[str, int]])
     order: asyncio.Lock = field(default_factory=asyncio.Lock)
 
+    @staticmethod
+    def count(context: SagaContext) -> int:
+        """Return the saga's number of recognized model requests."""
+        return model_request_counts.get(context, 0)
+
+
+@dataclass(eq=False)
+class ToolFunction:
+    """One run of an application's tool function. Unlike the stack, an adapter's context reaches the function's tasks.
+
+    Attributes:
+        source: Set by an adapter. It returns None outside a tool function, for example in a run's hooks.
+        package: The framework's top-level package.
+        context: The saga in which the function began. It is the workflow code of any saga that it opens itself.
+        ended_at: The saga's number of model requests when the function ended, or None.
+    """
+
+    source: ClassVar = ContextVar[Callable[[], "ToolFunction | None"]](
+        "rescind_tool_function", default=lambda: None
+    )
+
+    package: str
+    context: SagaContext
+    ended_at: int | None = None
+
+    @classmethod
+    def find(cls, context: SagaContext) -> ToolFunction | None:
+        """Return the current task's function. A task that outlives it counts until a model is asked again."""
+        found = cls.source.get()()
+        if found and found.context is context and found.ended_at in (None, ModelResponse.count(context)):
+            return found if Patch.TOOL_TASKS.is_active_for(context.key) else None
+        return None
+
+    def end(self) -> None:
+        """Note that the function has returned or raised."""
+        self.ended_at = ModelResponse.count(self.context)
+
 
 _latest_responses = WeakKeyDictionary[SagaContext, ModelResponse]()
 _current_call = ContextVar["ModelCall | None"]("rescind_model_call", default=None)
+_calling_tasks = ContextVar[frozenset[object]]("rescind_calling_tasks", default=frozenset())
 
 
 @dataclass(eq=False)
@@ -74,6 +113,8 @@ class ModelCall:
         kind: The group of `_TOOL_MODULE_PATTERN` that recognized it, or None if it came through an adapter.
         function_task: The task of the application's tool function that makes it.
         requests: The saga's number of model requests when it began. An earlier failure belongs to another response.
+        function: That function, if an adapter has reported it.
+        earlier_tasks: For a function's call to `AgentCalls`, its task and the ancestors that made such a call first.
         is_skipped: Whether it was not run because another call of the response failed.
     """
 
@@ -81,27 +122,37 @@ class ModelCall:
     kind: str | None = None
     function_task: ref[Any] | None = None
     requests: int = 0
+    function: ToolFunction | None = None
+    earlier_tasks: frozenset[object] = frozenset()
     is_skipped: bool = False
 
     @classmethod
     def from_adapter(cls, context: SagaContext, *, knows_response: bool) -> ModelCall:
         """Return a call that `AgentCalls` has received, possibly from a tool function of the application."""
         found = None if knows_response else cls.find(context)
-        return replace(found, kind=None) if found else cls(_get_response(context, 0))
+        if found is None:
+            return cls(_get_response(context, 0))
+        _calling_tasks.set(_calling_tasks.get() | {found.function_task})
+        return replace(found, kind=None, earlier_tasks=_calling_tasks.get())
 
     @classmethod
     def find(cls, context: SagaContext) -> ModelCall | None:
         """Return the model's call that the current task makes, or None if the workflow acts by itself."""
         if call := _current_call.get():
             return call
-        kind = _find_tool_kind(task := asyncio.current_task())
+        task, function = asyncio.current_task(), ToolFunction.find(context)
+        kind, package = _find_tool_kind(task) or (None, None)
+        # The tools of another framework's agent, which the function may run, do not see each other's results.
+        if function and package in (None, function.package):
+            kind = "function"
         # A tool function that opens a saga of its own is that saga's workflow code.
-        if kind is None or (kind == "function" and task is context.task):
+        elif kind is None or (kind == "function" and task is context.task):
             return None
-        requests = model_request_counts.get(context, 0)
-        return cls(
-            _get_response(context, requests), kind, ref(task) if kind == "function" else None, requests
-        )
+        else:
+            function = None
+        requests = ModelResponse.count(context)
+        function_task = ref(task) if kind == "function" else None
+        return cls(_get_response(context, requests), kind, function_task, requests, function)
 
     @staticmethod
     def reject_in_doubt(context: SagaContext, name: str) -> None:
@@ -144,7 +195,7 @@ class ModelCall:
 
     def note_failure(self, context: SagaContext, name: str) -> None:
         """Stop the response's irreversible calls."""
-        self.response.failed[self] = name, model_request_counts.get(context, 0)
+        self.response.failed[self] = name, ModelResponse.count(context)
 
     def begin_delegation(self) -> None:
         """Count a sub-agent or savepoint as one reversible call."""
@@ -156,9 +207,19 @@ class ModelCall:
         if has_failed:
             self.note_failure(context, "a delegated task")
 
+    @staticmethod
+    def has_timed_out(context: SagaContext, deadline: float) -> bool:
+        """Return whether a sub-agent was cancelled by its tool's timeout, which only the parent's model sees.
+
+        Any other cancellation reaches the workflow's code, which decides. In a cache eviction, the patch raises.
+        """
+        is_late = workflow.time() >= deadline and not is_workflow_cancelled()
+        return is_late and Patch.STOP_AFTER_TIMEOUT.is_active_for(context.key)
+
     async def wait_for_delegations(self) -> None:
         """Wait for the response's sub-agents. The caller must not hold a lock that their calls need."""
-        await workflow.wait_condition(lambda: not self.response.delegations)
+        # A function's savepoint may itself wait for the function's email.
+        await workflow.wait_condition(lambda: all(map(self._shares_function, self.response.delegations)))
 
     async def admit(self, context: SagaContext, tool: AnyTool) -> None:
         """Raise `SagaRefused` unless the call may become a step. No approver has been asked yet."""
@@ -185,24 +246,31 @@ class ModelCall:
 
     def _is_unseen(self, other: ModelCall) -> bool:
         """One tool function may find a hotel sold out, book another and send the confirmation."""
+        if self.function:
+            return not self._shares_function(other)
         return self.function_task is None or self.function_task != other.function_task
 
+    def _shares_function(self, other: ModelCall) -> bool:
+        """Calls that a function passes to `AgentCalls` at once are a model's response, and not its own sequence."""
+        is_own = bool(self.kind or other.kind) or other.function_task in self.earlier_tasks
+        return is_own and self.function is not None and self.function is other.function
 
-def _find_tool_kind(task: asyncio.Task[Any] | None) -> str | None:
-    """Return the kind of the innermost framework tool on the current task's stack, or None."""
+
+def _find_tool_kind(task: asyncio.Task[Any] | None) -> tuple[str | None, str] | None:
+    """Return the kind and package of the innermost framework tool on the current task's stack, or None."""
     root = getattr(task and task.get_coro(), "cr_frame", None)  # the frames above it are the worker's own
     frame, end = inspect.currentframe(), root and root.f_back
     while frame is not end and frame:
-        if kind := _classify_module(frame.f_globals.get("__name__")):
-            return kind
+        if found := _classify_module(frame.f_globals.get("__name__")):
+            return found
         frame = frame.f_back
     return None
 
 
 @functools.cache
-def _classify_module(name: str | None) -> str | None:
+def _classify_module(name: str | None) -> tuple[str | None, str] | None:
     match = _TOOL_MODULE_PATTERN.fullmatch(name or "")
-    return match.lastgroup if match else None
+    return (match.lastgroup, match[0].partition(".")[0]) if match else None
 
 
 def _get_response(context: SagaContext, number: int) -> ModelResponse:

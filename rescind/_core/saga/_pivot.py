@@ -35,7 +35,7 @@ from rescind._core.protocol._saga_activities import (
 from rescind._core.protocol._states import GateState, RecordState
 from rescind._core.saga import _preconditions, _step
 from rescind._core.saga._approvals import ApprovalCoordinator
-from rescind._core.saga._concurrency import raise_if_evicted
+from rescind._core.saga._concurrency import is_workflow_cancelled, raise_if_evicted, run_shielded
 from rescind._core.saga._patches import Marker, Patch
 from rescind._core.saga._scheduling import start_internal_activity
 from rescind._core.saga._state import SagaContext
@@ -187,7 +187,9 @@ async def run_step(
         if not context.standing_pivot or is_denied(error) or _stop_if_key_reused(context, record, error):
             raise
         is_pending_pivot = record is context.declared_pivot and _is_pending(context, record)
-        if record.state is RecordState.IN_DOUBT or is_pending_pivot:
+        must_wait = record.state is RecordState.IN_DOUBT or is_pending_pivot
+        await _keep_deadline(context, when=must_wait or not record.settled, must_alert=must_wait)
+        if must_wait:
             await context.in_flight.wait_for_step(
                 record.step, asyncio.ensure_future(_alert_and_wait(context, record))
             )
@@ -208,6 +210,7 @@ async def run_step(
         if _is_pending(context, record) and await _has_succeeded(context, record, recheck):
             return
         if status.state is GateState.GRANTED:
+            await _keep_deadline(context)
             given = "; ".join(status.given)
             raise CallAgain(
                 f"called again after {record.step} by {given}" if given else None, is_outdated=is_outdated
@@ -216,6 +219,23 @@ async def run_step(
             why = "no operator decided in time" if status.state is GateState.EXPIRED else status.why
             record.error = "; ".join(filter(None, (record.error, why)))
             raise error from error.__cause__
+
+
+async def _keep_deadline(context: SagaContext, *, when: bool = True, must_alert: bool = False) -> None:
+    """Raise a cancellation of the step's task, such as a timeout, that an attempt or lookup has swallowed.
+
+    The code may catch its timeout and stay in the block, so a step that `must_alert` is first handed to the operators.
+    """
+    task = asyncio.current_task()
+    is_cancelled = bool(task and task.cancelling()) and not (context.closed or is_workflow_cancelled())
+    if when and is_cancelled and Patch.KEEP_DEADLINE.is_active_for(context.key):
+        if must_alert:
+            await run_shielded(_open_reconciliation(context))
+        raise asyncio.CancelledError from None
+
+
+async def _open_reconciliation(context: SagaContext) -> None:
+    await open_reconciliation(context.saga, task_queue=context.task_queue, reference=context.reference)
 
 
 def _stop_if_key_reused(context: SagaContext, record: Record, error: StepFailed) -> bool:
@@ -241,7 +261,7 @@ async def _alert_and_wait(context: SagaContext, record: Record) -> None:
     _step.raise_if_cancelled()
     if context.closed:
         raise asyncio.CancelledError
-    await open_reconciliation(context.saga, task_queue=context.task_queue, reference=context.reference)
+    await _open_reconciliation(context)
     _step.raise_if_cancelled()  # the SDK drops a cancellation that arrives while a child is starting
     ref = AwaitDecisionInput(**dict(context.make_step_ref(record)), backs_off=True)
     # The Web UI puts the attempt before this label. Beside a capture's arguments, it would read as so many charges.
