@@ -49,9 +49,10 @@ def explain_missed_effect(tool: AnyTool) -> str:
     statement = (
         f"`max_provider_delay` of {delay:g} s is too short" if delay else "`max_provider_delay` is missing"
     )
-    return (
+    return get_step_kind(tool).note_exclusions(
+        tool,
         f"The lookup missed the effect. If the provider's reads lag, {statement}: declare its longest delay. "
-        "Otherwise make the lookup search for what the call writes"
+        "Otherwise make the lookup search for what the call writes",
     )
 
 
@@ -63,14 +64,15 @@ def explain_undeclared_failure() -> str:
     )
 
 
-def explain_unrepeated_undo() -> str:
+def explain_unrepeated_undo(tool: AnyTool | None) -> str:
     """Advise on a compensation that was not repeated after its response was lost."""
-    return (
+    advice = (
         "The compensation never returned and was not repeated, so an operator is alerted to check its work. "
         "Send `idempotency_key()` from the compensation of an `idempotent=True` step. Otherwise declare "
         "`undoes_remainder=True` if it undoes only what remains, or `authoritative_lookup=True` if it makes a single "
         "write and the lookup is always current"
     )
+    return get_step_kind(tool).note_exclusions(tool, advice) if tool else advice
 
 
 def explain_unverified_undo() -> str:

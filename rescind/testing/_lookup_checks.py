@@ -9,6 +9,7 @@ from typing import Any
 
 from temporalio.exceptions import ApplicationError
 
+from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._models import Absent, Applied, Unknown, find_response_only_names
 from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._states import RecordState
@@ -110,8 +111,9 @@ async def _wait_until_found(step: StepHarness, lags: list[str]) -> LookupResult:
         watch.is_polling = True  # a snapshot would give the provider time to catch up
     result, stale_at = await step.poll_lookup(stale=Absent, until=called_at + declared + _GRACE_SECONDS)
     if stale_at and stale_at > called_at + declared:
+        delay = _describe_delay("max_provider_delay", declared)
         lags.append(
-            f"{_describe_delay('max_provider_delay', declared)}: the lookup needed "
+            f"{get_step_kind(step.tool).note_exclusions(step.tool, delay)}: the lookup needed "
             f"{time.monotonic() - called_at:.1f} s to find the call, so after a lost response the call would be "
             "repeated or its effect left behind. Declare the provider's longest delay, or read consistently"
         )

@@ -5,6 +5,7 @@ from temporalio.service import RPCError
 
 from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.ledger._errors import LedgerUnavailable
+from rescind._core.ledger._recovery import WorkflowEffect
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.protocol._formatting import format_command
 from rescind._core.protocol._keys import get_application_queue, split_saga_id
@@ -99,19 +100,22 @@ async def report_overruled_error(runtime: WorkerRuntime, step: StepRef, error_ty
     await _send_or_log(runtime, step, text)
 
 
-async def report_second_undo(runtime: WorkerRuntime, step: StepRef, undone_key: str) -> None:
+async def report_second_undo(runtime: WorkerRuntime, step: StepRef, undone: WorkflowEffect) -> None:
     """Alert to a step such as `refund(order)` after the undo of `charge(order)`. It may be for an older payment."""
     text = NoticeText(
         key=f"second-undo/{step.step}",
-        what=f"{step.step} calls the compensation of {undone_key} after the undo of that step",
+        what=f"{step.step} calls the compensation of {undone.key} after the undo of that step",
         world="the call runs as written, so that step may be undone twice",
         to_do=(
             "check with the provider, and correct a second undo by hand. Nothing has to be resolved. To prevent this "
-            "alert, pass the effect's ID in undo_args, declare effect_id= or acts_on= if such calls concern other "
-            "effects, or declare undoes_remainder=True if that is true of the compensation"
+            "alert, change the declaration of the undone step: pass the effect's ID in undo_args, declare effect_id= "
+            "or acts_on= if such calls concern other effects, or declare undoes_remainder=True if that is true of the "
+            "compensation"
         ),
     )
-    await _send_or_log(runtime, step, text)
+    await _send_or_log(
+        runtime, step.model_copy(update={"tool": undone.tool}), text
+    )  # the advice is for that tool
 
 
 async def report_contradicted_confirm(runtime: WorkerRuntime, step: StepRef, who: str) -> None:

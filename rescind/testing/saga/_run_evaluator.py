@@ -127,8 +127,10 @@ class FaultRunEvaluator:
         for key, fault in plan.items():
             if fault is Fault.FAILS and (step := self._get_step_name(result, key)) in doubts:
                 return f"{step}: {_advice.explain_undeclared_failure()}"
-        if steps := ", ".join(sorted(result.sagas.unrepeated)):
-            return f"{steps}: {_advice.explain_unrepeated_undo()}"
+        if steps := sorted(result.sagas.unrepeated):
+            tools = filter(None, map(result.injector.tools.get, steps))
+            unsure = next((tool for tool in tools if tool.undo_if_unsure), None)
+            return f"{', '.join(steps)}: {_advice.explain_unrepeated_undo(unsure)}"
         return next((f"{step}: {advice}" for step, advice in doubts.items() if advice), "")
 
     def _find_inconclusive_verdict(self, result: RunResult) -> tuple[RunVerdict, str] | None:

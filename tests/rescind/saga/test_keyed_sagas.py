@@ -1,9 +1,11 @@
 """Several sagas in one workflow commit and fail independently."""
 
+import traceback
 from datetime import timedelta
 from typing import Any
 
 import pytest
+from temporalio.client import WorkflowFailureError
 from temporalio.common import RetryPolicy
 
 from tests.rescind.namespaces import define_task_queue
@@ -17,6 +19,7 @@ from tests.rescind.saga.scripted import (
     catch,
     finish,
     get_outcome,
+    run,
     saga,
     start,
     step,
@@ -167,3 +170,52 @@ async def test_child_sagas_belong_to_their_keyed_saga(sagas: Sagas, world: World
         ["a"],
         ["a", "b"],
     )
+
+
+FIRST, SECOND_STEP, LOG = saga(step("a"), FINAL_COMMIT), step("b"), ["log", "read"]
+READS = {"read_only_calls": ["log_scripted_line"]}
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("script", "advice", "advised"),
+    [
+        (
+            [saga(step("a"), COMMIT), saga(SECOND_STEP, COMMIT)],
+            "Saga(key=",
+            [saga(step("a"), COMMIT), saga(SECOND_STEP, COMMIT, key="k")],
+        ),
+        ([FIRST, saga(SECOND_STEP, COMMIT)], "Saga(key=", [FIRST, saga(SECOND_STEP, COMMIT, key="k")]),
+        ([FIRST, saga(SECOND_STEP, COMMIT)], "final=True", [FIRST, saga(SECOND_STEP, FINAL_COMMIT)]),
+        (
+            [FIRST, ["continue_as_new", saga(SECOND_STEP, COMMIT, once=True)]],
+            "Saga(key=..., once=True)",
+            [FIRST, ["continue_as_new", saga(SECOND_STEP, COMMIT, once=True, key="k")]],
+        ),
+        (
+            [saga(["child", saga(SECOND_STEP, COMMIT, key="k")], COMMIT)],
+            "`Saga()`",
+            [saga(["child", saga(SECOND_STEP, COMMIT)], COMMIT)],
+        ),
+        (
+            [saga(LOG, SECOND_STEP, COMMIT, undoable_only=True)],
+            "read_only_calls",
+            [saga(LOG, SECOND_STEP, COMMIT, undoable_only=True, **READS)],
+        ),
+        (
+            [saga(LOG, SECOND_STEP, COMMIT, read_only_calls="log_scripted_line")],
+            "read_only_calls=['log_scripted_line']",
+            [saga(LOG, SECOND_STEP, COMMIT, **READS)],
+        ),
+    ],
+    ids=["second", "third by key", "third by commit", "once", "child", "undoable_only", "reads"],
+)
+async def test_option_that_a_rejection_names_lets_the_saga_commit(
+    sagas: Sagas, world: World, script: list, advice: str, advised: list
+) -> None:
+    with pytest.raises(WorkflowFailureError) as failure:
+        await (await start(sagas, world, *script)).result()
+    assert advice in "".join(traceback.format_exception(failure.value, limit=0))
+    assert "b" not in world.things
+    world.things.clear()
+    assert (await run(sagas, world, *advised), "b" in world.things) == ([], True)

@@ -2,6 +2,7 @@
 
 import asyncio
 from datetime import timedelta
+from typing import Any
 from unittest.mock import patch
 from uuid import uuid4
 
@@ -9,9 +10,10 @@ import psycopg
 import pytest
 
 from rescind import RescindPlugin
-from rescind.testing import RunVerdict
+from rescind.sql import undoable_transaction
+from rescind.testing import Law, RunVerdict
 from tests.rescind.sagas import until
-from tests.rescind.sql.bank import BANK, STEPS, AgentDebits, Debit, Plan, Transfer
+from tests.rescind.sql.bank import BANK, STEPS, AgentDebits, Debit, Plan, Transfer, get_client
 from tests.rescind.sql.conftest import Site
 
 pytestmark = pytest.mark.release
@@ -75,3 +77,41 @@ async def test_tool_passes_conformance_checks(site: Site, rescind_check_tool) ->
     await site.stack.aclose()
     BANK.client, tool = lambda: psycopg.AsyncConnection.connect(site.dsn), STEPS["async"].tool
     (await rescind_check_tool(tool, tool.request_type(name="ada", cents=3), Balance())).require()
+
+
+@pytest.mark.parametrize(
+    ("spares", "options"),
+    [
+        (False, {"detect_conflicts": False}),
+        (True, {"detect_conflicts": False}),
+        (False, {"effect_id": lambda *_: "7"}),
+    ],
+    ids=["wrong", "spares", "effect_id"],
+)
+async def test_advice_for_an_upsert_ends_its_lost_work(
+    site: Site, rescind_check_tool, spares, options
+) -> None:
+    async def ensure(db: Any) -> bool:
+        inserted = await db.execute("insert into tickets (id) values (7) on conflict (id) do nothing")
+        return bool(inserted.rowcount)
+
+    async def delete(db: Any, is_created: bool) -> None:
+        if is_created or not spares:
+            await db.execute("delete from tickets")
+
+    class Tickets:
+        async def snapshot(self) -> list:
+            return site.sql("select id from tickets")
+
+        async def reset(self) -> None:
+            site.sql("delete from tickets")
+
+    name = f"ensure_{uuid4().hex}"
+    tool = undoable_transaction(get_client, ensure, undo=delete, activity_name=name, **options).tool
+    report = await rescind_check_tool(tool, tool.request_type(), Tickets())
+    if spares or "effect_id" in options:
+        report.require()
+    else:
+        advice = {check.law: check.why for check in report.failed}[Law.EXISTING_EFFECT]
+        assert "`effect_id` (in place of detect_conflicts=False)" in advice
+        assert "lookup" not in advice

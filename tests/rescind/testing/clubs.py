@@ -41,6 +41,7 @@ class Club:
         stale_reads: How many lookups miss a call, however late they come.
         stale_undo_reads: How many miss a removal.
         repairs: Whether the lookup completes a partial call.
+        hides_partial: Whether it reports one as complete.
     """
 
     on_repeat: str = "add"
@@ -52,6 +53,7 @@ class Club:
     stale_reads: int = 0
     stale_undo_reads: int = 0
     repairs: bool = False
+    hides_partial: bool = False
     rows: list[Membership] = field(default_factory=list)
     region: str = "north"
     is_interrupted: bool = False
@@ -116,7 +118,9 @@ class Club:
             row.reads += 1
             if self._is_visible(row) and (row.key == key if key else row.member == member):
                 row.has_card |= self.repairs
-                return row.key if row.has_card else Applied(result=row.key, partial=True)
+                return (
+                    row.key if row.has_card or self.hides_partial else Applied(result=row.key, partial=True)
+                )
         return None
 
 
@@ -125,6 +129,15 @@ class InterruptibleClub(Club):
 
     async def interrupt(self) -> None:
         self.is_interrupted = True
+
+
+class PendingClub(Club):
+    """A club that can leave a membership waiting for its card."""
+
+    @contextmanager
+    def keep_pending(self) -> Iterator[None]:
+        self.is_interrupted = True
+        yield
 
 
 class RegionalClub(Club):

@@ -23,7 +23,7 @@ from temporalio.converter import (
 
 from rescind import idempotency_key, undoable
 from rescind.testing import Fault, Law, RunVerdict, Verdict, check_tool
-from tests.rescind.testing.clubs import Club, InterruptibleClub, Join, RegionalClub
+from tests.rescind.testing.clubs import Club, InterruptibleClub, Join, PendingClub, RegionalClub
 
 pytestmark = pytest.mark.release
 
@@ -95,6 +95,62 @@ async def test_tool_check_names_false_statement(
         monkeypatch.setattr("rescind.testing._lookup_checks._GRACE_SECONDS", 120)
     failures = await find_failures(club, test_ledger, **options)
     assert statement in failures.get(law, ""), failures
+
+
+NO_KEYS = {"idempotent": False}
+
+
+@pytest.mark.parametrize(
+    ("club", "options", "law", "statement", "lookup", "advised"),
+    [
+        (sharing(), NO_LOOKUP, Law.EXISTING_EFFECT, "`effect_id`", "member", ID_BY_MEMBER),
+        (Club(on_repeat="decline", removes_by="member"), UNSURE, Law.LOST_REQUEST, "a lookup", "key", {}),
+        (
+            Club(on_repeat="decline", searches_by="member"),
+            NO_KEYS | {"lookup_by_key": True, "verify_within": TOO_SHORT},
+            Law.LOST_REQUEST,
+            "`lookup_by_key=False`",
+            "member",
+            NO_KEYS | {"lookup_by_key": False},
+        ),
+        (
+            Club(stale_reads=4),
+            NO_KEYS | {"retry_in_flight": True},
+            Law.LAGGING_LOOKUP,
+            "`max_provider_delay` (in place of retry_in_flight=True)",
+            "key",
+            NO_KEYS | {"max_provider_delay": timedelta(minutes=5)},
+        ),
+        (
+            Club(stale_undo_reads=4),
+            {"verify_within": timedelta(0)},
+            Law.LAGGING_LOOKUP,
+            "`verify_within`",
+            "key",
+            {"verify_within": timedelta(minutes=5)},
+        ),
+    ],
+    ids=["shared effect", "unsure", "not by key", "lag", "slow undo"],
+)
+async def test_advice_of_the_tool_check_ends_the_problem(
+    club: Club, options, law: Law, statement: str, lookup: str, advised, test_ledger: str, monkeypatch
+) -> None:
+    """`lookup` is what the advised lookup searches by."""
+    if law is Law.LAGGING_LOOKUP:
+        monkeypatch.setattr("rescind.testing._lookup_checks._GRACE_SECONDS", 120)
+
+    async def check(club: Club, options: dict[str, Any]) -> Any:
+        tool = club.declare(**options)
+        return await check_tool(tool, tool.request_type(member="ada"), club, ledger=test_ledger)
+
+    assert statement in {each.law: each.why for each in (await check(club, options)).laws}[law]
+    report = (await check(dataclasses.replace(club, searches_by=lookup, rows=[]), advised)).require()
+    assert statement not in {each.law: each.why for each in report.laws}[law]
+
+
+async def test_lookup_that_reports_a_pending_effect_as_partial_passes(test_ledger: str) -> None:
+    assert "partial=True" in str(await find_failures(PendingClub(hides_partial=True), test_ledger))
+    assert await find_failures(PendingClub(), test_ledger) == {}
 
 
 async def test_tool_that_names_its_system_escalates_at_another_instance(test_ledger: str) -> None:

@@ -12,7 +12,8 @@ from rescind._core.adapters._undoable import iter_declaration_warnings
 from rescind._core.recovery._sweep_alerts import stalled_step_finding
 from rescind._core.recovery._waits import Wait, WaitKind, WaitState, add_ledger_facts
 from rescind._core.worker._late_requests import RETRY_WAIT_PREFIX
-from tests.rescind.worker.provider import OPTIONS
+from rescind.testing._advice import explain_missed_effect, explain_unrepeated_undo
+from tests.rescind.worker.provider import OPTIONS, declare
 from tests.rescind.worker.script import WorkerScript
 from tests.rescind.worker.test_rules import keep_notice, new_script  # noqa: F401  (a fixture)
 
@@ -109,12 +110,18 @@ CASES = [
         "classify_error",
         "forward do:p1; compensate undo:http_503 -> retried; compensate undo:ok -> undone",
     ),
+    (
+        "+lookup_by_key +idempotent",
+        "forward do:lost; forward find:p1 do:final; notices -> [overruled]",
+        "rejected",
+        "forward do:lost; forward find:p1 do:declined; settle_step find:p1 -> applied; notices -> []",
+    ),
 ]
 
 
 def follow(message: str, option: str, declaration: str, monkeypatch: pytest.MonkeyPatch) -> str:
     """Return the declaration with the message's option and value, and without what the message says to remove."""
-    found = re.search(rf"\b{option}[=`](\[.*?\]|\w+\.proves|\w+|)(?: \(in place of (\w+)=)?", message)
+    found = re.search(rf"\b{option}[=`](\[.*?\]|\w+\.proves|\w+|)`?(?: \(in place of (\w+)=)?", message)
     assert found, message
     name = option.rsplit(maxsplit=1)[-1]
     removed = [found[2], name, "rejects_http" if re.search(r"remove HTTPError|Remove it", message) else None]
@@ -178,3 +185,23 @@ async def test_stall_alert_names_the_type_that_ends_the_retries(new_script, monk
     [wait] = add_ledger_facts([wait.model_copy(update={"last_error": RETRY_WAIT_PREFIX})], saga, [effect])
     followed = follow(stalled_step_finding(saga, 900, wait).to_do, "rejected", declaration, monkeypatch)
     await run(new_script(), followed, "forward find:none do:exists -> failed absent")
+
+
+@pytest.mark.parametrize("declaration", ["+lookup_by_key", "+lookup_by_key +authoritative_lookup"])
+async def test_longer_verify_within_outlasts_a_slow_undo(new_script, declaration):
+    calls = "forward do:p1; compensate find:p1 undo:ok find:p1; wait 2; compensate find:p1 -> "
+    effect = await run(new_script(), f"{declaration} verify_within=1", calls + "stuck")
+    assert "verify_within" in effect.error
+    await run(
+        new_script(), f"{declaration} verify_within=3", calls + "retried; compensate find:none -> undone"
+    )
+
+
+async def test_checks_suggest_options_that_the_declaration_accepts(new_script, monkeypatch):
+    """`check_saga` gives this advice, and each option excludes one that the step has."""
+    script, unsure = new_script(), "+lookup_by_key +undo_if_unsure"
+    await run(script, unsure, REPEAT + "; notices -> [unrepeated]")
+    followed = follow(explain_unrepeated_undo(script.declared), "authoritative_lookup", unsure, monkeypatch)
+    await run(new_script(), followed, REPEAT + "; notices -> []")
+    advice = explain_missed_effect(declare("undoable", retry_in_flight=True))
+    assert "`max_provider_delay` (in place of retry_in_flight=" in advice

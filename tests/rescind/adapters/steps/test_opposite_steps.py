@@ -39,6 +39,7 @@ class Shop:
     def __init__(self, app: App, kind: str = "activity", *, has_lookup: bool = False, **options: Any) -> None:
         self.app, self.kind, self.books = app, kind, defaultdict[str, list[int]](list)
         self.alerted: set[str] = set()
+        self.alert_text = ""
 
         async def charge(account: str, cents: int = 100) -> str:
             self.books[account].append(cents)
@@ -70,6 +71,7 @@ class Shop:
     async def send(self, alert: Any) -> None:
         if any(question.key.startswith("second-undo/") for question in alert.questions):
             self.alerted.add(alert.saga.partition("/")[0])
+            self.alert_text = " ".join(alert.text.split())
 
     @asynccontextmanager
     async def serve(self) -> AsyncIterator[None]:
@@ -204,6 +206,29 @@ async def test_refund_without_an_id_runs_and_alerts_only_if_it_may_repeat_an_und
         ),
     }
     await shop.check(cases, ("undone", "both gone", *(["declined"] if kind == "remote" else [])))
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(
+    "advised",
+    [
+        {},
+        {"undo_args": lambda _, payment: [payment]},
+        {"effect_id": lambda args, _: f"{args.account}/{args.cents}"},
+        {"acts_on": ("amounts/{cents}",)},
+        {"undoes_remainder": True},
+    ],
+    ids=lambda options: next(iter(options), "none"),
+)
+async def test_each_declaration_that_the_alert_names_prevents_it(app: App, advised: dict[str, Any]) -> None:
+    """The refund is for an older payment of another amount. Only the charge has an option that `effect_id` excludes."""
+    by_amount = {"undo_args": lambda args, _: [args.account, args.cents]}
+    shop = Shop(app, **by_amount | (advised or {"detect_conflicts": False}))
+    refund = (":7" if "undo_args" in advised else "", 30)
+    books = [*ONCE, 0 if "undoes_remainder" in advised else -30]
+    cases = {"older": (shop.script("undone charge", refund, commit=True), "refunded", books)}
+    await shop.check(cases, () if advised else ("older",))
+    assert advised or "effect_id= (in place of detect_conflicts=False)" in shop.alert_text
 
 
 @pytest.mark.release

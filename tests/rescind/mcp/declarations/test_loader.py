@@ -96,6 +96,37 @@ async def test_declaration_error_reports_file_line_and_remedy(
     assert any(remedy in text for text in located), failure.value
 
 
+READ = "{tool: get_contact, arguments: {id: $request.id}, absent: not found}"
+EXISTS = "exists: {tool: get_contact, arguments: {id: $result.id}, absent: not found}"
+RESTORE = "undo: [{tool: rename, arguments: {id: $request.id, name: Bob}}]"
+
+
+@pytest.mark.parametrize(
+    ("old", "wrong", "advice", "advised"),
+    [
+        ("{risk: high}", "{risk: low}", "Add undo", f"{{risk: low, {RESTORE}}}"),
+        ("{risk: high}", "{risk: medium}", "or critical", "{risk: critical}"),
+        ("{risk: high}", "{undo: []}", "remove the key", "{}"),
+        ("{risk: high}", "{name: rename}", "a `name`", "{name: erase}"),
+        ("{risk: high}", "{applied: $key}", "Add state, or", f"{{applied: $key, state: {{row: {READ}}}}}"),
+        ("{risk: high}", f"{{{RESTORE}}}", "in doubt. Add state", f"{{{RESTORE}, state: {{row: {READ}}}}}"),
+        ("{risk: high}", "{risk: high}", "without state or find", f"{{state: {{row: {READ}}}}}"),
+        ("{risk: high}", "{risk: high}", "without state or find", f"{{find: {READ}}}"),
+        ("{risk: high}", f"{{exists: {READ}}}", "Add find", f"{{exists: {READ}, find: {READ}}}"),
+        ("{reads: true}", "{risk: high}", "`reads: true`", "{reads: true}"),
+        ("    find:", "    find:", "Add exists", f"    {EXISTS}\n    find:"),
+        ("version: 1", "vars: {a: {env: UNSET_A}}", "add a default", "vars: {a: {env: UNSET_A, default: b}}"),
+    ],
+)
+async def test_advised_key_ends_the_error_or_warning(old, wrong, advice, advised, tmp_path: Path) -> None:
+    try:
+        messages = (await CRM.load(tmp_path, (old, wrong))).warnings
+    except DeclarationError as error:
+        messages = error.problems
+    assert advice in str(messages)
+    assert advice not in str((await CRM.load(tmp_path, (old, advised))).warnings)
+
+
 async def test_unquoted_expression_error_suggests_quotes(tmp_path: Path) -> None:
     with pytest.raises(DeclarationError, match=r"quotes around the expression \$value.result\[.* line 8"):
         await CRM.load(tmp_path, ('"$value.result[0]"', "$value.result[0]"))

@@ -286,3 +286,12 @@ async def test_data_is_one_literal_argument(name, separator, is_passed, crm, dec
     assert set(os.listdir(tmp_path)) == {"crm.yaml", *["arguments"] * is_passed}  # noqa: PTH208  (names only)
     if is_passed:
         assert json.loads((tmp_path / "arguments").read_text()) == [*separator, name]
+
+
+@pytest.mark.parametrize(
+    ("default", "state"), [("", RecordState.ABSENT), (" || `null`", RecordState.APPLIED)]
+)
+async def test_missing_field_stops_the_call_unless_it_is_declared_optional(default, state, declare) -> None:
+    read = f'nick: {{tool: export_contact, arguments: {{id: $request.id}}, select: "$value.nick{default}"}}'
+    steps = await declare(("    state:\n", f"    state:\n      {read}\n"))
+    assert (await steps.create("rename", id=1, name="Bob").run_and_settle()).state is state
