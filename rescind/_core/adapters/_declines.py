@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 import json
 import re
 from collections.abc import Iterator, Sequence
@@ -64,6 +65,8 @@ _SERVER_ERROR_MESSAGE = re.compile(
     r"|\b(5\d\d)(?: Server Error: |, message=| error responses)"
 )
 """How httpx, requests, aiohttp, urllib, axios and urllib3 word a 5xx response, for errors without a status."""
+
+_OUTAGE_TYPE = re.compile(r"Internal|Unavailable|ServerError|Gateway|ServiceFailure")
 
 _DECODING_ERROR = re.compile(r"Decod(e|ing)Error$|^(ContentType|Parse|Expat|XMLSyntax)Error$")
 
@@ -129,7 +132,9 @@ def classify_call_error(tool: AnyTool, error: BaseException) -> Evidence | None:
         and error.__cause__
         and (proves := kind.get_classifier(tool))
     ):
-        return run_classifier(error.__cause__, proves)
+        evidence = run_classifier(error.__cause__, proves)
+        # The tool may have charged a card before its second request got a 404, which only the lookup shows.
+        return replace(evidence, nothing_happened=False) if evidence and tool.lookup else evidence
     return evidence
 
 
@@ -283,9 +288,10 @@ def format_rejected_undo_advice(tool: AnyTool, error: BaseException) -> str:
 def format_stall_advice(error: str) -> str:
     """Return the sentence that shows how to end the retries of a call, given its error as `Type: message`."""
     name = error.partition(": ")[0]
-    failure, is_general = ApplicationError(error, type=name), bool(find_catch_alls(name))
+    # A built-in type such as `TypeError` can also come from the code after a write.
+    failure, is_general = ApplicationError(error, type=name), find_catch_alls(name) or hasattr(builtins, name)
     is_outage = not _can_be_advised(failure) or (is_general and _find_server_statuses(failure))
-    if is_outage or name in _INTERNAL_TYPES or not name.isidentifier():
+    if is_outage or _OUTAGE_TYPE.search(name) or name in _INTERNAL_TYPES or not name.isidentifier():
         return ""
     remedy = (
         format_replacement({}, option="rejected", can_classify=False)

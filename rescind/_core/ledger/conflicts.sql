@@ -390,15 +390,16 @@ begin
         return false;
     end if;
     return coalesce(completed_at(other) < visible and (e.facts #> '{new_name,replaced}' ? other.key
-        or (other.digest = e.digest and e.facts #> '{new_name,has_generated_id}' = 'false')), false);
+        or (other.digest = e.digest and e.facts #> '{new_name,generated_ids}' = '0')), false);
 end $$;
 
--- The same for an effect of which only hashes remain.
+-- The same for an effect of which only hashes remain. One hash covers all IDs, so it cannot show that each of two differs.
 create or replace function is_purged_name_reused(e effect, visible timestamptz, other purged_effect) returns boolean
 language plpgsql stable as $$
 begin
     return coalesce(other.digest = e.digest
-        and (e.facts #> '{new_name,has_generated_id}' = 'false' or e.facts ->> 'detected' <> other.detected)
+        and case e.facts #>> '{new_name,generated_ids}' when '0' then true
+            when '1' then e.facts ->> 'detected' <> other.detected end
         and coalesce(other.completed, (select purged from purged_saga where id = other.saga)) < visible, false);
 end $$;
 

@@ -45,7 +45,7 @@ def describe_new_name(
     with suppress(Exception):  # the result may not suit the author's functions
         generated = _list_generated_ids(tool, receipt)
         if _declares_name(tool, receipt) if tool.effect_id else not generated:
-            return {"lead": get_repeat_delay(tool) + (baseline.age or 0), "has_generated_id": bool(generated)}
+            return {"lead": get_repeat_delay(tool) + (baseline.age or 0), "generated_ids": len(generated)}
     return None
 
 
