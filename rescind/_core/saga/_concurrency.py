@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import sys
 from collections.abc import Callable, Coroutine, Generator, Iterable
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import timedelta
 from typing import Any, TypeVar
 
@@ -209,14 +210,19 @@ def redeliver_cancellation(*, when: Callable[[], bool] = lambda: True) -> Genera
 
 async def await_shielded(task: asyncio.Task[T], on_cancel: Callable[[], object]) -> T:
     """Await a task until it finishes, calling `on_cancel` each time the caller is cancelled."""
-    while True:
-        try:
-            return await asyncio.shield(task)
-        except asyncio.CancelledError:
-            raise_if_evicted()
-            if task.done():
-                raise
-            on_cancel()
+    with ExitStack() as stack:
+        while True:
+            try:
+                return await asyncio.shield(task)
+            except asyncio.CancelledError as error:
+                raise_if_evicted()
+                if task.done():
+                    raise
+                on_cancel()
+                # An AnyIO scope, as behind pydantic-ai's tool timeout, cancels again in each iteration of the event
+                # loop, so the workflow task would never end.
+                if "cancel scope" in str(error) and (anyio := sys.modules.get("anyio")):
+                    stack.enter_context(anyio.CancelScope(shield=True))
 
 
 def limit_concurrent_steps(newest_first: Iterable[str]) -> tuple[str, ...]:

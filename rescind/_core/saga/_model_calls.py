@@ -75,6 +75,7 @@ class ToolFunction:
         source: Set by an adapter. It returns None outside a tool function, for example in a run's hooks.
         package: The framework's top-level package.
         context: The saga in which the function began. It is the workflow code of any saga that it opens itself.
+        task: The task in which the adapter reported it.
         ended_at: The saga's number of model requests when the function ended, or None.
     """
 
@@ -84,6 +85,7 @@ class ToolFunction:
 
     package: str
     context: SagaContext
+    task: asyncio.Task[Any] | None = field(default_factory=asyncio.current_task)
     ended_at: int | None = None
 
     @classmethod
@@ -115,6 +117,7 @@ class ModelCall:
         requests: The saga's number of model requests when it began. An earlier failure belongs to another response.
         function: That function, if an adapter has reported it.
         earlier_tasks: For a function's call to `AgentCalls`, its task and the ancestors that made such a call first.
+        is_in_new_task: Whether a task that the function has started makes it, which may call a deferred tool at once.
         is_skipped: Whether it was not run because another call of the response failed.
     """
 
@@ -124,6 +127,7 @@ class ModelCall:
     requests: int = 0
     function: ToolFunction | None = None
     earlier_tasks: frozenset[object] = frozenset()
+    is_in_new_task: bool = False
     is_skipped: bool = False
 
     @classmethod
@@ -142,6 +146,7 @@ class ModelCall:
             return call
         task, function = asyncio.current_task(), ToolFunction.find(context)
         kind, package = _find_tool_kind(task) or (None, None)
+        is_in_new_task = kind is None and function is not None and task is not function.task
         # The tools of another framework's agent, which the function may run, do not see each other's results.
         if function and package in (None, function.package):
             kind = "function"
@@ -152,7 +157,14 @@ class ModelCall:
             function = None
         requests = ModelResponse.count(context)
         function_task = ref(task) if kind == "function" else None
-        return cls(_get_response(context, requests), kind, function_task, requests, function)
+        return cls(
+            _get_response(context, requests),
+            kind,
+            function_task,
+            requests,
+            function,
+            is_in_new_task=is_in_new_task,
+        )
 
     @staticmethod
     def reject_in_doubt(context: SagaContext, name: str) -> None:
@@ -219,11 +231,13 @@ class ModelCall:
     async def wait_for_delegations(self) -> None:
         """Wait for the response's sub-agents. The caller must not hold a lock that their calls need."""
         # A function's savepoint may itself wait for the function's email.
-        await workflow.wait_condition(lambda: all(map(self._shares_function, self.response.delegations)))
+        await workflow.wait_condition(
+            lambda: all(self._shares_function(each) or each.is_detached for each in self.response.delegations)
+        )
 
     async def admit(self, context: SagaContext, tool: AnyTool) -> None:
         """Raise `SagaRefused` unless the call may become a step. No approver has been asked yet."""
-        if self.kind:
+        if self.kind and not self.is_in_new_task:
             context.extension.reject_if_deferred(tool.name)
         if not tool.is_reversible and Patch.SKIP_AFTER_FAILED_CALL.is_active():
             if self.kind:  # an adapter has waited for them before it took its turn
@@ -234,7 +248,9 @@ class ModelCall:
     async def require_other_calls(self, context: SagaContext, tool: AnyTool) -> None:
         """Wait for the response's reversible calls, and raise `SagaRefused` if one has failed."""
         # A condition is checked once no task can run, so the calls that come later in the response have begun by then.
-        await workflow.wait_condition(lambda: not any(map(self._is_unseen, self.response.running)))
+        await workflow.wait_condition(
+            lambda: not any(self._is_unseen(each) and not each.is_detached for each in self.response.running)
+        )
         self.reject_in_doubt(context, tool.name)
         failures = self.response.failed.items()
         if failed := [name for call, (name, at) in failures if at >= self.requests and self._is_unseen(call)]:
@@ -243,6 +259,11 @@ class ModelCall:
                 f"{format_tool_name(tool.name)} was not run, because {failed[0]} failed in the same "
                 "response. Read that result, and call it again if it is still wanted"
             )
+
+    @property
+    def is_detached(self) -> bool:
+        """Whether its function has returned without it. It may await the payment whose link another call sends."""
+        return self.function is not None and self.function.ended_at is not None
 
     def _is_unseen(self, other: ModelCall) -> bool:
         """One tool function may find a hotel sold out, book another and send the confirmation."""

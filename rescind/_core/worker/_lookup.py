@@ -56,7 +56,7 @@ _ROW_PREFIX = "row:"
 """Marks the fingerprint of a database step, which the ledger matches only with an equal one."""
 
 has_meaningless_id = ContextVar[Callable[[AnyTool, Any, Any], bool]](
-    "rescind_meaningless_id", default=lambda *_: False
+    "rescind_meaningless_id", default=lambda _tool, _request, _result: False
 )
 """Whether a call's result identifies nothing. Set only by tests, whose mocks may always return the same ID."""
 

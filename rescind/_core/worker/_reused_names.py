@@ -82,7 +82,8 @@ async def list_replaced_steps(
 
 async def fetch_conflict(ledger: Ledger, key: str, new_name: JsonValue) -> str | None:
     """Return the ledger ID of the saga with which the undo of a step that has this fact conflicts."""
-    return await call_function(ledger, str | None, "conflict_of", key, JsonDocument(new_name))
+    saga: str | None = await call_function(ledger, str | None, "conflict_of", key, JsonDocument(new_name))
+    return saga
 
 
 def _is_keyless(found: Baseline) -> bool:

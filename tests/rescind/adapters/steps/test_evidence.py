@@ -5,8 +5,9 @@ import threading
 from collections import Counter
 from typing import Any
 
+import anyio
 import pytest
-from temporalio import activity
+from temporalio import activity, workflow
 from temporalio.exceptions import ApplicationError
 
 from rescind import (
@@ -478,3 +479,22 @@ async def test_membership_that_was_added_again_is_undone_as_its_preview_says(app
             assert preview.steps[0].conflict is not is_removed
             assert (await app.undo(handle)).is_fully_undone is is_removed
             assert ("ada" in group.members) is not is_removed
+
+
+@pytest.mark.ci
+async def test_savepoint_in_a_cancelled_anyio_scope_is_rolled_back(app: App) -> None:
+    group = Group()
+    group.declare(idempotent=True)
+
+    async def join_too_late() -> None:
+        async with Saga() as saga:
+            with anyio.CancelScope() as scope:
+                async with saga.savepoint():
+                    await call(group.add, "ada")
+                    scope.cancel()
+                    await workflow.wait_condition(lambda: False)
+            await call(group.add, "bob")
+            await saga.commit()
+
+    async with app.serve(group.add, cache=10):
+        assert (await app.run(join_too_late), group.members) == (None, {"bob"})

@@ -87,6 +87,7 @@ class Actions:
 
     def __init__(self, saga: Saga, world: str, runner: Any) -> None:
         self.saga, self.world, self.runner, self.tasks = saga, world, runner, []
+        self.told = []
         self.model = AgentCalls(saga, [toy.MAKE_THING, toy.TELL_WORLD])
 
     async def act(self, action: str, name: str) -> str:
@@ -116,6 +117,21 @@ class Actions:
 
     async def tell_later(self, name: str) -> None:
         self.tasks.append(asyncio.create_task(self.tell(name)))
+
+    async def await_reply_later(self, name: str) -> None:
+        async def hold() -> None:
+            async with self.saga.savepoint():
+                await self.book(name)
+                await workflow.wait_condition(lambda: len(self.told) > 0)
+
+        self.tasks.append(asyncio.create_task(hold()))
+        await workflow.wait_condition(
+            lambda: any(step.tool == toy.MAKE_THING.name for step in self.saga.report().steps)
+        )
+
+    async def tell_and_note(self, name: str) -> None:
+        await self.tell(name)
+        self.told.append(name)
 
     async def fall_back(self, name: str) -> None:
         for book in (self.book, self.book_in_task):
@@ -218,3 +234,11 @@ async def test_step_in_doubt_stops_the_tasks_of_a_function_but_not_the_hooks(
     model.answers = [calls(act("book_in_task", "again"), act("tell_in_tasks", "paid")), DONE]
     await sagas.failure(await start(has_doubt=True))
     assert sorted(world.makes) == ["after", "before", "lost"]
+
+
+async def test_task_that_outlives_its_function_holds_nothing_back(
+    start: Any, model: Scripted, world: World
+) -> None:
+    model.answers = [calls(act("await_reply_later", "room"), act("tell_and_note", "link")), DONE]
+    await (await start(has_doubt=False)).result()
+    assert sorted(world.makes) == ["link", "room"]
