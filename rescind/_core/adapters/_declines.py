@@ -66,7 +66,7 @@ _SERVER_ERROR_MESSAGE = re.compile(
 )
 """How httpx, requests, aiohttp, urllib, axios and urllib3 word a 5xx response, for errors without a status."""
 
-_OUTAGE_TYPE = re.compile(r"Internal|Unavailable|ServerError|Gateway|ServiceFailure")
+_OUTAGE_TYPE = re.compile(r"Internal|Service(Unavailable|Failure)|ServerError|BadGateway|GatewayTimeout")
 
 _DECODING_ERROR = re.compile(r"Decod(e|ing)Error$|^(ContentType|Parse|Expat|XMLSyntax)Error$")
 

@@ -262,8 +262,8 @@ class ModelCall:
 
     @property
     def is_detached(self) -> bool:
-        """Whether its function has returned without it. It may await the payment whose link another call sends."""
-        return self.function is not None and self.function.ended_at is not None
+        """Whether its task has outlived its function. It may await the payment whose link another call sends."""
+        return self.is_in_new_task and self.function is not None and self.function.ended_at is not None
 
     def _is_unseen(self, other: ModelCall) -> bool:
         """One tool function may find a hotel sold out, book another and send the confirmation."""
