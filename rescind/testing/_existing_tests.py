@@ -164,7 +164,8 @@ def _list_constants(function: Callable[..., Any]) -> list[object]:
     if not inspect.isfunction(code := inspect.unwrap(getattr(function, "__func__", function))):
         return [getattr(function, "return_value", None)]
     named = inspect.getclosurevars(code)
-    is_computed = any(each.opname == "BINARY_OP" for each in dis.get_instructions(code))  # as in `len(ids) + 1`
+    # The number in `len(ids) + 1` is no ID.
+    is_computed = any(each.opname == "BINARY_OP" for each in dis.get_instructions(code))
     literals = [each for each in code.__code__.co_consts if isinstance(each, str) or not is_computed]
     values = [*literals, *named.nonlocals.values(), *named.globals.values()]
     return [each.return_value if isinstance(each, mock.Mock) else each for each in values]
