@@ -25,15 +25,12 @@ from temporalio.worker import (
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters import _declaration
-from rescind._core.adapters._detection import list_returned_ids, may_call_idempotency_key
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
-from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._tool import AnyTool, ToolOptions
 from rescind._core.ledger._values import resource_scope
 from rescind._core.plugin import _housekeeping, _plugin
 from rescind._core.worker._application_calls import WrapperInterceptor
-from rescind._core.worker._lookup import has_meaningless_id, identify_effect
 from rescind._temporal_compat import get_activity_name
 from rescind.evidence import Evidence, Refused
 from rescind.evidence._classification import MockEvidence
@@ -133,32 +130,6 @@ def _build_tool(name: str, bound: Mapping[str, Callable[..., Any]]) -> AnyTool:
     return replace(declared, options=cast("ToolOptions", options)).build_tool(bound)
 
 
-def _has_meaningless_id(tool: AnyTool, request: Any, result: Any) -> bool:
-    """Return whether a mock's ID does not show that two calls share an effect, as when each charge returns `pay_123`.
-
-    A mock that keeps state computes its IDs, so a test can still show that two sagas share a customer.
-    """
-    local = next(
-        (each.declared for each in UNDOABLE_ACTIVITIES.values() if each.tool.name == tool.name), None
-    )
-    declared = local or REMOTE_DECLARATIONS.get(tool.name)
-    if not declared or declared.name not in _REGISTERED or (local and not local.is_replaced_in(_REGISTERED)):
-        return False
-    if tool.effect_id:
-        if identify_effect(tool, request, result) == identify_effect(tool, request, tool.result_type()):
-            return False  # the arguments name the effect
-    elif local and may_call_idempotency_key(local.do):
-        return True
-    call, constants = (
-        get_step_kind(tool).describe_call(request, result),
-        _list_constants(_REGISTERED[declared.name]),
-    )
-    returned = [declared.decode_result(result.value), *(list_returned_ids(call) if call else ())]
-    return any(
-        type(each) is type(value) and each == value for each in constants for value in returned if value
-    )
-
-
 def _list_constants(function: Callable[..., Any]) -> list[object]:
     """Return the values that a function's code has or names, and the `return_value` of each `Mock` among them."""
     if not inspect.isfunction(code := inspect.unwrap(getattr(function, "__func__", function))):
@@ -185,8 +156,21 @@ class _TestInterceptor(Interceptor):
 class _TestActivityInbound(WrapperInterceptor):
     can_be_late = False
 
+    def find_mock(self, tool_name: str, /) -> tuple[Any, list[object]] | None:
+        """See base class."""
+        local = next(
+            (each.declared for each in UNDOABLE_ACTIVITIES.values() if each.tool.name == tool_name), None
+        )
+        declared = local or REMOTE_DECLARATIONS.get(tool_name)
+        if (
+            not declared
+            or declared.name not in _REGISTERED
+            or (local and not local.is_replaced_in(_REGISTERED))
+        ):
+            return None
+        return declared, _list_constants(_REGISTERED[declared.name])
+
     async def intercept(self, call: ExecuteActivityInput) -> Any:
         # Two tests on one server whose fakes both return "payment-1" must not share that payment, or its lock.
         resource_scope.set(os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0])
-        has_meaningless_id.set(_has_meaningless_id)
         return await self.proceed(call)

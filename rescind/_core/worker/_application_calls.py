@@ -50,6 +50,10 @@ class WrapperInterceptor(ActivityInboundInterceptor):
     can_be_late = True
     """False for an interceptor that injects the faults, and so knows that no request arrives late."""
 
+    def find_mock(self, _tool_name: str, /) -> tuple[Any, list[object]] | None:
+        """Return a step's declaration and its mock's constants, if a test has replaced its activity."""
+        return None
+
     def init(self, outbound: ActivityOutboundInterceptor) -> None:
         """Join the activity's list of such interceptors."""
         state = get_activity_state()

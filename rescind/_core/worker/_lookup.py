@@ -12,15 +12,18 @@ import asyncio
 import inspect
 import json
 import time
-from collections.abc import Callable
 from contextlib import suppress
-from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any, cast
 
 from rescind._core.adapters._application_calls import call_application, get_async_form
-from rescind._core.adapters._detection import ID_PREFIX, detect_shared_effect
+from rescind._core.adapters._detection import (
+    ID_PREFIX,
+    detect_shared_effect,
+    list_returned_ids,
+    may_call_idempotency_key,
+)
 from rescind._core.adapters._lookup import (
     EMPTY_RESULT,
     AdaptedLookup,
@@ -28,7 +31,7 @@ from rescind._core.adapters._lookup import (
     Observation,
     parse_baseline,
 )
-from rescind._core.adapters._step_kind import get_step_kind, states_sharing
+from rescind._core.adapters._step_kind import get_step_kind, is_remote_tool, states_sharing
 from rescind._core.contract._models import Absent, Applied, Call, Unknown, record_reads
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._errors import LedgerUnavailable
@@ -54,11 +57,6 @@ DECLARED_ID_PREFIX = "effect:"
 
 _ROW_PREFIX = "row:"
 """Marks the fingerprint of a database step, which the ledger matches only with an equal one."""
-
-has_meaningless_id = ContextVar[Callable[[AnyTool, Any, Any], bool]](
-    "rescind_meaningless_id", default=lambda _tool, _request, _result: False
-)
-"""Whether a call's result identifies nothing. Set only by tests, whose mocks may always return the same ID."""
 
 _AMBIGUITIES = {
     "found": "it already found one before the call",
@@ -425,7 +423,7 @@ def compute_fingerprint(
     Raises:
         Exception: The error of the tool's `effect_id`.
     """
-    if has_meaningless_id.get()(tool, request, result):
+    if _has_meaningless_id(tool, request, result):
         return None
     scope = resource_scope.get()
     if tool.effect_id:
@@ -434,6 +432,32 @@ def compute_fingerprint(
     if get_step_kind(tool).is_transactional:
         return _fingerprint_row(tool, request, result)
     return detect_fingerprint(tool, request, result) if is_keyless else None
+
+
+def _has_meaningless_id(tool: AnyTool, request: Any, result: Any) -> bool:
+    """Return whether a mock's ID does not show that two calls share an effect, as when each charge returns `pay_123`.
+
+    A mock that keeps state computes its IDs, so a test can still show that two sagas share a customer.
+    """
+    mocks = [
+        found for each in get_activity_state().wrapper_interceptors if (found := each.find_mock(tool.name))
+    ]
+    if not mocks:
+        return False
+    declared, constants = mocks[0]
+    if tool.effect_id:
+        if identify_effect(tool, request, result) == identify_effect(tool, request, tool.result_type()):
+            return False  # the arguments name the effect
+    elif not is_remote_tool(tool.name) and may_call_idempotency_key(declared.do):
+        return True
+    call = get_step_kind(tool).describe_call(request, result)
+    returned: list[object] = [
+        declared.decode_result(result.value),
+        *(list_returned_ids(call) if call else ()),
+    ]
+    return any(
+        type(each) is type(value) and each == value for each in constants for value in returned if value
+    )
 
 
 def _fingerprint_row(tool: AnyTool, request: Any, result: Any) -> str | None:
