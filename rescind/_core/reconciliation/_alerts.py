@@ -14,6 +14,7 @@ from pydantic import Field
 
 from rescind._core.contract._models import FrozenModel, Grade
 from rescind._core.protocol._formatting import escape_control_characters
+from rescind._core.protocol._keys import provider_key
 from rescind._core.protocol._pivot_advice import format_past_pivot
 from rescind._core.protocol._remains import Remains, read_advice
 from rescind._core.protocol._status import SagaStatus
@@ -101,8 +102,8 @@ class Alert(FrozenModel):
 
     Attributes:
         key: An idempotency key, the same for every delivery attempt of this alert.
-        number: The sequence number, from 1. The final all-clear has number 0, and `effects` only if they are disputed
-            or their undo was not repeated.
+        number: The sequence number, from 1. The last alert has number 0. It is the all-clear, unless it has `effects`
+            that are disputed or whose undo was not repeated.
         severity: The alert's severity.
         reference: The saga's business reference, by default the workflow ID.
         saga: `<workflow ID>/<first run ID>`, as accepted by the CLI. None for sweep findings.
@@ -119,7 +120,7 @@ class Alert(FrozenModel):
         is_redacted: Whether requests, results, errors and notes were omitted, because the ledger encrypts them.
         pivot: The step that is the saga's point of no return, if the saga is past it and has yet to commit.
         group_key: The same for all alerts with one cause, such as `failed/send_receipt` or `undo-failed/charge`, so
-            that a channel can show one incident. An all-clear has that of the alert before it.
+            that a channel can group them. An all-clear has that of the alert before it, but must not close the group.
         termination: Who terminated the saga's workflow and why, if anybody did. Temporal does not encrypt that reason.
         expires_at: When the workflow stops waiting for a decision, if it waits for a limited time.
     """
@@ -143,6 +144,20 @@ class Alert(FrozenModel):
     group_key: str = ""
     termination: str | None = None
     expires_at: datetime | None = None
+
+    @property
+    def is_all_clear(self) -> bool:
+        """Whether nothing is left to do for this alert's `incident_key`."""
+        return not self.number and not self.effects
+
+    @property
+    def incident_key(self) -> str:
+        """The same for an alert, its reminders and its all-clear, so that a pager opens and closes one incident.
+
+        An alert that is sent only once, such as that of a second refund, has a key of its own, which no all-clear has.
+        """
+        is_sent_once = self.saga and self.questions and not self.pivot
+        return self.key if is_sent_once else provider_key(f"{self.saga or self.reference}/incident")
 
     @property
     def headline(self) -> str:
@@ -286,6 +301,7 @@ class AlertConfig:
     channels: tuple[AlertChannel, ...] = ()
     pace: Pace = field(default_factory=Pace)
     console_url: str | None = None
+    approval_channels: tuple[AlertChannel, ...] = ()
 
     def add_link(self, alert: Alert, ledger_id: str | None) -> Alert:
         """Return the alert with the URL of its saga's page, if a console URL is configured."""
