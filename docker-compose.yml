@@ -361,6 +361,7 @@ services:
       RESCIND_PAYMENTS_URL: http://sandbox:8080/payments
       RESCIND_WEBHOOKS: '{"ops": "http://sandbox:8080/webhooks/ops"}'
       RESCIND_SMTP: mail:8025
+      RESCIND_APPROVERS_WEBHOOK: ops
       RESCIND_OPERATIONS_WEBHOOK: ops
       RESCIND_OPERATIONS_ADDRESS: operations@example.com
       RESCIND_STRIPE_API_BASE: http://stripe:8420

@@ -1,4 +1,4 @@
-"""Chat and email notifications for operators: failure notices, and alerts about sagas that need attention."""
+"""Chat and email notifications for operators and approvers: failure notices, alerts and requests for approval."""
 
 from __future__ import annotations
 
@@ -92,6 +92,13 @@ class OperationsMail:
             activity.logger.warning(f"the mail server did not confirm the alert {alert.key}: {error}")
 
 
+class _ApproversChat:
+    name = "chat"
+
+    async def send(self, alert: Alert) -> None:
+        await post_plain_text(str(settings().approvers_webhook), alert.text)
+
+
 ALERTS: tuple[AlertChannel, ...] = (OperationsChat(), OperationsMail())
 """All available alert channels."""
 
@@ -101,6 +108,11 @@ def alerts() -> list[AlertChannel]:
     chat, mail = ALERTS
     config = settings()
     return [*([chat] if config.operations_webhook else []), *([mail] if config.operations_address else [])]
+
+
+def approval_alerts() -> list[AlertChannel]:
+    """Return the channel that tells approvers about each request, if it is configured on this worker."""
+    return [_ApproversChat()] if settings().approvers_webhook else []
 
 
 def format_notice(notice: FailureNotice) -> str:

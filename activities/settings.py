@@ -29,6 +29,7 @@ class Settings(BaseSettings, ToolSettings):  # pyright: ignore[reportIncompatibl
         payments_url: Base URL of the bank.
         operations_webhook: Alias of the chat webhook to notify about failed sagas, if any.
         operations_address: Email address to notify about failed sagas, if any.
+        approvers_webhook: Alias of the chat webhook that gets requests for approval, if any.
     """
 
     model_config = SettingsConfigDict(env_prefix="RESCIND_", frozen=True, extra="ignore")
@@ -42,6 +43,7 @@ class Settings(BaseSettings, ToolSettings):  # pyright: ignore[reportIncompatibl
     payments_url: str | None = None
     operations_webhook: str | None = None
     operations_address: _EmailAddress | None = None
+    approvers_webhook: str | None = None
 
     @classmethod
     def settings_customise_sources(

@@ -225,7 +225,10 @@ def _supervise_services(console: Console, directory: Path, ui_port: int | None) 
         stack = started.description
         port = CONSOLE_PORT if ui_port != 0 and ports.is_free(CONSOLE_PORT) else ports.any_free()
         console_url = f"http://{ports.LOOPBACK}:{port}"
-        settings = environment(stack) | {"RESCIND_CONSOLE_URL": console_url}
+        settings = environment(stack) | {
+            "RESCIND_CONSOLE_URL": console_url,
+            "RESCIND_APPROVERS_WEBHOOK": "ops",
+        }
         install(settings["RESCIND_LEDGER_ADMIN_DSN"], workers=[LEDGER_LOGIN])
         web_console = start_console(stack, settings, port)
         cleanup.callback(stop_process, web_console)

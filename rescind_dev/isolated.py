@@ -20,7 +20,7 @@ FOREIGN = ("GPG_AGENT_INFO", "NETRC", "SSLKEYLOGFILE", "TEST_SERVER_MODE")
 
 # A RESCIND_ variable is an address or a credential if its name ends like this, which also covers an application's own.
 _CONNECTION_SUFFIXES = (
-    *("_ADDRESS", "_API_BASE", "_DSN", "_ENDPOINT", "_HOST", "_PORT", "_SOCKET", "_URI", "_URL"),
+    *("_ADDRESS", "_API_BASE", "_DSN", "_ENDPOINT", "_HOST", "_PORT", "_SOCKET", "_URI", "_URL", "_URLS"),
     *("_DATABASES", "_FILE_ROOTS", "_GIT_REMOTES", "_SMTP", "_WEBHOOK", "_WEBHOOKS"),
     *("_KEY", "_PASSWORD", "_SECRET", "_TLS", "_TOKEN", "_USERNAME"),
 )

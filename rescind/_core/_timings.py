@@ -114,6 +114,11 @@ class Timings:
     """How long an alert about calls without an undo waits for more, while their block or its undo is running."""
     undo_restart_delay: timedelta = timedelta(seconds=10)
 
+    # Alert URLs
+    alert_delivery_seconds: float = 20
+    """How long a channel's server can take to answer. The activity has 30 seconds."""
+    alert_thread_wait_seconds: float = 1
+
     # Recovery
     max_worker_poll_interval: timedelta = timedelta(seconds=75)
     """An idle worker starts a new long poll about once a minute."""

@@ -155,6 +155,7 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
         addresses = {
             "db.example.com": serve_database(cleanup),
             "https://pager.example.com": serve_pager(alerts, cleanup),
+            "https://rescind.example.com": "https://console.invalid",
             "temporal.example.com:7233": temporal,
             "NAMESPACE=shop": f"NAMESPACE={namespace}",
             "namespace shop": f"namespace {namespace}",
@@ -197,7 +198,8 @@ def test_runbook_prints_shown_alert_and_output(shell: Shell) -> None:
     assert delivered == [failed]
     assert shell.matches(text(RUNBOOK).split("```text\n")[1].partition("```")[0], failed["text"])
     cleared = shell.wait_for_alert("order-32: all resolved")[0]
-    assert (failed["resolved"], cleared["resolved"], cleared["saga"]) == (False, True, failed["saga"])
+    assert (failed["is_all_clear"], cleared["is_all_clear"]) == (False, True)
+    assert (cleared["saga"], cleared["incident_key"]) == (failed["saga"], failed["incident_key"])
 
     shell.run("python starter.py 35 safe")
     command = [sys.executable, "starter.py", "34", "lamp"]

@@ -26,6 +26,9 @@ MAX_ALERT_ITEMS = 30
 LAST_ERROR_PREFIX = "; last error: "
 """Precedes an error that a finding quotes, which ends the finding."""
 
+APPROVERS = "approvers/"
+"""Precedes the name of a channel for approvers, so that no worker takes it for the operators' channel of that name."""
+
 _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
 
 
@@ -302,6 +305,12 @@ class AlertConfig:
     pace: Pace = field(default_factory=Pace)
     console_url: str | None = None
     approval_channels: tuple[AlertChannel, ...] = ()
+
+    def find_channel(self, name: str) -> AlertChannel | None:
+        """Return the channel for operators or approvers that has this name in a workflow's history."""
+        known = [(each.name, each) for each in self.channels]
+        known += [(APPROVERS + each.name, each) for each in self.approval_channels]
+        return next((channel for each, channel in known if each == name), None)
 
     def add_link(self, alert: Alert, ledger_id: str | None) -> Alert:
         """Return the alert with the URL of its saga's page, if a console URL is configured."""

@@ -56,11 +56,12 @@ _MAX_CAUSE_CHARS = 800
 
 
 class SweepAlertInput(FrozenModel):
-    """An alert, the channels to send it to, and how long to retry each channel."""
+    """An alert, its channels, how long to retry each, and the queue of the workers that have them, if that matters."""
 
     alert: Alert
     channels: list[str]
     limit: timedelta
+    task_queue: str | None = None
 
 
 @workflow.defn(name=_SWEEP_ALERT_WORKFLOW)
@@ -70,7 +71,7 @@ class SendSweepAlert:
     @workflow.run
     async def run(self, params: SweepAlertInput) -> list[str]:
         """Return the names of the channels that failed."""
-        return await send_to_channels(params)
+        return await send_to_channels(params, params.task_queue)
 
 
 async def send_to_channels(params: SweepAlertInput, queue: str | None = None) -> list[str]:

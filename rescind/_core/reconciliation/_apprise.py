@@ -1,0 +1,136 @@
+"""Sends alerts to chat, email and PagerDuty through Apprise, whose clients block and whose logs have secrets."""
+
+from __future__ import annotations
+
+import logging
+import re
+import sys
+import warnings
+from collections.abc import Generator
+from contextlib import contextmanager
+from contextvars import ContextVar
+
+from apprise import Apprise, AppriseAsset, NotifyBase, NotifyFormat, NotifyType
+
+from rescind._core.reconciliation._alerts import Alert, Severity
+from rescind._core.reconciliation._url_channels import DeliveryError
+
+_OTHER_PAGERS = (
+    *(
+        "betterstack",
+        "firehydrant",
+        "goalert",
+        "ilert",
+        "incidentio",
+        "jira",
+        "opsgenie",
+        "pagertree",
+        "signl4",
+    ),
+    *("spike", "splunk", "squadcast", "xmatters"),
+)
+"""Apprise cannot give these an incident's key, so each reminder and each all-clear would open another incident."""
+
+_FENCED_FORMATS = {"slack": NotifyFormat.MARKDOWN, "mattermost": NotifyFormat.TEXT}
+"""The services that get a code block, and the format in which Apprise keeps it. Both render markup in plain text."""
+
+_MENTION = re.compile(r"(?<![^\W_])@|<(?=[!@#])")
+"""The start of `@channel` or `<!here>`, but not the middle of an email address."""
+
+_LOOKALIKES = {"@": "\N{FULLWIDTH COMMERCIAL AT}", "<": "\N{SINGLE LEFT-POINTING ANGLE QUOTATION MARK}"}
+
+_MAX_CHAT_CHARS = 4000
+
+_CUT = "… `rescind unresolved` has the rest."
+
+_NOTIFY_TYPES = {Severity.LOW: NotifyType.INFO, Severity.HIGH: NotifyType.WARNING}
+
+_CLIENT_LOGGERS = ("apprise", "urllib3", "requests_oauthlib", "oauthlib")
+
+_CAUSES: ContextVar[list[str] | None] = ContextVar("rescind_alert_causes", default=None)
+
+
+class AppriseSender:
+    """Delivers alerts to one Apprise URL. Creating it raises `DeliveryError` if the URL cannot be used."""
+
+    def __init__(self, url: str) -> None:
+        self._url = url
+        # A service that Apprise runs on its own threads would outlive the attempt, and log past the filter.
+        self._asset = AppriseAsset(
+            app_id="Rescind", async_mode=False, service_timeout=0, http_redirects=False, image_url_mask=""
+        )
+        # Loading the services imports `imghdr`, whose deprecation would stop a process that has `-W error`.
+        with _capture_logs(), warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+            service = Apprise.instantiate(url, self._asset)
+        if service is None or (getattr(service, "targets", None) == [] and _get_kind(service) == "email"):
+            raise DeliveryError(
+                "Apprise rejects its scheme, tokens or recipients; see https://appriseit.com/services/"
+            )
+        self._kind = _get_kind(service)
+        if self._kind in _OTHER_PAGERS:
+            raise DeliveryError("this pager could not close its incidents. Use its https:// webhook instead")
+
+    def deliver(self, alert: Alert) -> None:
+        """Send one alert, and block until the service has answered. Raise `DeliveryError` if it failed."""
+        with _capture_logs() as causes:
+            sender = Apprise(
+                self._url, asset=self._asset
+            )  # a service keeps state, so threads cannot share one
+            service = sender[0]
+            if self._kind == "pagerduty":
+                vars(service).update(action="map", dedup=alert.incident_key)
+            title, body = self._format(alert, service)
+            kind = (
+                NotifyType.SUCCESS
+                if alert.is_all_clear
+                else _NOTIFY_TYPES.get(alert.severity, NotifyType.FAILURE)
+            )
+            if sender.notify(body, title, kind, _FENCED_FORMATS.get(self._kind, NotifyFormat.TEXT)):
+                return
+        raise DeliveryError(causes[0] if causes else "the service refused it")
+
+    def _format(self, alert: Alert, service: NotifyBase) -> tuple[str, str]:
+        if self._kind == "email":
+            return alert.headline, alert.text
+        text = _MENTION.sub(lambda match: _LOOKALIKES[match[0]], alert.text)
+        link = f"\n{alert.url}" if alert.url else ""
+        frame = f"```\n\n```{link}" if self._kind in _FENCED_FORMATS else ""
+        # A service would reject a longer message, or split it and so end its code block.
+        if len(text) > (limit := min(service.body_maxlen, _MAX_CHAT_CHARS) - len(frame)):
+            text = text[: limit - len(_CUT)] + _CUT
+        if not frame:
+            return "", text
+        # The link is repeated, because it cannot be clicked in the block.
+        return "", "```\n" + re.sub("`(?=``)|(?<=``)`", "'", text) + f"\n```{link}"
+
+
+def _get_kind(service: NotifyBase) -> str:
+    """Return the name of the service's module, which is the same for all of its schemes."""
+    return type(service).__module__.removeprefix("apprise.plugins.").partition(".")[0]
+
+
+@contextmanager
+def _capture_logs() -> Generator[list[str]]:
+    """Drop what the clients log in this thread, and collect the statuses and error types that it reveals.
+
+    Apprise returns a failure without its cause. Its own logs quote tokens, and urllib3's quote a hook's path.
+    """
+    for name, logger in list(logging.root.manager.loggerDict.items()):
+        if isinstance(logger, logging.Logger) and name.partition(".")[0] in _CLIENT_LOGGERS:
+            logger.addFilter(_should_log)
+    causes: list[str] = []
+    token = _CAUSES.set(causes)
+    try:
+        yield causes
+    finally:
+        _CAUSES.reset(token)
+
+
+def _should_log(record: logging.LogRecord) -> bool:
+    causes = _CAUSES.get()
+    if causes is not None and record.levelno >= logging.WARNING:
+        if status := re.search(r"error=(\d{3})\b", record.getMessage()):
+            causes.append(f"HTTP {status[1]}")
+        elif error := sys.exception():
+            causes.append(type(error).__name__)
+    return causes is None
