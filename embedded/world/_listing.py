@@ -14,7 +14,10 @@ MAX_TABLE_ROWS = 20  # further rows are only counted
 def listing(world: World) -> RenderableType:
     """Render a snapshot as Rich tables."""
     branches = [
-        (alias, ref, target[:12]) for alias, refs in world.git.items() for ref, target in refs.items()
+        (alias, ref, refs.get(target.removeprefix("ref: "), target)[:12])  # HEAD names a branch
+        for alias, refs in world.git.items()
+        for ref, target in refs.items()
+        if not target.startswith("ref: ") or target.removeprefix("ref: ") in refs
     ]
     objects = [
         (name, ", ".join(f"{key}={value}" for key, value in bucket.tags.items()), key or "", size)
