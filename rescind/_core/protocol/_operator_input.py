@@ -134,6 +134,16 @@ class ResultField(FrozenModel):
     is_required: bool = True
 
 
+def returns_nothing(fields: Sequence[ResultField]) -> bool:
+    """Return whether a step is declared to return None. An optional or unannotated result does not count."""
+    return [(field.name, field.type) for field in fields] == [("", "null")]
+
+
+def list_result_options(fields: Sequence[ResultField]) -> tuple[str, ...]:
+    """Return the options of a suggested `confirm`."""
+    return () if returns_nothing(fields) else ("--result", format_result_template(fields))
+
+
 def format_result_template(fields: Sequence[ResultField]) -> str:
     """Return the JSON of a result with its required fields. The operator replaces the words in capitals."""
 

@@ -5,7 +5,7 @@ from typing import NamedTuple, Protocol
 
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.protocol._formatting import format_command
-from rescind._core.protocol._operator_input import Hold, ResultField, format_result_template
+from rescind._core.protocol._operator_input import Hold, ResultField, list_result_options
 from rescind._core.protocol._states import RecordState
 
 PAST_PIVOT = "past its pivot"
@@ -76,8 +76,9 @@ def list_step_options(
     saga_id: str, saga: ForwardSaga, name: str, step: ForwardStep, program: str = "rescind"
 ) -> list[Option]:
     """Return the decisions about a step of a saga that goes forward, and none for any other step."""
-    result = format_result_template(step.result_fields)
-    confirm = format_command(program, "confirm", saga_id, name, options=("--result", result))
+    confirm = format_command(
+        program, "confirm", saga_id, name, options=list_result_options(step.result_fields)
+    )
     if not step.goes_forward:
         return []
     if not step.has_failed:

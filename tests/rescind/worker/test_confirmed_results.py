@@ -8,7 +8,8 @@ import pytest
 from temporalio import activity
 
 from rescind import undoable
-from rescind._core.worker._result_fields import is_missing_value
+from rescind._core.protocol._operator_input import returns_nothing
+from rescind._core.worker._result_fields import is_missing_value, list_result_fields
 
 
 @dataclass
@@ -52,3 +53,8 @@ def test_result_without_a_value_is_rejected(returns, supplied):
 )
 def test_result_of_the_return_type_is_accepted(returns, supplied):
     assert not is_rejected(returns, supplied)
+
+
+@pytest.mark.parametrize("returns", [None, Any, Booking | None, str | None, int | str | None, dict])
+def test_only_a_declared_none_needs_no_result(returns):
+    assert returns_nothing(list_result_fields(declare(returns))) is (returns is None)
