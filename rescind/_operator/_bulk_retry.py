@@ -1,16 +1,19 @@
 """Retries all unresolved steps of a tool, for `retry --tool` and the console. Each is an ordinary `retry` decision."""
 
 import asyncio
-from collections import Counter
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 from pydantic import JsonValue
 
+from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
-from rescind._core.protocol._states import OUTSTANDING_STATES
+from rescind._core.protocol._remains import get_compensation_name
+from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
 from rescind._operator._bulk_run import BulkResult, BulkRun, BulkTarget
+from rescind._operator._cases import format_count
 from rescind._operator._connection import Server
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._mcp_changes import run_upstream_worker
@@ -20,6 +23,11 @@ from rescind.ledger import Ledger, OpenEffect, SagaView
 from rescind.reconciliation import Action
 
 _MAX_STEPS_PER_SAGA = 10_000
+
+_ERROR_TYPE_PATTERN = re.compile(
+    r"(?:^|the last with |lookup failed: |it failed with )(?:ApplicationError: )?+([A-Z]\w*|[a-z_]+): "
+)
+"""The ledger records an error as `Type: message`, after any words of Rescind's own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,12 +60,58 @@ async def list_retry_targets(ledger: Ledger, namespace_id: str, tool: str) -> li
     return targets
 
 
+def format_retry_title(tool: str, targets: Sequence[RetryTarget]) -> str:
+    """Name what is repeated, because "Retry charge" would hide that it is a refund."""
+    if targets and all(target.effect.state is RecordState.IN_DOUBT for target in targets):
+        return f"Retry the lookup of {format_tool_name(tool)}"
+    names = _format_compensations(targets)
+    return f"Retry {f'{names}, ' if names else ''}the undo of {format_tool_name(tool)}"
+
+
+def describe_retry(targets: Sequence[RetryTarget]) -> str:
+    """Say which calls a retry of these steps makes."""
+    in_doubt = [target for target in targets if target.effect.state is RecordState.IN_DOUBT]
+    stuck = [target for target in targets if target.effect.state is not RecordState.IN_DOUBT]
+    sentences: list[str] = []
+    if stuck:
+        undo = _format_compensations(stuck) or "the undo"
+        sentences.append(f"This calls {undo} again for {format_count(len(stuck), 'step')}.")
+    if in_doubt:
+        sentences.append(f"This repeats any lookup of {format_count(len(in_doubt), 'step')} in doubt.")
+    if undone := [target for target in in_doubt if not target.effect.goes_forward]:
+        undo = _format_compensations(undone) or "the undo"
+        sentences.append(f"In a rollback, {undo} is then called for each effect that is found.")
+    return " ".join(sentences)
+
+
+def _format_compensations(targets: Sequence[RetryTarget]) -> str:
+    names = {get_compensation_name(target.effect.origin) for target in targets}
+    return " or ".join(sorted(filter(None, names)))
+
+
 def count_errors(targets: Sequence[BulkTarget]) -> list[tuple[str, int]]:
-    """Return each distinct last error with its number of steps, the most frequent first."""
-    return Counter(
-        str(target.effect.remains.error if isinstance(target, RetryTarget) else target.error)
-        for target in targets
-    ).most_common()
+    """Return an example of each type of last error with its number of steps, the most frequent first."""
+    groups: dict[str, list[str]] = {}
+    for target in targets:
+        error = str(target.effect.remains.error if isinstance(target, RetryTarget) else target.error)
+        groups.setdefault(_get_error_group(error), []).append(error)
+    return [
+        (errors[0] if len(set(errors)) == 1 else f"such as: {errors[0]}", len(errors))
+        for errors in sorted(groups.values(), key=len, reverse=True)
+    ]
+
+
+def _get_error_group(error: str) -> str:
+    """Return an error's recorded type, or else its first clause without IDs.
+
+    A conflict has no type, for example, and neither has the doubt about a step without a lookup.
+    """
+    match = _ERROR_TYPE_PATTERN.search(error)
+    return match[1] if match else re.sub(r"[\w-]+", _mask_id, error.partition(";")[0])
+
+
+def _mask_id(word: re.Match[str]) -> str:
+    return "#" if any(map(str.isdigit, word[0])) else word[0]
 
 
 class BulkRetry(BulkRun[RetryTarget]):

@@ -1,11 +1,13 @@
 """The decisions that suit an unresolved step, and whether one has settled it."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from pydantic import JsonValue
 
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._formatting import format_command
+from rescind._core.protocol._operator_input import ResultField, list_result_options
+from rescind._core.protocol._payloads import has_lookup, parse_origin
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
 from rescind._operator._errors import ExitCode, Stopped
 from rescind.ledger import OpenEffect, OpenSaga, SagaView, UnresolvedReason
@@ -19,6 +21,8 @@ _COMMANDS_BY_CAUSE: Mapping[UnresolvedReason, tuple[str, ...]] = {
 _OPTIONS_TO_FILL_IN: Mapping[str, tuple[str, ...]] = {
     "resolve": ("--note", "WHAT WAS DONE"),
     "waive": ("--note", "REASON"),
+    "reopen": ("--note", "REASON"),
+    "hold": ("--for", "30m"),
 }
 
 
@@ -43,14 +47,35 @@ def list_suggested_verbs(effect: OpenEffect) -> tuple[str, ...]:
     return ("confirm", *verbs) if is_correctable else verbs
 
 
-def suggest_commands(saga: OpenSaga, effect: OpenEffect, command: str) -> list[str]:
-    """Return a command for each suggested decision. The operator replaces the words in capitals."""
-    target = (strip_namespace(saga.id), get_step_name(saga, effect))
-    to_fill_in = {**_OPTIONS_TO_FILL_IN, "confirm": ("--result", effect.result_template)}
-    to_fill_in["hold"] = ("--for", "0" if effect.hold else "30m")
-    verbs = list_suggested_verbs(effect)
-    verbs = (*verbs, "hold") if effect.hold or ("retry" in verbs and not effect.is_unrepeated) else verbs
-    return [format_command(command, verb, *target, options=to_fill_in.get(verb, ())) for verb in verbs]
+def suggest_commands(
+    saga: OpenSaga, effect: OpenEffect, command: str, *, preferred: str | None = None
+) -> list[str]:
+    """Return a command for each suggested decision, or only for the `preferred` one if it suits the step.
+
+    `hold` comes first, because a manual undo without it can race with a retry and refund twice.
+    """
+    target, verbs = (strip_namespace(saga.id), get_step_name(saga, effect)), list_suggested_verbs(effect)
+    if "retry" in verbs and not effect.is_unrepeated:
+        verbs = ("hold", *verbs)
+    if preferred and (preferred in verbs or (preferred == "retry" and _can_repeat_lookup(effect))):
+        verbs = (preferred,)
+    release = [format_command(command, "hold", *target, options=("--for", "0"))] if effect.hold else []
+    return [*(format_step_command(command, verb, *target, effect.result_fields) for verb in verbs), *release]
+
+
+def _can_repeat_lookup(effect: OpenEffect) -> bool:
+    if effect.how is not UnresolvedReason.IN_DOUBT or effect.hold:
+        return False
+    origin = parse_origin(effect.origin)
+    return origin is not None and has_lookup(origin.undo)
+
+
+def format_step_command(
+    command: str, verb: str, saga: str, step: str, result_fields: Sequence[ResultField] = ()
+) -> str:
+    """Return a decision's command with its required options. The operator replaces the words in capitals."""
+    options = list_result_options(result_fields) if verb == "confirm" else _OPTIONS_TO_FILL_IN.get(verb, ())
+    return format_command(command, verb, saga, step, options=options)
 
 
 def parse_result_option(text: str | None, label: str = "--result") -> JsonValue:

@@ -140,6 +140,8 @@ def add_approval_commands(
 async def _print_pending_approvals(dsn: str | None, limit: int, command: str, *, as_json: bool) -> None:
     async with open_ledger(dsn) as ledger:
         requests = await ledger.gates(limit=limit)
+        if len(requests) == limit and len(await ledger.gates(limit=limit + 1)) > limit:
+            typer.echo(f"Not listed: the requests after the oldest {limit}. Raise --limit.", err=True)
     pending = [request for request in requests if not request.has_failed]
     if len(pending) < len(requests):
         unresolved = format_command(command, "unresolved")

@@ -11,16 +11,19 @@ from pydantic import JsonValue
 from temporalio.service import RPCError
 
 from rescind._core.contract._errors import truncate_text
+from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._formatting import escape_control_characters
 from rescind._operator._bulk_retry import (
     count_errors,
 )
 from rescind._operator._bulk_run import BulkResult, BulkRun, BulkTarget, TargetT
+from rescind._operator._cases import format_count, format_tool_command, group_cases, list_cases
 from rescind._operator._connection import Server, fetch_namespace_id
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import get_short_name
 from rescind.cli._options import print_json
+from rescind.ledger import Ledger
 
 _MAX_ERRORS_SHOWN = 5
 _MAX_STEPS_SHOWN = 10
@@ -29,7 +32,10 @@ _MAX_ERROR_CHARS = 300
 
 @dataclass(slots=True)
 class BulkCommand:
-    """One invocation. With `as_json`, the text for people goes to standard error."""
+    """One invocation. With `as_json`, the text for people goes to standard error.
+
+    `program` is how users invoke the commands.
+    """
 
     tool: str
     who: str
@@ -38,7 +44,25 @@ class BulkCommand:
     dry_run: bool
     yes: bool
     as_json: bool
+    program: str
     more_fields: dict[str, JsonValue] = field(default_factory=dict[str, JsonValue])
+
+    async def _name_other_commands(
+        self, ledger: Ledger, namespace_id: str, verb: str, *, has_targets: bool
+    ) -> None:
+        """Name the commands for the tool's cases that `verb` does not reach, or for other tools if it has none."""
+        groups = [
+            group
+            for group in group_cases(case for case in await list_cases(ledger) if case.kind != "approval")
+            if group.namespace_id == namespace_id
+            and group.tool
+            and (group.tool, group.verb) != (self.tool, verb)
+        ]
+        own = [group for group in groups if group.tool == self.tool]
+        for group in own if own or has_targets else groups[:_MAX_STEPS_SHOWN]:
+            name, count = format_tool_name(group.tool), format_count(len(group.cases), "case")
+            command = format_tool_command(self.program, group.verb or "unresolved", name)
+            self._say(f"Another command handles {count} of {name} ({group.label}):\n  {command}")
 
     def _print_preview(self, heading: str, targets: Sequence[BulkTarget]) -> None:
         sagas = len({target.saga for target in targets})

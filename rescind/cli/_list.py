@@ -36,7 +36,9 @@ _OTHER_NAMESPACE_NOTE = (
 )
 
 
-def add_list_command(app: typer.Typer, connect: ServerConnector, ledger: Callable[[], str | None]) -> None:
+def add_list_command(
+    app: typer.Typer, connect: ServerConnector, ledger: Callable[[], str | None], command: str
+) -> None:
     """Add the `list` command to `app`."""
 
     @app.command(name="list", rich_help_panel=HelpPanel.INSPECT)
@@ -75,7 +77,7 @@ def add_list_command(app: typer.Typer, connect: ServerConnector, ledger: Callabl
             parse_option(parse_time, since or "", "--since"),
             parse_option(parse_time, until or "", "--until"),
         )
-        asyncio.run(_print_sagas(connect, ledger(), wanted, after, limit, as_json=as_json))
+        asyncio.run(_print_sagas(connect, ledger(), wanted, after, limit, as_json=as_json, command=command))
 
 
 def _parse_status(text: str) -> SagaStatus:
@@ -94,10 +96,11 @@ async def _print_sagas(
     limit: int,
     *,
     as_json: bool,
+    command: str,
 ) -> None:
     async with open_ledger(dsn) as ledger:
         if wanted.tool:
-            wanted = replace(wanted, tool=await resolve_ledger_tool(ledger, wanted.tool))
+            wanted = replace(wanted, tool=await resolve_ledger_tool(ledger, wanted.tool, command, "list"))
         position = await _find_position(ledger, after) if after else None
         found = await SagaSearch(ledger).find(wanted, limit + 1, after=position)
         changes = await describe_mcp_changes(ledger, (saga.id for saga in found[:limit]))
@@ -107,16 +110,15 @@ async def _print_sagas(
             namespace = await fetch_namespace_id((await connect()).client)
     if as_json:
         print_json([_dump_saga(saga, namespace) | _dump_change(changes.get(saga.id)) for saga in sagas])
-        return
-    if not sagas:
+    elif not sagas:
         is_filtered = after or wanted != SagaFilter()
         hint = f" {REFERENCE_HINT}" if wanted.reference else ""
         typer.echo(f"No saga matches.{hint}" if is_filtered else "The ledger has no sagas.")
-        return
-    names = _choose_display_ids(sagas, namespace, is_newest=not after and wanted == SagaFilter())
-    _print_table(sagas, names, changes)
-    if any(_is_in_other_namespace(saga, namespace) for saga in sagas):
-        typer.echo(f"\n* {_OTHER_NAMESPACE_NOTE}")
+    else:
+        names = _choose_display_ids(sagas, namespace, is_newest=not after and wanted == SagaFilter())
+        _print_table(sagas, names, changes)
+        if any(_is_in_other_namespace(saga, namespace) for saga in sagas):
+            typer.echo(f"\n* {_OTHER_NAMESPACE_NOTE}")
     if len(found) > limit:
         option = format_command("", options=("--after", strip_namespace(sagas[-1].id)))
         typer.echo(escape_control_characters(f"For the next page, add {option}"), err=True)

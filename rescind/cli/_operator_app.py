@@ -51,12 +51,12 @@ def create_operator_app(
         pretty_exceptions_enable=False,
     )
 
-    add_list_command(app, connect, ledger)
+    add_list_command(app, connect, ledger, command)
     add_show_commands(app, connect, ledger, command)
     add_approval_commands(app, connect, ledger, command)
     add_undo_command(app, connect, ledger, command)
     add_reconciliation_commands(app, connect, ledger, command)
-    add_resume_command(app, connect, ledger)
+    add_resume_command(app, connect, ledger, command)
     add_keep_command(app, connect, ledger)
     add_locks_command(app, connect, ledger)
     add_console_command(app, connect, ledger, command)

@@ -31,7 +31,10 @@ from rescind.reconciliation import Action
 
 _SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
-StepArgument: TypeAlias = Annotated[str, typer.Argument(metavar="STEP", help="Step name from `unresolved`.")]
+StepArgument: TypeAlias = Annotated[
+    str | None,
+    typer.Argument(metavar="STEP", help="Step name. Without it, the command only lists the saga's choices."),
+]
 RequiredNoteOption: TypeAlias = Annotated[
     str, typer.Option(help="What you did, or why the effect may remain.")
 ]
@@ -45,7 +48,7 @@ def add_reconciliation_commands(
     def submit(
         verb: Action,
         saga: str,
-        step: str,
+        step: str | None,
         who: str | None,
         key: Path | None,
         *,
@@ -53,9 +56,10 @@ def add_reconciliation_commands(
         **fields: JsonValue,
     ) -> NoReturn:
         decision: dict[str, JsonValue] = {"step": step, "who": who or get_login_name(), **fields}
-        raise typer.Exit(
-            asyncio.run(submit_decision(connect, ledger(), saga, verb, decision, key=key, as_json=as_json))
+        work = submit_decision(
+            connect, ledger(), saga, verb, decision, key=key, as_json=as_json, command=command
         )
+        raise typer.Exit(asyncio.run(work))
 
     def unresolved(
         *,
@@ -82,12 +86,13 @@ def add_reconciliation_commands(
         saga: Annotated[
             str | None, typer.Argument(metavar="SAGA", help="Workflow ID or full saga ID.")
         ] = None,
-        step: Annotated[
-            str | None, typer.Argument(metavar="STEP", help="Step name from `unresolved`.")
-        ] = None,
+        step: StepArgument = None,
         *,
         tool: Annotated[
-            str | None, typer.Option(help="Retry all unresolved steps of this tool instead.")
+            str | None,
+            typer.Option(
+                help="Retry all unresolved steps of this tool instead. Name the step's tool, not its undo."
+            ),
         ] = None,
         dry_run: Annotated[bool, typer.Option("--dry-run", help="With --tool: only list the steps.")] = False,
         yes: Annotated[bool, typer.Option("--yes", help="With --tool: skip the confirmation.")] = False,
@@ -105,17 +110,24 @@ def add_reconciliation_commands(
         more after eight such retries in a row. A held step is not retried. A disputed one is retried only by its name.
         So is an undo that was not repeated, for which the command warns, and asks first on a terminal.
         """
-        if saga is not None and step is not None and tool is None and not dry_run:
+        if saga is not None and tool is None and not (dry_run and step is not None):
             submit(Action.RETRY, saga, step, who, key, as_json=as_json, note=note)
         options = RetryToolCommand(
-            _require_only_tool(tool, saga), who or get_login_name(), note, concurrency, dry_run, yes, as_json
+            _require_only_tool(tool, saga),
+            who or get_login_name(),
+            note,
+            concurrency,
+            dry_run,
+            yes,
+            as_json,
+            command,
         )
         parse_decision(Action.RETRY, {"step": "any", "who": options.who, "note": note})
         raise typer.Exit(asyncio.run(options.run(connect, ledger())))
 
     def resolve(
         saga: SagaArgument,
-        step: StepArgument,
+        step: StepArgument = None,
         *,
         note: RequiredNoteOption,
         who: WhoOption = None,
@@ -131,7 +143,7 @@ def add_reconciliation_commands(
 
     def waive(
         saga: SagaArgument,
-        step: StepArgument,
+        step: StepArgument = None,
         *,
         note: RequiredNoteOption,
         who: WhoOption = None,
@@ -146,10 +158,11 @@ def add_reconciliation_commands(
 
     def confirm(
         saga: SagaArgument,
-        step: StepArgument,
+        step: StepArgument = None,
         *,
         result: Annotated[
-            str | None, typer.Option(help="The step's result as JSON. Default: the result of its lookup.")
+            str | None,
+            typer.Option(help="The step's result as JSON. Default: the result of its lookup."),
         ] = None,
         note: NoteOption = None,
         who: WhoOption = None,
@@ -160,7 +173,7 @@ def add_reconciliation_commands(
 
         In a rollback, the in-doubt step is then undone. Until that succeeds, you can repeat the command with another
         result. Past the saga's pivot, the saga goes forward with the result. There you can also confirm a
-        failed step whose work you did manually.
+        failed step whose work you did manually. A step that is declared to return None needs no --result.
         """
         submit(
             Action.CONFIRM,
@@ -175,7 +188,7 @@ def add_reconciliation_commands(
 
     def absent(
         saga: SagaArgument,
-        step: StepArgument,
+        step: StepArgument = None,
         *,
         note: NoteOption = None,
         who: WhoOption = None,
@@ -197,7 +210,7 @@ def add_reconciliation_commands(
 def _add_hold_and_reopen(app: typer.Typer, submit: Callable[..., NoReturn]) -> None:
     def hold(
         saga: SagaArgument,
-        step: StepArgument,
+        step: StepArgument = None,
         *,
         duration: Annotated[
             str, typer.Option("--for", help="How long, such as 30m or 2h, up to 7d. 0 ends the current hold.")
@@ -218,7 +231,7 @@ def _add_hold_and_reopen(app: typer.Typer, submit: Callable[..., NoReturn]) -> N
 
     def reopen(
         saga: SagaArgument,
-        step: StepArgument,
+        step: StepArgument = None,
         *,
         note: Annotated[str, typer.Option(help="Why the decision was wrong.")],
         who: WhoOption = None,

@@ -18,6 +18,7 @@ from rescind._operator._find_saga import find_saga, get_short_name, open_ledger
 from rescind._operator._resume import RequestChanged, preview_resume, resume_and_watch
 from rescind._operator._tool_names import resolve_ledger_tool
 from rescind.cli._bulk_command import BulkCommand, dump_target, format_target, read_namespace_id
+from rescind.cli._next_commands import format_next_commands
 from rescind.cli._options import (
     HelpPanel,
     JsonOption,
@@ -33,7 +34,9 @@ from rescind.identity import Proof, Statement
 from rescind.reconciliation import Action
 
 
-def add_resume_command(app: typer.Typer, connect: ServerConnector, ledger: Callable[[], str | None]) -> None:
+def add_resume_command(
+    app: typer.Typer, connect: ServerConnector, ledger: Callable[[], str | None], program: str
+) -> None:
     """Add the `resume` command to `app`."""
 
     @app.command(rich_help_panel=HelpPanel.RECOVER)
@@ -74,7 +77,7 @@ def add_resume_command(app: typer.Typer, connect: ServerConnector, ledger: Calla
         if bool(saga) == bool(tool):
             raise typer.BadParameter("pass either SAGA or --tool")
         command = _ResumeCommand(
-            tool or "", who or get_login_name(), note, concurrency, dry_run, yes, as_json
+            tool or "", who or get_login_name(), note, concurrency, dry_run, yes, as_json, program
         )
         parse_decision(Action.RETRY, {"step": "any", "who": command.who, "note": note})
         work = (
@@ -110,7 +113,8 @@ class _ResumeCommand(BulkCommand):
             preview = await preview_resume(server, ledger, view.id)
             self._say("\n  ".join([get_short_name(view.id), *preview.lines]))
             if preview.refusal:
-                raise Stopped(preview.refusal, ExitCode.BAD_INPUT)
+                advice = "" if view.pivot else await format_next_commands(ledger, view, None, self.program)
+                raise Stopped(f"{preview.refusal}\n{advice}".rstrip(), ExitCode.BAD_INPUT)
             goes_on, message = True, "Nothing was sent"
             if is_sent := bool(preview.actions) and not self.dry_run:
                 if preview.needs_approval and (self.yes or not sys.stdin.isatty()):
@@ -148,9 +152,10 @@ class _ResumeCommand(BulkCommand):
                 return await sign_if_required(dsn, statement, key)
 
         async with open_ledger(dsn) as ledger:
-            self.tool = await resolve_ledger_tool(ledger, self.tool)
+            self.tool = await resolve_ledger_tool(ledger, self.tool, self.program, "resume")
             targets = await list_resume_targets(server, ledger, namespace_id, self.tool)
             due = [target for target in targets if not target.skipped_for]
+            await self._name_other_commands(ledger, namespace_id, "resume", has_targets=bool(targets))
             self._print_preview(f"Failed steps of {format_tool_name(self.tool)} to call again", due)
             if due:
                 self._say(

@@ -3,9 +3,9 @@
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._search import SagaSearch
-from rescind._core.protocol._formatting import format_command
 from rescind._operator._bulk_retry import (
     BulkRetry,
+    describe_retry,
     list_retry_targets,
 )
 from rescind._operator._connection import ServerConnector
@@ -23,26 +23,22 @@ class RetryToolCommand(BulkCommand):
         server = await connect()
         namespace_id = await read_namespace_id(server)
         async with open_ledger(dsn) as ledger:
-            self.tool = await resolve_ledger_tool(ledger, self.tool)
+            self.tool = await resolve_ledger_tool(ledger, self.tool, self.program, "retry")
             targets, search = await list_retry_targets(ledger, namespace_id, self.tool), SagaSearch(ledger)
             steps = await ForwardSagas(ledger).list_waiting_steps(namespace_id, self.tool)
             waiting = self.more_fields["to_resume"] = len(
                 {step.saga for step in steps if step.progress != "in_doubt"}
             )
-            if waiting:
-                resume = format_command("rescind", "resume", options=("--tool", format_tool_name(self.tool)))
-                self._say(
-                    f"Sagas in which {format_tool_name(self.tool)} has failed past the pivot: {waiting}. "
-                    f"This command repeats only undos and lookups. To continue those sagas, run:\n  {resume}"
-                )
             if not (targets or waiting):
                 counts = await search.count_unresolved(f"{namespace_id}/")
                 others = ", ".join(format_tool_name(count.tool) for count in counts)
                 self._say(
                     f"{format_tool_name(self.tool)} has no unresolved steps. Tools that have some: {others or 'none'}."
                 )
+            await self._name_other_commands(ledger, namespace_id, "retry", has_targets=bool(targets))
             if targets:
                 self._print_preview(f"Unresolved steps of {format_tool_name(self.tool)}", targets)
+                self._say(describe_retry(targets))
             if self.dry_run or not targets:
                 self._say("Nothing was sent.")
                 self._print_json([dump_target(target) for target in targets], len(targets))

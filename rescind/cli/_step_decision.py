@@ -13,6 +13,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError
 
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
+from rescind._core.protocol._operator_input import returns_nothing
 from rescind._core.protocol._report import StepReport
 from rescind._core.protocol._states import RecordState
 from rescind._core.reconciliation._payloads import parse_operator_action
@@ -35,6 +36,7 @@ from rescind._operator._unresolved import (
     is_unrepeated,
     reject_placeholder,
 )
+from rescind.cli._next_commands import build_missing_step_error, format_next_commands
 from rescind.cli._options import print_json
 from rescind.cli._signing import sign_if_required
 from rescind.cli._terminal import Text
@@ -71,16 +73,20 @@ async def submit_decision(
     *,
     key: Path | None,
     as_json: bool,
+    command: str,
 ) -> ExitCode:
     """Validate and submit an operator decision, then print its result. Raise `Stopped` if it is not accepted.
 
     Return 3 if the step is still unresolved, its lookup disagrees or a hold came too late, and otherwise 0.
     """
+    if decision["step"] is None:
+        require_valid_utf8({"saga": saga})
+        raise await build_missing_step_error(connect, dsn, saga, verb, command)
     parsed = parse_decision(verb, decision)
     server = await connect()
-    view, step = await _require_decidable_step(server, dsn, saga, verb, parsed)
+    view, step, has_result = await _require_decidable_step(server, dsn, saga, verb, parsed, command=command)
     can_ask = not as_json and sys.stdin.isatty() and sys.stdout.isatty()
-    if can_ask and (verb is Action.RESOLVE or parsed.result is not None):
+    if can_ask and (verb is Action.RESOLVE or has_result):
         await _confirm_against_lookup(server, view, verb, parsed)
     if is_repeat := verb is Action.RETRY and is_unrepeated(view, step.step):
         await _warn_of_repeat(step.step, can_ask=can_ask)
@@ -180,7 +186,7 @@ async def _wait_for_attempt_in_flight(
     may_act = effect.hold is not None and not effect.hold.may_have_effect
     if is_forward and may_act:
         words += (
-            ". It had no effect, and is not called again. Do its work, and then run `confirm` with the result"
+            ". It had no effect, and is not called again. Do its work, and then run `confirm` with any result"
         )
     elif is_forward and effect.hold:
         words += ". Run `confirm` once the work is complete, whoever did it"
@@ -188,8 +194,9 @@ async def _wait_for_attempt_in_flight(
 
 
 async def _require_decidable_step(
-    server: Server, dsn: str | None, saga: str, verb: Action, decision: OperatorInput
-) -> tuple[SagaView, StepReport]:
+    server: Server, dsn: str | None, saga: str, verb: Action, decision: OperatorInput, *, command: str
+) -> tuple[SagaView, StepReport, bool]:
+    """Return the saga, the step, and whether the decision is a `confirm` that needs no result from the lookup."""
     step = decision.step
     async with open_ledger(dsn) as ledger:
         try:
@@ -207,18 +214,22 @@ async def _require_decidable_step(
     listed = (
         {get_step_name(unresolved, effect): effect for effect in unresolved.effects} if unresolved else {}
     )
+    has_result = decision.result is not None
     if verb is Action.CONFIRM and step in listed:
         reject_placeholder(decision, listed[step])
+        has_result = has_result or returns_nothing(listed[step].result_fields)
     names = [
         each.step for each in steps if each.state.is_unresolved or each.is_disputed or each.step in listed
     ]
     problem, advice = f"The saga has no step {step!r}", ""
-    if target := next((report for report in steps if report.step == step), None):
+    if verb is Action.RETRY and step in listed and listed[step].has_failed:
+        problem = f"{step} has failed past the pivot, and retry repeats only undos and lookups"
+    elif target := next((report for report in steps if report.step == step), None):
         key = f"{strip_namespace(view.id)}/{step}"
         # A step that was never approved has no effect in the ledger.
         effect = next((effect for effect in view.effects if effect.key == key), None)
         if effect and (step in names or verb in (Action.HOLD, Action.REOPEN)):  # the ledger checks these two
-            return view, target
+            return view, target, has_result
         detail = f" ({format_step_note(target)})" if format_step_note(target) else ""
         problem = f"{step} needs no decision: it is {format_step_state(target)}{detail}"
         advice = (
@@ -226,6 +237,8 @@ async def _require_decidable_step(
         )
         if effect and effect.can_hold_forward:
             advice = " It may still take effect. To do its work manually, run `hold` first."
-    raise Stopped(
-        f"{problem}. Nothing was sent.{advice} Unresolved: {', '.join(names) or 'none'}.", ExitCode.BAD_INPUT
-    )
+    message = f"{problem}. Nothing was sent.{advice} Unresolved: {', '.join(names) or 'none'}."
+    with suppress(Stopped):
+        async with open_ledger(dsn) as ledger:
+            message += f"\n{await format_next_commands(ledger, view, verb, command)}"
+    raise Stopped(message, ExitCode.BAD_INPUT)

@@ -48,7 +48,8 @@ async def print_unresolved(
 ) -> bool:
     """Print the open cases, and return whether there are any."""
     async with open_ledger(dsn) as ledger:
-        search, wanted = SagaSearch(ledger), None if tool is None else await resolve_ledger_tool(ledger, tool)
+        search = SagaSearch(ledger)
+        wanted = None if tool is None else await resolve_ledger_tool(ledger, tool, command, "unresolved")
         everything = [case for case in await list_cases(ledger) if case.kind != "approval"]
         cases = [case for case in everything if wanted in (None, case.tool)]
         in_order = sorted(cases, key=lambda case: (0, case.started) if case.step else (1, case.since))
@@ -67,19 +68,26 @@ async def print_unresolved(
         command,
     )
     await listing.namespaces.learn(connect, {group.namespace_id for group in listing.groups})
+    cut = f"Not listed: {format_count(len(ids) - limit, 'saga')}. Raise --limit, or use --tool."
     if as_json:
         print_json([listing.build_json(saga, stall) for saga, stall in sagas])
+        if ids[limit:]:
+            typer.echo(cut, err=True)
+        if steps := sum(saga.total - len(saga.effects) for saga, _ in sagas):
+            typer.echo(
+                f"Not listed: {format_count(steps, 'step')} of the listed sagas. Raise --limit.", err=True
+            )
     elif cases:
         console = Console(soft_wrap=True)
         console.print(Text(f"{format_totals(cases)}:", "bold"))
         listing.print_summary(console)
         listing.print_sagas(console, sagas, in_full=tool is not None)
         if ids[limit:]:
-            console.print(
-                Text(f"Not listed: {format_count(len(ids) - limit, 'saga')}. Raise --limit, or use --tool.")
-            )
+            console.print(Text(cut))
     else:
         typer.echo("No unresolved steps.")
+    if everything and not cases:
+        typer.echo(f"Other tools have open cases. Run:\n  {format_command(command, 'unresolved')}", err=True)
     return bool(cases)
 
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
@@ -17,9 +16,16 @@ from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._operator_input import OperatorName, OperatorNote
 from rescind._operator._bulk_resume import BulkResume, ResumeTarget, list_resume_targets
-from rescind._operator._bulk_retry import BulkRetry, RetryTarget, list_retry_targets
+from rescind._operator._bulk_retry import (
+    BulkRetry,
+    RetryTarget,
+    count_errors,
+    describe_retry,
+    format_retry_title,
+    list_retry_targets,
+)
 from rescind._operator._bulk_run import BulkResult, BulkRun, TargetT
-from rescind._operator._cases import CaseKind, compute_case_id, list_cases
+from rescind._operator._cases import CaseKind, compute_case_id, format_count, list_cases
 from rescind._operator._connection import Server, fetch_namespace_id
 from rescind._operator._tool_names import resolve_ledger_tool
 from rescind.console._guards import read_form
@@ -60,6 +66,8 @@ class _BulkPages(Generic[TargetT]):
     create_run: Callable[..., BulkRun[TargetT]]
     get_since: Callable[[TargetT], datetime]
     is_skipped: Callable[[TargetT], bool]
+    format_title: Callable[[str, Sequence[TargetT]], str]
+    describe: Callable[[Sequence[TargetT]], str]
 
     async def show_preview(self, visit: Visit) -> Response:
         """List the steps that would be sent, with their errors, and those that would be skipped."""
@@ -73,10 +81,11 @@ class _BulkPages(Generic[TargetT]):
         return visit.render(
             "bulk.html",
             verb=self.verb,
-            tool=scope.tool,
+            title=self.format_title(scope.tool, targets),
+            description=self.describe(targets),
             targets=targets,
             skipped=list(filter(self.is_skipped, found)),
-            errors=Counter(str(target.error) for target in targets).most_common(_MAX_ERRORS),
+            errors=count_errors(targets)[:_MAX_ERRORS],
             action=self._build_url(visit, scope, until=until and until.isoformat()),
             can_send=self._can_send(visit),
             commands=self._list_commands(scope, targets),
@@ -105,7 +114,9 @@ class _BulkPages(Generic[TargetT]):
         server, ledger = await visit.backend.connect(), await visit.backend.open_ledger()
         bulk = self.create_run(server, ledger, who=form.who, note=form.note)
         page = bytes(
-            visit.render("bulk_progress.html", verb=self.verb, tool=form.tool, total=len(targets)).body
+            visit.render(
+                "bulk_progress.html", title=self.format_title(form.tool, targets), total=len(targets)
+            ).body
         )
         # A step that fails again has a new number, so the selection would no longer match it.
         if self.verb == "resume":
@@ -159,6 +170,8 @@ RETRY: _BulkPages[RetryTarget] = _BulkPages(
     BulkRetry,
     get_since=lambda target: target.effect.since,
     is_skipped=lambda _: False,
+    format_title=format_retry_title,
+    describe=describe_retry,
 )
 RESUME: _BulkPages[ResumeTarget] = _BulkPages(
     "resume",
@@ -166,6 +179,8 @@ RESUME: _BulkPages[ResumeTarget] = _BulkPages(
     BulkResume,
     get_since=lambda target: target.since,
     is_skipped=lambda target: target.skipped_for is not None,
+    format_title=lambda tool, _: f"Resume {format_tool_name(tool)}",
+    describe=lambda targets: f"This calls {format_count(len(targets), 'step')} again, a few at a time.",
 )
 
 

@@ -10,6 +10,7 @@ from pydantic_core import to_json
 
 from rescind._core.ledger._locks import LockEntry
 from rescind._core.protocol._operator_input import OperatorName, OperatorNote
+from rescind._core.protocol._remains import get_compensation_name
 from rescind._core.protocol._states import RecordState
 from rescind._core.reconciliation._payloads import advise_on_step
 from rescind._core.recovery._preview_workflow import SagaUndoPreview
@@ -25,17 +26,18 @@ from rescind.ledger import OpenEffect, OpenGate, OpenSaga
 from rescind.reconciliation import Action
 
 _EXPLANATIONS: Mapping[Action, str] = {
-    Action.CONFIRM: "The step took effect. Undo it.",
+    Action.CONFIRM: "The step took effect. Undo it with {undo}.",
     Action.ABSENT: "The step had no effect.",
-    Action.RETRY: "The cause is fixed. Repeat the undo or the lookup.",
+    Action.RETRY: "The cause is fixed. Call {undo} again.",
     Action.RESOLVE: "I undid the step manually.",
     Action.WAIVE: "The effect should stay. The saga is reported as not fully undone.",
 }
 _UNREPEATED_EXPLANATIONS: Mapping[Action, str] = {
     Action.RESOLVE: "The compensation did all of its work, or I did the rest manually.",
-    Action.RETRY: "Call the whole compensation again. What it has already done may happen twice.",
+    Action.RETRY: "Call all of {undo} again. What it has already done may happen twice.",
     Action.WAIVE: "The rest should stay. The saga is reported as not fully undone.",
 }
+_LOOK_UP_AGAIN = "The cause is fixed. Repeat the lookup, and call {undo} if it finds the effect."
 _CALL_AGAIN = (
     "Resume only this step, without a preview. A part that took effect is compensated first, and work that was done "
     "manually is done a second time."
@@ -157,7 +159,14 @@ class UnresolvedCase:
         is_in_doubt = self.effect.state is RecordState.IN_DOUBT and not self.effect.hold
         verbs = list_suggested_verbs(self.effect)
         texts = _UNREPEATED_EXPLANATIONS if self.effect.is_unrepeated else _EXPLANATIONS
-        return [(action, text) for action, text in texts.items() if is_in_doubt or action in verbs]
+        if self.effect.state is RecordState.IN_DOUBT:
+            texts = {**texts, Action.RETRY: _LOOK_UP_AGAIN}
+        undo = get_compensation_name(self.effect.origin) or "its compensation"
+        return [
+            (action, text.format(undo=undo))
+            for action, text in texts.items()
+            if is_in_doubt or action in verbs
+        ]
 
     @property
     def can_resume(self) -> bool:

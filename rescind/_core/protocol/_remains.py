@@ -54,16 +54,21 @@ class StoredEffect(Protocol):
     def undo_try(self) -> int: ...
 
 
+def get_compensation_name(origin: dict[str, JsonValue] | None) -> str | None:
+    """Return what the author called a step's compensation when the step ran, if that is recorded."""
+    undo = cast("dict[str, str | None]", (origin or {}).get("undo", {}))
+    return undo.get("declared_name") or undo.get("compensate")
+
+
 def describe_remains(effect: StoredEffect, error: str | None, sensitive: Collection[str] = ()) -> Remains:
     """Describe an effect. `sensitive` adds to the fields that were sensitive when its step ran."""
     names = {*read_sensitive_names(effect.origin), *sensitive}
     # The request, the result and the error may each quote a sensitive value of another.
     secrets = set(find_secrets([effect.request, effect.result], names))
-    undo = cast("dict[str, str | None]", (effect.origin or {}).get("undo", {}))
     return Remains(
         call=summarize_stored_step(effect.tool, effect.request, effect.origin, names, secrets),
         # After a restore, a step has no version until a worker has recorded which fields of its result are sensitive.
         result=format_result(effect.result, names, secrets) if effect.version else None,
-        compensation=(undo.get("declared_name") or undo.get("compensate")) if effect.undo_try else None,
+        compensation=get_compensation_name(effect.origin) if effect.undo_try else None,
         error=error and mask_text(error, secrets),
     )

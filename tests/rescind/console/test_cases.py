@@ -93,6 +93,38 @@ async def test_unresolved_sums_up_and_filters_without_temporal(seeded: tuple[htt
     assert codes == [0, 2]
 
 
+@pytest.mark.parametrize("command", ["unresolved", "list", "approvals"])
+async def test_listing_says_on_stderr_when_it_is_cut(
+    seeded: tuple[httpx.AsyncClient, str], command: str
+) -> None:
+    app = create_operator_app(refuse_connection, ledger=lambda: seeded[1], command="rescind", help="")
+    cut, whole = [await invoke_async(app, command, "--json", f"--limit={limit}") for limit in (1, 999)]
+    assert (cut.code, len(json.loads(cut.out)) <= 1) == (0, True)
+    assert [bool(re.search("--limit|--after", each.err)) for each in (cut, whole)] == [True, False]
+
+
+async def test_missing_step_is_a_usage_error_with_commands_even_without_temporal(
+    seeded: tuple[httpx.AsyncClient, str],
+) -> None:
+    app = create_operator_app(refuse_connection, ledger=lambda: seeded[1], command="shop", help="")
+    for words, suggested in {
+        "retry pay-stuck-1": "shop retry pay-stuck-1/run 'pay#1'",
+        "retry pay-stuck-1 --dry-run": "shop retry pay-stuck-1/run 'pay#1'",
+        "retry pay-failed-1": "shop resume pay-failed-1/run",
+        "retry pay-in_doubt-1": "shop absent pay-in_doubt-1/run 'pay#1'",
+        "retry pay-held-1": "shop hold pay-held-1/run 'pay#1' --for 0",
+        "retry pay-unfinished-1": "rescind keep pay-unfinished-1",
+        "retry pay-approval-1": "shop show pay-approval-1/run",
+        "retry nothing": "shop unresolved",
+        "waive pay-stuck-1 --note=stays": "shop waive pay-stuck-1/run 'pay#1' --note REASON",
+        "hold pay-failed-1 --for=1h": "shop hold pay-failed-1/run 'pay#1' --for 30m",
+        "reopen pay-disputed-1 --note=wrong": "shop reopen pay-disputed-1/run 'pay#1' --note REASON",
+    }.items():
+        result = await invoke_async(app, *words.split())
+        printed = [shlex.split(line) for line in result.err.splitlines() if line.startswith("  ")]
+        assert (result.code, result.out, shlex.split(suggested) in printed) == (2, "", True), result.err
+
+
 async def select(web: httpx.AsyncClient, tool: str, *names: str) -> httpx.Response:
     """Open a row, tick these sagas and press the button."""
     table = (await web.get(find_link(await web.get("/"), tool))).text
