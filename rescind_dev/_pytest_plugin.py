@@ -25,9 +25,14 @@ def rescind_test_ledger(pytestconfig: pytest.Config) -> Iterator[str]:
 
     The ledger is installed in the database that RESCIND_TEST_LEDGER_DSN names, or else on a temporary server. Once a
     local Temporal server has stopped, its sagas are deleted, so that later tests do not inherit their locks.
+    RESCIND_ALERT_URLS is unset, so that a test's sagas page nobody.
     """
     server = import_module("rescind.testing").own_database()
-    with _get_or_start_server(LEDGER_VARIABLE, server, pytestconfig) as dsn:
+    with (
+        _get_or_start_server(LEDGER_VARIABLE, server, pytestconfig) as dsn,
+        pytest.MonkeyPatch.context() as patch,
+    ):
+        patch.delenv("RESCIND_ALERT_URLS", raising=False)
         import_module("rescind.ledger").install(dsn)
         # Parallel test processes that share a ledger cannot tell whose sagas it holds.
         is_shared = bool(os.environ.get(LEDGER_VARIABLE)) and hasattr(pytestconfig, "workerinput")

@@ -117,7 +117,8 @@ class Timings:
     # Alert URLs
     alert_delivery_seconds: float = 20
     """How long a channel's server can take to answer. The activity has 30 seconds."""
-    alert_thread_wait_seconds: float = 1
+    alert_slot_seconds: float = 0.2
+    """How long a delivery keeps its activity slot, before it continues without one."""
 
     # Recovery
     max_worker_poll_interval: timedelta = timedelta(seconds=75)

@@ -60,8 +60,8 @@ def add_plugin_everywhere(ledger: str) -> Generator[None]:
     with (
         mock.patch.object(Client, "connect", classmethod(connect_with_plugin)),
         mock.patch.object(Replayer, "__init__", init_with_plugin),
-        # The application's own `RescindPlugin()` must not reach a real pager or ledger, or that of `rescind dev`.
-        mock.patch.dict(os.environ, RESCIND_LEDGER_DSN=ledger, RESCIND_ALERT_URLS=""),
+        # The application's own `RescindPlugin()` must not reach the ledger of `rescind dev` or of production.
+        mock.patch.dict(os.environ, RESCIND_LEDGER_DSN=ledger),
         # A test that breaks its fake provider also breaks the lookup, and will not repair it.
         mock.patch.object(TIMINGS, "lookup_retry_seconds", TIMINGS.brief_lookup_retry_seconds),
         _drop_logs(["_warn_if_no_alert_channel"], _plugin.__name__),

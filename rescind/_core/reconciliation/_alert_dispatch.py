@@ -30,6 +30,7 @@ from rescind._core.reconciliation._payloads import (
     format_next_action,
     format_unresolved_cause,
 )
+from rescind._core.saga._patches import Patch
 
 _AlertSender = Callable[[str, Alert, timedelta], Awaitable[None]]
 
@@ -62,25 +63,29 @@ class AlertDispatcher:
         self.delivery_errors: dict[str, str] = {}
         self.was_interrupted = False
         self._params, self._send, self._progress = params, send, progress
-        self._delivery_task: asyncio.Task[None] | None = None
+        self._deliveries: list[asyncio.Task[None]] = []
+        self._busy_channels: set[str] = set()
         self._all_clears = 0
 
     def start_delivery(self, status: ReconciliationStatus, number: int) -> None:
-        """Log an alert and send it in the background. Only log it if the previous alert is still being sent."""
+        """Log an alert and send it in the background. A channel that is still retrying another alert is skipped."""
         self._progress.group_key = _build_group_key(status)
         alert = self._build_alert(status, number)
         log = workflow.logger.critical if alert.severity is Severity.CRITICAL else workflow.logger.error
         log(alert.text)
-        if self._delivery_task is None or self._delivery_task.done():
-            self._delivery_task = asyncio.create_task(self._send_to_channels(status, status.channels, alert))
+        self._deliveries = [task for task in self._deliveries if not task.done()]
+        idle = [name for name in status.channels if name not in self._busy_channels]
+        if not self._deliveries or (idle and Patch.ALERT_IDLE_CHANNELS.is_active()):
+            self._busy_channels.update(idle)
+            self._deliveries.append(asyncio.create_task(self._send_to_channels(status, idle, alert)))
 
     async def cancel_pending(self) -> None:
         """Cancel delivery and wait for the current attempt, which may already have reached its channel."""
-        if self._delivery_task is not None and not self._delivery_task.done():
-            self._delivery_task.cancel()
-            await workflow.wait([self._delivery_task])
+        if pending := [task for task in self._deliveries if task.cancel()]:
+            await workflow.wait(pending)
             # A task that had not started has no activity to report the cancellation.
-            self.was_interrupted |= self._delivery_task.cancelled()
+            self.was_interrupted |= any(task.cancelled() for task in pending)
+        self._busy_channels.clear()
 
     async def send_all_clear(self, status: ReconciliationStatus) -> None:
         """Notify the channels that received an alert that no step is unresolved, and of any disputed ones."""
@@ -108,6 +113,8 @@ class AlertDispatcher:
             self.delivery_errors.pop(channel, None)
             if channel not in self._progress.told:
                 self._progress.told.append(channel)
+        finally:
+            self._busy_channels.discard(channel)
 
     def _build_alert(self, status: ReconciliationStatus, number: int) -> Alert:
         params = self._params

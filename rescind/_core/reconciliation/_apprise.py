@@ -34,6 +34,8 @@ _OTHER_PAGERS = (
 _FENCED_FORMATS = {"slack": NotifyFormat.MARKDOWN, "mattermost": NotifyFormat.TEXT}
 """The services that get a code block, and the format in which Apprise keeps it. Both render markup in plain text."""
 
+_RECIPIENT_ATTRIBUTES = {"email": "targets", "mattermost": "targets", "slack": "channels"}
+
 _MENTION = re.compile(r"(?<![^\W_])@|<(?=[!@#])")
 """The start of `@channel` or `<!here>`, but not the middle of an email address."""
 
@@ -41,7 +43,7 @@ _LOOKALIKES = {"@": "\N{FULLWIDTH COMMERCIAL AT}", "<": "\N{SINGLE LEFT-POINTING
 
 _MAX_CHAT_CHARS = 4000
 
-_CUT = "… `rescind unresolved` has the rest."
+_CUT = "… The worker's log has the rest."
 
 _NOTIFY_TYPES = {Severity.LOW: NotifyType.INFO, Severity.HIGH: NotifyType.WARNING}
 
@@ -62,21 +64,27 @@ class AppriseSender:
         # Loading the services imports `imghdr`, whose deprecation would stop a process that has `-W error`.
         with _capture_logs(), warnings.catch_warnings(action="ignore", category=DeprecationWarning):
             service = Apprise.instantiate(url, self._asset)
-        if service is None or (getattr(service, "targets", None) == [] and _get_kind(service) == "email"):
+        self._kind = _get_kind(service)
+        recipients = self._get_recipients(service)
+        if service is None or (self._kind == "email" and not recipients):
             raise DeliveryError(
                 "Apprise rejects its scheme, tokens or recipients; see https://appriseit.com/services/"
             )
-        self._kind = _get_kind(service)
         if self._kind in _OTHER_PAGERS:
             raise DeliveryError("this pager could not close its incidents. Use its https:// webhook instead")
+        self.recipient_count = max(len(recipients), 1)
 
-    def deliver(self, alert: Alert) -> None:
-        """Send one alert, and block until the service has answered. Raise `DeliveryError` if it failed."""
+    def _get_recipients(self, service: NotifyBase | None) -> list[object]:
+        """Return the service's own list of addresses or rooms, or an empty one if they are not told apart."""
+        return vars(service)[name] if (name := _RECIPIENT_ATTRIBUTES.get(self._kind)) else []
+
+    def deliver(self, index: int, alert: Alert) -> None:
+        """Send an alert to one recipient, and wait for the answer. Raise `DeliveryError` if it failed."""
         with _capture_logs() as causes:
-            sender = Apprise(
-                self._url, asset=self._asset
-            )  # a service keeps state, so threads cannot share one
+            sender = Apprise(self._url, asset=self._asset)  # threads cannot share a service's state
             service = sender[0]
+            recipients = self._get_recipients(service)
+            recipients[:] = recipients[index : index + 1]
             if self._kind == "pagerduty":
                 vars(service).update(action="map", dedup=alert.incident_key)
             title, body = self._format(alert, service)
@@ -104,7 +112,7 @@ class AppriseSender:
         return "", "```\n" + re.sub("`(?=``)|(?<=``)`", "'", text) + f"\n```{link}"
 
 
-def _get_kind(service: NotifyBase) -> str:
+def _get_kind(service: NotifyBase | None) -> str:
     """Return the name of the service's module, which is the same for all of its schemes."""
     return type(service).__module__.removeprefix("apprise.plugins.").partition(".")[0]
 

@@ -10,15 +10,19 @@ import base64
 import functools
 import json
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from datetime import timedelta
 from itertools import count
 from urllib.error import HTTPError, URLError
 from urllib.parse import unquote, urlsplit
 from urllib.request import HTTPRedirectHandler, Request, build_opener
 
+from temporalio import activity
+from temporalio.client import AsyncActivityHandle, Client
 from temporalio.exceptions import ApplicationError
+from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
 from rescind._core.reconciliation._alerts import Alert, AlertChannel
@@ -37,8 +41,11 @@ _THREADS = 16
 _MAX_RETRY_AFTER_SECONDS = 60
 
 
+_Client = Callable[[Alert], None]
+
+
 class DeliveryError(Exception):
-    """A channel did not accept an alert. The message has no part of its URL."""
+    """A URL cannot be used, or its server did not accept an alert. The message has no part of the URL."""
 
     def __init__(self, cause: str, retry_after: timedelta | None = None) -> None:
         super().__init__(cause)
@@ -48,37 +55,62 @@ class DeliveryError(Exception):
 class _UrlChannel:
     """Runs a blocking client on its own threads, so that a server that hangs holds up nothing but its own alerts."""
 
-    def __init__(self, name: str, deliver: Callable[[Alert], None]) -> None:
+    def __init__(self, name: str, deliver: _Client) -> None:
         self.name, self._deliver = name, deliver
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix=f"rescind-alerts-{name}")
+        self._completions: set[asyncio.Task[None]] = set()
 
     async def send(self, alert: Alert) -> None:
         """Deliver the alert, or raise a retryable error."""
+        if error := await self._try_to_deliver(alert):
+            raise error
+
+    async def send_from_activity(self, alert: Alert, client: Client) -> None:
+        """Like `send`, but complete a slow delivery asynchronously, so that it takes no activity slot from sagas."""
+        delivery = asyncio.ensure_future(self._try_to_deliver(alert))
+        await asyncio.wait([delivery], timeout=TIMINGS.alert_slot_seconds)
+        if not delivery.done():
+            handle = client.get_async_activity_handle(task_token=activity.info().task_token)
+            self._completions.add(task := asyncio.create_task(_complete_activity(handle, delivery)))
+            task.add_done_callback(self._completions.discard)
+            activity.raise_complete_async()
+        if error := delivery.result():
+            raise error
+
+    async def _try_to_deliver(self, alert: Alert) -> ApplicationError | None:
+        """The error is returned, so that the client's own is not chained to it."""
         try:
-            await self._deliver_in_thread(alert)
+            # The timeout also drops an alert that waits for a thread, which could otherwise follow its all-clear.
+            async with asyncio.timeout(TIMINGS.alert_delivery_seconds):
+                await asyncio.get_running_loop().run_in_executor(self._threads, self._deliver, alert)
         except DeliveryError as error:
             cause, delay = str(error), error.retry_after
         except Exception as error:  # noqa: BLE001  (a client's message may quote the URL)
             cause, delay = type(error).__name__, None
         else:
-            return
-        # This is outside the handlers, so that the client's error is not chained to it.
+            return None
         message = (
             f"the alert channel {self.name} did not take the alert: {cause}. Check its URL and its server"
         )
-        raise ApplicationError(message, type="AlertNotDelivered", next_retry_delay=delay)
+        return ApplicationError(message, type="AlertNotDelivered", next_retry_delay=delay)
 
-    async def _deliver_in_thread(self, alert: Alert) -> None:
-        job = self._threads.submit(self._deliver, alert)
-        outcome = asyncio.wrap_future(job)
-        try:
-            # An alert that waits for a thread also takes one of the worker's activity slots.
-            await asyncio.wait([outcome], timeout=TIMINGS.alert_thread_wait_seconds)
-            if job.cancel():
-                raise DeliveryError("earlier alerts are still being sent")
-            await asyncio.wait_for(outcome, TIMINGS.alert_delivery_seconds)
-        finally:
-            outcome.cancel()  # an alert that has not started must not follow its all-clear
+
+async def _complete_activity(
+    handle: AsyncActivityHandle, delivery: Awaitable[ApplicationError | None]
+) -> None:
+    with suppress(RPCError):  # the attempt then times out, and is retried
+        if error := await delivery:
+            activity.logger.warning(error.message)
+            await handle.fail(error)
+        else:
+            await handle.complete(None)
+
+
+async def send_to_channel(channel: AlertChannel, alert: Alert, client: Client) -> None:
+    """Send an alert from an activity that has nothing left to do afterwards."""
+    await (
+        channel.send_from_activity(alert, client) if isinstance(channel, _UrlChannel) else channel.send(alert)
+    )
 
 
 def build_channels(entries: Iterable[AlertChannel | str], source: str) -> tuple[AlertChannel, ...]:
@@ -102,14 +134,15 @@ def build_channels(entries: Iterable[AlertChannel | str], source: str) -> tuple[
             continue
         scheme = match[0].lower() if (match := re.match(_SCHEME, item)) else ""
         try:
-            deliver = _choose_client(scheme, item)
+            clients = _create_clients(scheme, item)
         except DeliveryError as error:
             raise ValueError(
                 f"Entry {position} of {source} cannot be used, so no worker was started: {error}."
             ) from None
         candidates = (scheme if number == 1 else f"{scheme}-{number}" for number in count(1))
-        names.add(name := next(each for each in candidates if each not in names))
-        channels.append(_UrlChannel(name, deliver))
+        free = (name for name in candidates if name not in names)
+        channels += [_UrlChannel(next(free), client) for client in clients]
+        names.update(channel.name for channel in channels[-len(clients) :])
     return tuple(channels)
 
 
@@ -118,11 +151,11 @@ def _split_urls(text: str) -> list[str]:
     return re.split(rf"[\s,]+(?={_SCHEME})", text.strip().strip(","))
 
 
-def _choose_client(scheme: str, url: str) -> Callable[[Alert], None]:
+def _create_clients(scheme: str, url: str) -> list[_Client]:
     if not scheme:
         raise DeliveryError("it does not begin with a scheme, such as https://, slack:// or mailtos://")
     if scheme in ("http", "https"):
-        return functools.partial(_post_json, *_parse_webhook(url))
+        return [functools.partial(_post_json, *_parse_webhook(url))]
     try:
         from rescind._core.reconciliation._apprise import AppriseSender  # noqa: PLC0415  (an optional dependency)
     except ImportError:
@@ -130,7 +163,9 @@ def _choose_client(scheme: str, url: str) -> Callable[[Alert], None]:
             "chat and email need Apprise. Reinstall Rescind from the same source with an extra: "
             "`pip install '.[apprise]'` in its clone"
         ) from None
-    return AppriseSender(url).deliver
+    sender = AppriseSender(url)
+    # A retry for one address that no longer exists would otherwise repeat the alert to all others.
+    return [functools.partial(sender.deliver, index) for index in range(sender.recipient_count)]
 
 
 def _parse_webhook(url: str) -> tuple[str, dict[str, str]]:

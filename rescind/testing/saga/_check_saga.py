@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import os
 import time
 import uuid
 from collections.abc import Callable, Collection, Generator, Mapping, Sequence
@@ -13,6 +14,7 @@ from contextlib import AsyncExitStack, contextmanager
 from datetime import timedelta
 from functools import cache
 from typing import Any
+from unittest import mock
 
 from temporalio.client import Client, Plugin, WorkflowExecutionStatus
 from temporalio.runtime import LoggingConfig, Runtime, TelemetryConfig, TelemetryFilter
@@ -135,7 +137,10 @@ async def check_saga(
         runner = FaultRunner(temporal, application, at_a_time)
         main = {"workflows": list(dict.fromkeys([workflow, *workflows])), "activities": activities}
         for worker_queue, options in [(queue, {**main, **(worker or {})}), *(workers or {}).items()]:
-            saga_worker = Worker(temporal, task_queue=worker_queue, **_build_worker_options(options, runner))
+            with mock.patch.dict(os.environ, RESCIND_ALERT_URLS=""):  # an injected fault must page nobody
+                saga_worker = Worker(
+                    temporal, task_queue=worker_queue, **_build_worker_options(options, runner)
+                )
             await stack.enter_async_context(saga_worker)
         baseline, expected = await _run_baseline(runner, name)
         say(_format_time_estimate(name, runner, baseline, faults))

@@ -38,3 +38,12 @@ class BrokenChannel:
 
     async def send(self, alert: Alert) -> None:
         raise ApplicationError(f"cannot send {alert.key}", next_retry_delay=timedelta(days=1))
+
+
+class SlowChannel:
+    """Fails, and asks for a retry within `Pace.alert_for`, so that its delivery is still pending when a test ends."""
+
+    name = "slow"
+
+    async def send(self, alert: Alert) -> None:
+        raise ApplicationError(f"cannot send {alert.key}", next_retry_delay=timedelta(minutes=9))

@@ -1,6 +1,5 @@
 """URLs as alert channels, against local servers. The services with fixed hosts are pointed at those servers."""
 
-import asyncio
 import json
 import logging
 import sys
@@ -20,10 +19,13 @@ from temporalio.worker import Worker
 
 from rescind import RescindPlugin
 from rescind._core._timings import TIMINGS
+from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind._core.reconciliation._url_channels import build_channels
+from rescind._core.recovery._sweep_alerts import SendSweepAlert, SweepAlertInput
 from rescind.reconciliation import Alert, OpenLine, Question, Severity
 from rescind_dev.ports import any_free
 from tests.rescind.reconciliation.pager import Pager
+from tests.rescind.sagas import eventually
 
 pytestmark = pytest.mark.ci
 
@@ -51,6 +53,7 @@ class Hook(ThreadingHTTPServer):
 
     def __init__(self) -> None:
         self.status, self.gate, self.requests = 200, threading.Event(), []
+        self.statuses = []  # these come first
         self.gate.set()
         hook = self
 
@@ -59,8 +62,8 @@ class Hook(ThreadingHTTPServer):
                 body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
                 hook.requests.append((self.path, self.headers, body))
                 hook.gate.wait()
-                self.send_response(hook.status)
-                for name, value in (("Retry-After", "7"), ("Location", "/moved"), ("Content-Length", "2")):
+                self.send_response(hook.statuses.pop(0) if hook.statuses else hook.status)
+                for name, value in (("Retry-After", "1"), ("Location", "/moved"), ("Content-Length", "2")):
                     self.send_header(name, value)
                 self.end_headers()
                 self.wfile.write(b"ok")
@@ -171,29 +174,41 @@ async def test_refused_delivery_names_the_status_and_can_be_repeated(hook, url, 
     channel, hook.status = open_channel(url, hook), status
     error = await read_failure(channel)
     assert f"HTTP {status}" in error.message
-    assert error.next_retry_delay == (timedelta(seconds=7) if url == WEBHOOK else None)
+    assert error.next_retry_delay == (timedelta(seconds=1) if url == WEBHOOK else None)
     hook.status = 200
     await channel.send(STUCK)
     assert len(hook.requests) == 2
 
 
-@pytest.mark.parametrize("url", [WEBHOOK, MATTERMOST])
-async def test_hanging_server_holds_up_neither_another_channel_nor_the_loops_threads(
-    hook, url, monkeypatch
+async def test_hanging_server_takes_no_activity_slot_and_its_failure_is_retried(
+    hook, connect_app, task_queue
 ) -> None:
-    monkeypatch.setattr(TIMINGS, "alert_thread_wait_seconds", 0.1)
-    hanging, other = open_channel(f"{url}?rto=60", hook), open_channel(f"http://127.0.0.1:{any_free()}/")
+    """The worker has a single slot, which the second channel needs while the first one hangs."""
+    pager = Pager()
     hook.gate.clear()
-    sends = [asyncio.ensure_future(hanging.send(STUCK)) for _ in range(40)]
-    for send in sends[16:]:  # these give their activity slots back
-        with pytest.raises(ApplicationError):
-            await send
-    monkeypatch.setattr(TIMINGS, "alert_thread_wait_seconds", 60)
-    assert "ConnectionRefusedError" in (await read_failure(other)).message
-    assert not await asyncio.to_thread(lambda: any(send.done() for send in sends[:16]))
-    hook.gate.set()
-    await asyncio.gather(*sends[:16])
-    assert len(hook.requests) == 16
+    client = await connect_app(
+        own_namespace="urls", alerts=[WEBHOOK.format(hook.address), pager], sweeping=None
+    )
+    alert = STUCK.model_copy(update={"saga": None})
+
+    async def start(channel: str):
+        params = SweepAlertInput(
+            alert=alert, channels=[channel], limit=timedelta(hours=1), task_queue=task_queue
+        )
+        return await client.start_workflow(
+            SendSweepAlert.run, params, id=channel, task_queue=OPERATIONS_QUEUE
+        )
+
+    async with Worker(client, task_queue=task_queue, max_concurrent_activities=1):
+        hanging = await start("http")
+        await eventually(lambda: hook.requests)
+        assert await (await start("pager")).result() == []
+        assert len(hook.requests) == 1
+        hook.statuses = [500, 200]
+        hook.gate.set()
+        assert await hanging.result() == []
+    assert len(hook.requests) == 2
+    assert SECRET not in str([*(await hanging.fetch_history()).events])
 
 
 @pytest.mark.parametrize("url", [WEBHOOK, MATTERMOST])
@@ -224,6 +239,18 @@ async def test_email_is_plain_text_and_a_refusal_is_reported() -> None:
     mail = inbox.mails[-1]
     assert (mail.get_content_type(), mail["Subject"]) == ("text/plain", STUCK.headline)
     assert mail.get_content().splitlines() == STUCK.text.splitlines()
+
+
+@pytest.mark.parametrize("url", [f"{MATTERMOST}?channel=ops,sales", f"{SLACK}/ops/sales"])
+async def test_each_recipient_is_a_channel_of_its_own(hook, url) -> None:
+    for channel in build_channels([url.format(hook.address)], "test"):
+        await channel.send(STUCK)
+        assert len(hook.requests) == (2 if channel.name.endswith("-2") else 1)
+    assert sorted(body["channel"].lstrip("#") for body in hook.bodies) == ["ops", "sales"]
+    assert (
+        len(build_channels("mailto://mail.example.com?from=a@example.com&to=b@example.com,c@example.com", ""))
+        == 2
+    )
 
 
 @pytest.mark.parametrize(
