@@ -69,13 +69,12 @@ async def _find_compensated_tools(ledger: Ledger, name: str, groups: Sequence[Ca
     for saga in dict.fromkeys(sagas):
         with suppress(LedgerKeyUnavailable):
             if excerpt := await ledger.browse_saga(saga, _SAMPLE_SIZE):
+                origins = [(each.tool, each.origin) for each in excerpt.view.effects]
+                if excerpt.unresolved:
+                    origins += [(each.tool, each.origin) for each in excerpt.unresolved.effects]
                 tools |= {
-                    effect.tool
-                    for effect in (
-                        *excerpt.view.effects,
-                        *(excerpt.unresolved.effects if excerpt.unresolved else ()),
-                    )
-                    if (undo := get_compensation_name(effect.origin))
-                    and to_identifier(undo) == to_identifier(name)
+                    tool
+                    for tool, origin in origins
+                    if (undo := get_compensation_name(origin)) and to_identifier(undo) == to_identifier(name)
                 }
     return sorted(tools)
