@@ -233,6 +233,7 @@ class Fenced:
     `unanswered_for` is the same for the attempts whose requests may still arrive.
     `clock` is the ledger's time in seconds since the epoch.
     `errors` has, for each unproven attempt, the type of the step's own error and whether it was final, or None.
+    `error` is the step's last recorded error.
     `is_pending` means that the step is partly applied past a pivot, where a later lookup can still change that.
     """
 
@@ -248,6 +249,7 @@ class Fenced:
     clock: float | None = field(default=None, compare=False)
     unanswered_for: float | None = field(default=None, compare=False)
     errors: tuple[tuple[str, bool] | None, ...] = field(default=(), compare=False)
+    error: str | None = field(default=None, compare=False)
     is_pending: bool = False
 
 

@@ -71,6 +71,8 @@ class EffectView:
     is_unrepeated: bool = False
     can_hold_forward: bool = False
     is_contradicted: bool = False
+    unmade: int | None = None
+    undo_unmade: int | None = None
 
     def mask_values(self) -> tuple[JsonValue, JsonValue]:
         """Return the request and the result, masked together because each may quote the other's sensitive values."""

@@ -28,6 +28,11 @@ _BLOCK_MARKUP_PATTERN = re.compile(r"^(?=[#+=>-])|^(\d+)(?=[.)])")
 _SHELL_SAFE_PATTERN = re.compile(r"[\w@%+=:,./-][\w@%+=:,./#-]*", re.ASCII)
 """Arguments that need no quoting. `#` starts a comment only at the start of an argument."""
 
+_BACKTICK_PATTERN = re.compile(r"((?<![^\s(])`[\w.=()]+`(?![^\s,.;:)]))|`")
+"""A single name in backticks, which is no command, or else any backtick."""
+
+_COMMAND_PATTERN = re.compile(r"(?<!\S)rescind\s(?:(?!\srescind\s).)*")
+
 _MAX_CELL_CHARS = 200
 
 _MAX_LISTED_CALLS = 10
@@ -286,6 +291,17 @@ def escape_control_characters(text: str) -> str:
     )
 
 
+def quote_text(text: str) -> str:
+    """Put untrusted text on one line, where it cannot pass for a suggested command. Repeating this changes nothing.
+
+    A suggested command has its own line or is in backticks. One in an error gets plain quotes instead, because a
+    terminal could otherwise wrap it onto a line of its own.
+    """
+    lines = (escape_control_characters(line.strip()) for line in text.splitlines())
+    lines = (_BACKTICK_PATTERN.sub(lambda found: found[1] or "'", line) for line in lines if line)
+    return " | ".join(_COMMAND_PATTERN.sub(lambda command: f"'{command[0]}'", line) for line in lines)
+
+
 def format_command(command: str, *arguments: str, options: Sequence[str] = ()) -> str:
     """Build a shell command that is safe to paste. `command` is used verbatim, and the rest is quoted.
 
@@ -299,8 +315,8 @@ def format_command(command: str, *arguments: str, options: Sequence[str] = ()) -
 
 
 def _quote_argument(word: str) -> str:
-    if "\n" in word or escape_control_characters(word) != word:
-        # The output would escape these characters and so name another ID. Bash and zsh decode `$'\xNN'`.
+    if "\n" in word or "`" in word or escape_control_characters(word) != word:
+        # These would be escaped and so name another ID, or look like another command. Bash and zsh decode `$'\xNN'`.
         return "$'" + quote(word, errors="surrogatepass").replace("%", "\\x") + "'"
     return word if _SHELL_SAFE_PATTERN.fullmatch(word) else shlex.quote(word)
 

@@ -24,12 +24,14 @@ from temporalio.client import Client, WorkflowExecutionDescription, WorkflowExec
 from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
+from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._sensitive import find_secrets, mask_text
 from rescind._core.encryption._config import decode_failure_messages, get_workflow_converter
 from rescind._core.ledger._views import EffectView
 from rescind._core.protocol import _keys
+from rescind._core.protocol._formatting import quote_text
 from rescind._core.protocol._locks import CHECK_ONCE_ACTIVITY, WAIT_FOR_LOCKS_ACTIVITY
 from rescind._core.protocol._payloads import is_internal_activity
 from rescind._core.protocol._remote_calls import CALL_NOT_ENDED_FAILURE_TYPE
@@ -40,7 +42,7 @@ from rescind._core.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY
 from rescind._core.reconciliation._alerts import LAST_ERROR_PREFIX
 from rescind._core.recovery._history_cache import HistoryCache
 from rescind._core.recovery._saga_work import SagaWork
-from rescind._core.worker._late_requests import RETRY_WAIT_PREFIX
+from rescind._core.worker._existing_activities import unwrap_server_failure
 from rescind._core.worker._run_events import STEP_ACTIVITY_ID
 from rescind._core.worker._workflow_status import (
     describe_owner_workflow,
@@ -53,6 +55,9 @@ _MAX_CHILDREN_CHECKED = 100
 _HISTORY_PAGE_SIZE, _MAX_HISTORY_PAGES = 50, 10
 
 _ENCODED_MESSAGE = "Encoded failure"
+
+_COMPARED_CHARS = 100
+"""Temporal and the ledger truncate a long error at different lengths."""
 
 _Schedule = tuple[dict[str, Any] | None, datetime | None]
 """What an activity's input says about its saga and step (see `SagaWork.read_input`), and when it was scheduled."""
@@ -110,9 +115,9 @@ class Wait(FrozenModel):
         activity: The activity type or Nexus operation. Empty for a workflow task.
         activity_id: The activity's ID, if Temporal has one.
         task_queue: The queue of the work. Empty if the server does not report it.
-        attempts: The number of attempts that have ended. A wait for a lock, the ledger or a remote call counts its
-            checks.
-        last_error: The error of the last attempt that ended.
+        attempts: The number of attempts that have ended, without those of a call or compensation that only waited. A
+            wait for a lock, the ledger or a remote call counts its checks.
+        last_error: The error of the last attempt that ended. If that only waited, the provider's precedes it.
         next_attempt: When the next attempt is due, if one is scheduled.
         since: When the work was first scheduled, or a later time if its history is too long to read.
         queued_since: When the current attempt became due, if no worker has started it.
@@ -140,7 +145,7 @@ class Wait(FrozenModel):
 
     @property
     def text(self) -> str:
-        """One line with the work, its attempts and its last error. The error is not escaped for display."""
+        """One line with the work, its attempts and its last error."""
         attempts = f"{self.attempts} attempt{'' if self.attempts == 1 else 's'} so far"
         parts = [attempts] if self.attempts else []
         if self.state is WaitState.QUEUED:
@@ -154,7 +159,7 @@ class Wait(FrozenModel):
         elif self.attempts or self.kind is not WaitKind.LOCK:
             parts.append("still being retried" if self.attempts else "the first attempt is running")
         error = LAST_ERROR_PREFIX + self.last_error if self.last_error else ""
-        return ": ".join(filter(None, (self._subject, ", ".join(parts)))) + error
+        return quote_text(": ".join(filter(None, (self._subject, ", ".join(parts)))) + error)
 
     @property
     def _subject(self) -> str:
@@ -257,8 +262,9 @@ async def read_waits(work: SagaWork, runs: Iterable[WorkflowExecutionDescription
 def add_ledger_facts(waits: Sequence[Wait], saga: str, effects: Sequence[EffectView]) -> list[Wait]:
     """Complete the waits with what only the ledger knows.
 
-    That is the step of a call with its own activity ID, an encrypted error that Temporal dropped for its size, the
-    retries of a local activity, and the sensitive values to mask in errors that no step's wrapper has seen.
+    That is the step of a call with its own activity ID, an error that Temporal has dropped or replaced, the number of
+    real calls, the retries of a local activity, and the sensitive values to mask in errors that no step's wrapper has
+    seen.
     """
     by_step = {effect.key.removeprefix(f"{saga}/"): effect for effect in effects}
     steps_by_id: dict[str, str] = {}
@@ -273,18 +279,35 @@ def add_ledger_facts(waits: Sequence[Wait], saga: str, effects: Sequence[EffectV
         step, kind, error = steps_by_id.get(wait.activity_id, wait.step), wait.kind, wait.last_error
         if wait.step is None and step and kind is WaitKind.ACTIVITY:
             kind = WaitKind.CALL
-        is_recorded = kind in (WaitKind.CALL, WaitKind.COMPENSATION, WaitKind.VERIFICATION)
-        if error and error.endswith(_ENCODED_MESSAGE) and is_recorded and step in by_step:
-            error = by_step[step].error or error
-        if error and error.startswith(RETRY_WAIT_PREFIX) and step in by_step and by_step[step].error:
-            error = f"{by_step[step].error}; {error}"
+        effect, attempts = by_step.get(step or ""), wait.attempts
+        if effect and effect.error and error:
+            is_recorded = kind in (WaitKind.CALL, WaitKind.COMPENSATION, WaitKind.VERIFICATION)
+            message = effect.error.split(": ", 1)[-1][:_COMPARED_CHARS]
+            if error.endswith(_ENCODED_MESSAGE):
+                error = effect.error if is_recorded else error
+            elif effect.state in (RecordState.INTENDED, RecordState.UNDOING) and message not in error:
+                error = f"{effect.error}; {error}"
+        # The ledger has only one attempt for all retries of a remote call.
+        if effect and kind in (WaitKind.CALL, WaitKind.COMPENSATION) and not is_remote_tool(effect.tool):
+            is_running = wait.state is WaitState.RUNNING and effect.attempt in effect.unproven
+            ended = count_calls(effect) - (is_running and kind is WaitKind.CALL)
+            attempts = min(attempts, max(ended, 1))
         error = error and mask_text(error, secrets)
-        return wait.model_copy(update={"step": step, "kind": kind, "last_error": error})
+        return wait.model_copy(update={"step": step, "kind": kind, "last_error": error, "attempts": attempts})
 
     completed = list(map(complete, waits))
     pending = {wait.step for wait in completed}
     local = (_to_local_wait(saga, step, effect) for step, effect in by_step.items() if step not in pending)
     return [*completed, *filter(None, local)]
+
+
+def count_calls(effect: EffectView) -> int:
+    """Return the attempts of a step's call, or of its undo once that has begun, without those that only waited."""
+    return (
+        effect.attempt - (effect.unmade or 0)
+        if effect.state is RecordState.INTENDED
+        else effect.undo_try - (effect.undo_unmade or 0)
+    )
 
 
 def _to_local_wait(saga: str, step: str, effect: EffectView) -> Wait | None:
@@ -299,7 +322,7 @@ def _to_local_wait(saga: str, step: str, effect: EffectView) -> Wait | None:
         workflow_id=_keys.parse_saga_id(saga).workflow_id,
         step=step,
         activity=effect.tool,
-        attempts=effect.undo_try if is_undoing else effect.attempt,
+        attempts=max(count_calls(effect), 1),
         last_error=effect.error,
     )
 
@@ -392,7 +415,7 @@ class _RunReader:
         if params is not None and not is_internal and (not params or "step" in params):
             step_id = params.get("step", "")  # the application may have chosen the activity's ID
         parts = STEP_ACTIVITY_ID.fullmatch(step_id)
-        failure_type = _unwrap(pending.last_failure).application_failure_info.type
+        failure_type = unwrap_server_failure(pending.last_failure).application_failure_info.type
         kind = (
             _KINDS_BY_FAILURE_TYPE.get(failure_type)
             or _KINDS_BY_ACTIVITY.get(pending.activity_type.name)
@@ -457,7 +480,7 @@ class _RunReader:
 
 def format_failure(failure: Failure) -> str | None:
     """Return a decoded failure's type and message, or None if it is empty."""
-    failure = _unwrap(failure)
+    failure = unwrap_server_failure(failure)
     if failure.HasField("timeout_failure_info"):
         name = TimeoutType.Name(failure.timeout_failure_info.timeout_type).removeprefix("TIMEOUT_TYPE_")
         return f"the attempt exceeded its {name.title().replace('_', '-')} timeout"
@@ -467,13 +490,6 @@ def format_failure(failure: Failure) -> str | None:
     if message == _ENCODED_MESSAGE or not is_self_explanatory:
         message = ": ".join(filter(None, dict.fromkeys((kind, message))))
     return truncate_and_escape(message) or None
-
-
-def _unwrap(failure: Failure) -> Failure:
-    """Remove the server's "Failure exceeds size limit.", which wraps a pending activity's failure of over 4 KiB."""
-    while failure.HasField("server_failure_info") and failure.HasField("cause"):
-        failure = failure.cause
-    return failure
 
 
 def _get_activity_state(pending: PendingActivityInfo) -> WaitState:

@@ -50,11 +50,11 @@ def get_info_overrides(params: ForwardInput, attempt: int) -> dict[str, Any]:
 
 async def fetch_unreported_failure(params: ForwardInput) -> ApplicationError:
     """Return the step's failure if its last attempt was ended by a timeout, a reset, a shutdown or the like."""
-    failure = await _fetch_last_failure()
+    failure = await fetch_last_failure()
     is_sdk_failure = failure.HasField("application_failure_info") and not (
         failure.application_failure_info.details.payloads  # as the wrapper's own failures have
     )
-    if cause := await _decode_failure(failure) if is_sdk_failure else None:
+    if cause := await decode_failure(failure) if is_sdk_failure else None:
         error = permanent_error(truncated_message(cause), type=get_tool_error_type(cause))
         error.__cause__ = cause
         return error
@@ -64,14 +64,15 @@ async def fetch_unreported_failure(params: ForwardInput) -> ApplicationError:
 
 async def fetch_previous_error() -> BaseException | None:
     """Return the previous attempt's error, which Temporal makes the cause of a timeout."""
-    failure = await _fetch_last_failure() if activity.info().attempt > 1 else Failure()
+    failure = await fetch_last_failure() if activity.info().attempt > 1 else Failure()
     if failure.HasField("timeout_failure_info"):
-        return await _decode_failure(failure)
+        return await decode_failure(failure)
     # Leave out the wrapper's own failure.
-    return await _decode_failure(failure.cause) if failure.HasField("cause") else None
+    return await decode_failure(failure.cause) if failure.HasField("cause") else None
 
 
-async def _decode_failure(failure: Failure) -> BaseException | None:
+async def decode_failure(failure: Failure) -> BaseException | None:
+    """Return the error in a failure of the current activity, or None if it cannot be decoded."""
     info = activity.info()
     context = ActivitySerializationContext(
         namespace=info.namespace,
@@ -87,15 +88,23 @@ async def _decode_failure(failure: Failure) -> BaseException | None:
     return None
 
 
-async def _fetch_last_failure() -> Failure:
+async def fetch_last_failure() -> Failure:
+    """Return the failure of the current activity's previous attempt, or an empty one if that is unavailable."""
     info = activity.info()
     handle = get_client().get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id)
     with suppress(RPCError, ValueError):  # the SDK cannot convert a status that it does not know
         description = await handle.describe(rpc_timeout=TIMINGS.attempt_describe_timeout)
         for pending in description.raw_description.pending_activities:
             if pending.activity_id == info.activity_id:
-                return pending.last_failure
+                return unwrap_server_failure(pending.last_failure)
     return Failure()
+
+
+def unwrap_server_failure(failure: Failure) -> Failure:
+    """Remove the server's "Failure exceeds size limit.", which wraps a pending activity's failure of over 4 KiB."""
+    while failure.HasField("server_failure_info") and failure.HasField("cause"):
+        failure = failure.cause
+    return failure
 
 
 def timeout_error(
@@ -105,7 +114,12 @@ def timeout_error(
     message = f"activity {kind.name.title().replace('_', '')} timeout"
     retry_state = RetryState.TIMEOUT if kind is TimeoutType.SCHEDULE_TO_CLOSE else None
     details = FailedAttempt(state=state, definite=state is RecordState.APPLIED, retry_state=retry_state)
-    error = ApplicationError(message, details, type="CallTimedOut", non_retryable=is_last)
+    last = (
+        f"; last error: {truncated_message(cause)}"
+        if retry_state and isinstance(cause, ApplicationError)
+        else ""
+    )
+    error = ApplicationError(message + last, details, type="CallTimedOut", non_retryable=is_last)
     error.__cause__ = exceptions.TimeoutError(
         message, type=kind, last_heartbeat_details=get_activity_state().heartbeat_details
     )

@@ -42,6 +42,7 @@ from rescind._core.worker._admission import admit_attempt
 from rescind._core.worker._application_calls import FIND_WRAPPER_ATTRIBUTE, WrapperInterceptor
 from rescind._core.worker._attempt import HeartbeatRelay, get_activity_state, start_activity_state
 from rescind._core.worker._backoff import correct_backoff
+from rescind._core.worker._last_error import keep_last_error
 from rescind._core.worker._ledger import AttemptMemory
 from rescind._core.worker._origin import OriginHeaders, get_original_identity
 from rescind._core.worker._outage_log import OUTAGE_LOGGER, log_temporal_outage, lower_outage_record
@@ -109,7 +110,10 @@ class _OuterInbound(WrapperInterceptor):
             correct_backoff() if isinstance(params, (ForwardInput, *_ADMITTED_INPUTS)) else nullcontext(),
             log_temporal_outage() if is_ours else nullcontext(),
         ):
-            async with admit_attempt() if isinstance(params, _ADMITTED_INPUTS) else nullcontext():
+            async with (
+                admit_attempt() if isinstance(params, _ADMITTED_INPUTS) else nullcontext(),
+                keep_last_error() if isinstance(params, (ForwardInput, UndoInput)) else nullcontext(),
+            ):
                 return await self._execute_with_headers(call, params)
 
     async def _execute_with_headers(self, call: ExecuteActivityInput, params: object) -> Any:

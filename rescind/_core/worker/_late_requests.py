@@ -15,6 +15,9 @@ from rescind._core.worker._attempt import get_activity_state
 RETRY_WAIT_PREFIX = "the call is not repeated yet, because "
 """Starts the error of an attempt that made no call, and only waits for the previous request."""
 
+WAIT_SUFFIX = " s (max_provider_delay)"
+"""Ends the error of any attempt that waits for a late request."""
+
 
 def compute_default_wait(tool: AnyTool, unanswered_for: float | None) -> float:
     """Return the seconds until the default delay has passed. A negative number is the time since then."""
@@ -43,6 +46,4 @@ def get_repeat_delay(tool: AnyTool) -> float:
 
 def describe_wait(seconds: float) -> str:
     """Explain why "not found" is not trusted yet."""
-    return (
-        f"a request of the step may still take effect for up to {math.ceil(seconds)} s (max_provider_delay)"
-    )
+    return f"a request of the step may still take effect for up to {math.ceil(seconds)}{WAIT_SUFFIX}"

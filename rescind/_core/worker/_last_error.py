@@ -1,0 +1,71 @@
+"""Carries the provider's last error through the attempts that only wait.
+
+Temporal keeps one failure for a pending activity, shows it in the Web UI, and makes it the cause of a timeout. A step
+without keys waits for most of its attempts, so that failure would rarely be the provider's.
+"""
+
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+
+from temporalio import activity
+from temporalio.exceptions import ApplicationError
+
+from rescind._core.contract._errors import truncate_text
+from rescind._core.protocol._payloads import FailedUndo
+from rescind._core.worker._existing_activities import decode_failure, fetch_last_failure
+from rescind._core.worker._failures import TooLate, truncated_message
+from rescind._core.worker._late_requests import WAIT_SUFFIX
+
+_WAIT_TYPES = ("InFlight", "LookupFailed", "TooLate")
+
+_OWN_TYPES = (*_WAIT_TYPES, "EffectRemains", "Overloaded", "WaitingForSaga")
+
+_MAX_ERROR_CHARS = 500
+"""The server drops the details of a pending failure of over 4 KiB."""
+
+
+@asynccontextmanager
+async def keep_last_error() -> AsyncGenerator[None]:
+    """Put the previous attempt's error in front of a wait's message, and make it the cause. The type stays."""
+    try:
+        yield
+    except ApplicationError as wait:
+        last = await _fetch_call_error() if _is_wait(wait) and activity.info().attempt > 1 else None
+        if last is None:
+            raise
+        message, kind = truncated_message(last), last.type if isinstance(last, ApplicationError) else None
+        # A final wait has reached the call's deadline. As in Temporal, the step then fails with the call's error.
+        if not wait.non_retryable:
+            message = truncate_text(message, _MAX_ERROR_CHARS)
+            if kind and any(isinstance(detail, FailedUndo) for detail in wait.details):
+                last = ApplicationError(
+                    message, type=kind
+                )  # without its traceback, because a repair needs the details
+            message = f"{f'{kind}: ' if kind else ''}{message}; {wait.message}"
+        raise ApplicationError(
+            message,
+            *wait.details,
+            type=wait.type,
+            non_retryable=wait.non_retryable,
+            next_retry_delay=wait.next_retry_delay,
+            category=wait.category,
+        ) from last
+
+
+def _is_wait(failure: ApplicationError) -> bool:
+    has_own_error = not isinstance(failure.__cause__, TooLate | None)
+    is_undo_wait = failure.type == "EffectRemains" and failure.message.endswith(WAIT_SUFFIX)
+    return (failure.type in _WAIT_TYPES or is_undo_wait) and not has_own_error
+
+
+async def _fetch_call_error() -> BaseException | None:
+    failure = await fetch_last_failure()
+    if failure.HasField("timeout_failure_info"):
+        failure.ClearField("cause")  # an earlier wait, so the chain would keep growing
+    elif not failure.message or failure.application_failure_info.type.startswith("Ledger"):
+        return None
+    elif failure.HasField(
+        "cause"
+    ):  # leave out the wrapper's own failure, which has none if the error was masked
+        failure = failure.cause
+    return None if failure.application_failure_info.type in _OWN_TYPES else await decode_failure(failure)
