@@ -14,22 +14,23 @@ from temporalio.service import RPCError, RPCStatusCode
 from rescind._core.ledger._recovery import StalledSaga
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
 from rescind._core.ledger._search import LabeledSaga, SagaSearch
-from rescind._core.protocol._formatting import format_command
+from rescind._core.protocol._formatting import format_command, quote_text
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import SagaReport
-from rescind._core.recovery._waits import Wait
+from rescind._core.recovery._waits import Wait, count_calls
 from rescind._core.worker._workflow_status import describe_workflow
 from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import find_saga, get_short_name, open_ledger
 from rescind._operator._formatting import format_stall, get_stall_label
 from rescind._operator._saga_result import FinishedSaga, try_fetch_waits
+from rescind._operator._unresolved import get_step_name
 from rescind.cli._approvals import format_pending_approval
 from rescind.cli._journal_format import format_journal_json, render_journal
 from rescind.cli._options import HelpPanel, JsonOption, SagaArgument
 from rescind.cli._start import format_watch_command
 from rescind.cli._tables import format_attempts_by_step, render_report
-from rescind.cli._terminal import Text
+from rescind.cli._terminal import Text, quote_report, render_commands
 from rescind.cli._watch import follow_in_ledger, follow_saga
 from rescind.ledger import Ledger, OpenGate, OpenSaga, SagaView
 
@@ -152,13 +153,18 @@ def _to_json(details: _SagaDetails) -> dict[str, Any]:
 
 def _print_details(details: _SagaDetails, command: str) -> None:
     view, console = details.view, Console()
-    console.print(Text(get_short_name(view.id)), soft_wrap=True)
-    explained = {wait.step for wait in details.waits or ()}
-    remarks = {step: text for step, text in format_attempts_by_step(view).items() if step not in explained}
-    console.print(
-        render_report(build_report_from_ledger(view), remarks, details.unresolved, command), crop=False
-    )
-    notices = [format_pending_approval(approval, command) for approval in details.approvals]
+    console.print(Text(quote_text(get_short_name(view.id))), soft_wrap=True)
+    explained, unresolved = {wait.step for wait in details.waits or ()}, details.unresolved
+    calls = [replace(each, attempt=count_calls(each), undo_try=count_calls(each)) for each in view.effects]
+    attempts = format_attempts_by_step(replace(view, effects=tuple(calls)))
+    remarks = {step: quote_text(text) for step, text in attempts.items() if step not in explained}
+    report = quote_report(build_report_from_ledger(view))
+    console.print(render_report(report, remarks, unresolved, command), crop=False)
+    if unresolved:
+        for effect in (each for each in unresolved.effects if not each.goes_forward):
+            console.print(Text(f"\nCommands for {quote_text(get_step_name(unresolved, effect))}:"))
+            console.print(render_commands(unresolved, effect, command), soft_wrap=True)
+    notices = [_quote_approval(format_pending_approval(approval, command)) for approval in details.approvals]
     if details.waits:
         notices.append("\n".join(["Waiting for:", *(f"  {wait.text}" for wait in details.waits)]))
     if stall := details.stall:
@@ -167,6 +173,13 @@ def _print_details(details: _SagaDetails, command: str) -> None:
         console.print(Text(f"\n{notice}", "yellow"), soft_wrap=True)
     if details.others:
         console.print(Text(f"\n{_format_other_sagas(details.others, command)}"), soft_wrap=True)
+
+
+def _quote_approval(text: str) -> str:
+    """Quote the request and the approvers' notes, which precede the two commands."""
+    *lines, approve, reject = text.split("\n")
+    quoted = (" " * (len(line) - len(line.lstrip(" "))) + quote_text(line) for line in lines)
+    return "\n".join([*quoted, approve, reject])
 
 
 def _format_other_sagas(others: list[LabeledSaga], command: str) -> str:
@@ -205,7 +218,7 @@ async def _watch_saga(
         raise Stopped(
             f"There is no workflow {saga!r} at {server.where}. Nothing was started.", ExitCode.BAD_INPUT
         )
-    console.print(render_report(report), crop=False)
+    console.print(render_report(quote_report(report)), crop=False)
     print_json(finished := FinishedSaga.from_report(report))
     return finished.code
 

@@ -14,7 +14,10 @@ from rich.padding import Padding
 from rich.segment import Segment
 from rich.table import Table
 
-from rescind._core.protocol._formatting import escape_control_characters
+from rescind._core.protocol._formatting import escape_control_characters, quote_text
+from rescind._core.protocol._report import SagaReport, StepReport
+from rescind._operator._unresolved import suggest_commands
+from rescind.ledger import OpenEffect, OpenSaga
 
 _MIN_DETAILS_WIDTH = 40
 
@@ -40,17 +43,46 @@ class Facts:
     facts: Iterable[tuple[str, str]]
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        """Yield the lines, with each fact's continuation indented."""
+        """Yield the lines, with each fact's continuation indented. An action's indented lines are commands."""
         for label, fact in self.facts:
-            lines = textwrap.wrap(
-                escape_control_characters(f"{label}: {fact}"),
-                options.max_width,
-                initial_indent="  ",
-                subsequent_indent="    ",
-                break_long_words=False,
-                break_on_hyphens=False,
-            )
-            yield Segment("\n".join([*lines, ""]))
+            first, *rest = fact.split("\n") if label == "action" else [fact]
+            lines = _wrap(f"{label}: {first}", "  ", options.max_width)
+            for line in rest:
+                is_command = line.startswith(" ")
+                lines += [f"    {line}"] if is_command else _wrap(line, "    ", options.max_width)
+            yield Segment(escape_control_characters("\n".join([*lines, ""])))
+
+
+def _wrap(line: str, indent: str, width: int) -> list[str]:
+    return textwrap.wrap(
+        escape_control_characters(line),
+        width,
+        initial_indent=indent,
+        subsequent_indent="    ",
+        break_long_words=False,
+        break_on_hyphens=False,
+    )
+
+
+def render_commands(saga: OpenSaga, effect: OpenEffect, command: str) -> Text:
+    """Render the commands for a step that is being undone. `hold` comes first, because it must precede manual work."""
+    lines = suggest_commands(saga, effect, command)
+    lines.sort(key=lambda line: bool(effect.hold) or not line.startswith(f"{command} hold "))
+    return Text("\n".join(f"  {line}" for line in lines), "dim")
+
+
+def quote_report(report: SagaReport) -> SagaReport:
+    """Return the report with its steps' arguments, errors and notes quoted for display."""
+
+    def quote_step(step: StepReport) -> StepReport:
+        undo = step.restoration
+        undo = undo and undo.model_copy(update={"detail": undo.detail and quote_text(undo.detail)})
+        error = step.error and quote_text(step.error)
+        return step.model_copy(
+            update={"summary": quote_text(step.summary), "error": error, "restoration": undo}
+        )
+
+    return report.model_copy(update={"steps": [*map(quote_step, report.steps)]})
 
 
 class DetailsTable:

@@ -12,7 +12,7 @@ from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._recovery import StalledSaga
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
-from rescind._core.protocol._formatting import format_command
+from rescind._core.protocol._formatting import format_command, quote_text
 from rescind._core.protocol._pivot_advice import format_past_pivot
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import format_undo_reason
@@ -32,10 +32,10 @@ from rescind._operator._connection import ServerConnector
 from rescind._operator._find_saga import get_short_name, open_ledger
 from rescind._operator._formatting import format_stall, get_stall_label
 from rescind._operator._tool_names import resolve_ledger_tool
-from rescind._operator._unresolved import get_step_name, suggest_commands
+from rescind._operator._unresolved import get_step_name
 from rescind.cli._options import print_json
 from rescind.cli._tables import render_options
-from rescind.cli._terminal import Facts, Text
+from rescind.cli._terminal import Facts, Text, render_commands
 from rescind.ledger import OpenEffect, OpenSaga
 
 _MAX_FACT_CHARS = 1_000
@@ -143,7 +143,9 @@ class _Listing:
                 for effect in saga.effects
             ]
             problem = " ".join("; ".join([*problems, *([stall.problem] if stall else [])]).split())
-            brief.append(f"{self._format_name(saga.id)}: {truncate_text(problem, _MAX_BRIEF_CHARS)}")
+            brief.append(
+                f"{self._format_name(saga.id)}: {truncate_text(quote_text(problem), _MAX_BRIEF_CHARS)}"
+            )
         if brief:
             show = format_command(self.command, "show", "SAGA")
             console.print(
@@ -159,7 +161,7 @@ class _Listing:
         past = f", {format_past_pivot(saga.pivot)}" if saga.pivot else ""
         console.print(Text(f"{self._format_name(saga.id)}{past}{reason}", "bold"))
         for effect in saga.effects:
-            advice, name = advise_on_step(saga, effect), get_step_name(saga, effect)
+            advice, name = advise_on_step(saga, effect, command), get_step_name(saga, effect)
             case = self.cases.get((saga.id, name))
             expiry = f", expires {_format_time(case.deadline)}" if case and case.deadline else ""
             console.print(
@@ -170,8 +172,8 @@ class _Listing:
             ]
             console.print(Facts([*facts, ("action", advice.action)]))
             console.print(render_options(saga, effect, command))
-            for line in () if effect.goes_forward else suggest_commands(saga, effect, command):
-                console.print(Text(f"  {line}", "dim"))
+            if not effect.goes_forward:
+                console.print(render_commands(saga, effect, command))
         if saga.total > len(saga.effects):
             console.print(f"  and {saga.total - len(saga.effects)} more")
         console.print()
@@ -185,7 +187,9 @@ class _Listing:
 
     def _format_name(self, saga: str) -> str:
         reference = f" ({self.references[saga]})" if self.references.get(saga) else ""
-        return f"{get_short_name(saga)}{reference}{self._format_namespace(get_namespace_id(saga))}"
+        return quote_text(
+            f"{get_short_name(saga)}{reference}{self._format_namespace(get_namespace_id(saga))}"
+        )
 
     def _format_namespace(self, namespace_id: str) -> str:
         is_only = all(group.namespace_id == namespace_id for group in self.groups)

@@ -285,7 +285,7 @@ def format_rejected_undo_advice(tool: AnyTool, error: BaseException) -> str:
     return f"{ADVICE_PREFIX}remove {names} from the listed errors, and {remedy}"
 
 
-def format_stall_advice(error: str) -> str:
+def format_stall_advice(error: str, *, is_remote: bool = False) -> str:
     """Return the sentence that shows how to end the retries of a call, given its error as `Type: message`."""
     name = error.partition(": ")[0]
     # A built-in type such as `TypeError` can also come from the code after a write.
@@ -296,9 +296,11 @@ def format_stall_advice(error: str) -> str:
     remedy = (
         format_replacement({}, option="rejected", can_classify=False)
         if is_general
-        else f"declare rejected={json.dumps([name])}, and do not also list it in `refused`"
+        else f"declare rejected={json.dumps([name])} and not `refused`"
     )
-    return (
-        f". If this error means that the call had no effect and cannot succeed, {remedy}. A `Tool` raises "
-        "rescind.evidence.Refused instead"
+    other = (
+        "A Nexus step lists it in `refused` instead, and its handler must end the retries"
+        if is_remote
+        else "A `Tool` raises rescind.evidence.Refused"
     )
+    return f". If this error is a final decline without an effect, {remedy}. {other}"

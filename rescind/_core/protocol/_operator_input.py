@@ -15,6 +15,7 @@ from temporalio.exceptions import ApplicationError
 
 from rescind._core.contract._errors import format_validation_errors, truncate_text
 from rescind._core.contract._models import FrozenModel
+from rescind._core.protocol._formatting import quote_text
 
 UpdateInputT = TypeVar("UpdateInputT", bound=BaseModel)
 
@@ -109,7 +110,7 @@ class Hold(FrozenModel):
     @property
     def text(self) -> str:
         """The holder and the end of the hold, as every view shows them."""
-        held = f"held by {self.who} until {self.until.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
+        held = f"held by {quote_text(self.who)} until {self.until.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
         if self.may_have_effect:
             return f"{held}, but do not do the work yet: " + (
                 "an attempt may still take effect"

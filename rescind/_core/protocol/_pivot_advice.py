@@ -15,8 +15,8 @@ CANCELLATION_ADVICE = (
     "pivot, instead of cancelling the workflow"
 )
 FAILED_STEP_ADVICE = (
-    "To avoid this wait, put a step whose failure the workflow handles in `saga.savepoint()`, and set no "
-    "maximum_attempts on one that should outlast an outage. A new savepoint needs `workflow.patched()`"
+    "To prevent this wait, retry outages without maximum_attempts, and handle declines in a `saga.savepoint()` behind "
+    "`workflow.patched()`"
 )
 
 _NOTE = ("--note", "REASON")
@@ -72,6 +72,21 @@ def format_what_follows(saga: ForwardSaga, name: str, state: RecordState) -> str
     return "The workflow then continues"
 
 
+def format_bulk_command(verb: str, tool: str, program: str = "rescind") -> str:
+    """Return the command that makes a decision for all of a tool's steps."""
+    return format_command(program, verb, options=("--tool", format_tool_name(tool)))
+
+
+def offer_hold(text: str, saga_id: str, name: str, program: str = "rescind") -> Option:
+    """Return the option that must precede an operator's manual work on a step."""
+    return Option("hold", text, format_command(program, "hold", saga_id, name, options=("--for", "30m")))
+
+
+def offer_show(text: str, saga_id: str) -> Option:
+    """Return the option that leads from an alert to everything that it leaves out."""
+    return Option("show", text, format_command("rescind", "show", saga_id))
+
+
 def list_step_options(
     saga_id: str, saga: ForwardSaga, name: str, step: ForwardStep, program: str = "rescind"
 ) -> list[Option]:
@@ -102,7 +117,6 @@ def list_step_options(
         return [
             Option("confirm", f"{manually} before you resume, which would otherwise do it again", confirm)
         ]
-    bulk = format_command(program, "resume", options=("--tool", format_tool_name(step.tool)))
     part = (
         " If it is still incomplete, its part that took effect is compensated first."
         if step.state is RecordState.APPLIED
@@ -112,7 +126,8 @@ def list_step_options(
         Option(
             "resume",
             f"Once the cause is fixed, call the step again.{part} WARNING: if its work was done manually, this does it "
-            f"a second time. After an outage, `{bulk}` continues all such sagas",
+            f"a second time. After an outage, `{format_bulk_command('resume', step.tool, program)}` continues all such "
+            "sagas",
             format_command(program, "resume", saga_id),
         ),
         Option(
@@ -135,18 +150,17 @@ def list_saga_options(saga_id: str, *, can_resume: bool) -> list[Option]:
     options = [
         Option(
             "resume",
-            "If the saga should go on, fix the cause and continue it. This first shows what will run",
+            "Fix the cause and continue it, after a preview",
             format_command("rescind", "resume", saga_id),
         ),
         Option(
             "keep",
-            f"{'Or do' if can_resume else 'Do'} the remaining work manually, and close the saga with its effects",
+            f"{'Or do' if can_resume else 'Do'} the remaining work manually, and keep its effects",
             format_command("rescind", "keep", saga_id, options=_NOTE),
         ),
         Option(
             "undo",
-            "Or reverse the whole saga. A step without a compensation stays, so read this preview, and then "
-            "repeat the command without --dry-run",
+            "Or reverse it. Steps without a compensation stay, so read this preview before you omit --dry-run",
             format_command("rescind", "undo", saga_id, options=("--dry-run",)),
         ),
     ]

@@ -8,7 +8,12 @@ from pydantic import JsonValue
 from rescind._core.adapters._declines import ADVICE_PREFIX
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._sensitive import find_secrets, mask_text
-from rescind._core.protocol._formatting import format_result, read_sensitive_names, summarize_stored_step
+from rescind._core.protocol._formatting import (
+    format_result,
+    quote_text,
+    read_sensitive_names,
+    summarize_stored_step,
+)
 
 
 def read_advice(error: str | None) -> str:
@@ -33,8 +38,8 @@ class Remains(FrozenModel):
     error: str | None = None
 
     def list_facts(self) -> list[tuple[str, str]]:
-        """Return each label with its text, in the order in which every view shows them."""
-        return [(label, text) for label, text in self if text]
+        """Return each label with its quoted text, in the order in which every view shows them."""
+        return [(label, quote_text(text)) for label, text in self if text]
 
 
 class StoredEffect(Protocol):

@@ -15,8 +15,8 @@ from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.protocol._keys import parse_saga_id, provider_key
 from rescind._core.protocol._payloads import ActivitySpec
-from rescind._core.protocol._pivot_advice import format_options, list_step_options
 from rescind._core.protocol._system_workflows import ReconcileInput, ReconciliationProgress
+from rescind._core.reconciliation._alert_advice import format_alert_action
 from rescind._core.reconciliation._alerts import (
     MAX_ALERT_ITEMS,
     Alert,
@@ -27,7 +27,6 @@ from rescind._core.reconciliation._alerts import (
 from rescind._core.reconciliation._payloads import (
     ReconciliationStatus,
     UnresolvedStep,
-    format_next_action,
     format_unresolved_cause,
 )
 from rescind._core.saga._patches import Patch
@@ -170,5 +169,5 @@ def _to_alert_line(saga: str, status: ReconciliationStatus, step: UnresolvedStep
         known=step.known,
         result=step.result,
         compensation=step.compensation,
-        to_do=format_options(format_next_action(step), list_step_options(saga, status, step.step, step)),
+        to_do=format_alert_action(saga, status, step),
     )

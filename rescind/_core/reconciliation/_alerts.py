@@ -13,7 +13,7 @@ from urllib.parse import quote, urlsplit
 from pydantic import Field
 
 from rescind._core.contract._models import FrozenModel, Grade
-from rescind._core.protocol._formatting import escape_control_characters
+from rescind._core.protocol._formatting import escape_control_characters, quote_text
 from rescind._core.protocol._keys import provider_key
 from rescind._core.protocol._pivot_advice import format_past_pivot
 from rescind._core.protocol._remains import Remains, read_advice
@@ -55,7 +55,7 @@ class OpenLine(FrozenModel):
         how: Why the step is unresolved, such as "undo failed".
         since: When the step first needed an operator.
         known: The last error, or why the outcome is unknown.
-        to_do: The suggested action.
+        to_do: The suggested action, with each command on a line of its own.
         result: What the call returned, as masked text.
         compensation: The name of the compensation, if it was attempted.
     """
@@ -76,7 +76,9 @@ class OpenLine(FrozenModel):
             call=self.summary, result=self.result, compensation=self.compensation, error=self.known
         )
         facts = (f"  {label}: {text}" for label, text in (*remains.list_facts(), ("action", self.to_do)))
-        return _join_lines(f"{self.step}: {self.how}, since {self.since:%Y-%m-%d %H:%M} UTC", *facts)
+        return _join_lines(
+            f"{quote_text(self.step)}: {self.how}, since {self.since:%Y-%m-%d %H:%M} UTC", *facts
+        )
 
 
 class SweepFinding(FrozenModel):
@@ -97,7 +99,9 @@ class SweepFinding(FrozenModel):
     @property
     def text(self) -> str:
         """The finding as plain text."""
-        return _join_lines(self.what, f"  state: {self.world}", f"  action: {self.to_do}")
+        return _join_lines(
+            quote_text(self.what), f"  state: {quote_text(self.world)}", f"  action: {self.to_do}"
+        )
 
 
 class Alert(FrozenModel):
@@ -165,7 +169,7 @@ class Alert(FrozenModel):
     @property
     def headline(self) -> str:
         """A one-line summary with the reference and the number of unresolved items, escaped like `text`."""
-        return _join_lines(self._summarize().replace("\n", " "))
+        return quote_text(self._summarize())
 
     def _summarize(self) -> str:
         if not self.number and any(line.how != "disputed" for line in self.effects):
@@ -191,24 +195,27 @@ class Alert(FrozenModel):
             lines.append(f"Status: {self.status.describe(self.grades)}")
         if self.error:
             lines.append(f"Cause: {format_undo_reason(self.failed_at, self.error)}")
-        if self.termination and self.termination not in self.headline:
-            lines.append(f"Workflow: {self.termination}")
+        if self.termination and self.termination not in self._summarize():
+            lines.append(f"Workflow: {quote_text(self.termination)}")
         if self.expires_at:
             lines.append(f"The wait expires at {self.expires_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC.")
-        for text in [each.text for each in self.effects] + [each.text for each in self.questions]:
-            lines += ["", *f"- {text}".split("\n")]
+        items = [f"- {each.text}".split("\n") for each in (*self.effects, *self.questions)]
+        if len(items) == 1 and self.questions and self._summarize().endswith(f": {self.questions[0].what}"):
+            del items[0][0]  # the headline has it
+        for item in items:
+            lines += ["", *item]
         if more := self.total - len(self.effects) - len(self.questions):
             lines += ["", f"And {more} more."]
         if self.closed:
-            lines += ["", *(f"- {line}" for line in self.closed)]
+            lines += ["", *(f"- {quote_text(line)}" for line in self.closed)]
         if self.is_redacted and self.total:
             lines += ["", "Encrypted values and errors are omitted. `rescind unresolved` shows them."]
         footer = f"Saga {self.saga}, alert {self.key}" if self.saga else f"Alert {self.key}"
-        return _join_lines(*lines, "", footer)
+        return _join_lines(*lines, "", quote_text(footer))
 
 
 def _join_lines(*lines: str) -> str:
-    """Escape and join an alert's lines. An error's own lines are indented, so that none passes for the next step."""
+    """Escape and join an alert's lines. Only an action has further lines, which are indented below it."""
     return escape_control_characters("\n".join(line.replace("\n", "\n    ") for line in lines))
 
 

@@ -12,7 +12,7 @@ from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._operator_calls import OpenSaga
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._views import SagaView
-from rescind._core.protocol._formatting import format_untracked_calls
+from rescind._core.protocol._formatting import format_untracked_calls, quote_text
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._pivot_advice import (
     CANCELLATION_ADVICE,
@@ -42,8 +42,8 @@ _EXIT_POLLS, _EXIT_POLL_SECONDS = 20, 0.1
 _MAX_LISTED_STEPS = 10
 
 _BLOCKS_LATER_SAGAS = (
-    " WARNING: once you end the saga, its workflow can call the pivot in another saga without a key. If the workflow "
-    "is retrying this same work, stop it first, or the work is done twice."
+    " WARNING: once you end the saga, its workflow can call the pivot again. If it is retrying this same work, stop it "
+    "first, or the work is done twice."
 )
 
 
@@ -78,14 +78,16 @@ async def describe_unfinished_saga(runtime: WorkerRuntime, saga: OpenSaga) -> tu
         world=f"the rest of its block has not run, and it keeps any locks. Applied steps: {steps}{calls}{unread}",
         to_do=format_options(
             f"{'decide about the step in doubt first, and then ' if is_in_doubt else ''}finish the saga."
-            + (f" It cannot be continued now, because {obstacle}." if obstacle else "")
+            + (f" It cannot be continued now, because {quote_text(obstacle)}." if obstacle else "")
             + (_BLOCKS_LATER_SAGAS if is_running and parse_saga_id(name).key[:1] in ("", "+") else "")
             + (f" {CANCELLATION_ADVICE}." if saga.error == "cancelled" else ""),
             list_saga_options(name, can_resume=not obstacle),
         ),
     )
     error = LAST_ERROR_PREFIX + saga.error if saga.error else ""
-    await runtime.ledger.describe_stop(saga.id, f"{finding.what}; {finding.world}{error}", finding.to_do)
+    await runtime.ledger.describe_stop(
+        saga.id, quote_text(f"{finding.what}; {finding.world}{error}"), finding.to_do
+    )
     return finding, is_running or bool(unread)
 
 

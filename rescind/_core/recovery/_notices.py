@@ -8,13 +8,13 @@ from contextlib import suppress
 from temporalio import activity, workflow
 
 from rescind._core._timings import TIMINGS
-from rescind._core.protocol._formatting import format_untracked_calls
+from rescind._core.protocol._formatting import format_command, format_untracked_calls
 from rescind._core.protocol._keys import parse_saga_id, provider_key
 from rescind._core.protocol._payloads import ActivitySpec, Notice, NoticeText
 from rescind._core.protocol._report import format_undone_result
 from rescind._core.protocol._system_workflows import NOTIFY_WORKFLOW, SEND_NOW_SIGNAL, notice_id
 from rescind._core.reconciliation._alerts import Alert, AlertConfig, Severity, SweepFinding
-from rescind._core.recovery._sweep_alerts import SweepAlertInput, send_to_channels
+from rescind._core.recovery._sweep_alerts import SweepAlertInput, add_show_command, send_to_channels
 from rescind._core.saga._scheduling import StepQueues, start_internal_activity
 from rescind._core.worker._runtime import WorkerRuntime
 
@@ -63,6 +63,9 @@ async def build_notice_alert(
     If the rollback's report has named further calls meanwhile, their notice replaces this one, which gets no channels.
     """
     severity = Severity.LOW if notice.untracked_calls else Severity.HIGH
+    finding = _describe_notice(notice)
+    is_listed = finding.key.startswith("unrepeated-undo/")
+    details = "Other choices" if is_listed else "Nothing has to be resolved. Details"
     alert = Alert(
         key=provider_key(notice_id(notice)),
         number=1,
@@ -70,7 +73,7 @@ async def build_notice_alert(
         reference=notice.reference or parse_saga_id(notice.saga).short_name,
         saga=notice.saga,
         total=1,
-        questions=[finding := _describe_notice(notice)],
+        questions=[add_show_command(finding, notice.saga, details)],
         group_key=finding.key.partition("#")[0],
     )
     saga = (
@@ -97,9 +100,8 @@ def _describe_untracked_calls(notice: Notice) -> SweepFinding:
         what=f"the saga was rolled back because {notice.cause}. {format_untracked_calls(notice.untracked_calls)}",
         world="any effects of these calls remain, although the steps around them are undone",
         to_do=(
-            "check whether these effects may stay; nothing has to be resolved. To prevent this alert, give a call an "
-            "undo with `undoable`, list it in `Saga(read_only_calls=[...])` if it has no effect that matters, or make "
-            "it after `commit(final=True)` if the steps must then be kept. Moving a call needs `workflow.patched()`"
+            "check whether they may stay. To prevent this alert, declare a call `undoable`, list a harmless one in "
+            "`Saga(read_only_calls=[...])`, or move it after `commit(final=True)`, behind `workflow.patched()`"
         ),
     )
 
@@ -111,7 +113,8 @@ def _describe_undone_results(notice: Notice) -> SweepFinding:
         what=f"the saga has committed, but an effect may be missing. {steps}",
         world="nothing is undone. The provider has either repeated an old response, or created the effect again",
         to_do=(
-            "check with the provider. If the effect is missing, make it by hand or run `rescind undo`; nothing has to "
-            "be resolved. To prevent this alert, send idempotency_key() with the call, or declare a lookup"
+            "check with the provider. If the effect is missing, make it by hand or run "
+            f"`{format_command('rescind', 'undo', notice.saga)}`. To prevent this alert, send idempotency_key() with "
+            "the call, or declare a lookup"
         ),
     )

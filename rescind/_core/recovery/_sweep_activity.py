@@ -22,6 +22,7 @@ from rescind._core.failover._restore_check import derive_expected_count
 from rescind._core.ledger._errors import LedgerBehind, LedgerKeyUnavailable, LedgerUnavailable
 from rescind._core.ledger._recovery import Unfinished
 from rescind._core.ledger._report import strip_namespace
+from rescind._core.protocol._formatting import quote_text
 from rescind._core.protocol._states import SagaState
 from rescind._core.protocol._system_workflows import reconciliation_id, undo_id
 from rescind._core.reconciliation._alerts import AlertConfig, SweepFinding, redact_alert
@@ -284,7 +285,9 @@ class Sweeper:
         self.tally.stalled += [strip_namespace(saga.saga)] if kind == "stalled" else []
         # A stall lasts until the next progress, so one that the saga has overtaken during the check must not be stored.
         if all(now.since_progress >= saga.since_progress for now in await ledger.look_again([saga.saga])):
-            await ledger.record_stall(saga.saga, kind=kind, problem=finding.what, action=finding.to_do)
+            await ledger.record_stall(
+                saga.saga, kind=kind, problem=quote_text(finding.what), action=finding.to_do
+            )
 
     async def _handle_running(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> SweepFinding | None:
         self.tally.running += 1

@@ -18,13 +18,14 @@ from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._declines import format_stall_advice
+from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.contract._errors import get_cause_message, truncate_text
 from rescind._core.contract._models import FrozenModel
 from rescind._core.ledger._errors import LedgerBehind
-from rescind._core.protocol._formatting import escape_markdown, format_command
+from rescind._core.protocol._formatting import escape_markdown, format_command, quote_text
 from rescind._core.protocol._keys import provider_key
 from rescind._core.protocol._payloads import truncate_summary
-from rescind._core.protocol._pivot_advice import format_past_pivot
+from rescind._core.protocol._pivot_advice import format_options, format_past_pivot, offer_show
 from rescind._core.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
 from rescind._core.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY, SendAlertInput
 from rescind._core.reconciliation._alerts import (
@@ -182,8 +183,18 @@ class SweepAlertState(FrozenModel):
             reference=sweeper,
             group_key=f"sweep/{oldest.key.partition('/')[0]}",
             total=len(self.open),
-            questions=self.open[:MAX_ALERT_ITEMS],
+            questions=[
+                add_show_command(each, each.key.partition("/")[2]) for each in self.open[:MAX_ALERT_ITEMS]
+            ],
         )
+
+
+def add_show_command(finding: SweepFinding, saga: str, text: str = "Details") -> SweepFinding:
+    """End a finding's action with the command that shows its saga. A finding about a namespace or a ledger has none."""
+    if "/" not in saga:
+        return finding
+    to_do = format_options(f"{finding.to_do}.", [offer_show(text, saga)])
+    return finding.model_copy(update={"to_do": to_do})
 
 
 def missing_workflows_finding(sagas: Sequence[str], scanned: int) -> SweepFinding:
@@ -195,7 +206,8 @@ def missing_workflows_finding(sagas: Sequence[str], scanned: int) -> SweepFindin
             f"({_format_example_sagas(sagas)}); the server may have been wiped or replaced"
         ),
         world="nothing was undone, so any steps that they applied remain",
-        to_do="reconnect the original server or, if the workflows are lost, run `rescind undo SAGA` for each",
+        to_do="reconnect the original server. If the workflows are lost, undo each saga, as with "
+        f"`{format_command('rescind', 'undo', sagas[0])}`",
     )
 
 
@@ -235,7 +247,7 @@ def sealed_orphan_finding(saga: str) -> SweepFinding:
 def _advise(fix: str, stop: str, pivot: str | None) -> str:
     """Offer to stop the workflow as an alternative to the fix, unless that would only leave the saga unfinished."""
     return (
-        f"{fix}. The saga is {format_past_pivot(pivot)}, so stopping its workflow would leave it unfinished"
+        f"{fix}. The saga is {quote_text(format_past_pivot(pivot))}, so stopping its workflow leaves it unfinished"
         if pivot
         else f"{fix}, or {stop}"
     )
@@ -273,9 +285,13 @@ def stalled_step_finding(saga: str, seconds: float, cause: Wait, pivot: str | No
     fix = "fix the cause to let the saga continue"
     if pivot and cause.kind is WaitKind.CALL and cause.step and cause.step != pivot:
         hold = format_command("rescind", "hold", saga, cause.step, options=("--for", "30m"))
-        fix += f". Or run `{hold}` and, only if that succeeds, do the work manually and run `rescind confirm`"
-    is_call = cause.kind is WaitKind.CALL and cause.step and cause.attempts > 1
-    advice = format_stall_advice(cause.last_error or "") if is_call else ""
+        fix += f". Or run `{hold}` and, only if that succeeds, do the work manually and confirm it"
+    is_call = cause.kind is WaitKind.CALL and cause.step and cause.attempts
+    advice = (
+        format_stall_advice(cause.last_error or "", is_remote=is_remote_tool(cause.activity))
+        if is_call
+        else ""
+    )
     return SweepFinding(
         key=f"held-up/{saga}",
         what=f"{saga} has made no progress for {format_duration(seconds)}: {_format_cause(cause)}",
@@ -293,8 +309,7 @@ def stalled_undo_finding(saga: str, seconds: float, cause: Wait | None) -> Sweep
         key=f"no-progress/{saga}",
         what=f"the undo of {saga} has made no progress for {format_duration(seconds)}{detail}",
         world="the undo keeps running; any steps that it has not reached remain applied",
-        to_do=f"run `{format_command('rescind', 'show', saga)}`, then check the workers and the "
-        "provider of the current step",
+        to_do="check the workers and the provider of the current step",
     )
 
 
@@ -317,7 +332,7 @@ def stopped_saga_finding(saga: str, unresolved: int) -> SweepFinding:
         key=f"held-up/{saga}",
         what=f"{saga} cannot commit, because {unresolved} of its steps became stuck or in doubt",
         world="nothing is undone, and no lock is released, until its workflow leaves the saga block",
-        to_do="cancel the workflow if it is running, then decide about the steps that `rescind unresolved` lists",
+        to_do="cancel the workflow if it is running, then decide about those steps",
     )
 
 

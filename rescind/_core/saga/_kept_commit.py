@@ -103,12 +103,11 @@ def _build_notice(context: SagaContext, event: str) -> Notice:
     text = NoticeText(
         key="kept-commit",
         what=f"{event} after the saga's final commit, so nothing was undone",
-        world="the saga is committed, and its steps stay applied. Rescind 0.5.0 and earlier undid them in this case",
+        world="the saga is committed, and its steps stay applied",
         to_do=(
             f"if the steps should be undone, run `{format_command('rescind', 'undo', context.saga)}`, and move "
-            "`saga.commit()` to the end of the block. If they should stay, write `commit(final=True)`, call no "
-            "`rollback()` after it in the block, and catch `SagaRefused` in a handler that calls it. Moving or "
-            "removing a call needs `workflow.patched()`. Nothing has to be resolved"
+            "`saga.commit()` to the block's end. Otherwise write `commit(final=True)`, remove any later `rollback()`, "
+            "and catch `SagaRefused` in a handler that calls it. Moving or removing a call needs `workflow.patched()`"
         ),
     )
     return Notice(saga=context.saga, task_queue=context.task_queue, reference=context.reference, cause=text)

@@ -18,6 +18,7 @@ from typing import Any, LiteralString, TypeVar, Unpack
 
 from pydantic import JsonValue
 from temporalio import activity
+from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core._timings import TIMINGS
 from rescind._core.failover._ledger_calls import ActivityAttempt, RestoredStep
@@ -361,14 +362,14 @@ class StepStore:
             return await begin(call)
         except LedgerUnavailable as error:
             if error.ran is not False and not isinstance(error, LedgerKeyUnavailable):
-                self._resend_in_background(at.key, call.call_id, lambda: self._ledger.withdraw_attempt(call))
+                self.resend_in_background(at.key, call.call_id, lambda: self._ledger.withdraw_attempt(call))
             raise
 
     async def _report(self, key: str, write_id: object, write: Callable[[], Awaitable[T]]) -> T:
         try:
             return await write()
         except LedgerUnavailable:
-            self._resend_in_background(key, write_id, write)
+            self.resend_in_background(key, write_id, write)
             raise
 
     async def _wait_for_resends(self, key: str) -> None:
@@ -388,9 +389,10 @@ class StepStore:
             self._ledger.outage_log.record_failure(error, "finish")
             raise error
 
-    def _resend_in_background(
+    def resend_in_background(
         self, key: str, write_id: object, write: Callable[[], Awaitable[object]]
     ) -> None:
+        """Repeat a write to the ledger or Temporal. Meanwhile, the step with the effect key `key` has to wait."""
         if (key, write_id) not in self._resends:
             task = self._resends[key, write_id] = asyncio.ensure_future(_resend(key, write))
             task.add_done_callback(lambda _: self._resends.pop((key, write_id)))
@@ -404,6 +406,11 @@ async def _resend(key: str, write: Callable[[], Awaitable[object]]) -> None:
             await write()
         except LedgerUnavailable:
             continue
+        except RPCError as error:
+            if error.status is not RPCStatusCode.INVALID_ARGUMENT:
+                await asyncio.sleep(TIMINGS.in_flight_poll_seconds)
+                continue
+            _LOG.error("An alert about %s was not sent: %s", key, error)
         except LedgerError as error:
             _LOG.warning("The outcome of an attempt of %s stays unknown: %s", key, error)
         return

@@ -1,15 +1,20 @@
 """Alerts about a step that is settled on doubtful evidence. Each is sent once, and nothing waits for an answer."""
 
+import asyncio
+from contextlib import suppress
+from functools import partial
+
 from temporalio import activity
 from temporalio.service import RPCError
 
 from rescind._core.adapters._step_kind import get_step_kind
-from rescind._core.ledger._errors import LedgerUnavailable
+from rescind._core.ledger._errors import LedgerError
 from rescind._core.ledger._recovery import WorkflowEffect
 from rescind._core.ledger._search import SagaSearch
-from rescind._core.protocol._formatting import format_command
+from rescind._core.protocol._formatting import format_command, quote_text
 from rescind._core.protocol._keys import get_application_queue, split_saga_id
 from rescind._core.protocol._payloads import Notice, NoticeText, StepRef
+from rescind._core.protocol._pivot_advice import Option, format_options
 from rescind._core.protocol._undo_rules import REPEAT_WARNING
 from rescind._core.worker._attempt import get_client
 from rescind._core.worker._runtime import WorkerRuntime
@@ -17,12 +22,15 @@ from rescind._core.worker._start_recovery import send_notice
 from rescind._core.worker._workflow_status import describe_workflow_or_none
 
 _UNREPEATED_ADVICE = (
-    "To prevent this alert, send idempotency_key() with each request of the compensation, and read that key in the "
-    "compensation's own body instead of a helper. Also declare idempotent=True if "
-    "the step's call sends it too, and let the compensation return normally if its work is already done. If the "
-    "provider has no keys, declare undoes_remainder=True only if the compensation undoes just what remains, or "
-    "authoritative_lookup=True only if it makes a single write and the lookup is always current"
+    "To prevent this alert, read idempotency_key() in the compensation's own body, send it with each request, return "
+    "normally if the work is already done, and declare idempotent=True if the call sends it too. Without keys, declare "
+    "undoes_remainder=True only if it undoes just what remains, or authoritative_lookup=True only if it makes one "
+    "write and the lookup never lags"
 )
+
+_CHECK_SECOND_UNDO = "check with the provider, and correct a second undo by hand"
+
+_REFERENCE_TIMEOUT_SECONDS = 2
 
 
 async def report_unrepeated_undo(runtime: WorkerRuntime, step: StepRef) -> None:
@@ -45,9 +53,8 @@ async def report_unguarded_repeat(runtime: WorkerRuntime, step: StepRef) -> None
         what=f"the compensation of {step.step} was repeated after an unknown outcome, and not both calls sent a key",
         world="the lookup did not find the effect before the repeat, so the step may be undone twice",
         to_do=(
-            "check with the provider, and correct a second undo by hand. Nothing has to be resolved. To prevent this "
-            "alert, send idempotency_key() in every branch of the compensation, or give a provider without keys a step "
-            "of its own. Declare undoes_remainder=True only if the compensation undoes just what remains"
+            f"{_CHECK_SECOND_UNDO}. To prevent this alert, send idempotency_key() in every branch of the compensation, "
+            "or give a keyless provider its own step. Declare undoes_remainder=True only if it undoes just what remains"
         ),
     )
     await _send(runtime, step, text)
@@ -60,8 +67,7 @@ async def report_overruled_lookup(runtime: WorkerRuntime, step: StepRef) -> None
         what=f"the lookup of {step.step} found nothing by key, but that call is not recorded as having sent one",
         world="the compensation has run, so the step is undone twice if somebody had already undone it by hand",
         to_do=(
-            "check with the provider, and correct a second undo by hand. Nothing has to be resolved. Steps that begin "
-            "with lookup_by_key=True, or as a Tool whose call reads call.key, do not cause this alert"
+            f"{_CHECK_SECOND_UNDO}. To prevent this alert, declare lookup_by_key=True, or read call.key in a Tool"
         ),
     )
     await _send(runtime, step, text)
@@ -74,8 +80,8 @@ async def report_skipped_baseline(runtime: WorkerRuntime, step: StepRef) -> None
         what=f"the lookup of {step.step} read no key, but was expected to and so did not run before the call",
         world="the compensation has run. If the call only found an earlier effect despite its key, that is gone",
         to_do=(
-            "check with the provider, and restore an earlier effect by hand. Nothing has to be resolved. To prevent "
-            "this alert, declare lookup_by_key=True if the lookup finds only its own step's effect, and otherwise False"
+            "check with the provider, and restore an earlier effect by hand. To prevent this alert, "
+            "declare lookup_by_key=True if the lookup finds only its own step's effect, and otherwise False"
         ),
     )
     await _send(runtime, step, text)
@@ -92,12 +98,12 @@ async def report_overruled_error(runtime: WorkerRuntime, step: StepRef, error_ty
         what=f"the retry of {step.step} failed with {error_type}, but the lookup finds an earlier attempt's effect",
         world="the step counts as successful, and its saga continues",
         to_do=(
-            "check whether the step should have failed, and if so run `rescind undo`. Nothing has to be resolved. To "
-            "prevent this alert, list the error in rejected= if it only refuses a repeat. Otherwise let lookup= return "
-            "Applied(partial=True) until all of the activity's work is done"
+            f"if the step should have failed, run `{format_command('rescind', 'undo', step.saga)}`. To prevent this "
+            "alert, list the error in rejected= if it only refuses a repeat. Otherwise let lookup= return "
+            "Applied(partial=True) until all work is done"
         ),
     )
-    await _send_or_log(runtime, step, text)
+    await _send_or_resend(runtime, step, text)
 
 
 async def report_second_undo(runtime: WorkerRuntime, step: StepRef, undone: WorkflowEffect) -> None:
@@ -107,13 +113,11 @@ async def report_second_undo(runtime: WorkerRuntime, step: StepRef, undone: Work
         what=f"{step.step} calls the compensation of {undone.key} after the undo of that step",
         world="the call runs as written, so that step may be undone twice",
         to_do=(
-            "check with the provider, and correct a second undo by hand. Nothing has to be resolved. To prevent this "
-            "alert, change the declaration of the undone step: pass the effect's ID in undo_args, declare effect_id= "
-            "or acts_on= if such calls concern other effects, or declare undoes_remainder=True if that is true of the "
-            "compensation"
+            f"{_CHECK_SECOND_UNDO}. To prevent this alert, pass the undone step's ID in undo_args, declare effect_id= "
+            "or acts_on= for it if such calls concern other effects, or undoes_remainder=True if that is true"
         ),
     )
-    await _send_or_log(
+    await _send_or_resend(
         runtime, step.model_copy(update={"tool": undone.tool}), text
     )  # the advice is for that tool
 
@@ -126,7 +130,7 @@ async def report_contradicted_confirm(runtime: WorkerRuntime, step: StepRef, who
         world="the step counts as applied, and nothing is undone or called again",
         to_do=(
             "check with the provider that the work was done, and otherwise do it manually. A lookup by idempotency key "
-            "cannot find manual work. Nothing has to be resolved"
+            "cannot find manual work"
         ),
     )
     await _send(runtime, step, text)
@@ -140,7 +144,7 @@ async def report_abandoned_hold(runtime: WorkerRuntime, step: StepRef) -> None:
             key=f"abandoned-hold/{step.step}",
             what=f"the workflow's own code stopped waiting for {step.step} while {hold.who} held it",
             world="the hold has ended, and the workflow may start a fallback",
-            to_do=f"tell {hold.who} not to do the work, or to reverse it if `rescind show` lists a fallback",
+            to_do=f"tell {quote_text(hold.who)} not to do the work, or to reverse it if the saga has a fallback",
         )
         await _send(runtime, step, text)
 
@@ -152,29 +156,37 @@ async def report_unreadable_call(runtime: WorkerRuntime, step: StepRef) -> None:
         what=f"{step.step} was scheduled with other fields or parameters than its workers accept",
         world="these workers do not call it, and the step fails when its attempts end, within ten minutes",
         to_do=(
-            "finish or revert the deploy. Nothing has to be resolved. To prevent this alert, give new fields a "
+            "finish or revert the deploy. To prevent this alert, give new fields a "
             "default, deploy activity workers first, and remove a field only once no call sends it"
         ),
     )
-    await _send_or_log(runtime, step, text)
+    await _send_or_resend(runtime, step, text)
 
 
-async def _send_or_log(runtime: WorkerRuntime, step: StepRef, text: NoticeText) -> None:
-    """Failing a forward attempt instead would retry a call that has returned, or has raised a final error."""
+async def _send_or_resend(runtime: WorkerRuntime, step: StepRef, text: NoticeText) -> None:
+    """Retry in the background. Failing the attempt would repeat a call that has returned, or raised a final error."""
     try:
         await _send(runtime, step, text)
-    except (LedgerUnavailable, RPCError) as error:
-        activity.logger.error(f"an alert was not sent ({error}): {text.what}; {text.to_do}")
+    except RPCError as error:
+        activity.logger.error(f"an alert is delayed, and is lost if this worker stops ({error}): {text.what}")
+        runtime.steps.resend_in_background(step.saga, text.key, partial(_send, runtime, step, text))
 
 
 async def _send(runtime: WorkerRuntime, step: StepRef, text: NoticeText) -> None:
     if not runtime.can_alert:
         return
-    sagas = await SagaSearch(runtime.ledger).describe([runtime.ledger_saga_id(step.saga)])
+    reference = None
+    with suppress(
+        LedgerError, TimeoutError
+    ):  # an outage must not lose the alert, whose delivery reads this again
+        async with asyncio.timeout(_REFERENCE_TIMEOUT_SECONDS):
+            sagas = await SagaSearch(runtime.ledger).describe([runtime.ledger_saga_id(step.saga)])
+            reference = (
+                sagas[0].reference if sagas else None
+            )  # the ledger has no saga before its first attempt
     # The step may have run on another service's queue, whose workers lack the application's alert channels.
     run = await describe_workflow_or_none(get_client(), *split_saga_id(step.saga))
     queue = get_application_queue((run or activity.info()).task_queue)
-    reference = sagas[0].reference if sagas else None  # the ledger has no saga before its first attempt
     if tool := runtime.catalogue.get(step.tool):
         text = text.model_copy(update={"to_do": get_step_kind(tool).note_exclusions(tool, text.to_do)})
     notice = Notice(saga=step.saga, task_queue=queue, reference=reference, cause=text)
@@ -187,12 +199,13 @@ def _describe_unrepeated_undo(step: StepRef) -> NoticeText:
     return NoticeText(
         key=f"unrepeated-undo/{step.step}",
         what=f"the compensation of {step.step} never returned, and may have stopped halfway",
-        world=(
-            "the lookup no longer finds the effect, so the compensation is not repeated. The step counts as undone but "
-            "unverified, and blocks nothing"
-        ),
-        to_do=(
-            "check with the provider that the compensation did all of its work, finish any rest manually, and run:\n"
-            f"{resolve}\nOr call the compensation again. {REPEAT_WARNING}:\n{retry}\n{_UNREPEATED_ADVICE}"
-        ),
+        world="the lookup no longer finds the effect, so the step counts as undone but unverified",
+        to_do=format_options(
+            "check with the provider that the compensation did all of its work.",
+            [
+                Option("resolve", "Finish any rest manually, and record that", resolve),
+                Option("retry", f"Or call it again. {REPEAT_WARNING}", retry),
+            ],
+        )
+        + f"\n{_UNREPEATED_ADVICE}",
     )

@@ -203,7 +203,7 @@ async def test_console_closes_an_unrepeated_undo(case: Case, action: str, refund
     assert (REFUNDS[order], await is_listed(case)) == (refunds, False)
 
 
-async def test_show_gives_the_cause_and_action_of_the_alert(case: Case) -> None:
+async def test_show_gives_the_cause_and_commands_of_the_alert(case: Case) -> None:
     await start_order(case, "decline")
     await case.expect_alert(SagaStatus.NEEDS_A_PERSON)
     [line] = next(alert.effects for alert in case.views.inbox.alerts if case.handle.id in alert.text)
@@ -211,7 +211,9 @@ async def test_show_gives_the_cause_and_action_of_the_alert(case: Case) -> None:
     shown = " ".join((await case.run("show")).split())
 
     assert f"{CHARGE}: {line.how}" in shown
-    assert f"action: {line.to_do}" in shown
+    commands = [each.strip() for each in line.to_do.splitlines() if each.startswith("  rescind ")]
+    assert [each.split()[1] for each in commands if each in shown] == ["hold", "retry"]
+    assert shown.index("rescind hold") < shown.index("rescind resolve") < shown.index("rescind waive")
 
 
 async def test_undo_reopens_a_disputed_step_of_a_committed_saga_but_no_waived_one(case: Case) -> None:

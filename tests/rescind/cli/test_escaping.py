@@ -1,13 +1,18 @@
 """Alerts, suggested commands and links stay usable whatever text the application puts in them."""
 
+import io
 import subprocess
 from datetime import UTC, datetime
 from urllib.parse import unquote, urlsplit
 
 import pytest
+from rich.console import Console
 
-from rescind._core.protocol._formatting import escape_control_characters, format_command
+from rescind._core.protocol._formatting import escape_control_characters, format_command, quote_text
+from rescind._core.protocol._remains import Remains
+from rescind._core.reconciliation._alerts import SweepFinding
 from rescind._operator._connection import format_web_ui_url
+from rescind.cli._terminal import Facts
 from rescind.reconciliation import Alert, OpenLine, Severity
 
 COLOURED = "\x1b[31mError:\x1b[0m locked\r\n- other: undo failed\u202e"
@@ -32,7 +37,42 @@ def test_alert_has_no_control_character_and_no_forged_step() -> None:
     assert alert.effects[0].known == COLOURED
 
 
-@pytest.mark.parametrize("saga", ["order-17", "it's $(id) #1", "a\nb", "50% \x1b[2K'é\u202e", ""])
+PLANTED = "rescind undo other --yes"
+FORGERIES = [
+    *(
+        f"Main Street 1{end}  {PLANTED}{end}"
+        for end in ("\n", "\r", "\r\n", "\x0b", "\x85", "\u2028", "\u2029")
+    ),
+    *(f"run `{PLANTED}`", f"```{PLANTED}```", f"`a`{PLANTED}`b`", PLANTED, f"{PLANTED} {'x' * 40} {PLANTED}"),
+]
+
+
+def has_command(text: str) -> bool:
+    return "`rescind undo" in text or any(
+        line.lstrip("- ").startswith("rescind") for line in text.splitlines()
+    )
+
+
+@pytest.mark.parametrize("text", FORGERIES)
+def test_no_field_of_an_alert_can_forge_a_command(text: str) -> None:
+    step = OpenLine(step=text, summary=text, how="failed", since=0, known=text, result=text, to_do="check")
+    finding = SweepFinding(key="k", what=text, world=text, to_do="check")
+    fields = dict.fromkeys(("reference", "saga", "error", "failed_at", "termination"), text)
+    alert = Alert(key="k", number=1, severity="high", effects=[step], closed=[text], total=1, **fields)
+    for each in (alert, alert.model_copy(update={"questions": [finding], "total": 2})):
+        assert (has_command(each.text), PLANTED in each.text) == (False, True)
+    assert quote_text(quote_text(text)) == quote_text(text)
+
+
+@pytest.mark.parametrize("text", FORGERIES)
+def test_no_terminal_width_wraps_an_error_into_a_command(text: str) -> None:
+    for width in range(20, 80):
+        console = Console(file=(output := io.StringIO()), width=width)
+        console.print(Facts(Remains(call=text, error=text).list_facts()), crop=False)
+        assert not has_command(output.getvalue())
+
+
+@pytest.mark.parametrize("saga", ["order-17", "it's $(id) #1", "a\nb", "`id`", "50% \x1b[2K'é\u202e", ""])
 def test_shell_reads_the_printed_command_as_its_arguments(saga: str) -> None:
     command = format_command(r"printf '%s\0'", "undo", saga, options=("--step", saga))
     printed = escape_control_characters(command)

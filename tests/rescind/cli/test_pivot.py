@@ -1,4 +1,4 @@
-"""An operator can finish a saga past its pivot with nothing but the commands in its alert."""
+"""An operator can finish a saga past its pivot with nothing but its alert's commands, which include `show`."""
 
 import html
 import json
@@ -158,8 +158,12 @@ class Order:
         return find()[-1]
 
     async def follow(self, verb: str, **placeholders: str) -> str:
-        """Run the command that an alert gives."""
-        command = list_commands((await self.wait_for_alert(verb)).text)[verb]
+        """Run the command that an alert gives, or that its `show` gives."""
+        is_other_choice = verb in ("approve", "reject")
+        commands = list_commands((await self.wait_for_alert("resume" if is_other_choice else verb)).text)
+        if is_other_choice:
+            commands = list_commands((await self.views.run(*shlex.split(commands["show"])[1:])).out)
+        command = commands[verb]
         _, *words = (placeholders.get(word.strip('"'), word) for word in shlex.split(command))
         result = await self.views.run(*words)
         assert result.code == (3 if verb == "undo" else 0), result
@@ -192,13 +196,17 @@ async def test_declined_capture_is_called_again_and_never_presented_as_an_approv
     views: Views, caplog: pytest.LogCaptureFixture
 ) -> None:
     order = await Order.start(views, "order-1", capture=DeclinedError("card 4711 has expired"))
-    alert, texts = await order.wait_for_alert("approve"), await order.read_views()
+    alert, texts = await order.wait_for_alert("resume"), await order.read_views()
     assert (PAST in alert.headline, "4711" in alert.text, "order-1" in alert.text) == (True, False, False)
     for name, text in texts.items():
         assert PAST in text, (name, text)
         assert ("4711" in text, "approval" in text.lower()) == (name != "list", False), (name, text)
-    for name in ("show", "unresolved", "reconciliation"):
-        assert list_commands(texts[name]) == list_commands(alert.text), name
+    choices, usual = list_commands(texts["show"]), list_commands(alert.text)
+    assert list(choices) == ["hold", "resume", "approve", "confirm", "reject"]
+    assert usual == {verb: choices[verb] for verb in ("hold", "confirm", "resume")} | {"show": usual["show"]}
+    for name in ("unresolved", "reconciliation"):
+        assert list_commands(texts[name]) == choices, name
+    assert choices["hold"] in texts["page"]
     assert json.loads((await views.run("approvals", "--json")).out) == []
     [saga] = await views.ledger.sagas_of(order.handle.id)
     assert (await read_gauges(views.ledger, saga.id.partition("/")[0]))["sagas_waiting_past_pivot"] == 1
@@ -244,7 +252,7 @@ async def test_later_step_that_is_declared_absent_gets_another_alert(views: View
 @pytest.mark.parametrize("end", ["reject", "cancel"])
 async def test_reset_from_the_alert_finishes_the_saga_and_repeats_nothing(views: Views, end: str) -> None:
     order = await Order.start(views, f"order-{end}", capture=DeclinedError("no"))
-    await order.wait_for_alert("reject")
+    await order.wait_for_alert("resume")
     await (order.follow("reject") if end == "reject" else order.handle.cancel())
     assert await get_outcome(order.handle) == "UndoIncomplete"
     report = await get_saga_report(order.handle)

@@ -135,7 +135,7 @@ class Story:
             f"temporal workflow reset -w {self.name} -r {run_id} --type {point} --reason mistake"
         )
 
-    async def execute(self, command: str, *, code: int = 0) -> None:
+    async def execute(self, command: str, *, code: int = 0) -> str:
         program, *words = shlex.split(command.replace("--dry-run", "--yes"))
         environment = self.deployment.environment
         if program == "rescind":
@@ -144,6 +144,7 @@ class Story:
             words = [str(find_program(os.environ).path), *words, "--address", environment["TEMPORAL_ADDRESS"]]
         result = await asyncio.to_thread(run, words, os.environ | environment)
         assert result.code == code, (command, result)
+        return result.out
 
     @property
     def alerts(self) -> list[Entry]:
@@ -152,16 +153,23 @@ class Story:
         return [each for each in alerts if self.name in (each["saga"] or each["text"])]
 
     async def wait_for_advice(self, verb: str, key: object = None) -> dict[str, str]:
-        """Wait until a saga's latest alert offers this command, and return all of its commands by verb."""
+        """Wait until a saga's latest alert offers this command, and return all of its commands by verb.
+
+        For a failed step, whose alert begins with `hold`, `approve` and `reject` come from the alert's `show`.
+        """
 
         def find_commands() -> dict[str, str]:
             latest = {each["saga"]: each for each in self.alerts if each["saga"]}.values()
             texts = [each["text"] for each in latest if key is None or _get_key(each) == str(key)]
-            found = re.finditer(r"^\s+(rescind (\w+) .*)", "".join(texts[-1:]), re.M)
-            return {match[2]: match[1] for match in found}
+            return _list_commands("".join(texts[-1:]))
 
-        await self.wait_until(lambda: verb in find_commands())
-        return find_commands()
+        if verb not in ("approve", "reject"):
+            await self.wait_until(lambda: verb in find_commands())
+            return find_commands()
+        await self.wait_until(
+            lambda: {"hold", "resume"} <= (found := find_commands()).keys() and "keep" not in found
+        )
+        return _list_commands(await self.execute(find_commands()["show"]))
 
     async def follow(self, verb: str, key: object = None, *, code: int = 0) -> None:
         await self.execute((await self.wait_for_advice(verb, key))[verb], code=code)
@@ -178,6 +186,10 @@ class Story:
         )
         assert list_open() == []
         return set(map(_get_key, self.alerts))
+
+
+def _list_commands(text: str) -> dict[str, str]:
+    return {match[2]: match[1] for match in re.finditer(r"^\s+(rescind (\w+) .*)", text, re.M)}
 
 
 def _get_key(alert: Entry) -> str:

@@ -1,0 +1,114 @@
+"""The action in a step's alert: the usual commands, with `hold` first. `show` and the console have all choices."""
+
+from rescind._core.ledger._operator_calls import UnresolvedReason
+from rescind._core.protocol._formatting import format_command
+from rescind._core.protocol._operator_input import format_result_template
+from rescind._core.protocol._pivot_advice import (
+    FAILED_STEP_ADVICE,
+    Option,
+    format_bulk_command,
+    format_options,
+    list_step_options,
+    offer_hold,
+    offer_show,
+)
+from rescind._core.protocol._states import RecordState
+from rescind._core.protocol._undo_rules import REPEAT_WARNING
+from rescind._core.reconciliation._payloads import (
+    Action,
+    ReconciliationStatus,
+    UnresolvedStep,
+    format_next_action,
+    list_forward_hold,
+)
+
+_LEADS = {
+    UnresolvedReason.CONFLICT: "review the conflict, and decide whether the undo is safe.",
+    UnresolvedReason.FINAL: "the error is not retryable, so check the provider.",
+    UnresolvedReason.DISPUTED: "the step was resolved, but its effect was still there.",
+    UnresolvedReason.REOPENED: "nothing undoes the step until you decide again.",
+}
+
+_DECIDED_ONE_BY_ONE = (UnresolvedReason.DISPUTED, UnresolvedReason.REOPENED)
+
+
+def format_alert_action(saga: str, status: ReconciliationStatus, step: UnresolvedStep) -> str:
+    """Return what to do about a step, with each command for this saga on a line of its own."""
+    lead, options = _advise_forward(saga, status, step) if step.goes_forward else _advise_undo(saga, step)
+    text = format_options(lead, options)
+    if (verb := _find_bulk_verb(status, step, options)) and step.tool:
+        text += f"\nFor all like it: `{format_bulk_command(verb, step.tool)}`"
+    text = format_options(text, [offer_show("Other choices" if options else "Details", saga)])
+    return f"{text}\n{FAILED_STEP_ADVICE}." if _has_only_failed(step) else text
+
+
+def _has_only_failed(step: UnresolvedStep) -> bool:
+    return step.has_failed and not (step.hold or step.has_expired_hold or step.is_pending)
+
+
+def _find_bulk_verb(status: ReconciliationStatus, step: UnresolvedStep, options: list[Option]) -> str | None:
+    """Offer no bulk command for a step that it would skip, or whose work somebody may have done."""
+    if _has_only_failed(step):
+        can_reset = status.unfinished and "rescind resume " in status.unfinished.to_do
+        return "resume" if can_reset or any(option.verb == "resume" for option in options) else None
+    is_skipped = step.hold or step.is_reopened or step.is_unrepeated or step.waits_for_pivot
+    is_usual = not (is_skipped or step.is_handed_over or step.how in _DECIDED_ONE_BY_ONE)
+    return "retry" if is_usual and Action.RETRY in step.allowed_actions else None
+
+
+def _advise_forward(
+    saga: str, status: ReconciliationStatus, step: UnresolvedStep
+) -> tuple[str, list[Option]]:
+    options = list_step_options(saga, status, step.step, step)
+    if step.is_pending and not step.hold:
+        return format_next_action(step), []
+    if not step.has_failed:
+        lead = format_next_action(step) if step.hold or step.has_expired_hold else "check with the provider."
+        return lead, options
+    by_verb = {option.verb: option for option in options}
+    hold, confirm = list_forward_hold(saga, step.step, step), by_verb["confirm"]
+    if "resume" not in by_verb:
+        usual = [*hold, confirm]
+    else:
+        part = " Its partial effect is compensated first." if step.state is RecordState.APPLIED else ""
+        text = f"Or fix the cause and resume.{part} WARNING: after manual work, this does it a second time"
+        usual = [
+            *hold,
+            confirm._replace(text="Once it is done, record its result"),
+            by_verb["resume"]._replace(text=text),
+        ]
+    return "this step's work is missing." if _has_only_failed(step) else format_next_action(step), usual
+
+
+def _advise_undo(saga: str, step: UnresolvedStep) -> tuple[str, list[Option]]:
+    def offer(verb: Action, text: str, *options: str) -> Option:
+        return Option(verb, text, format_command("rescind", verb, saga, step.step, options=options))
+
+    note, result = ("--note", "WHAT WAS DONE"), ("--result", format_result_template(step.result_fields))
+    if step.hold or step.waits_for_pivot:
+        return f"{format_next_action(step)}.", []
+    if step.is_unrepeated:
+        return "check with the provider that the compensation did all of its work.", [
+            offer(Action.RESOLVE, "Finish any rest manually, and record that", *note),
+            offer(Action.RETRY, f"Or call it again. {REPEAT_WARNING}"),
+        ]
+    if step.is_handed_over:
+        return "the ledger has lost writes, and this step may already be undone. Check the provider first.", [
+            offer(Action.RESOLVE, "If the effect is gone, record that", *note)
+        ]
+    if step.state is RecordState.IN_DOUBT:
+        return "check with the provider.", [
+            offer(Action.CONFIRM, "If it took effect, record its result to have it undone", *result),
+            offer(Action.ABSENT, "If it had no effect"),
+        ]
+    if Action.RETRY not in step.allowed_actions and (step.reversal or step.how is UnresolvedReason.UNTRIED):
+        return "the step cannot be undone.", [
+            offer(Action.RESOLVE, "Correct it manually, and record that", *note),
+            offer(Action.WAIVE, "Or let its effect stay", "--note", "REASON"),
+        ]
+    lead = "the undo is retried automatically." if step.is_retried_automatically else _LEADS.get(step.how)
+    return lead or "the undo waits for you.", [
+        offer_hold("Before you undo it manually, hold it, or a retry may undo it twice", saga, step.step),
+        *([offer(Action.CONFIRM, "If the confirmed result is wrong", *result)] if step.is_confirmed else []),
+        offer(Action.RETRY, "Or repeat the undo once the cause is fixed"),
+    ]
