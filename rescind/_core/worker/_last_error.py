@@ -10,10 +10,10 @@ from contextlib import asynccontextmanager
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind._core.contract._errors import truncate_text
+from rescind._core.contract._errors import get_cause_message, truncate_text
 from rescind._core.protocol._payloads import FailedUndo
 from rescind._core.worker._existing_activities import decode_failure, fetch_last_failure
-from rescind._core.worker._failures import TooLate, truncated_message
+from rescind._core.worker._failures import TooLate
 from rescind._core.worker._late_requests import WAIT_SUFFIX
 
 _WAIT_TYPES = ("InFlight", "LookupFailed", "TooLate")
@@ -33,7 +33,7 @@ async def keep_last_error() -> AsyncGenerator[None]:
         last = await _fetch_call_error() if _is_wait(wait) and activity.info().attempt > 1 else None
         if last is None:
             raise
-        message, kind = truncated_message(last), last.type if isinstance(last, ApplicationError) else None
+        message, kind = get_cause_message(last), last.type if isinstance(last, ApplicationError) else None
         # A final wait has reached the call's deadline. As in Temporal, the step then fails with the call's error.
         if not wait.non_retryable:
             message = truncate_text(message, _MAX_ERROR_CHARS)

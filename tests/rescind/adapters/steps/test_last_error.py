@@ -49,7 +49,7 @@ async def test_temporal_and_the_views_show_the_error_during_a_wait(app: App, led
         view = await Sagas(app.client, ledger, app.queue).view(handle)
         [wait] = await fetch_waits(app.client, view.id.partition("/")[2], view.effects)
         await handle.terminate()
-    assert (wait.attempts, wait.text.count(CAUSE)) == (1, 1)
+    assert (wait.attempts, wait.text.count(CAUSE), wait.text.count("RuntimeError")) == (1, 1, 1)
 
 
 async def test_deadline_during_a_wait_has_the_providers_error(app: App) -> None:
