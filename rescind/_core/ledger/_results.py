@@ -249,8 +249,8 @@ class Fenced:
     clock: float | None = field(default=None, compare=False)
     unanswered_for: float | None = field(default=None, compare=False)
     errors: tuple[tuple[str, bool] | None, ...] = field(default=(), compare=False)
-    error: str | None = field(default=None, compare=False)
     is_pending: bool = False
+    error: str | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
