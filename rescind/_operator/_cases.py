@@ -123,11 +123,6 @@ def format_count(count: int, noun: str) -> str:
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
-def format_tool_command(program: str, verb: str, tool: str) -> str:
-    """Return a command for all sagas of a tool. One that changes them shows a preview and asks first."""
-    return format_command(program, verb, options=("--tool", tool))
-
-
 def format_totals(cases: Sequence[OpenCase]) -> str:
     """Say how many cases there are, and in how many sagas if that differs."""
     total, sagas = format_count(len(cases), "open case"), len({case.saga for case in cases})

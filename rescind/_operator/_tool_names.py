@@ -5,8 +5,9 @@ from contextlib import suppress
 
 from rescind._core.contract._tool_names import format_tool_name, list_stored_names, to_identifier
 from rescind._core.ledger._search import SagaFilter, SagaSearch
+from rescind._core.protocol._formatting import format_tool_command
 from rescind._core.protocol._remains import get_compensation_name
-from rescind._operator._cases import CaseGroup, format_tool_command, group_cases, list_cases
+from rescind._operator._cases import CaseGroup, group_cases, list_cases
 from rescind._operator._errors import ExitCode, Stopped
 from rescind.ledger import Ledger, LedgerKeyUnavailable
 from rescind.parsing import nearest

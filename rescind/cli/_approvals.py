@@ -23,6 +23,7 @@ from rescind._core.protocol._formatting import (
     format_approver_count,
     format_command,
     format_step_summary,
+    quote_text,
 )
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._operator._connection import Server, ServerConnector
@@ -172,10 +173,10 @@ def _format_approval_details(approval: OpenGate, command: str) -> str:
     digest = ("--digest", approval.digest) if has_request_changed(approval) else ()
     lines = [
         *(["The request has changed, and approvals of the old one no longer count."] if digest else []),
-        _summarize_pending_step(approval),
+        quote_text(_summarize_pending_step(approval)),
         *_format_unsummarized_fields(get_approval_details(approval)["request"]),
         f"requested {since}, expires {until}; requires {format_approver_count(approval.people)}; approvals: "
-        f"{approvers or 'none'}",
+        f"{quote_text(approvers) or 'none'}",
         *_format_blocked_sagas(approval),
         format_command(command, "approve", target, options=(*step, *digest)),
         format_command(command, "reject", target, options=(*step, "--note", "REASON")),
@@ -200,8 +201,9 @@ def _format_unsummarized_fields(request: JsonValue) -> list[str]:
 
 
 def _format_full_field(name: str, text: str) -> list[str]:
+    """An approver must see the exact text, so a bar marks each line instead, and none passes for a command."""
     lines = escape_control_characters(text).splitlines()
-    return [f"{name}: {lines[0]}"] if len(lines) == 1 else [f"{name}:", *(f"    {line}" for line in lines)]
+    return [f"{name}: {lines[0]}"] if len(lines) == 1 else [f"{name}:", *(f"  | {line}" for line in lines)]
 
 
 def _approval_to_json(approval: OpenGate) -> dict[str, Any]:

@@ -30,7 +30,7 @@ from rescind.cli._journal_format import format_journal_json, render_journal
 from rescind.cli._options import HelpPanel, JsonOption, SagaArgument
 from rescind.cli._start import format_watch_command
 from rescind.cli._tables import format_attempts_by_step, render_report
-from rescind.cli._terminal import Text, quote_report, render_commands
+from rescind.cli._terminal import Text, render_commands
 from rescind.cli._watch import follow_in_ledger, follow_saga
 from rescind.ledger import Ledger, OpenGate, OpenSaga, SagaView
 
@@ -158,13 +158,13 @@ def _print_details(details: _SagaDetails, command: str) -> None:
     calls = [replace(each, attempt=count_calls(each), undo_try=count_calls(each)) for each in view.effects]
     attempts = format_attempts_by_step(replace(view, effects=tuple(calls)))
     remarks = {step: quote_text(text) for step, text in attempts.items() if step not in explained}
-    report = quote_report(build_report_from_ledger(view))
+    report = build_report_from_ledger(view)
     console.print(render_report(report, remarks, unresolved, command), crop=False)
     if unresolved:
         for effect in (each for each in unresolved.effects if not each.goes_forward):
             console.print(Text(f"\nCommands for {quote_text(get_step_name(unresolved, effect))}:"))
             console.print(render_commands(unresolved, effect, command), soft_wrap=True)
-    notices = [_quote_approval(format_pending_approval(approval, command)) for approval in details.approvals]
+    notices = [format_pending_approval(approval, command) for approval in details.approvals]
     if details.waits:
         notices.append("\n".join(["Waiting for:", *(f"  {wait.text}" for wait in details.waits)]))
     if stall := details.stall:
@@ -173,13 +173,6 @@ def _print_details(details: _SagaDetails, command: str) -> None:
         console.print(Text(f"\n{notice}", "yellow"), soft_wrap=True)
     if details.others:
         console.print(Text(f"\n{_format_other_sagas(details.others, command)}"), soft_wrap=True)
-
-
-def _quote_approval(text: str) -> str:
-    """Quote the request and the approvers' notes, which precede the two commands."""
-    *lines, approve, reject = text.split("\n")
-    quoted = (" " * (len(line) - len(line.lstrip(" "))) + quote_text(line) for line in lines)
-    return "\n".join([*quoted, approve, reject])
 
 
 def _format_other_sagas(others: list[LabeledSaga], command: str) -> str:
@@ -218,7 +211,7 @@ async def _watch_saga(
         raise Stopped(
             f"There is no workflow {saga!r} at {server.where}. Nothing was started.", ExitCode.BAD_INPUT
         )
-    console.print(render_report(quote_report(report)), crop=False)
+    console.print(render_report(report), crop=False)
     print_json(finished := FinishedSaga.from_report(report))
     return finished.code
 

@@ -7,7 +7,7 @@ from rich.segment import Segment, Segments
 
 from rescind._core.contract._models import Grade
 from rescind._core.ledger._report import strip_namespace
-from rescind._core.protocol._formatting import escape_control_characters
+from rescind._core.protocol._formatting import escape_control_characters, quote_text
 from rescind._core.protocol._report import Outcome, SagaReport, StepReport
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import format_undo_reason
@@ -159,6 +159,20 @@ def format_attempts_by_step(view: SagaView) -> dict[str, str]:
     return remarks
 
 
+def quote_report(report: SagaReport) -> SagaReport:
+    """Return the report with its steps' arguments, errors and notes quoted for display."""
+
+    def quote_step(step: StepReport) -> StepReport:
+        undo = step.restoration
+        undo = undo and undo.model_copy(update={"detail": undo.detail and quote_text(undo.detail)})
+        error = step.error and quote_text(step.error)
+        return step.model_copy(
+            update={"summary": quote_text(step.summary), "error": error, "restoration": undo}
+        )
+
+    return report.model_copy(update={"steps": [*map(quote_step, report.steps)]})
+
+
 def render_report(
     report: SagaReport,
     remarks: Mapping[str, str] | None = None,
@@ -169,6 +183,7 @@ def render_report(
 
     See `render_steps` for `remarks`. With `unresolved`, such steps have the cause and action that their alert has.
     """
+    report = quote_report(report)
     parts: list[RenderableType] = [Text(format_headline(report), _get_status_style(report.status))]
     if report.error and report.outcome is not Outcome.CANCELED:
         parts.append(Text(format_undo_reason(report.failed_at, report.error)))

@@ -14,8 +14,7 @@ from rich.padding import Padding
 from rich.segment import Segment
 from rich.table import Table
 
-from rescind._core.protocol._formatting import escape_control_characters, quote_text
-from rescind._core.protocol._report import SagaReport, StepReport
+from rescind._core.protocol._formatting import escape_control_characters
 from rescind._operator._unresolved import suggest_commands
 from rescind.ledger import OpenEffect, OpenSaga
 
@@ -65,24 +64,8 @@ def _wrap(line: str, indent: str, width: int) -> list[str]:
 
 
 def render_commands(saga: OpenSaga, effect: OpenEffect, command: str) -> Text:
-    """Render the commands for a step that is being undone. `hold` comes first, because it must precede manual work."""
-    lines = suggest_commands(saga, effect, command)
-    lines.sort(key=lambda line: bool(effect.hold) or not line.startswith(f"{command} hold "))
-    return Text("\n".join(f"  {line}" for line in lines), "dim")
-
-
-def quote_report(report: SagaReport) -> SagaReport:
-    """Return the report with its steps' arguments, errors and notes quoted for display."""
-
-    def quote_step(step: StepReport) -> StepReport:
-        undo = step.restoration
-        undo = undo and undo.model_copy(update={"detail": undo.detail and quote_text(undo.detail)})
-        error = step.error and quote_text(step.error)
-        return step.model_copy(
-            update={"summary": quote_text(step.summary), "error": error, "restoration": undo}
-        )
-
-    return report.model_copy(update={"steps": [*map(quote_step, report.steps)]})
+    """Render the commands for a step that is being undone."""
+    return Text("\n".join(f"  {line}" for line in suggest_commands(saga, effect, command)), "dim")
 
 
 class DetailsTable:

@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Annotated, Any, Literal, TypeAlias, TypeVar, cast
 
 import psycopg
-from pydantic import BeforeValidator, JsonValue
+from pydantic import BeforeValidator, Field, JsonValue
 
 from rescind._core.contract._models import Repeat
 from rescind._core.ledger._connection import LedgerConnection, ResultDecoder, call_function, object_decoder
@@ -71,8 +71,8 @@ class EffectView:
     is_unrepeated: bool = False
     can_hold_forward: bool = False
     is_contradicted: bool = False
-    unmade: int | None = None
-    undo_unmade: int | None = None
+    unsent_attempts: Annotated[int | None, Field(validation_alias="unmade")] = None
+    unsent_undo_attempts: Annotated[int | None, Field(validation_alias="undo_unmade")] = None
 
     def mask_values(self) -> tuple[JsonValue, JsonValue]:
         """Return the request and the result, masked together because each may quote the other's sensitive values."""

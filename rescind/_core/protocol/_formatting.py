@@ -314,6 +314,11 @@ def format_command(command: str, *arguments: str, options: Sequence[str] = ()) -
     return " ".join(filter(None, [command, *map(_quote_argument, words)]))
 
 
+def format_tool_command(program: str, verb: str, tool: str) -> str:
+    """Return a command for all sagas of a tool. One that changes them shows a preview and asks first."""
+    return format_command(program, verb, options=("--tool", tool))
+
+
 def _quote_argument(word: str) -> str:
     if "\n" in word or "`" in word or escape_control_characters(word) != word:
         # These would be escaped and so name another ID, or look like another command. Bash and zsh decode `$'\xNN'`.

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple, Protocol
 
 from rescind._core.contract._tool_names import format_tool_name
-from rescind._core.protocol._formatting import format_command
+from rescind._core.protocol._formatting import format_command, format_tool_command
 from rescind._core.protocol._operator_input import Hold, ResultField, list_result_options
 from rescind._core.protocol._states import RecordState
 
@@ -72,11 +72,6 @@ def format_what_follows(saga: ForwardSaga, name: str, state: RecordState) -> str
     return "The workflow then continues"
 
 
-def format_bulk_command(verb: str, tool: str, program: str = "rescind") -> str:
-    """Return the command that makes a decision for all of a tool's steps."""
-    return format_command(program, verb, options=("--tool", format_tool_name(tool)))
-
-
 def offer_hold(text: str, saga_id: str, name: str, program: str = "rescind") -> Option:
     """Return the option that must precede an operator's manual work on a step."""
     return Option("hold", text, format_command(program, "hold", saga_id, name, options=("--for", "30m")))
@@ -122,12 +117,12 @@ def list_step_options(
         if step.state is RecordState.APPLIED
         else ""
     )
+    bulk = format_tool_command(program, "resume", format_tool_name(step.tool))
     return [
         Option(
             "resume",
             f"Once the cause is fixed, call the step again.{part} WARNING: if its work was done manually, this does it "
-            f"a second time. After an outage, `{format_bulk_command('resume', step.tool, program)}` continues all such "
-            "sagas",
+            f"a second time. After an outage, `{bulk}` continues all such sagas",
             format_command(program, "resume", saga_id),
         ),
         Option(

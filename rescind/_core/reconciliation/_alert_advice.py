@@ -1,12 +1,12 @@
 """The action in a step's alert: the usual commands, with `hold` first. `show` and the console have all choices."""
 
+from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._operator_calls import UnresolvedReason
-from rescind._core.protocol._formatting import format_command
-from rescind._core.protocol._operator_input import format_result_template
+from rescind._core.protocol._formatting import format_command, format_tool_command
+from rescind._core.protocol._operator_input import list_result_options
 from rescind._core.protocol._pivot_advice import (
     FAILED_STEP_ADVICE,
     Option,
-    format_bulk_command,
     format_options,
     list_step_options,
     offer_hold,
@@ -37,7 +37,7 @@ def format_alert_action(saga: str, status: ReconciliationStatus, step: Unresolve
     lead, options = _advise_forward(saga, status, step) if step.goes_forward else _advise_undo(saga, step)
     text = format_options(lead, options)
     if (verb := _find_bulk_verb(status, step, options)) and step.tool:
-        text += f"\nFor all like it: `{format_bulk_command(verb, step.tool)}`"
+        text += f"\nFor all like it: `{format_tool_command('rescind', verb, format_tool_name(step.tool))}`"
     text = format_options(text, [offer_show("Other choices" if options else "Details", saga)])
     return f"{text}\n{FAILED_STEP_ADVICE}." if _has_only_failed(step) else text
 
@@ -74,7 +74,7 @@ def _advise_forward(
         text = f"Or fix the cause and resume.{part} WARNING: after manual work, this does it a second time"
         usual = [
             *hold,
-            confirm._replace(text="Once it is done, record its result"),
+            confirm._replace(text="Once it is done, record that"),
             by_verb["resume"]._replace(text=text),
         ]
     return "this step's work is missing." if _has_only_failed(step) else format_next_action(step), usual
@@ -84,7 +84,7 @@ def _advise_undo(saga: str, step: UnresolvedStep) -> tuple[str, list[Option]]:
     def offer(verb: Action, text: str, *options: str) -> Option:
         return Option(verb, text, format_command("rescind", verb, saga, step.step, options=options))
 
-    note, result = ("--note", "WHAT WAS DONE"), ("--result", format_result_template(step.result_fields))
+    note, result = ("--note", "WHAT WAS DONE"), list_result_options(step.result_fields)
     if step.hold or step.waits_for_pivot:
         return f"{format_next_action(step)}.", []
     if step.is_unrepeated:
@@ -98,7 +98,7 @@ def _advise_undo(saga: str, step: UnresolvedStep) -> tuple[str, list[Option]]:
         ]
     if step.state is RecordState.IN_DOUBT:
         return "check with the provider.", [
-            offer(Action.CONFIRM, "If it took effect, record its result to have it undone", *result),
+            offer(Action.CONFIRM, "If it took effect, record that to have it undone", *result),
             offer(Action.ABSENT, "If it had no effect"),
         ]
     if Action.RETRY not in step.allowed_actions and (step.reversal or step.how is UnresolvedReason.UNTRIED):

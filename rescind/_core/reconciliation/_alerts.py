@@ -209,7 +209,8 @@ class Alert(FrozenModel):
         if self.closed:
             lines += ["", *(f"- {quote_text(line)}" for line in self.closed)]
         if self.is_redacted and self.total:
-            lines += ["", "Encrypted values and errors are omitted. `rescind unresolved` shows them."]
+            reader = "approvals" if self.group_key.startswith("approval/") else "unresolved"
+            lines += ["", f"Encrypted values and errors are omitted. `rescind {reader}` shows them."]
         footer = f"Saga {self.saga}, alert {self.key}" if self.saga else f"Alert {self.key}"
         return _join_lines(*lines, "", quote_text(footer))
 

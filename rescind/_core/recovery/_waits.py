@@ -304,9 +304,9 @@ def add_ledger_facts(waits: Sequence[Wait], saga: str, effects: Sequence[EffectV
 def count_calls(effect: EffectView) -> int:
     """Return the attempts of a step's call, or of its undo once that has begun, without those that only waited."""
     return (
-        effect.attempt - (effect.unmade or 0)
+        effect.attempt - (effect.unsent_attempts or 0)
         if effect.state is RecordState.INTENDED
-        else effect.undo_try - (effect.undo_unmade or 0)
+        else effect.undo_try - (effect.unsent_undo_attempts or 0)
     )
 
 
