@@ -53,6 +53,10 @@ async def test_history_from_before_quick_calls_replays() -> None:
     await replay("rescind-quick-calls", FOLDER / "before")
 
 
+async def test_history_that_ended_a_long_task_with_a_timer_replays() -> None:
+    await replay("rescind-ends-quick-task-with-step", FOLDER / "before")
+
+
 async def test_settled_step_replays_without_its_lookup(monkeypatch: pytest.MonkeyPatch) -> None:
     scenario = find_scenario_module("rescind-settles-by-one-name")
     monkeypatch.delitem(UNDOABLE_ACTIVITIES, "lose_parcel")

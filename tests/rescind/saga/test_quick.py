@@ -8,6 +8,7 @@ from temporalio.worker import Replayer, Worker
 
 from rescind import RescindPlugin
 from rescind._core._timings import TIMINGS
+from tests.rescind import toy_world
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.saga.scripted import (
     COMMIT,
@@ -17,6 +18,7 @@ from tests.rescind.saga.scripted import (
     WORKER,
     Scripted,
     catch,
+    firm_step,
     get_outcome,
     resume,
     run,
@@ -119,6 +121,81 @@ async def test_cancellation_during_quick_steps_arrives_before_a_point_of_no_retu
     world.release("make a")
     await sagas.cancelled(handle)
     assert world.log == ["make a", "unmake a"]
+
+
+async def cancel_during_long_task(
+    sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch, script: Any
+) -> Handle:
+    """Cancel the workflow during the quick step `a`, which uses up its workflow task's time."""
+    monkeypatch.setattr(TIMINGS, "max_workflow_task_seconds", 0)
+    world.plan["make a"] = ["held"]
+    handle = await start(sagas, world, script, **ONE_TASK)
+    await until_called(world, "make a")
+    await handle.cancel()
+    world.release("make a")
+    await get_outcome(handle)
+    return handle
+
+
+@pytest.mark.ci
+async def test_reversible_step_ends_a_long_task_without_a_timer(
+    sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(TIMINGS, "max_workflow_task_seconds", 0)
+    handle = await start(sagas, world, saga(*map(step, "abcde"), COMMIT), **ONE_TASK)
+    await handle.result()
+    assert await list_regular_activities(handle) == ["b#1", "d#1", "seal"]
+    assert "timer_started" not in await sagas.events(handle)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    "then",
+    [step("c"), ["log", "c"], ["child", saga(step("c"), COMMIT)], FINAL_COMMIT],
+    ids=["step", "plain activity", "child saga", "final commit"],
+)
+async def test_cancellation_during_a_long_task_undoes_the_next_step_and_stops_what_follows(
+    sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch, then: Any
+) -> None:
+    """The cancellation races with the start of `b`."""
+    handle = await cancel_during_long_task(sagas, world, monkeypatch, saga(step("a"), firm_step("b"), then))
+    await sagas.cancelled(handle)
+    assert world.log in (["make a", "make b", "unmake b", "unmake a"], ["make a", "unmake a"])
+    assert "timer_started" not in await sagas.events(handle)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("then", "options"),
+    [
+        (step("b", tool="TELL_WORLD"), {"approved": ["toy.tell_world"]}),
+        (step("b", tool="TELL_WORLD"), {"approved": ["toy.tell_world"], "pivot": "TELL_WORLD"}),
+        (firm_step("b"), {"pivot": "MAKE_DEDUPLICATED"}),
+        (step("b", ask=True), {}),
+        (step("b", tool="MAKE_PERMANENT"), {}),
+    ],
+    ids=["irreversible", "irreversible pivot", "reversible pivot", "needs approval", "permanent"],
+)
+async def test_cancellation_during_a_long_task_arrives_before_a_step_that_a_rollback_would_not_undo(
+    sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch, then: Any, options: dict[str, Any]
+) -> None:
+    permanent = toy_world.MAKE_THING.model_copy(update={"stands_if": ("name", "b")})
+    monkeypatch.setattr(toy_world, "MAKE_PERMANENT", permanent, raising=False)
+    handle = await cancel_during_long_task(sagas, world, monkeypatch, saga(step("a"), then, **options))
+    await sagas.cancelled(handle)
+    assert (world.log, await list_regular_activities(handle)) == (["make a", "unmake a"], ["unwind"])
+
+
+@pytest.mark.ci
+async def test_cancellation_during_a_long_task_past_the_pivot_arrives_before_the_next_step(
+    sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    script = saga(
+        step("p", tool="TELL_WORLD"), step("a"), step("b"), pivot="TELL_WORLD", approved=["toy.tell_world"]
+    )
+    handle = await cancel_during_long_task(sagas, world, monkeypatch, script)
+    assert list(world.things) == ["p", "a"]
+    assert "b#1" not in await list_regular_activities(handle)
 
 
 async def test_quick_steps_use_regular_activities_without_workflow_cache(sagas: Sagas, world: World) -> None:
