@@ -23,9 +23,10 @@ install_packages() {
   command -v promtool >/dev/null || missing+=(prometheus)
   command -v npm >/dev/null || missing+=(nodejs npm)
   [ ! -x /usr/bin/python3 ] || /usr/bin/python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
-  if [ "${is_release_check:-}" ]; then  # for the field trial
+  if [ "${is_release_check:-}" ]; then  # for the field trial and the counts
     command -v redis-server >/dev/null || missing+=(redis-server)
     [ -x /usr/sbin/slapd ] || missing+=(slapd)
+    command -v valgrind >/dev/null || missing+=(valgrind)
   fi
   [ ${#missing[@]} -eq 0 ] || apt_install "${missing[@]}"
 

@@ -8,7 +8,7 @@ import statistics
 import sys
 from collections import Counter
 from collections.abc import Callable, Generator, Sequence
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Literal, TypeAlias
@@ -21,6 +21,8 @@ from temporalio.runtime import MetricBuffer, Runtime, TelemetryConfig
 
 from benchmarks.bytecodes import BytecodeCounter
 from benchmarks.order_workflows import OrdersByHand, OrdersWithUndoable
+from benchmarks.payments import Payments, PaymentsByHand, PaymentsWithPivot
+from benchmarks.sql_instructions import Recording, Statement, count_instructions, has_valgrind
 from benchmarks.variants import (
     TemporalVariant,
     Workload,
@@ -43,9 +45,10 @@ from rescind.ledger import install
 Counts: TypeAlias = dict[str, int]
 """What one saga cost, by the name of the measure."""
 
-MEASURES = ("Bytecodes", "RPCs", "Actions", "History bytes", "Ledger calls")
+MEASURES = ("Bytecodes", "RPCs", "Actions", "History bytes", "Ledger calls", "SQL instructions")
 
 _SAMPLES = 3
+_REPLAYS = 2
 _EVICTION_SECONDS = 0.1
 """A worker removes a finished run from its cache after the client has the result."""
 
@@ -67,6 +70,7 @@ class Case:
     workflow: Workload
     client: Literal["defaults", "converter", "plugin", "quick"] = "plugin"
     local: bool = False
+    lock: bool = False
     final: bool = False
     fails: bool = False
 
@@ -88,6 +92,9 @@ _WITH_BOTH_OUTCOMES = {
     "4 kB, hand-written": Case(OrdersByHand, "defaults"),
     "4 kB, hand-written with the plugin": Case(OrdersByHand),
     "4 kB, `undoable`": Case(OrdersWithUndoable),
+    "Payments, hand-written": Case(PaymentsByHand, "converter"),
+    "Payments": Case(Payments),
+    "Quick payments": Case(Payments, "quick", local=True),
 }
 CASES = {
     f"{title}, {outcome}": replace(case, fails=fails)
@@ -96,6 +103,8 @@ CASES = {
 } | {
     "Signal handler, committed": Case(WithHandler),
     "`final=True`, committed": Case(WithUndoable, final=True),
+    "Payments with a pivot, committed": Case(PaymentsWithPivot),
+    "Payments with a lock, committed": Case(Payments, lock=True),
 }
 
 
@@ -126,14 +135,14 @@ def count_bytes(history: Sequence[HistoryEvent], identity: str) -> int:
 
 
 @contextmanager
-def _record_statements() -> Generator[list[object]]:
+def _record_statements() -> Generator[list[Statement]]:
     """Yield the statements that this process sends to PostgreSQL during the block."""
-    statements: list[object] = []
+    statements: list[Statement] = []
     execute: Callable[..., Any] = psycopg.AsyncConnection[Any].execute
 
-    def record(connection: object, statement: object, *args: object, **kwargs: object) -> Any:
-        statements.append(statement)
-        return execute(connection, statement, *args, **kwargs)
+    def record(connection: object, query: object, params: object = None, **options: object) -> Any:
+        statements.append((query, params))
+        return execute(connection, query, params, **options)
 
     with patch.object(psycopg.AsyncConnection, "execute", record):
         yield statements
@@ -144,6 +153,7 @@ class Meter:
 
     def __init__(self) -> None:
         self._bytecodes, self._metrics = BytecodeCounter(), MetricBuffer(100_000)
+        self.recordings: dict[str, Recording] = {}
         Runtime.set_default(Runtime(telemetry=TelemetryConfig(metrics=self._metrics)))
 
     async def count_case(self, title: str) -> tuple[Counts, Counter[str]]:
@@ -151,12 +161,16 @@ class Meter:
         case = CASES[title]
         queue = f"count-{os.getpid():07}-{list(CASES).index(title):02}"  # its length shows in the history
         variant = TemporalVariant(
-            queue, await case.connect(), case.workflow, local=case.local, final=case.final
+            queue, await case.connect(), case.workflow, local=case.local, lock=case.lock, final=case.final
         )
-        async with variant.run_worker():
-            await _run_saga(variant, case)  # opens the connections and fills the caches
-            samples = [await self._count_calls(variant, case) for _ in range(_SAMPLES)]
+        async with AsyncExitStack() as stack:
+            with _record_statements() as warm_up:  # opens the connections and fills the caches
+                await stack.enter_async_context(variant.run_worker())
+                await _run_saga(variant, case)
+            counted = [await self._count_calls(variant, case) for _ in range(_SAMPLES)]
             traces = [await self._count_bytecodes(variant, case) for _ in range(_SAMPLES)]
+        samples = [counts for counts, _ in counted]
+        self.recordings[title] = Recording(warm_up, [statements for _, statements in counted[:_REPLAYS]])
         stacks = min(traces, key=Counter[str].total)  # a wait that is split in two only adds work
         medians = {name: statistics.median_low(each[name] for each in samples) for name in samples[0]}
         return {"Bytecodes": stacks.total(), **medians}, stacks
@@ -166,7 +180,7 @@ class Meter:
             await _run_saga(variant, case)
         return stacks
 
-    async def _count_calls(self, variant: TemporalVariant, case: Case) -> Counts:
+    async def _count_calls(self, variant: TemporalVariant, case: Case) -> tuple[Counts, list[Statement]]:
         self._metrics.retrieve_updates()
         with _record_statements() as statements:
             handle = await _run_saga(variant, case)
@@ -177,7 +191,7 @@ class Meter:
             "Actions": count_actions(history),
             "History bytes": count_bytes(history, variant.client.identity),
             "Ledger calls": len(statements),
-        }
+        }, statements
 
 
 async def _run_saga(variant: TemporalVariant, case: Case) -> WorkflowHandle[Any, None]:
@@ -199,6 +213,11 @@ async def main(output: str, *titles: str) -> None:
             setattr(TIMINGS, name, 3600)
     meter = Meter()
     results = {title: await meter.count_case(title) for title in titles}
+    if has_valgrind():
+        for title, count in count_instructions(
+            meter.recordings, os.environ["RESCIND_LEDGER_ADMIN_DSN"]
+        ).items():
+            results[title][0]["SQL instructions"] = count
     await asyncio.to_thread(Path(output).write_text, json.dumps(results))
 
 

@@ -1,102 +1,129 @@
-"""Compare Rescind's cost with that of hand-written sagas and DBOS: `python -m benchmarks.saga_cost`.
+"""Time the manual's saga beside a hand-written one, the floor and the last release: `python -m benchmarks.saga_cost`.
 
-The variants take turns in a shuffled order, and each is compared with its baseline in the same round. Only the ratios
-are meaningful, since absolute times depend on the machine. The output is Markdown for benchmarks/README.md.
+Each contestant has its own worker process and database. They take turns in a shuffled order, and each ratio compares
+two turns of the same round. Only the ratios are meaningful, since absolute times depend on the machine.
 """
 
 import argparse
 import asyncio
-import itertools
+import dataclasses
+import json
+import logging
 import os
 import random
 import statistics
 import subprocess
 import sys
 import tempfile
-import time
-from collections.abc import Iterable, Mapping, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack
+from pathlib import Path
 from typing import TypeAlias
 
-from benchmarks.order_workflows import OrdersByHand, OrdersWithUndoable
-from benchmarks.turns import Load, Sample, format_range, measure_turn, print_table
+from benchmarks.against_release import CHECKOUT, LAST_RELEASE, create_database, extract_revision
+from benchmarks.floor import open_floor
+from benchmarks.payments import Payments, PaymentsByHand
+from benchmarks.turns import Load, Sample, format_ratio, measure_turn, print_table
 from benchmarks.variants import (
     TemporalVariant,
     Variant,
-    connect_with_defaults,
     connect_with_plugin,
     connect_without_plugin,
     run_durable_servers,
+    stop_background_work,
 )
-from benchmarks.with_dbos import DbosVariant
-from benchmarks.workloads import ByHand, WithHandler, WithTools, WithUndoable
+from rescind.ledger import install
 
-BY_HAND, BY_HAND_LOCAL = "Hand-written, activities", "Hand-written, local activities"
-TOOLS, QUICK, UNDOABLE = "Rescind, `Tool`", "Rescind, quick steps", "Rescind, `undoable`"
+BY_HAND, FLOOR, RELEASE, RESCIND = "Hand-written", "Floor", "Last release", "Rescind"
+BY_HAND_LOCAL, QUICK, ENCRYPTED, DBOS = "Hand-written, local", "Rescind, quick", "Rescind, encrypted", "DBOS"
+DEFAULT_TITLES = (BY_HAND, FLOOR, RELEASE, RESCIND, BY_HAND_LOCAL, QUICK, DBOS)
 CONCURRENCY = 16
 STARTUP_ROUNDS = 5
 
+_MEASURES: Mapping[str, Callable[[Sample], float]] = {
+    "Time": lambda sample: sample.seconds,
+    "Worker CPU": lambda sample: sample.cpu_seconds[0],
+    "Temporal CPU": lambda sample: sample.cpu_seconds[1],
+    "PostgreSQL CPU": lambda sample: sample.cpu_seconds[2],
+}
 
-LOADS = [
-    Load(latency_ms, fails, concurrency)
-    for latency_ms, concurrency in ((50, 1), (50, CONCURRENCY), (0, CONCURRENCY))
-    for fails in (False, True)
-]
-"""Each column's committed load, followed by its rolled-back one."""
-
-
-Samples: TypeAlias = dict[tuple[str, Load], list[Sample]]
-"""One sample per round, for each variant's title and load."""
+Samples: TypeAlias = dict[str, list[Sample]]
+"""One sample per round, by the contestant's title."""
 
 
-async def create_variants() -> list[Variant]:
-    """Return the rows of the tables."""
-    return [
-        TemporalVariant(BY_HAND, await connect_without_plugin(), ByHand),
-        TemporalVariant(TOOLS, await connect_with_plugin(), WithTools),
-        TemporalVariant(UNDOABLE, await connect_with_plugin(), WithUndoable),
-        TemporalVariant(f"{UNDOABLE} with a handler", await connect_with_plugin(), WithHandler),
-        TemporalVariant(f"{TOOLS} with a lock", await connect_with_plugin(), WithTools, lock=True),
-        TemporalVariant(f"{TOOLS} with encryption", await connect_with_plugin(encrypt=True), WithTools),
-        TemporalVariant(BY_HAND_LOCAL, await connect_without_plugin(), ByHand, local=True),
-        TemporalVariant(QUICK, await connect_with_plugin(quick=True), WithTools),
-        TemporalVariant(
-            "Rescind, local `undoable`", await connect_with_plugin(quick=True), WithUndoable, local=True
-        ),
-        TemporalVariant("Hand-written, 4 kB", await connect_with_defaults(), OrdersByHand),
-        TemporalVariant(f"{UNDOABLE}, 4 kB", await connect_with_plugin(), OrdersWithUndoable),
-        DbosVariant(os.environ["RESCIND_LEDGER_ADMIN_DSN"]),
-    ]
+async def create_variant(title: str, stack: AsyncExitStack) -> Variant:
+    """Return a contestant's variant, and create its tables."""
+    dsn, is_local = os.environ["RESCIND_LEDGER_ADMIN_DSN"], title in (BY_HAND_LOCAL, QUICK)
+    if title == DBOS:
+        from benchmarks.with_dbos import DbosVariant  # noqa: PLC0415  (it would enlarge the other workers)
+
+        return DbosVariant(dsn)
+    if title in (BY_HAND, BY_HAND_LOCAL, FLOOR):
+        interceptors = [await stack.enter_async_context(open_floor(dsn))] if title == FLOOR else []
+        client = await connect_without_plugin()
+        return TemporalVariant(title, client, PaymentsByHand, local=is_local, interceptors=interceptors)
+    install(dsn, workers=["rescind_ledger_worker"])
+    client = await connect_with_plugin(quick=is_local, encrypt=title == ENCRYPTED)
+    return TemporalVariant(title, client, Payments, local=is_local)
 
 
-async def collect_samples(seconds: float, servers: Mapping[str, int], only: Sequence[str]) -> Samples:
-    """Warm up every variant, then measure each under each load once per round, while another round fits."""
-    deadline = time.monotonic() + seconds
-    variants = [
-        variant
-        for variant in await create_variants()
-        if not only or variant.title == BY_HAND or any(text in variant.title for text in only)
-    ]
-    shuffler = random.Random(0)
-    samples: Samples = {(variant.title, load): [] for variant in variants for load in LOADS}
+async def serve_turns(title: str, server_pids: Sequence[int]) -> None:
+    """Take a turn for each load on standard input, and print its sample."""
+    logging.disable(logging.ERROR)
     async with AsyncExitStack() as stack:
-        for variant in variants:
-            await stack.enter_async_context(variant.run_worker())
-            for fails in (False, True):
-                # Opens every database connection, whose first statements also compile the ledger's functions.
-                await measure_turn(variant, Load(0, fails, CONCURRENCY))
-        for number in itertools.count(1):
-            print(f"Round {number}", file=sys.stderr)
-            started = time.monotonic()
-            for load in LOADS:
-                for variant in shuffler.sample(variants, len(variants)):
-                    samples[variant.title, load].append(await measure_turn(variant, load, servers.values()))
-            if time.monotonic() + (time.monotonic() - started) > deadline:
-                break
+        output = stack.enter_context(os.fdopen(os.dup(1), "w"))
+        os.dup2(2, 1)  # the SDK's core logs to standard output
+        line = await asyncio.to_thread(
+            sys.stdin.readline
+        )  # concurrent installations would update the same role
+        variant = await create_variant(title, stack)
+        await stack.enter_async_context(variant.run_worker())
+        while line:
+            sample = await measure_turn(variant, Load(**json.loads(line)), server_pids)
+            print(json.dumps(dataclasses.asdict(sample)), file=output, flush=True)
+            line = await asyncio.to_thread(sys.stdin.readline)
+
+
+def take_turn(contestant: subprocess.Popen[str], load: Load) -> Sample:
+    """Have a worker process run a load."""
+    assert contestant.stdout
+    print(json.dumps(dataclasses.asdict(load)), file=contestant.stdin, flush=True)
+    if not (line := contestant.stdout.readline()):
+        raise RuntimeError("a worker process failed with the error above, so nothing was compared")
+    return Sample(**json.loads(line))
+
+
+def collect_samples(
+    trees: Mapping[str, Path], loads: Sequence[Load], rounds: int, servers: Mapping[str, int]
+) -> dict[Load, Samples]:
+    """Start each contestant with the `rescind` package in its tree, and measure each load once per round."""
+    samples: dict[Load, Samples] = {load: {title: [] for title in trees} for load in loads}
+    with ExitStack() as stack:
+        contestants: dict[str, subprocess.Popen[str]] = {}
+        for number, (title, tree) in enumerate(trees.items()):
+            arguments = json.dumps([title, [servers["Temporal"], servers["PostgreSQL"]]])
+            process = subprocess.Popen(
+                [sys.executable, "-m", "benchmarks.saga_cost", "--serve", arguments],
+                cwd=tree,
+                env=create_database(f"cost_{number}"),
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                text=True,
+            )
+            contestants[title] = stack.enter_context(process)
+        shuffler = random.Random(0)
+        for number in range(
+            rounds + 1
+        ):  # in round 0, the connections open and compile the ledger's functions
+            print(f"Round {number} of {rounds}", file=sys.stderr)
+            for load in loads:
+                for title in shuffler.sample(list(trees), len(trees)):
+                    sample = take_turn(contestants[title], load)
+                    samples[load][title].extend([sample] if number else [])
     return samples
 
 
-def list_startup_ratios() -> list[float]:
+def compare_startup() -> str:
     """Return a worker's start-up CPU time with the plugin relative to that without, for alternating runs."""
     with tempfile.TemporaryDirectory(prefix="startup-") as cache:
         environment = os.environ | {"PYTHONPYCACHEPREFIX": cache, "PYTHONDONTWRITEBYTECODE": ""}
@@ -106,79 +133,58 @@ def list_startup_ratios() -> list[float]:
             return float(subprocess.check_output(command, env=environment).splitlines()[-1])
 
         measure("--plugin")  # caches the bytecode, as an installation does
-        return [measure("--plugin") / measure() for _ in range(STARTUP_ROUNDS)]
+        return format_ratio([measure("--plugin") / measure() for _ in range(STARTUP_ROUNDS)])
 
 
-def list_ratios(samples: Samples, title: str, load: Load) -> list[float]:
-    """Return a variant's throughput relative to the hand-written activities in each round."""
-    pairs = zip(samples[title, load], samples[BY_HAND, load], strict=True)
-    return [base.seconds / sample.seconds for sample, base in pairs]
+def print_tables(outcome: str, samples: Samples) -> None:
+    """Print each contestant's cost beside the hand-written saga's, and then Rescind's beside the others'."""
 
+    def compare(title: str, base: str, name: str) -> str:
+        pairs, read = zip(samples[title], samples[base], strict=True), _MEASURES[name]
+        return format_ratio([read(own) / read(other) for own, other in pairs])
 
-def print_throughput(samples: Samples, titles: Sequence[str]) -> None:
-    """Print the median ratios to the hand-written activities."""
+    def build_row(title: str) -> list[str]:
+        means = (statistics.mean(map(read, samples[title])) for read in _MEASURES.values())
+        return [
+            title,
+            *(compare(title, BY_HAND, name) for name in ("Time", "Worker CPU")),
+            *(f"{seconds * 1000:.0f}" for seconds in means),
+            f"{samples[title][-1].memory_bytes / 1e6:.0f}",
+        ]
 
-    def format_cell(title: str, loads: Iterable[Load]) -> str:
-        return " / ".join(f"{statistics.median(list_ratios(samples, title, load)):.2f}" for load in loads)
-
-    columns = list(zip(LOADS[::2], LOADS[1::2], strict=True))
-    print_table(
-        ["Committed / rolled back", *LOADS[::2]],
-        ([title, *(format_cell(title, loads) for loads in columns)] for title in titles),
-    )
-
-
-def print_summary(samples: Samples, startup_ratios: Sequence[float]) -> None:
-    """Print the main figures, with the range of the rounds."""
-
-    def format_throughput(title: str, latency_ms: int, concurrency: int = CONCURRENCY) -> str:
-        loads = (Load(latency_ms, fails, concurrency) for fails in (False, True))
-        return " / ".join(format_range(list_ratios(samples, title, load)) for load in loads)
-
-    rows = [
-        ("Throughput of ordinary steps, 50 ms, committed / rolled back", format_throughput(TOOLS, 50)),
-        ("Throughput of quick steps, 0 ms, committed / rolled back", format_throughput(QUICK, 0)),
-        ("Speed of a single saga, 50 ms, committed / rolled back", format_throughput(TOOLS, 50, 1)),
-        ("CPU time of a worker's start", format_range(startup_ratios)),
-    ]
-    print_table(["Relative to hand-written activities", "Median (range)"], rows)
-
-
-def print_cpu(samples: Samples, titles: Sequence[str], servers: Iterable[str]) -> None:
-    """Print the median CPU time of each process per saga, without provider latency."""
-
-    def format_cell(title: str, process: int) -> str:
-        turns = (samples[title, Load(0, fails, CONCURRENCY)] for fails in (False, True))
-        medians = (statistics.median(sample.cpu_seconds[process] for sample in turn) for turn in turns)
-        return " / ".join(f"{seconds * 1000:.0f}" for seconds in medians)
-
-    processes = ["Worker and client", *servers]
-    print_table(
-        ["CPU ms, committed / rolled back", *processes],
-        ([title, *(format_cell(title, process) for process in range(len(processes)))] for title in titles),
-    )
+    header = [outcome, "Time", "Worker CPU", *(f"{name}, ms" for name in _MEASURES), "Worker memory, MB"]
+    print_table(header, map(build_row, samples))
+    if RESCIND in samples:
+        names = ("Time", "Worker CPU", "PostgreSQL CPU")
+        bases = [base for base in (FLOOR, RELEASE) if base in samples]
+        rows = ([base, *(compare(RESCIND, base, name) for name in names)] for base in bases)
+        print_table([f"{outcome}: Rescind relative to", *names], rows)
 
 
 def main() -> None:
     """Start temporary servers and print the tables."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument(
-        "--minutes",
-        type=float,
-        default=20,
-        help="time limit of the throughput rounds; the first always finishes",
-    )
-    parser.add_argument("--only", nargs="+", default=[], metavar="TEXT", help="select variants by title")
+    parser.add_argument("--against", default=LAST_RELEASE, metavar="REVISION", help="the last release")
+    parser.add_argument("--rounds", type=int, default=12, help="rounds after the warm-up")
+    parser.add_argument("--sagas", type=int, default=CONCURRENCY, help="concurrent sagas in a turn")
+    parser.add_argument("--latency", type=int, default=50, help="the provider's latency in milliseconds")
+    parser.add_argument("--only", nargs="+", choices=[*DEFAULT_TITLES, ENCRYPTED], help="select contestants")
+    parser.add_argument("--serve", type=json.loads, help=argparse.SUPPRESS)
     options = parser.parse_args()
-    with run_durable_servers() as servers:
-        samples = asyncio.run(collect_samples(options.minutes * 60, servers, options.only))
-        startup_ratios = [] if options.only else list_startup_ratios()
-    titles = list(dict.fromkeys(title for title, _ in samples))
-    print(f"Medians of {len(samples[BY_HAND, LOADS[0]])} rounds on {os.cpu_count()} cores.\n")
-    if not options.only:
-        print_summary(samples, startup_ratios)
-    print_throughput(samples, titles)
-    print_cpu(samples, titles, servers)
+    if options.serve:
+        asyncio.run(serve_turns(*options.serve))
+        return
+    titles: Sequence[str] = [BY_HAND, *(options.only or DEFAULT_TITLES)]
+    loads = [Load(options.latency, fails, options.sagas) for fails in (False, True)]
+    with extract_revision(options.against) as release, run_durable_servers() as servers:
+        stop_background_work()
+        trees = {title: release if title == RELEASE else CHECKOUT for title in titles}
+        samples = collect_samples(trees, loads, options.rounds, servers)
+        print(f"{options.rounds} rounds on {os.cpu_count()} cores, {loads[0]}, with 90% intervals.\n")
+        for load in loads:
+            print_tables("Rolled back" if load.fails else "Committed", samples[load])
+        if not options.only:
+            print(f"CPU time of a worker's start, relative to one without the plugin: {compare_startup()}")
 
 
 if __name__ == "__main__":

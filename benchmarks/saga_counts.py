@@ -1,12 +1,14 @@
 """Count what a saga of five steps costs: `python -m benchmarks.saga_counts [--against REVISION] [--record]`.
 
-Unlike times, the counts hardly depend on the machine or its load. They cover the worker and its client, but neither its
-periodic checks nor the sweep that follows a commit. A release check compares them with `counts.json`.
+Unlike times, the counts hardly depend on the machine or its load. They cover the worker, its client and its ledger
+calls, but neither its periodic checks nor the sweep that follows a commit. A release check compares them with
+`counts.json`. SQL instructions need valgrind.
 """
 
 import argparse
 import asyncio
 import json
+import os
 import platform
 import subprocess
 import sys
@@ -17,10 +19,12 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import TypeAlias
 
+import psycopg
 from temporalio.api.workflowservice.v1 import GetSystemInfoRequest
 
 from benchmarks.against_release import CHECKOUT, create_database, extract_revision
 from benchmarks.counted_cases import CASES, MEASURES, Counts
+from benchmarks.sql_instructions import has_valgrind
 from benchmarks.turns import print_table
 from benchmarks.variants import connect_with_defaults, run_durable_servers
 
@@ -51,7 +55,10 @@ def read_versions() -> dict[str, str]:
     """Return the versions that the counts depend on. The compiler changes only with Python's minor version."""
     packages = ("temporalio", "pydantic", "protobuf", "psycopg", "psycopg-pool")
     python, server = platform.python_version().rpartition(".")[0], asyncio.run(_fetch_server_version())
-    return {"python": python, "temporal-server": server} | {name: version(name) for name in packages}
+    with psycopg.connect(os.environ["RESCIND_LEDGER_ADMIN_DSN"]) as admin:
+        [(build,)] = admin.execute("select version()")  # with its processor and compiler
+    programs = {"python": python, "temporal-server": server, "postgresql": build}
+    return programs | {name: version(name) for name in packages}
 
 
 async def _fetch_server_version() -> str:
@@ -98,10 +105,13 @@ def print_counts(counts: Table, earlier: Table) -> None:
 
     def format_cell(title: str, measure: str) -> str:
         new, old = counts[title][measure], earlier[title][measure]
-        return f"{new:,}" if new == old else f"{new:,} ({old:,}: {new / max(old, 1):.2f})"
+        return f"{new:,}" if new == old else f"{new:,} ({old:,}: {new / max(old, 1):.3f})"
 
-    rows = ([title, *(format_cell(title, measure) for measure in MEASURES)] for title in counts)
-    print_table(["Per saga", *MEASURES], rows)
+    measures = [measure for measure in MEASURES if all(measure in row for row in counts.values())]
+    rows = ([title, *(format_cell(title, measure) for measure in measures)] for title in counts)
+    print_table(["Per saga", *measures], rows)
+    for title, measure, _, _ in find_rises(counts, earlier):
+        print(f"Rose by more than {ALLOWED_RISE:.0%}: {measure} of {title}: {format_cell(title, measure)}")
 
 
 def main() -> None:
@@ -113,6 +123,12 @@ def main() -> None:
     selection.add_argument("--only", nargs="+", default=[""], metavar="TEXT", help="select cases by title")
     selection.add_argument("--record", action="store_true", help=f"write the counts to {RECORD.name}")
     options = parser.parse_args()
+    if not has_valgrind():
+        if options.record:
+            parser.error(
+                "--record needs valgrind for SQL instructions. Nothing was counted. Install valgrind"
+            )
+        print("SQL instructions are left out, because valgrind is not installed.", file=sys.stderr)
     titles = [title for title in CASES if any(text in title for text in options.only)]
     with run_durable_servers():
         earlier = counts = count_tree(CHECKOUT, titles, options.stacks)

@@ -1,10 +1,10 @@
 """Measures one turn of a variant, and formats the figures of several."""
 
 import asyncio
+import random
 import statistics
 import time
-from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -12,6 +12,9 @@ import psutil
 
 from benchmarks.variants import Variant
 from benchmarks.workloads import PROVIDER_CALLS, STEP_COUNT, WorkloadInput
+
+_SETTLE_SECONDS = 0.1
+"""The server and the worker are still closing a run after its client has the result."""
 
 
 @dataclass(frozen=True)
@@ -33,13 +36,14 @@ class Load:
 
 @dataclass(frozen=True)
 class Sample:
-    """The cost of one saga in a turn: elapsed seconds, and CPU seconds by process."""
+    """The cost of one saga in a turn: elapsed seconds, and CPU seconds by process, the worker first."""
 
     seconds: float
     cpu_seconds: Sequence[float]
+    memory_bytes: int
 
 
-async def measure_turn(variant: Variant, load: Load, server_pids: Iterable[int] = ()) -> Sample:
+async def measure_turn(variant: Variant, load: Load, server_pids: Collection[int] = ()) -> Sample:
     """Run a load, and raise unless the provider received exactly the planned calls."""
     params = WorkloadInput(seconds=load.latency_ms / 1000, fails=load.fails)
 
@@ -48,28 +52,26 @@ async def measure_turn(variant: Variant, load: Load, server_pids: Iterable[int] 
             await variant.run_saga(params)
 
     PROVIDER_CALLS.clear()
-    before, started = _read_cpu_seconds(server_pids), time.perf_counter()
+    servers = [read_server_cpu_seconds(pid) for pid in server_pids]  # not at the worker's expense
+    before, started = [time.process_time(), *servers], time.perf_counter()
     await asyncio.gather(*(run_serially() for _ in range(load.concurrency)))
     seconds = time.perf_counter() - started
     if not load.fails:
         await variant.promote(load.sagas)
     if load.concurrency > 1:  # the promotion competes for the cores, but no saga waits for its own
         seconds = time.perf_counter() - started
-    after = _read_cpu_seconds(server_pids)
-    planned = Counter(forward=load.sagas * STEP_COUNT, undo=load.sagas * (STEP_COUNT - 1) * load.fails)
-    if planned != PROVIDER_CALLS:
+    await asyncio.sleep(_SETTLE_SECONDS)
+    after = [time.process_time(), *map(read_server_cpu_seconds, server_pids)]
+    planned = (load.sagas * STEP_COUNT, load.sagas * (STEP_COUNT - 1) * load.fails)
+    if planned != (PROVIDER_CALLS["forward"], PROVIDER_CALLS["undo"]):
         raise RuntimeError(f"{variant.title} made the calls {PROVIDER_CALLS} instead of {planned}")
-    return Sample(
-        seconds / load.sagas, [(end - start) / load.sagas for start, end in zip(before, after, strict=True)]
-    )
+    cpu_seconds = [(end - start) / load.sagas for start, end in zip(before, after, strict=True)]
+    return Sample(seconds / load.sagas, cpu_seconds, psutil.Process().memory_info().rss)
 
 
-def _read_cpu_seconds(server_pids: Iterable[int]) -> list[float]:
-    return [time.process_time(), *(_read_server_cpu_seconds(psutil.Process(pid)) for pid in server_pids)]
-
-
-def _read_server_cpu_seconds(server: psutil.Process) -> float:
-    """Include running and exited children, which are PostgreSQL's backends."""
+def read_server_cpu_seconds(pid: int) -> float:
+    """Return the CPU time of a server and its running and exited children, which are PostgreSQL's backends."""
+    server = psutil.Process(pid)
     total = 0.0
     for process in (server, *server.children()):
         with suppress(psutil.NoSuchProcess):
@@ -78,9 +80,12 @@ def _read_server_cpu_seconds(server: psutil.Process) -> float:
     return total
 
 
-def format_range(ratios: Sequence[float]) -> str:
-    """Return the median of the rounds, followed by their range."""
-    return f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+def format_ratio(ratios: Sequence[float]) -> str:
+    """Return the geometric mean of the rounds, followed by its 90% bootstrap interval."""
+    sampler = random.Random(0)
+    means = [statistics.geometric_mean(sampler.choices(ratios, k=len(ratios))) for _ in range(2000)]
+    low, *_, high = statistics.quantiles(means, n=20)
+    return f"{statistics.geometric_mean(ratios):.2f} ({low:.2f} to {high:.2f})"
 
 
 def print_table(header: Sequence[object], rows: Iterable[Sequence[object]]) -> None:

@@ -12,11 +12,25 @@ from benchmarks import saga_counts
 from benchmarks.against_release import CHECKOUT
 from benchmarks.counted_cases import CASES, MEASURES
 from benchmarks.saga_counts import count_tree, find_rises, has_git_history, load_limits, read_versions
+from benchmarks.sql_instructions import has_valgrind
 from benchmarks.variants import run_durable_servers
 
 pytestmark = pytest.mark.timeout(900)  # tracing is slow, and other versions need two counts
 
 LARGE = "4 kB, `undoable`, committed"
+TAUGHT = "Payments, committed"
+
+SQL_WASTE = """
+_install_once = install
+
+
+def install(dsn, **options):
+    import psycopg
+
+    _install_once(dsn, **options)
+    with psycopg.connect(dsn) as admin:
+        admin.execute("alter table rescind.journal add check (md5(repeat(saga, 300)) <> '')")
+"""
 
 WASTE = """
 _dump_once = dump_request
@@ -50,6 +64,18 @@ def test_one_more_walk_of_the_argument_is_a_rise(tmp_path, changed):
         source.write(WASTE)
     rises = find_rises(count_tree(tmp_path, [LARGE]), load_limits([LARGE], read_versions() | changed))
     assert [(title, measure) for title, measure, _, _ in rises] == [(LARGE, "Bytecodes")]
+
+
+@pytest.mark.usefixtures("servers")
+@pytest.mark.skipif(
+    not has_valgrind(), reason="valgrind is not installed, so no SQL instructions are counted"
+)
+def test_more_work_in_the_ledger_is_a_rise(tmp_path):
+    shutil.copytree(CHECKOUT / "rescind", tmp_path / "rescind")
+    with (tmp_path / "rescind/ledger/__init__.py").open("a") as source:
+        source.write(SQL_WASTE)
+    rises = find_rises(count_tree(tmp_path, [TAUGHT]), load_limits([TAUGHT], read_versions()))
+    assert [(title, measure) for title, measure, _, _ in rises] == [(TAUGHT, "SQL instructions")]
 
 
 def test_record_has_every_case_and_measure():
