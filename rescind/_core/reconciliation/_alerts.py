@@ -199,7 +199,8 @@ class Alert(FrozenModel):
             lines.append(f"Workflow: {quote_text(self.termination)}")
         if self.expires_at:
             lines.append(f"The wait expires at {self.expires_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC.")
-        items = [f"- {each.text}".split("\n") for each in (*self.effects, *self.questions)]
+        texts = [each.text for each in self.effects] + [each.text for each in self.questions]
+        items = [f"- {text}".split("\n") for text in texts]
         if len(items) == 1 and self.questions and self._summarize().endswith(f": {self.questions[0].what}"):
             del items[0][0]  # the headline has it
         for item in items:
