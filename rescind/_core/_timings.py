@@ -114,7 +114,9 @@ class Timings:
     """How long an alert about calls without an undo waits for more, while their block or its undo is running."""
     undo_restart_delay: timedelta = timedelta(seconds=10)
 
-    # Alert URLs
+    # Alerts
+    all_clear_grace_seconds: float = 10
+    """How long an all-clear can hold back its saga's next alert."""
     alert_delivery_seconds: float = 20
     """How long a channel's server can take to answer. The activity has 30 seconds."""
     alert_slot_seconds: float = 0.2

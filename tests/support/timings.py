@@ -8,6 +8,7 @@ from rescind._core._timings import TIMINGS, Timings
 
 FACTOR = 0.2
 POLLS_AND_BACKOFFS = (
+    "all_clear_grace_seconds",
     "deploy_retry_interval",
     "failover_paused_poll_seconds",
     "failover_poll_seconds",

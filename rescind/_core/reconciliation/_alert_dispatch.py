@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 
@@ -10,6 +11,7 @@ from temporalio import workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, is_cancelled_exception
 
+from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import get_cause_message
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._tool_names import format_tool_name
@@ -30,6 +32,8 @@ from rescind._core.reconciliation._payloads import (
     format_unresolved_cause,
 )
 from rescind._core.saga._patches import Patch
+
+_CHANNEL_NUMBER = re.compile(r"#\d+$")
 
 _AlertSender = Callable[[str, Alert, timedelta], Awaitable[None]]
 
@@ -86,11 +90,31 @@ class AlertDispatcher:
             self.was_interrupted |= any(task.cancelled() for task in pending)
         self._busy_channels.clear()
 
-    async def send_all_clear(self, status: ReconciliationStatus) -> None:
-        """Notify the channels that received an alert that no step is unresolved, and of any disputed ones."""
-        channels = [name for name in status.channels if name in self._progress.told]
-        await self._send_to_channels(status, channels, self._build_alert(status, 0))
+    async def send_all_clear(self, status: ReconciliationStatus, has_news: Callable[[], bool]) -> None:
+        """Notify the channels that received an alert that no step is unresolved, and of any disputed ones.
+
+        Once the saga `has_news`, a failing channel is not waited for, because the others may need the next alert.
+        """
+        alert = self._build_alert(status, 0)
+        deliveries = [
+            asyncio.create_task(self._send_to_channel(name, status, alert))
+            for name in status.channels
+            if self._was_told(name)
+        ]
+        watcher = asyncio.create_task(_cancel_after_news(deliveries, has_news))
+        try:
+            await asyncio.gather(*deliveries)
+        finally:
+            watcher.cancel()
         self._all_clears += 1
+
+    def _was_told(self, channel: str) -> bool:
+        """URLs of one scheme are numbered, so removing a dead one renames those that follow it."""
+        told = self._progress.told
+        schemes = {_CHANNEL_NUMBER.sub("", name) for name in told}
+        return channel in told or (
+            _CHANNEL_NUMBER.sub("", channel) in schemes and Patch.ALERT_IDLE_CHANNELS.is_active()
+        )
 
     async def _send_to_channels(
         self, status: ReconciliationStatus, channels: list[str], alert: Alert
@@ -145,6 +169,14 @@ class AlertDispatcher:
             ],
         )
         return redact_alert(alert) if status.is_encrypted else alert
+
+
+async def _cancel_after_news(deliveries: list[asyncio.Task[None]], has_news: Callable[[], bool]) -> None:
+    await workflow.wait_condition(has_news)
+    if not all(task.done() for task in deliveries) and Patch.ALERT_IDLE_CHANNELS.is_active():
+        await workflow.sleep(TIMINGS.all_clear_grace_seconds, summary="let the all-clear arrive")
+        for task in deliveries:
+            task.cancel()
 
 
 def get_alert_severity(status: ReconciliationStatus) -> Severity:

@@ -25,7 +25,8 @@ from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
-from rescind._core.reconciliation._alerts import Alert, AlertChannel
+from rescind._core.reconciliation._alerts import Alert, AlertChannel, AlertConfig
+from rescind._core.worker._existing_activities import build_serialization_context
 
 _JSON_FIELDS = (
     *("key", "headline", "text", "saga", "reference", "severity", "url"),
@@ -58,7 +59,7 @@ class _UrlChannel:
     def __init__(self, name: str, deliver: _Client) -> None:
         self.name, self._deliver = name, deliver
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix=f"rescind-alerts-{name}")
-        self._completions: set[asyncio.Task[None]] = set()
+        self.completions: set[asyncio.Task[None]] = set()
 
     async def send(self, alert: Alert) -> None:
         """Deliver the alert, or raise a retryable error."""
@@ -71,8 +72,9 @@ class _UrlChannel:
         await asyncio.wait([delivery], timeout=TIMINGS.alert_slot_seconds)
         if not delivery.done():
             handle = client.get_async_activity_handle(task_token=activity.info().task_token)
-            self._completions.add(task := asyncio.create_task(_complete_activity(handle, delivery)))
-            task.add_done_callback(self._completions.discard)
+            handle = handle.with_context(build_serialization_context())
+            self.completions.add(task := asyncio.create_task(_complete_activity(handle, delivery)))
+            task.add_done_callback(self.completions.discard)
             activity.raise_complete_async()
         if error := delivery.result():
             raise error
@@ -113,10 +115,17 @@ async def send_to_channel(channel: AlertChannel, alert: Alert, client: Client) -
     )
 
 
+async def finish_deliveries(alerting: AlertConfig) -> None:
+    """Wait for the deliveries that have left their activities, which another worker would otherwise repeat."""
+    for channel in (*alerting.channels, *alerting.approval_channels):
+        if isinstance(channel, _UrlChannel) and channel.completions:
+            await asyncio.wait([*channel.completions])
+
+
 def build_channels(entries: Iterable[AlertChannel | str], source: str) -> tuple[AlertChannel, ...]:
     """Return the channels, with each URL replaced by one. `source` names the setting in errors.
 
-    A URL's channel is named after its scheme, as `https` or `https-2`, so a new secret does not lose an all-clear.
+    A URL's channel is named after its scheme, as `https` or `https#2`, so a new secret does not lose an all-clear.
 
     Raises:
         ValueError: A URL is malformed, or needs Apprise and that is not installed.
@@ -139,7 +148,7 @@ def build_channels(entries: Iterable[AlertChannel | str], source: str) -> tuple[
             raise ValueError(
                 f"Entry {position} of {source} cannot be used, so no worker was started: {error}."
             ) from None
-        candidates = (scheme if number == 1 else f"{scheme}-{number}" for number in count(1))
+        candidates = (scheme if number == 1 else f"{scheme}#{number}" for number in count(1))
         free = (name for name in candidates if name not in names)
         channels += [_UrlChannel(next(free), client) for client in clients]
         names.update(channel.name for channel in channels[-len(clients) :])

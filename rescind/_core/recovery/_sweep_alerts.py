@@ -82,11 +82,12 @@ async def send_to_channels(params: SweepAlertInput, queue: str | None = None) ->
 
 
 async def start_sweep_alert(params: SweepAlertInput) -> bool:
-    """Start the alert workflow without awaiting it. Return False if the server has kept the previous one.
+    """Start the alert workflow without awaiting it. Return False if the previous alert is still being sent.
 
-    The new alert has every open finding, so it replaces one that a failing channel is still retrying. Waiting for that
-    would hold it back from the other channels.
+    An alert has every open finding, so it replaces one that a failing channel is still retrying. An all-clear waits
+    instead, because an attempt that is still running could otherwise open the incident again.
     """
+    policy = WorkflowIDReusePolicy
     try:
         await workflow.start_child_workflow(
             _SWEEP_ALERT_WORKFLOW,
@@ -94,7 +95,7 @@ async def start_sweep_alert(params: SweepAlertInput) -> bool:
             id=_SWEEP_ALERT_WORKFLOW_ID,
             parent_close_policy=ParentClosePolicy.ABANDON,
             cancellation_type=ChildWorkflowCancellationType.ABANDON,
-            id_reuse_policy=WorkflowIDReusePolicy.TERMINATE_IF_RUNNING,
+            id_reuse_policy=policy.TERMINATE_IF_RUNNING if params.alert.number else policy.ALLOW_DUPLICATE,
             # After a change of the codec no worker could finish it, and it would block all later alerts.
             execution_timeout=params.limit + TIMINGS.worker_wait,
             static_summary=truncate_summary(escape_markdown(params.alert.headline)),

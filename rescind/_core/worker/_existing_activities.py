@@ -71,10 +71,10 @@ async def fetch_previous_error() -> BaseException | None:
     return await decode_failure(failure.cause) if failure.HasField("cause") else None
 
 
-async def decode_failure(failure: Failure) -> BaseException | None:
-    """Return the error in a failure of the current activity, or None if it cannot be decoded."""
+def build_serialization_context() -> ActivitySerializationContext:
+    """Return the context in which a codec encodes the current activity's result or failure."""
     info = activity.info()
-    context = ActivitySerializationContext(
+    return ActivitySerializationContext(
         namespace=info.namespace,
         workflow_id=info.workflow_id,
         workflow_type=info.workflow_type,
@@ -83,6 +83,11 @@ async def decode_failure(failure: Failure) -> BaseException | None:
         activity_task_queue=info.task_queue,
         is_local=False,
     )
+
+
+async def decode_failure(failure: Failure) -> BaseException | None:
+    """Return the error in a failure of the current activity, or None if it cannot be decoded."""
+    context = build_serialization_context()
     with suppress(Exception):  # the step must fail whatever the codec does
         return await get_client().data_converter.with_context(context).decode_failure(failure)
     return None

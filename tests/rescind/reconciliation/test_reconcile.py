@@ -10,6 +10,7 @@ from rescind._core.contract._errors import get_cause_message
 from rescind._core.protocol._saga_activities import STATE_ATTRIBUTE
 from rescind.reconciliation import Answer, Severity, ensure_reconciliation
 from tests.rescind.reconciliation.driver import B, ReconciliationDriver
+from tests.rescind.reconciliation.pager import SlowChannel
 from tests.rescind.recovery.staged import open_stage
 from tests.rescind.sagas import until
 from tests.rescind.toy_world import MAKE_BLIND, TELL_WORLD, World
@@ -74,6 +75,29 @@ async def test_alert_outlasts_an_outage_and_is_followed_by_the_all_clear(
         Outcome.LEFT,
         [B],
     )
+
+
+@pytest.mark.ci
+async def test_reopened_step_is_alerted_while_its_all_clear_is_still_retried(
+    desk: ReconciliationDriver, world: World, monkeypatch
+) -> None:
+    handle = await desk.leave_unresolved(world, b=["conflict"])
+    await desk.alerts(handle, 1)
+    send, refused = desk.pager.send, asyncio.Event()
+
+    async def refuse_all_clear(alert) -> None:
+        if alert.is_all_clear and not refused.is_set():
+            refused.set()
+            await SlowChannel().send(alert)
+        await send(alert)
+
+    monkeypatch.setattr(desk.pager, "send", refuse_all_clear)
+    await desk.send_action(handle, "waive", B, note="they keep it")
+    await refused.wait()
+    await desk.send_action(handle, "reopen", B, note="the wrong order")
+    await desk.alerts(handle, 2)
+    await desk.send_action(handle, "waive", B, note="the right one after all")
+    assert [alert.is_all_clear for alert in await desk.alerts(handle, 3)] == [False, False, True]
 
 
 async def test_retry_after_a_conflict_calls_the_compensation_without_a_lookup(

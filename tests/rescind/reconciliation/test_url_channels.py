@@ -245,7 +245,7 @@ async def test_email_is_plain_text_and_a_refusal_is_reported() -> None:
 async def test_each_recipient_is_a_channel_of_its_own(hook, url) -> None:
     for channel in build_channels([url.format(hook.address)], "test"):
         await channel.send(STUCK)
-        assert len(hook.requests) == (2 if channel.name.endswith("-2") else 1)
+        assert len(hook.requests) == (2 if channel.name.endswith("#2") else 1)
     assert sorted(body["channel"].lstrip("#") for body in hook.bodies) == ["ops", "sales"]
     assert (
         len(build_channels("mailto://mail.example.com?from=a@example.com&to=b@example.com,c@example.com", ""))
@@ -288,7 +288,7 @@ def test_names_are_distinct_and_survive_a_new_secret() -> None:
     for secret in ("old", "new"):
         urls = f" https://a.invalid/{secret},https://b.invalid/?to=a,b\nslack://T/B/{secret} https://b.invalid/?to=a,b\n"
         channels = build_channels([urls, Pager("slack")], "test")
-        assert [channel.name for channel in channels] == ["https", "https-2", "slack-2", "slack"]
+        assert [channel.name for channel in channels] == ["https", "https#2", "slack#2", "slack"]
 
 
 async def test_variable_is_read_by_a_worker_whose_plugin_omits_alerts(monkeypatch) -> None:
