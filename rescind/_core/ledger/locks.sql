@@ -317,11 +317,9 @@ create or replace function update_locks(this saga, become effect) returns jsonb 
 declare
     changes jsonb;
 begin
-    if this.state <> 'open' or become.fenced then
-        delete from lock_request
-        where saga = this.id
-          and (request = become.key or this.state = 'closed' or (this.state <> 'open' and request <> 'undo'));
-    end if;
+    delete from lock_request
+    where saga = this.id
+      and (request = become.key or this.state = 'closed' or (this.state <> 'open' and request <> 'undo'));
     if this.state in ('open', 'sealed') then
         return '{}';
     elsif not exists (select from resource_lock where saga = this.id) or has_active_effects(this) or keeps_locks(this) then

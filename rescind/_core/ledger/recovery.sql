@@ -184,13 +184,15 @@ create or replace function contended_lock_age(saga_id text) returns float8 langu
 $$;
 
 -- The sagas that were stuck on a conflict with this one and can be retried now.
-create or replace function cleared_conflicts(saga_id text) returns jsonb language sql stable as $$
-    select jsonb_build_object('sagas', coalesce(jsonb_agg(distinct e.saga), '[]'))
-    from effect as e
-    where e.stage = 'unresolved' and e.conflict_saga is not null and case
-        when e.conflict_saga = saga_id or e.resources && array(select unnest(resources) from effect where saga = saga_id)
-        then is_conflict_cleared(e) end
-$$;
+create or replace function cleared_conflicts(saga_id text) returns jsonb language plpgsql stable as $$
+begin
+    return (
+        select jsonb_build_object('sagas', coalesce(jsonb_agg(distinct e.saga), '[]'))
+        from effect as e
+        where e.stage = 'unresolved' and e.conflict_saga is not null and case
+            when e.conflict_saga = saga_id or e.resources && array(select unnest(resources) from effect where saga = saga_id)
+            then is_conflict_cleared(e) end);
+end $$;
 
 -- The state and effect counts that the sweeper needs for these sagas.
 create or replace function looked_at(ids text[], options jsonb) returns jsonb language sql stable as $$

@@ -23,6 +23,15 @@ create or replace function unresolved_before(saga_id text) returns setof effect 
       and coalesce(key_of(saga) = key_of(saga_id), true)
 $$;
 
+-- Most workflow IDs are used once, and this check costs far less than the start of a search by `is_predecessor`.
+create or replace function is_only_saga(saga_id text) returns boolean language plpgsql stable as $$
+declare
+    workflow text := workflow_of(saga_id);
+begin
+    perform from saga where is_under(id, workflow) and id <> saga_id order by id limit 1;
+    return not found;
+end $$;
+
 create or replace function has_predecessor_in_doubt(saga_id text) returns boolean language plpgsql stable as $$
 begin
     return exists (select from unresolved_before(saga_id) where state = 'in_doubt');
@@ -42,6 +51,9 @@ create or replace function find_predecessor(saga_id text) returns jsonb language
 declare
     blocker record;
 begin
+    if is_only_saga(saga_id) then
+        return null;
+    end if;
     select id, 'predecessor' as reason into blocker from saga as s
     where state in ('open', 'sealed', 'unwinding') and is_predecessor(id, saga_id)
       and case state

@@ -45,7 +45,7 @@ begin
     elsif this.state = 'open' then
         this.state := 'sealed';
         this.report := case when this.pivots is null then this.report end;  -- a reset has continued an unfinished saga
-        perform store('seal', entered, this, null, null);
+        this := store('seal', entered, this, null, null);
     end if;
     return jsonb_build_object('answer', 'sealed', 'undone_results', (
         select coalesce(jsonb_agg(array[key, undone_by(e)] order by seq), '[]')
@@ -53,10 +53,11 @@ begin
 end $$;
 
 -- The columns of an effect that an unwind needs, without the request and result.
-create or replace function summarize_effect(e effect) returns jsonb language sql immutable as $$
-    select jsonb_build_object('key', e.key, 'seq', e.seq, 'tool', e.tool, 'version', e.version,
-        'state', e.state, 'changed', e.changed, 'origin', origin_of(e), 'undo_order', undo_order(e))
-$$;
+create or replace function summarize_effect(e effect) returns jsonb language plpgsql stable as $$
+begin
+    return jsonb_build_object('key', e.key, 'seq', e.seq, 'tool', e.tool, 'version', e.version,
+        'state', e.state, 'changed', e.changed, 'origin', origin_of(e), 'undo_order', undo_order(e));
+end $$;
 
 -- The newest effects in some stages whose position is at least `low` and less than `high`. A null limit returns all.
 -- After a reset, effects can share a position. The limit does not separate them, so that the next page misses none.
@@ -128,11 +129,11 @@ language sql as $$
 $$;
 
 -- Return the keys that have no row.
-create or replace function missing(keys text[]) returns jsonb language sql stable as $$
-    select jsonb_build_object('missing', coalesce(jsonb_agg(k order by k), '[]'))
-    from unnest(keys) as k
-    where (select true from effect where key = k) is null  -- NOT EXISTS could be planned as a hash join
-$$;
+create or replace function missing(keys text[]) returns jsonb language plpgsql stable as $$
+begin
+    return jsonb_build_object('missing', array(  -- NOT EXISTS could be planned as a hash join
+        select k from unnest(keys) as k where (select true from effect where key = k) is null order by k));
+end $$;
 
 create or replace function report(saga_id text, caller_epoch int, report_body jsonb) returns jsonb
 language plpgsql as $$

@@ -20,7 +20,8 @@ begin
             'list_cases', 'describe_cases', 'list_waiting_steps', 'list_forward_steps',
             'has_neighbour', 'record_lookup_failure', 'newest_sagas', 'list_saga_ids', 'match_sagas', 'find_purged',
             'list_workflow_sagas', 'list_workflow_effects', 'find_later_saga', 'find_unfinished_sibling', 'pending_gates',
-            'list_namesakes', 'gates', 'desk', 'list_summaries', 'read_gauges', 'export_page')
+            'list_namesakes', 'gates', 'desk', 'list_summaries', 'read_gauges', 'export_page', 'is_only_saga', 'missing',
+            'standing_pivot')
     loop
         execute format(
             'alter function %s set plan_cache_mode = force_generic_plan set enable_seqscan = off'
@@ -35,6 +36,7 @@ alter function find_predecessor set enable_bitmapscan = on;
 
 -- These must read an index in its order, and most stop early. The planner expects one match, and would rather sort.
 alter function earlier_outcomes set enable_sort = off;
+alter function is_only_saga set enable_sort = off;
 alter function newest_sagas set enable_sort = off;
 alter function find_purged set enable_sort = off;
 alter function list_workflow_sagas set enable_sort = off;

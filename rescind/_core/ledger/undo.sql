@@ -231,7 +231,7 @@ begin
         become := with_facts(become, jsonb_build_object('undo_reason', own_reason));
     end if;
     if become is distinct from was or this.state <> entered.state then
-        perform store('undo_begin', entered, this, was, become, jsonb_build_object(
+        this := store('undo_begin', entered, this, was, become, jsonb_build_object(
             'locked', locked, 'call_id', case when become.undo_try > was.undo_try then options -> 'call_id' end,
             'outcome', case when answer ? 'hold' then 'failed' end));
     end if;
@@ -249,7 +249,7 @@ declare
         else with_facts(was, jsonb_build_object(fact, fact_value)) end;
 begin
     if (was.state in ('undoing', 'stuck') or fact = 'result_fields') and become is distinct from was then
-        perform store('record_facts', entered, entered, was, become);
+        entered := store('record_facts', entered, entered, was, become);
     end if;
     return jsonb_build_object('state', was.state);
 end $$;

@@ -42,7 +42,7 @@ FORBIDDEN = (
     "set session_replication_role = replica",
     "alter role current_user superuser",
     "select rescind.enter('a', 0)",
-    "select rescind.write_effect(null, null)",
+    "select rescind.save_effect(null, null)",
     "select rescind.store('x', null, null, null, null)",
     "copy rescind.saga to stdout",
     "select pg_read_file('/etc/passwd')",
