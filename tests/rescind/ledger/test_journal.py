@@ -1,6 +1,7 @@
 """The journal: it is only added to, and every line was written by a statement that may make its change."""
 
 from collections.abc import Callable
+from itertools import product
 
 import psycopg
 import pytest
@@ -43,6 +44,36 @@ async def test_journaled_transitions_come_from_permitted_statements(
     assert records
     assert records - legal == set()
     assert {change for change in sagas if change[0] is not None} - legal_sagas == set()
+
+
+SAMPLES = {"jsonb": ["7", "null"], "boolean": ["true"], "timestamp with time zone": ["2026-01-01"]}
+
+
+@pytest.mark.parametrize(
+    ("table", "shortcut"),
+    [("saga", "state_changes"), ("effect", "first_changes"), ("effect", "outcome_changes")],
+)
+def test_change_of_any_column_is_journaled_as_if_whole_rows_were_compared(
+    admin_dsn: str, table: str, shortcut: str
+) -> None:
+    """A shortcut may decline with null, but must not leave a change out."""
+    with psycopg.connect(admin_dsn, options="-c search_path=rescind") as connection:
+        columns = connection.execute(
+            "select attname, atttypid::regtype::text from pg_attribute"
+            " where attrelid = %s::regclass and attnum > 0 order by attnum",
+            [table],
+        ).fetchall()
+        compare = f"""
+            select changes(to_jsonb(was), to_jsonb(become) - '{{saga,stage,n,head}}'::text[]),
+                all_changes(was, become), {shortcut}(was, become)
+            from (select %s::{table}, %s::{table}) as rows (was, become)"""
+        for name, kind in columns:
+            values = ["", *SAMPLES.get(kind, ["{7}" if kind.endswith("[]") else "7"])]
+            rows = [f"({','.join(value * (other == name) for other, _ in columns)})" for value in values]
+            for pair in product(rows, rows):
+                [(expected, whole, short)] = connection.execute(compare.encode(), pair)
+                assert whole == expected, name
+                assert short == expected or (short is None and name != "state"), name
 
 
 def _changes(

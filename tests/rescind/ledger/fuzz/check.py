@@ -52,7 +52,8 @@ async def many(ledger: Ledger, one: One, *, seed: int, sagas: int, stop_at_first
     prefix = f"fuzz/{seed}-{random.SystemRandom().getrandbits(40):x}"
 
     async def in_turn(number: int, own_seed: float) -> None:
-        saga_id = f"{prefix}/{number}/run"
+        # Every fourth saga shares its workflow with the previous one, so that the ledger searches for predecessors.
+        saga_id = f"{prefix}/{number - 1}/run~key" if number % 4 == 3 else f"{prefix}/{number}/run"
         async with room:
             if stop_at_first and findings.bad:
                 return

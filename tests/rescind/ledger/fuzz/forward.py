@@ -157,9 +157,11 @@ class Forward:
             return "unknown"
         if self.rng.random() < 0.3:
             await asyncio.sleep(self.rng.random() * TTL)  # the report is slow
-        await self.ledger.finish(at, attempt, AttemptOutcome.APPLIED, result={"r": 1}, changed=changed)
-        if self.rng.random() < 0.1:
-            await self.ledger.finish(at, attempt, AttemptOutcome.APPLIED, result={"r": 1}, changed=changed)
+        facts = {"is_keyless": True} if at.seq[-1] % 2 == 0 else None
+        for _ in range(2 if self.rng.random() < 0.1 else 1):
+            await self.ledger.finish(
+                at, attempt, AttemptOutcome.APPLIED, result={"r": 1}, changed=changed, facts=facts
+            )
         return "applied"
 
     async def _land_late(self, step: Step) -> None:

@@ -26,13 +26,15 @@ class Calls:
         return f"{function}('{self.saga}', {epoch}, {', '.join([self.key(step), *arguments])})"
 
     def begin(self, step: int, run: int = 1) -> str:
-        options = json.dumps({"origin": {"run_id": f"run {run}"}})
+        # With these options, the ledger also checks for predecessors and for locks to release.
+        options = json.dumps({"origin": {"run_id": f"run {run}"}, "isolation": {}, "min_version": 5})
         request = f"'request {min(step, BILLS[0])}', '{{}}', {FAR_FUTURE_SECONDS}, 'run {run}'"
         return self.about("begin", step, f"'{{{step}}}', 'tool', 1, 'never', {request}, null, '{options}'")
 
     def finish(self, step: int, outcome: str, attempt: int = 1) -> str:
         result = "'1', true" if outcome == "applied" else "null, true"
-        report = f"{attempt}, '{outcome}', {result}, false, 0, null, '{{}}'"
+        options = json.dumps({"facts": {"is_keyless": True}} if step == WITHDRAW else {})
+        report = f"{attempt}, '{outcome}', {result}, false, 0, null, '{options}'"
         return f"finish('{self.saga}', {self.key(step)}, '{{{step}}}', {report})"
 
     def apply(self, step: int) -> list[str]:
