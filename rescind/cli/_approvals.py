@@ -23,6 +23,7 @@ from rescind._core.protocol._formatting import (
     format_approver_count,
     format_command,
     format_step_summary,
+    quote_request,
     quote_text,
 )
 from rescind._core.protocol._keys import parse_saga_id
@@ -173,7 +174,7 @@ def _format_approval_details(approval: OpenGate, command: str) -> str:
     digest = ("--digest", approval.digest) if has_request_changed(approval) else ()
     lines = [
         *(["The request has changed, and approvals of the old one no longer count."] if digest else []),
-        quote_text(_summarize_pending_step(approval)),
+        quote_request(_summarize_pending_step(approval)),
         *_format_unsummarized_fields(get_approval_details(approval)["request"]),
         f"requested {since}, expires {until}; requires {format_approver_count(approval.people)}; approvals: "
         f"{quote_text(approvers) or 'none'}",
@@ -195,7 +196,7 @@ def _format_unsummarized_fields(request: JsonValue) -> list[str]:
     return [
         line
         for name, value in fields.items()
-        if not fits_in_summary(value) or "\n" in str(value)
+        if not fits_in_summary(value) or quote_request(str(value)) != str(value)
         for line in _format_full_field(name, value if isinstance(value, str) else to_json(value).decode())
     ]
 
@@ -203,7 +204,11 @@ def _format_unsummarized_fields(request: JsonValue) -> list[str]:
 def _format_full_field(name: str, text: str) -> list[str]:
     """An approver must see the exact text, so a bar marks each line instead, and none passes for a command."""
     lines = escape_control_characters(text).splitlines()
-    return [f"{name}: {lines[0]}"] if len(lines) == 1 else [f"{name}:", *(f"  | {line}" for line in lines)]
+    return (
+        [f"{name}: {lines[0]}"]
+        if lines == [quote_text(text)]
+        else [f"{name}:", *(f"  | {line}" for line in lines)]
+    )
 
 
 def _approval_to_json(approval: OpenGate) -> dict[str, Any]:

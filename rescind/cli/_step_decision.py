@@ -186,7 +186,7 @@ async def _wait_for_attempt_in_flight(
     may_act = effect.hold is not None and not effect.hold.may_have_effect
     if is_forward and may_act:
         words += (
-            ". It had no effect, and is not called again. Do its work, and then run `confirm` with any result"
+            ". It had no effect, and is not called again. Do its work, and then run `confirm` with its result"
         )
     elif is_forward and effect.hold:
         words += ". Run `confirm` once the work is complete, whoever did it"

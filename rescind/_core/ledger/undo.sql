@@ -318,7 +318,7 @@ begin
         become.restoration := restoration_body;
         become.error := error_text;
     elsif try_outcome in ('failed', 'unmade') and is_last and was.state = 'undoing' then
-        become.error := error_text;
+        become.error := coalesce(error_text, was.error);  -- an attempt that only waits keeps the provider's error
         if try_outcome = 'unmade' and isfinite(was.undo_landing) then  -- ignore a duplicate report
             become.undo_unmade := coalesce(was.undo_unmade, 0) + 1;
         end if;

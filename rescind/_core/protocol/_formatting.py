@@ -302,6 +302,11 @@ def quote_text(text: str) -> str:
     return " | ".join(_COMMAND_PATTERN.sub(lambda command: f"'{command[0]}'", line) for line in lines)
 
 
+def quote_request(summary: str) -> str:
+    """Quote a request for an approver with visible escapes, because quotes could make a shell command look harmless."""
+    return quote_text(re.sub(r"`|(?<=rescind)\s", lambda found: f"\\u{ord(found[0]):04x}", summary))
+
+
 def format_command(command: str, *arguments: str, options: Sequence[str] = ()) -> str:
     """Build a shell command that is safe to paste. `command` is used verbatim, and the rest is quoted.
 

@@ -6,6 +6,7 @@ import logging
 from contextlib import suppress
 from datetime import timedelta
 
+from pydantic import JsonValue
 from temporalio import activity
 from temporalio.common import WorkflowIDReusePolicy
 from temporalio.exceptions import WorkflowAlreadyStartedError
@@ -19,6 +20,7 @@ from rescind._core.protocol._formatting import (
     format_approver_count,
     format_command,
     format_step_summary,
+    quote_request,
 )
 from rescind._core.protocol._keys import get_application_queue, parse_saga_id, provider_key
 from rescind._core.protocol._payloads import truncate_summary
@@ -72,14 +74,18 @@ async def announce_approval_request(
 
 def _build_alert(params: RequestApprovalInput, request: OpenGate, *, is_encrypted: bool) -> Alert:
     tool = format_tool_name(params.tool)
-    summary = tool if is_encrypted else format_step_summary(params.tool, params.request, params.sensitive)
+    summary = (
+        tool
+        if is_encrypted
+        else format_step_summary(params.tool, _show_line_breaks(params.request), params.sensitive)
+    )
     # The digest binds the command to the arguments in this message, but would also let a reader guess hidden ones.
     digest = () if is_encrypted or params.sensitive else ("--digest", request.digest[:_DIGEST_CHARS])
     change = " again, because its request has changed" if params.has_changed else ""
     finding = SweepFinding(
         key=params.key,
         what=f"{params.step} waits for approval{change}",
-        world=f"not started, and needs {format_approver_count(params.people)}: {summary}",
+        world=f"not started, and needs {format_approver_count(params.people)}: {quote_request(summary)}",
         to_do=(
             "read the whole request with `rescind approvals`, then run one of:\n"
             f"{_format_decision(params, 'approve', *digest)}\n{_format_decision(params, 'reject', '--note', 'REASON')}"
@@ -97,6 +103,15 @@ def _build_alert(params: RequestApprovalInput, request: OpenGate, *, is_encrypte
         expires_at=request.until,
         is_redacted=is_encrypted,
     )
+
+
+def _show_line_breaks(value: JsonValue) -> JsonValue:
+    """A summary joins lines with a space, so the second command of a script would look like an argument."""
+    if isinstance(value, dict):
+        return {name: _show_line_breaks(each) for name, each in value.items()}
+    if isinstance(value, list):
+        return [*map(_show_line_breaks, value)]
+    return "\\n".join(value.splitlines()) if isinstance(value, str) else value
 
 
 def _format_decision(params: RequestApprovalInput, verdict: str, *options: str) -> str:

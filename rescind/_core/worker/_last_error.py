@@ -36,7 +36,7 @@ async def keep_last_error() -> AsyncGenerator[None]:
         message, kind = get_cause_message(last), last.type if isinstance(last, ApplicationError) else None
         # A final wait has reached the call's deadline. As in Temporal, the step then fails with the call's error.
         if not wait.non_retryable:
-            message = truncate_text(message, _MAX_ERROR_CHARS)
+            message = truncate_text(message, _MAX_ERROR_CHARS if message.isascii() else _MAX_ERROR_CHARS // 3)
             if kind and any(isinstance(detail, FailedUndo) for detail in wait.details):
                 last = ApplicationError(
                     message, type=kind

@@ -53,7 +53,7 @@ from rescind._core.worker._failures import (
     truncated_message,
 )
 from rescind._core.worker._isolation import admit_undo, attribute_conflict
-from rescind._core.worker._late_requests import get_repeat_delay
+from rescind._core.worker._late_requests import WAIT_SUFFIX, get_repeat_delay
 from rescind._core.worker._outages import LookupFailed
 from rescind._core.worker._versions import add_version_note
 from rescind.evidence import Conflict, classify_error
@@ -164,8 +164,11 @@ class _UndoAttempt:
         try:
             restoration = await Compensation(self._calls, admission, receipt).run()
         except EffectRemains as error:
-            # This outcome uses up no attempt.
-            await self._record_outcome(admission, UndoOutcome.UNMADE, error=str(error))
+            # This outcome uses up no attempt, and a wait after a failed call keeps that call's error.
+            keeps_error = admission.tries > 1 and str(error).endswith(WAIT_SUFFIX)
+            await self._record_outcome(
+                admission, UndoOutcome.UNMADE, error=None if keeps_error else str(error)
+            )
             details = FailedAttempt(state=RecordState.UNDOING)
             raise ApplicationError(
                 str(error), details, type="EffectRemains", next_retry_delay=error.delay

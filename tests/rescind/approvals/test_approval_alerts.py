@@ -94,5 +94,7 @@ async def test_request_is_sent_once_and_a_channel_that_is_down_delays_nothing(sa
     ):
         assert "4711" not in hidden.model_dump_json(exclude={"key", "saga", "reference", "expires_at"})
         assert request.digest[:8] not in hidden.model_dump_json()
+    script = params.model_copy(update={"request": {"run": "echo `a`\nrm b"}})
+    assert r"run=echo \u0060a\u0060\nrm b" in _build_alert(script, request, is_encrypted=False).text
     asked_again = _build_alert(params, replace(request, asked=request.until), is_encrypted=False)
     assert asked_again.incident_key != alert.incident_key

@@ -12,7 +12,9 @@ from rescind._core.protocol._formatting import escape_control_characters, format
 from rescind._core.protocol._remains import Remains
 from rescind._core.reconciliation._alerts import SweepFinding
 from rescind._operator._connection import format_web_ui_url
+from rescind.cli._approvals import format_pending_approval
 from rescind.cli._terminal import Facts
+from rescind.ledger import OpenGate
 from rescind.reconciliation import Alert, OpenLine, Severity
 
 COLOURED = "\x1b[31mError:\x1b[0m locked\r\n- other: undo failed\u202e"
@@ -51,6 +53,17 @@ def has_command(text: str) -> bool:
     return "`rescind undo" in text or any(
         line.lstrip("- ").startswith("rescind") for line in text.splitlines()
     )
+
+
+@pytest.mark.parametrize("text", ["echo `rm -r /srv`", "echo `id`", "ls\nrm -r /srv", PLANTED])
+def test_approver_sees_the_exact_argument_but_no_forged_command(text: str) -> None:
+    shown = {"step": "run#1", "workflow": "job", "tool": "run", "request": {"command": text}}
+    now = datetime.now(UTC)
+    lines = format_pending_approval(OpenGate("ns/job/run", "k", "d", shown, 1, now, now, ()), "rescind")
+    *details, _approve, _reject = lines.splitlines()
+    assert all(any(line.endswith(f" {each}") for line in details) for each in text.splitlines())
+    assert not has_command("\n".join(details))
+    assert "'rm" not in lines
 
 
 @pytest.mark.parametrize("text", FORGERIES)

@@ -10,7 +10,7 @@ import pytest
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind import Saga, undoable
+from rescind import Applied, Saga, undoable
 from rescind._operator._bulk_retry import count_errors
 from rescind.cli import _step_decision
 from rescind.console._backend import Backend
@@ -57,7 +57,9 @@ async def recall_payout(order: str) -> None:
     book(f"recall {order}")
 
 
-async def find_payout(order: str) -> bool | None:
+async def find_payout(order: str) -> bool | Applied[bool] | None:
+    if f"pending {order}" in BOOKS:
+        return Applied(result=True, partial=True)
     return f"pay {order}" in BOOKS or None
 
 
@@ -155,6 +157,9 @@ async def test_step_that_returns_none_is_confirmed_without_a_result(
     ]
     assert "--result" not in first + second
     assert ((await views.run(*first)).code, BOOKS.count("refund n-1")) == (0, 1)
+    BOOKS.append("pending n-2")  # the workflow must not go on as if this were paid
+    assert (await views.run(*second)).code == 2
+    BOOKS.remove("pending n-2")
     with monkeypatch.context() as patch:  # the lookup disagrees, so a terminal asks first
         terminal, questions = SimpleNamespace(isatty=lambda: True), []
         patch.setattr(_step_decision, "sys", SimpleNamespace(stdin=terminal, stdout=terminal))

@@ -4,14 +4,14 @@ from typing import Any
 
 import pytest
 from temporalio import activity
-from temporalio.exceptions import ActivityError
+from temporalio.exceptions import ActivityError, ApplicationError
 
 from rescind import get_saga_report, undoable
 from rescind._core.contract._errors import get_cause_message
 from rescind._core.recovery._waits import fetch_waits
 from rescind.ledger import Ledger
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, retries
-from tests.rescind.sagas import Sagas, until
+from tests.rescind.sagas import Sagas, eventually, until
 
 pytestmark = pytest.mark.ci
 
@@ -50,6 +50,38 @@ async def test_temporal_and_the_views_show_the_error_during_a_wait(app: App, led
         [wait] = await fetch_waits(app.client, view.id.partition("/")[2], view.effects)
         await handle.terminate()
     assert (wait.attempts, wait.text.count(CAUSE), wait.text.count("RuntimeError")) == (1, 1, 1)
+
+
+async def test_ledger_keeps_the_compensations_error_during_a_wait(app: App, ledger: Ledger) -> None:
+    @activity.defn
+    async def add_seat() -> str:
+        seats.append("seat")
+        return "seat"
+
+    @activity.defn
+    async def remove_seat(seat: str) -> None:
+        raise ConnectionError(CAUSE)
+
+    async def find_seat() -> str | None:
+        return next(iter(seats), None)
+
+    async def body() -> None:
+        await call(add_seat)
+        raise ApplicationError("the order has failed")
+
+    async def has_waited() -> bool:
+        view = await Sagas(app.client, ledger, app.queue).view(handle)
+        effects[:] = view.effects
+        return bool(effects and effects[0].unsent_undo_attempts)
+
+    seats, effects = [], []
+    undoable(add_seat, undo=remove_seat, lookup=find_seat, idempotent=False, max_provider_delay=600 * SECOND)
+    async with app.serve(add_seat, remove_seat):
+        handle = await app.start(in_saga(body))
+        await eventually(lambda: seats)
+        await until(has_waited)
+        await handle.terminate()
+    assert CAUSE in effects[0].error
 
 
 async def test_deadline_during_a_wait_has_the_providers_error(app: App) -> None:
