@@ -1,7 +1,7 @@
 """Measures one turn of a variant, and formats the figures of several."""
 
 import asyncio
-import random
+import math
 import statistics
 import time
 from collections.abc import Collection, Iterable, Sequence
@@ -12,6 +12,9 @@ import psutil
 
 from benchmarks.variants import Variant
 from benchmarks.workloads import PROVIDER_CALLS, STEP_COUNT, WorkloadInput
+
+_T_95 = (6.314, 2.920, 2.353, 2.132, 2.015, 1.943, 1.895, 1.860, 1.833, 1.812, 1.796)
+"""The 95th percentile of Student's t, by degrees of freedom. For more, the last one errs on the wide side."""
 
 _SETTLE_SECONDS = 0.1
 """The server and the worker are still closing a run after its client has the result."""
@@ -81,11 +84,13 @@ def read_server_cpu_seconds(pid: int) -> float:
 
 
 def format_ratio(ratios: Sequence[float]) -> str:
-    """Return the geometric mean of the rounds, followed by its 90% bootstrap interval."""
-    sampler = random.Random(0)
-    means = [statistics.geometric_mean(sampler.choices(ratios, k=len(ratios))) for _ in range(2000)]
-    low, *_, high = statistics.quantiles(means, n=20)
-    return f"{statistics.geometric_mean(ratios):.2f} ({low:.2f} to {high:.2f})"
+    """Return the geometric mean of the rounds, followed by its 90% interval from Student's t on the logarithms."""
+    mean, degrees = statistics.geometric_mean(ratios), len(ratios) - 1
+    if not degrees:
+        return f"{mean:.2f}"
+    error = statistics.stdev(map(math.log, ratios)) / math.sqrt(len(ratios))
+    factor = math.exp(_T_95[min(degrees, len(_T_95)) - 1] * error)
+    return f"{mean:.2f} ({mean / factor:.2f} to {mean * factor:.2f})"
 
 
 def print_table(header: Sequence[object], rows: Iterable[Sequence[object]]) -> None:
