@@ -11,6 +11,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from contextvars import ContextVar
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import cast
 from weakref import WeakKeyDictionary
@@ -28,6 +29,9 @@ QUICK_STEPS_EXTERN_FUNCTION = "rescind_quick_here"
 
 UNDOABLE_EXTERN_FUNCTION = "rescind_undoable_here"
 """Returns the names of the worker's own `undoable` activities."""
+
+NO_ACTIVITIES_EXTERN_FUNCTION = "rescind_no_activities_here"
+"""Registered by workers with `no_remote_activities`, whose task queue may have no activity worker."""
 
 local_call = ContextVar[StartLocalActivityInput | None]("rescind_local_call", default=None)
 """The application's local call that the current task runs as a step."""
@@ -105,3 +109,35 @@ def _get_run_modes() -> _RunModes:
     if (run := asyncio.get_running_loop()) not in _modes_by_run:
         _modes_by_run[run] = _RunModes()
     return _modes_by_run[run]
+
+
+@dataclass
+class _TaskEnds:
+    """How a run ends its long workflow tasks. It never returns from timers to steps, so one marker records that."""
+
+    count: int = 0
+    uses_timer: bool = False
+
+
+_task_ends_by_run: WeakKeyDictionary[asyncio.AbstractEventLoop, _TaskEnds] = WeakKeyDictionary()
+
+
+def can_end_task_with_step(*, can_roll_back: bool) -> bool:
+    """Return whether the next step may end a long workflow task as a regular activity. This may write a marker.
+
+    A pending cancellation arrives only after that step, so it must be one that a rollback undoes. The step also waits
+    in a task queue, where a local call's deadline could expire.
+    """
+    ends = _task_ends_by_run.setdefault(asyncio.get_running_loop(), _TaskEnds())
+    if ends.uses_timer or not Patch.END_TASK_WITH_STEP.is_active():
+        return False
+    call = local_call.get()
+    has_deadline = call is not None and bool(call.schedule_to_close_timeout or call.schedule_to_start_timeout)
+    needs_timer = (
+        not can_roll_back or has_deadline or NO_ACTIVITIES_EXTERN_FUNCTION in workflow.extern_functions()
+    )
+    ends.count += 1
+    ends.uses_timer = (
+        needs_timer or workflow.unsafe.is_replaying()
+    ) and Marker.END_TASKS_WITH_TIMER.is_active(str(ends.count))
+    return not ends.uses_timer

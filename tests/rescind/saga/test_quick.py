@@ -187,6 +187,16 @@ async def test_cancellation_during_a_long_task_arrives_before_a_step_that_a_roll
 
 
 @pytest.mark.ci
+async def test_cancellation_during_a_long_task_stops_all_but_one_of_the_concurrent_steps(
+    sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    script = saga(step("a"), ["gather", *map(firm_step, "bcd")])
+    handle = await cancel_during_long_task(sagas, world, monkeypatch, script)
+    await sagas.cancelled(handle)
+    assert (world.things, set(world.makes) - {"b"}) == ({}, {"a"})
+
+
+@pytest.mark.ci
 async def test_cancellation_during_a_long_task_past_the_pivot_arrives_before_the_next_step(
     sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
+from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
 
-from rescind import Risk, Saga, undoable
+from rescind import RescindPlugin, Risk, Saga, undoable
 from rescind._core._timings import TIMINGS
 from rescind._core.recovery._history import read_steps_from_history
 from rescind._core.saga import _quick_calls
@@ -241,3 +242,38 @@ async def test_call_of_a_terminated_workflow_is_undone_although_no_history_has_i
         report = await app.undo(handle)
     assert (await list_local_steps(handle), bank.payments) == ([], {})
     assert [step.state for step in report.steps] == ["undone"]
+
+
+@pytest.mark.parametrize(
+    ("options", "worker", "local"),
+    [
+        ({}, {}, ["charge#1", "charge#3"]),
+        ({"schedule_to_close_timeout": 15 * SECOND}, {}, ["charge#1", "charge#2", "charge#3"]),
+        ({}, {"no_remote_activities": True}, ["charge#1", "charge#2", "charge#3"]),
+    ],
+    ids=["plain", "deadline", "no activity worker"],
+)
+async def test_long_task_keeps_its_timer_for_a_call_that_must_not_wait_in_a_queue(
+    app: App, bank: Bank, monkeypatch: pytest.MonkeyPatch, options: Any, worker: Any, local: list[str]
+) -> None:
+    """A replay follows the recorded choice, although the call's options have changed."""
+
+    async def body() -> None:
+        for _ in range(3):
+            await charge(**current)
+
+    monkeypatch.setattr(TIMINGS, "max_workflow_task_seconds", 0)
+    bank.declare(idempotent=False, **SHORT_UNDO)
+    current = options
+    async with app.serve(*bank.activities, worker_options=worker, **QUICK):
+        handle = await app.start(in_saga(body))
+        await handle.result()
+    assert await list_local_steps(handle) == local
+    current = {} if options else {"schedule_to_close_timeout": 15 * SECOND}
+    replayer = Replayer(
+        workflows=[RunBody],
+        workflow_runner=UnsandboxedWorkflowRunner(),
+        plugins=[RescindPlugin()],
+        debug_mode=True,
+    )
+    await replayer.replay_workflow(await handle.fetch_history())
