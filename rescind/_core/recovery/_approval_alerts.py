@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 from contextlib import suppress
 from datetime import timedelta
 
@@ -13,6 +14,7 @@ from temporalio.exceptions import WorkflowAlreadyStartedError
 
 from rescind._core._timings import TIMINGS
 from rescind._core.approvals._payloads import RequestApprovalInput
+from rescind._core.contract._sensitive import mask_fields
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._results import OpenGate
 from rescind._core.protocol._formatting import (
@@ -74,11 +76,9 @@ async def announce_approval_request(
 
 def _build_alert(params: RequestApprovalInput, request: OpenGate, *, is_encrypted: bool) -> Alert:
     tool = format_tool_name(params.tool)
-    summary = (
-        tool
-        if is_encrypted
-        else format_step_summary(params.tool, _show_line_breaks(params.request), params.sensitive)
-    )
+    # Masking comes first, because an escape could keep it from recognizing the copy of a secret.
+    shown = _show_line_breaks(mask_fields(params.request, params.sensitive))
+    summary = tool if is_encrypted else format_step_summary(params.tool, shown, params.sensitive)
     # The digest binds the command to the arguments in this message, but would also let a reader guess hidden ones.
     digest = () if is_encrypted or params.sensitive else ("--digest", request.digest[:_DIGEST_CHARS])
     change = " again, because its request has changed" if params.has_changed else ""
@@ -111,7 +111,9 @@ def _show_line_breaks(value: JsonValue) -> JsonValue:
         return {name: _show_line_breaks(each) for name, each in value.items()}
     if isinstance(value, list):
         return [*map(_show_line_breaks, value)]
-    return "\\n".join(value.splitlines()) if isinstance(value, str) else value
+    return (
+        re.sub(r"[^\S ]", lambda found: f"\\u{ord(found[0]):04x}", value) if isinstance(value, str) else value
+    )
 
 
 def _format_decision(params: RequestApprovalInput, verdict: str, *options: str) -> str:

@@ -38,9 +38,8 @@ async def keep_last_error() -> AsyncGenerator[None]:
         if not wait.non_retryable:
             message = truncate_text(message, _MAX_ERROR_CHARS if message.isascii() else _MAX_ERROR_CHARS // 3)
             if kind and any(isinstance(detail, FailedUndo) for detail in wait.details):
-                last = ApplicationError(
-                    message, type=kind
-                )  # without its traceback, because a repair needs the details
+                # Its traceback could push out the details, which a repair needs.
+                last = ApplicationError(message, type=kind)
             message = f"{f'{kind}: ' if kind else ''}{message}; {wait.message}"
         raise ApplicationError(
             message,
@@ -64,8 +63,6 @@ async def _fetch_call_error() -> BaseException | None:
         failure.ClearField("cause")  # an earlier wait, so the chain would keep growing
     elif not failure.message or failure.application_failure_info.type.startswith("Ledger"):
         return None
-    elif failure.HasField(
-        "cause"
-    ):  # leave out the wrapper's own failure, which has none if the error was masked
-        failure = failure.cause
+    elif failure.HasField("cause"):
+        failure = failure.cause  # leave out the wrapper's own failure, which has none if the error was masked
     return None if failure.application_failure_info.type in _OWN_TYPES else await decode_failure(failure)

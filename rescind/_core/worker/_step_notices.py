@@ -176,14 +176,11 @@ async def _send(runtime: WorkerRuntime, step: StepRef, text: NoticeText) -> None
     if not runtime.can_alert:
         return
     reference = None
-    with suppress(
-        LedgerError, TimeoutError
-    ):  # an outage must not lose the alert, whose delivery reads this again
+    # An outage must not lose the alert, whose delivery reads the reference again.
+    with suppress(LedgerError, TimeoutError):
         async with asyncio.timeout(_REFERENCE_TIMEOUT_SECONDS):
             sagas = await SagaSearch(runtime.ledger).describe([runtime.ledger_saga_id(step.saga)])
-            reference = (
-                sagas[0].reference if sagas else None
-            )  # the ledger has no saga before its first attempt
+            reference = sagas[0].reference if sagas else None  # no saga exists before its first attempt
     # The step may have run on another service's queue, whose workers lack the application's alert channels.
     run = await describe_workflow_or_none(get_client(), *split_saga_id(step.saga))
     queue = get_application_queue((run or activity.info()).task_queue)

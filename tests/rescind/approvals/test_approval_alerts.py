@@ -86,7 +86,14 @@ async def test_request_is_sent_once_and_a_channel_that_is_down_delays_nothing(sa
     assert (APPROVERS.alerts, DOWN.alerts, OPERATORS.alerts) == ([alert], [], [])
 
     params = RequestApprovalInput(
-        saga=alert.saga, epoch=0, step="a#1", seq=(1,), tool="a", request={"pin": "4711"}, people=1, seconds=1
+        saga=alert.saga,
+        epoch=0,
+        step="a#1",
+        seq=(1,),
+        tool="a",
+        request={"pin": "4711", "run": "unlock\n4711"},
+        people=1,
+        seconds=1,
     )
     for hidden in (
         _build_alert(params, request, is_encrypted=True),
@@ -95,6 +102,6 @@ async def test_request_is_sent_once_and_a_channel_that_is_down_delays_nothing(sa
         assert "4711" not in hidden.model_dump_json(exclude={"key", "saga", "reference", "expires_at"})
         assert request.digest[:8] not in hidden.model_dump_json()
     script = params.model_copy(update={"request": {"run": "echo `a`\nrm b"}})
-    assert r"run=echo \u0060a\u0060\nrm b" in _build_alert(script, request, is_encrypted=False).text
+    assert r"run=echo \u0060a\u0060\u000arm b" in _build_alert(script, request, is_encrypted=False).text
     asked_again = _build_alert(params, replace(request, asked=request.until), is_encrypted=False)
     assert asked_again.incident_key != alert.incident_key

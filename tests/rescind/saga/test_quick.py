@@ -1,13 +1,17 @@
 """Quick steps run as local activities in the workflow task, which Temporal may discard and repeat."""
 
+import asyncio
 from datetime import timedelta
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
+from temporalio import workflow
 from temporalio.worker import Replayer, Worker
 
 from rescind import RescindPlugin
 from rescind._core._timings import TIMINGS
+from rescind._core.saga import _scheduling
 from tests.rescind import toy_world
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.saga.scripted import (
@@ -194,6 +198,27 @@ async def test_cancellation_during_a_long_task_stops_all_but_one_of_the_concurre
     handle = await cancel_during_long_task(sagas, world, monkeypatch, script)
     await sagas.cancelled(handle)
     assert (world.things, set(world.makes) - {"b"}) == ({}, {"a"})
+
+
+async def test_result_of_the_step_that_ended_a_task_does_not_hide_a_siblings_local_activity(
+    monkeypatch,
+) -> None:
+    """The sibling's timer and that result can arrive in one task. A later irreversible step still needs its timer."""
+    monkeypatch.setattr(TIMINGS, "max_workflow_task_seconds", -1)
+    monkeypatch.setattr(_scheduling, "can_end_task_with_step", lambda **_: True)
+    monkeypatch.setattr(workflow, "sleep", timer := AsyncMock())
+    policy, regular = _scheduling.LocalActivityPolicy(), asyncio.Event()
+
+    await policy.await_activity(asyncio.sleep(0), name="a", local=True)
+    await policy.yield_workflow_task(force=False, can_roll_back=True)
+    ending = asyncio.create_task(policy.await_activity(regular.wait(), name="b", local=False))
+    await asyncio.sleep(0)
+    await policy.yield_workflow_task(force=False, can_roll_back=True)
+    await policy.await_activity(asyncio.sleep(0), name="c", local=True)
+    regular.set()
+    await ending
+    await policy.yield_workflow_task(force=True)
+    assert timer.await_count == 2
 
 
 @pytest.mark.ci
