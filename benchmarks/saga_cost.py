@@ -73,9 +73,8 @@ async def serve_turns(title: str, server_pids: Sequence[int]) -> None:
     async with AsyncExitStack() as stack:
         output = stack.enter_context(os.fdopen(os.dup(1), "w"))
         os.dup2(2, 1)  # the SDK's core logs to standard output
-        line = await asyncio.to_thread(
-            sys.stdin.readline
-        )  # concurrent installations would update the same role
+        # Wait for the first turn, because concurrent installations would update the same role.
+        line = await asyncio.to_thread(sys.stdin.readline)
         variant = await create_variant(title, stack)
         await stack.enter_async_context(variant.run_worker())
         while line:
@@ -112,9 +111,8 @@ def collect_samples(
             )
             contestants[title] = stack.enter_context(process)
         shuffler = random.Random(0)
-        for number in range(
-            rounds + 1
-        ):  # in round 0, the connections open and compile the ledger's functions
+        # In round 0, the connections open and compile the ledger's functions.
+        for number in range(rounds + 1):
             print(f"Round {number} of {rounds}", file=sys.stderr)
             for load in loads:
                 for title in shuffler.sample(list(trees), len(trees)):

@@ -202,13 +202,11 @@ def _format_unsummarized_fields(request: JsonValue) -> list[str]:
 
 
 def _format_full_field(name: str, text: str) -> list[str]:
-    """An approver must see the exact text, so a bar marks each line instead, and none passes for a command."""
+    """An approver must see the exact text, so a line that could pass for a command is only marked with a bar."""
     lines = escape_control_characters(text).splitlines()
-    return (
-        [f"{name}: {lines[0]}"]
-        if lines == [quote_text(text)]
-        else [f"{name}:", *(f"  | {line}" for line in lines)]
-    )
+    if lines == [quote_text(text)]:
+        return [f"{name}: {lines[0]}"]
+    return [f"{name}:", *(f"  {' ' if quote_text(line) == line.strip() else '|'} {line}" for line in lines)]
 
 
 def _approval_to_json(approval: OpenGate) -> dict[str, Any]:

@@ -55,9 +55,8 @@ async def announce_approval_request(
     if request is None:  # it has been decided already
         return
     alert = _build_alert(params, request, is_encrypted=runtime.ledger.has_keys)
-    limit = timedelta(
-        seconds=params.seconds
-    )  # no reminder follows, so a channel is tried for as long as that helps
+    # No reminder follows, so a channel is tried for as long as that helps.
+    limit = timedelta(seconds=params.seconds)
     channels = [APPROVERS + channel.name for channel in alerting.approval_channels]
     queue = get_application_queue(activity.info().task_queue)
     with suppress(WorkflowAlreadyStartedError):
