@@ -7,7 +7,7 @@ from rescind.ledger import Ledger
 from rescind.reconciliation import Pace
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.reconciliation.driver import ReconciliationDriver
-from tests.rescind.reconciliation.pager import BrokenChannel, Pager, SlowChannel
+from tests.rescind.reconciliation.pager import BrokenChannel, Pager
 from tests.rescind.recovery.staged import LONG, shared_stage, stage
 from tests.rescind.toy_workflows import MakeThings
 from tests.rescind.toy_world import TOOLS
@@ -30,9 +30,14 @@ def pace() -> Pace:
 
 
 @pytest.fixture(scope="module")
-async def client(connect_app: ConnectApp, pager: Pager, pace: Pace) -> Client:
+def failing_channels() -> list:
+    return [BrokenChannel()]
+
+
+@pytest.fixture(scope="module")
+async def client(connect_app: ConnectApp, pager: Pager, pace: Pace, failing_channels: list) -> Client:
     return await connect_app(
-        TOOLS, own_namespace="reconciliation", alerts=[BrokenChannel(), SlowChannel(), pager], pace=pace
+        TOOLS, own_namespace="reconciliation", alerts=[*failing_channels, pager], pace=pace
     )
 
 

@@ -7,6 +7,7 @@ import pytest
 from rescind import Outcome, RecordState
 from rescind.reconciliation import Pace, ensure_reconciliation
 from tests.rescind.reconciliation.driver import A, B, ReconciliationDriver
+from tests.rescind.reconciliation.pager import BrokenChannel, SlowChannel
 from tests.rescind.recovery.staged import open_stage
 from tests.rescind.sagas import eventually
 from tests.rescind.toy_world import World
@@ -19,6 +20,12 @@ def pace() -> Pace:
     return Pace(
         alerts=(), alert_every=timedelta(seconds=1), retries=(), retry_every=timedelta(milliseconds=200)
     )
+
+
+@pytest.fixture(scope="module")
+def failing_channels() -> list:
+    """One channel has given up on the first alert, and another is still retrying it."""
+    return [BrokenChannel(), SlowChannel()]
 
 
 async def test_failed_undo_is_retried_after_its_lookup_but_a_conflict_is_not(
