@@ -1,0 +1,157 @@
+"""Records a forward call that took effect, and builds the result that its workflow receives."""
+
+from __future__ import annotations
+
+import dataclasses
+from datetime import UTC, datetime
+from typing import Any
+
+from pydantic import JsonValue
+from temporalio import activity
+
+from rescind._core.adapters._lookup import parse_baseline
+from rescind._core.contract._models import Call, Result
+from rescind._core.contract._tool_names import format_tool_name
+from rescind._core.ledger._errors import LedgerError, LedgerUnavailable
+from rescind._core.ledger._results import Finished
+from rescind._core.ledger._views import fetch_possible_duplicate
+from rescind._core.protocol._payloads import (
+    MAX_PAYLOAD_BYTES,
+    StepRef,
+    StepResult,
+    UsedResources,
+    get_changed_flag,
+)
+from rescind._core.protocol._report import POSSIBLE_DUPLICATE_MESSAGE
+from rescind._core.protocol._states import RecordState
+from rescind._core.worker import _failures
+from rescind._core.worker._attempt import AttemptContext
+from rescind._core.worker._forward_state import ForwardState, retry_ledger_call
+from rescind._core.worker._isolation import build_step_isolation
+from rescind._core.worker._lookup import (
+    compute_fingerprint,
+    detect_fingerprint,
+    is_unchecked_id,
+    reject_undone_effect,
+)
+from rescind._core.worker._tool_values import SerializedResult, serialize_result, tag_result_version
+from rescind.evidence._classification import AttemptOutcome
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class AppliedCall:
+    """A call that took effect. `recovered` means that the lookup found the effect of an earlier attempt."""
+
+    result: SerializedResult
+    changed: bool
+    recovered: bool
+    fingerprint: str | None
+    facts: dict[str, JsonValue] | None
+
+
+async def describe_applied(
+    state: ForwardState, call: Call[Any], attempt: AttemptContext, result: Any, *, recovered: bool
+) -> AppliedCall:
+    """Identify the effect of a call. Raise if the provider only repeated an ID that a saga has undone."""
+    serialized, fingerprint = serialize_result(state.tool, result), None
+    is_keyless = not any(key.was_read for key in state.keys)
+    try:
+        if serialized.value is not None and isinstance(result, Result):
+            fingerprint = compute_fingerprint(
+                state.tool, call.request, result, system=state.system, is_keyless=is_keyless
+            )
+    except Exception as error:  # noqa: BLE001  (the effect must be recorded whatever the author's function does)
+        problem = f"its effect_id raised {type(error).__name__}: {_failures.truncated_message(error)}"
+        serialized = SerializedResult(serialized.value, serialized.error or problem, serialized.size)
+    if fingerprint and not recovered:
+        await reject_undone_effect(
+            state.tool, state.runtime, state.address, call, attempt, fingerprint=fingerprint
+        )
+    baseline = parse_baseline(attempt.before)
+    facts: dict[str, JsonValue] = (
+        {"is_keyless": True}
+        if is_keyless and ((state.guessed_lookup and not recovered) or (baseline and baseline.digest))
+        else {}
+    )
+    is_declared = fingerprint and is_keyless and state.tool.effect_id
+    if is_declared and (detected := detect_fingerprint(state.tool, call.request, result)):
+        facts["detected"] = detected
+    changed = not isinstance(result, Result) or result.changed
+    return AppliedCall(serialized, changed, recovered, fingerprint, facts or None)
+
+
+async def record_success(state: ForwardState, applied: AppliedCall) -> StepResult:
+    """Record the effect as applied, even if the tool returned an invalid result."""
+    serialized = applied.result
+    try:
+        finished = await _report_applied(state, applied, serialized)
+    except LedgerUnavailable:
+        raise  # the outcome stays unknown until a lookup settles it
+    except LedgerError as error:
+        problem = f"returned a value that the ledger cannot store: {_failures.truncated_message(error)}"
+        serialized = SerializedResult(None, problem)
+        finished = await _report_applied(state, applied, serialized)
+    step_result = build_step_result(
+        state, serialized, changed=applied.changed, recovered=applied.recovered, undone_by=finished.undone_by
+    )
+    return await note_possible_duplicate(state, step_result) if finished.unproven else step_result
+
+
+async def note_possible_duplicate(state: ForwardState, result: StepResult) -> StepResult:
+    """Add the ledger's answer to a result. Workflows of earlier releases read it from `why`."""
+    if not await retry_ledger_call(fetch_possible_duplicate, state.runtime.ledger, state.address):
+        return result
+    return result.model_copy(update={"why": POSSIBLE_DUPLICATE_MESSAGE, "has_possible_duplicate": True})
+
+
+async def _report_applied(
+    state: ForwardState, applied: AppliedCall, serialized: SerializedResult
+) -> Finished:
+    return await state.record_outcome(
+        AttemptOutcome.APPLIED,
+        result=tag_result_version(state.tool, serialized.value, state.step_version),
+        changed=applied.changed,
+        found=applied.recovered,
+        error=serialized.error if serialized.value is None else None,
+        fingerprint=applied.fingerprint,
+        facts=applied.facts,
+        is_unchecked=is_unchecked_id(state.tool, applied.fingerprint),
+    )
+
+
+def build_step_result(
+    state: ForwardState,
+    serialized: SerializedResult,
+    *,
+    changed: bool = True,
+    recovered: bool = False,
+    undone_by: str | None = None,
+) -> StepResult:
+    """Return the result of an applied step. Raise if its workflow cannot receive the value."""
+    if serialized.error:
+        message = (
+            f"{format_tool_name(state.tool.name)} took effect but {serialized.error}; the effect is recorded"
+        )
+        raise _failures.contract_broken_error(
+            f"{message} and will be undone or escalated to an operator", state=RecordState.APPLIED
+        )
+    if serialized.size > MAX_PAYLOAD_BYTES:
+        raise _failures.result_too_large_error(state.tool.name)
+    changed = changed and get_changed_flag(serialized.value)
+    step_result = StepResult(
+        state=RecordState.APPLIED,
+        result=serialized.value,
+        changed=changed,
+        recovered=recovered,
+        undone_by=undone_by,
+    )
+    if state.tool.acts_on:
+        isolation = build_step_isolation(state.tool, state.request)
+        used = UsedResources.model_validate(isolation, from_attributes=True)
+        step_result = step_result.model_copy(update={"used": used})
+    info = activity.info()
+    if not info.is_local:
+        return step_result
+    seconds = (datetime.now(UTC) - info.scheduled_time).total_seconds()
+    step_ref = StepRef(**{name: getattr(state.params, name) for name in StepRef.model_fields})
+    return step_result.model_copy(update={"seconds": seconds, "order": step_ref})

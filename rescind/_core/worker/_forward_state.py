@@ -1,0 +1,148 @@
+"""Holds the facts of one attempt of a forward call, and writes them to the ledger."""
+
+from __future__ import annotations
+
+import functools
+import math
+import time
+from contextlib import suppress
+from typing import Unpack
+
+import stamina
+from pydantic import JsonValue
+from temporalio.exceptions import TimeoutType
+
+from rescind._core.adapters._activity_context import ProvidedKey
+from rescind._core.adapters._lookup import compute_checksum
+from rescind._core.adapters._step_kind import TOOL_KIND, get_step_kind, has_no_key_lookup
+from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool
+from rescind._core.ledger._client import FinishOptions
+from rescind._core.ledger._errors import LedgerUnavailable
+from rescind._core.ledger._results import Finished
+from rescind._core.own_undo._opposite_steps import EarlierUndo
+from rescind._core.protocol._payloads import ForwardInput
+from rescind._core.worker import _existing_activities, _runtime
+from rescind._core.worker._isolation import store_before_image
+from rescind._core.worker._lookup import NO_SIGHTING
+from rescind._core.worker._step_notices import report_second_undo
+from rescind.evidence._classification import AttemptOutcome
+
+retry_ledger_call = stamina.AsyncRetryingCaller(attempts=5, timeout=ATTEMPT_OVERHEAD).on(LedgerUnavailable)
+
+
+class ForwardState:
+    """What one attempt has learned so far. `ForwardAttempt` fills it in, and its outcome is recorded from it.
+
+    Attributes:
+        attempt_number: The attempt's number in the ledger, or 0 until `begin` has admitted it.
+        counted_attempts: How many of the step's attempts count towards `max_attempts`, including this one.
+        is_intercepted: Whether the workflow called an `undoable` activity, which keeps Temporal's timeouts and errors.
+        closes_at: The monotonic time of the call's Schedule-To-Close timeout.
+        call_ends_at: The monotonic time of the call's own timeout. It is infinite until the call is made.
+        request: The request as the ledger stores it, with its defaults.
+        keys: The idempotency keys that the call was offered. Each notes whether it was read.
+        request_reads: The fields of the request that the call has read.
+        call_reads: The attributes of the `Call` that a `Tool` has read.
+        guessed_lookup: The checksum of a lookup that is expected, but not declared, to search by key.
+        sighting: What the lookup found before the call.
+        is_first_call: Whether no earlier attempt can have taken effect.
+        repeats_found_effect: Whether the call repeats an earlier attempt whose effect the lookup has found.
+        system: The name of the system on which the step acts.
+        step_version: The tool's version at the step's first attempt.
+        earlier_undo: An undo that this call may repeat, for the alert about a second one.
+    """
+
+    def __init__(self, tool: AnyTool, runtime: _runtime.WorkerRuntime, params: ForwardInput) -> None:
+        self.tool, self.runtime, self.params = tool, runtime, params
+        self.address, self.kind = runtime.effect_address(params), get_step_kind(tool)
+        self.attempt_number = self.counted_attempts = 0
+        default_limit = 0 if tool.retriable else tool.retries.tries
+        self.max_attempts = (default_limit if params.tries is None else params.tries) or math.inf
+        self.is_intercepted = self.kind.keeps_temporal_semantics and params.tries is not None
+        self.closes_at = _existing_activities.compute_close_time() if params.has_total_timeout else math.inf
+        self.request, self.keys = params.request, list[ProvidedKey]()
+        self.request_reads, self.call_reads = set[str](), set[str]()
+        # Decided once, because a concurrent step's lookup can change the guess after `begin` has recorded it.
+        lookup = self.kind.lookup
+        self.needs_baseline = lookup is not None and not lookup.is_keyed
+        self.guessed_lookup = (
+            lookup.checksum if lookup and lookup.is_keyed and not lookup.is_declared else None
+        )
+        self.sighting, self.is_first_call, self.repeats_found_effect = NO_SIGHTING, False, False
+        self.system: str | None = None
+        self.step_version, self.call_ends_at = tool.version, math.inf
+        self.earlier_undo: EarlierUndo | None = None
+
+    @property
+    def was_called(self) -> bool:
+        """Whether this attempt has made the call."""
+        return math.isfinite(self.call_ends_at)
+
+    @property
+    def seconds_left(self) -> float:
+        """The time until the call's Schedule-To-Close timeout."""
+        return self.closes_at - time.monotonic()
+
+    def has_timed_out(self) -> bool:
+        """Return whether Temporal would have timed out the call, had it run outside a saga."""
+        return self.is_intercepted and time.monotonic() >= self.call_ends_at
+
+    def get_timeout_type(self) -> TimeoutType:
+        """Return the timeout that Temporal would report for the call."""
+        return TimeoutType.SCHEDULE_TO_CLOSE if self.seconds_left <= 0 else TimeoutType.START_TO_CLOSE
+
+    async def store_before_image(self, before: JsonValue) -> JsonValue:
+        """Store the step's before-image, and return the one that the ledger keeps."""
+        return await store_before_image(
+            self.runtime.steps,
+            self.address,
+            self.attempt_number,
+            before,
+            tool=self.tool,
+            request=self.request,
+            reads=self.request_reads,
+        )
+
+    async def extend_deadline(self, seconds: float, *, facts: dict[str, JsonValue] | None = None) -> None:
+        """Record that the call can still take effect for this long, plus the provider's delay."""
+        late = seconds + self.tool.late_for.total_seconds()
+        await self.runtime.steps.finish(
+            self.address, self.attempt_number, AttemptOutcome.UNKNOWN, late=late, facts=facts
+        )
+
+    async def record_outcome(self, outcome: AttemptOutcome, **options: Unpack[FinishOptions]) -> Finished:
+        """Record the outcome, retrying while the ledger is unavailable. If this fails, the outcome stays unknown."""
+        if outcome in (AttemptOutcome.APPLIED, AttemptOutcome.UNKNOWN):
+            if self.earlier_undo:
+                await report_second_undo(self.runtime, self.params, self.earlier_undo.step)
+            options["facts"] = (options.get("facts") or {}) | self._describe_key_use(outcome) or None
+        options["late"] = self.tool.late_for.total_seconds()
+        report = functools.partial(
+            self.runtime.steps.finish, self.address, self.attempt_number, outcome, **options
+        )
+        with suppress(LedgerUnavailable):
+            return await report()
+        return await retry_ledger_call(report)
+
+    def _describe_key_use(self, outcome: AttemptOutcome) -> dict[str, JsonValue]:
+        """Return the facts for a later release's lookup by key. A retry's key says nothing about earlier calls."""
+        now, facts = self.sighting.now, dict[str, JsonValue]()
+        lacks_lookup = not now.is_keyed if now else has_no_key_lookup(self.tool)
+        if not self.was_called:
+            if self.sighting.proves_key and self.counted_attempts == 2:
+                facts["has_key"] = True
+            elif outcome is AttemptOutcome.APPLIED and self.sighting.lacks_key:
+                facts["has_key"] = False
+        elif "key" in self.call_reads or any(key.was_read for key in self.keys):
+            # For a call that returned under a guessed lookup, the lack of `is_keyless` says the same at no cost.
+            is_unanswered = self.guessed_lookup and outcome is not AttemptOutcome.APPLIED
+            if self.is_first_call and (lacks_lookup or self.needs_baseline or is_unanswered):
+                facts["has_key"] = True
+        elif outcome is not AttemptOutcome.APPLIED and self.kind.lookup and not has_no_key_lookup(self.tool):
+            pass  # the call may have failed before the request that carries its key
+        elif lacks_lookup:
+            facts["has_key"] = False
+        # No baseline shows how a `Tool`'s lookup searches.
+        elif self.kind is TOOL_KIND and self.tool.lookup:
+            facts["keyless_lookup"] = compute_checksum(self.tool.lookup)
+        return facts
