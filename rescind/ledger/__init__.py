@@ -24,6 +24,7 @@ from rescind._core.ledger._results import (
     Finished,
     GateAnswer,
     Go,
+    LedgerRefusal,
     OpenGate,
     OutstandingEffectRow,
     Refusal,
@@ -33,7 +34,6 @@ from rescind._core.ledger._results import (
     UndoGo,
     Wait,
 )
-from rescind._core.ledger._results import LedgerRefusal as Refused
 from rescind._core.ledger._retention import ExportResult, PurgedSaga, PurgeResult
 from rescind._core.ledger._verify import Difference, Verified
 from rescind._core.ledger._views import EffectView, JournalLine, OpenTool, SagaSummary, SagaView
@@ -42,6 +42,8 @@ from rescind._core.protocol._states import GateState, UndoOutcome
 from rescind._core.protocol._status import SagaStatus
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger._export_file import verify_export
+
+Refused = LedgerRefusal  # the public name of that result, and unrelated to the exception `rescind.Refused`
 
 # Names of earlier releases.
 Standing = OutstandingEffectRow

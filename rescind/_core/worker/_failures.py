@@ -17,8 +17,7 @@ from rescind._core.contract._errors import (
     truncate_and_escape,
 )
 from rescind._core.ledger._errors import IllegalTransition, TakenOver
-from rescind._core.ledger._results import LedgerRefusal as Refused
-from rescind._core.ledger._results import Refusal
+from rescind._core.ledger._results import LedgerRefusal, Refusal
 from rescind._core.protocol._locks import BLOCKED_FAILURE_TYPE
 from rescind._core.protocol._payloads import FailedAttempt
 from rescind._core.protocol._remote_calls import CALL_NOT_ENDED_FAILURE_TYPE
@@ -192,7 +191,7 @@ def permanent_error(message: str, state: RecordState | None = None, *, type: str
     return ApplicationError(message, FailedAttempt(state=state), type=type, non_retryable=True)
 
 
-def ledger_rejection_error(refused: Refused, step: str) -> ApplicationError:
+def ledger_rejection_error(refused: LedgerRefusal, step: str) -> ApplicationError:
     """Build the failure for an attempt that the ledger rejected. Nothing was sent to the provider."""
     state = refused.state if isinstance(refused.state, RecordState) else None
     state_name = refused.state.value.replace("_", " ")
@@ -208,7 +207,7 @@ def ledger_rejection_error(refused: Refused, step: str) -> ApplicationError:
     return permanent_error(message, state, type=_FAILURE_TYPE_BY_REFUSAL.get(refused.why, "RefusedByLedger"))
 
 
-def seal_rejected_error(refused: Refused, problem: str = "the saga was not sealed") -> ApplicationError:
+def seal_rejected_error(refused: LedgerRefusal, problem: str = "the saga was not sealed") -> ApplicationError:
     """Build the failure for a seal, or for its checks before a pivot, that the ledger rejected."""
     message = f"{problem}: {refused.why.sentence}"
     return permanent_error(message, type=_FAILURE_TYPE_BY_REFUSAL.get(refused.why, "SealRefused"))

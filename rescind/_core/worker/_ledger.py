@@ -47,10 +47,10 @@ from rescind._core.ledger._results import (
     Finished,
     GateAnswer,
     Go,
+    LedgerRefusal,
     Refusal,
     Wait,
 )
-from rescind._core.ledger._results import LedgerRefusal as Refused
 from rescind._core.ledger._turnstile import LedgerBusy
 from rescind._core.ledger._values import hash_text
 from rescind._core.protocol._payloads import ForwardInput
@@ -157,20 +157,20 @@ class WorkerLedger(ObservedLedger):
 
     async def ask(
         self, at: EffectAddress, *, digest: str, shown: JsonValue, **options: Any
-    ) -> GateAnswer | Refused:
+    ) -> GateAnswer | LedgerRefusal:
         """Record an approval request. Approvers get the plain digest from its encrypted details."""
         stored = await self.match_approval_digest(at.key, digest)
         if stored != digest and isinstance(shown, dict):
             shown = {**shown, "digest": digest}
         return await super().ask(at, digest=stored, shown=shown, **options)
 
-    async def decide(self, at: EffectAddress, *, digest: str, **options: Any) -> GateAnswer | Refused:
+    async def decide(self, at: EffectAddress, *, digest: str, **options: Any) -> GateAnswer | LedgerRefusal:
         """Record an approver's decision."""
         return await super().decide(at, digest=await self.match_approval_digest(at.key, digest), **options)
 
     async def claim(
         self, saga: str, *args: Any, agreed: str | None = None, **options: Any
-    ) -> Claimed | Refused | Blocked:
+    ) -> Claimed | LedgerRefusal | Blocked:
         """Claim a saga for an undo."""
         agreed = agreed and await self.match_approval_digest(f"{saga.partition('/')[2]}/undo", agreed)
         return await super().claim(saga, *args, agreed=agreed, **options)
@@ -244,7 +244,7 @@ class StepStore:
         admission = await self._start_attempt(at, lambda call: ledger.begin(call, **options))
         if isinstance(admission, Go):
             _remember_admission(at, admission, options)
-        elif isinstance(admission, Refused) and admission.why is Refusal.KEY_REUSED:
+        elif isinstance(admission, LedgerRefusal) and admission.why is Refusal.KEY_REUSED:
             ledger.require_digest_key((await ledger.read_digests(at.key))["request"])
         return admission
 
