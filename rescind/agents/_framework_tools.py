@@ -37,6 +37,7 @@ class FrameworkFunction:
         name: The name that the model calls.
         description: What the model is told about it.
         arguments: The model of its arguments.
+        source: The application's function, which is the same in each framework's tool for it.
         call: Calls the function with arguments by name.
         is_async: Whether `call` returns an awaitable.
         returns: The return annotation.
@@ -48,6 +49,7 @@ class FrameworkFunction:
     name: str
     description: str
     arguments: type[BaseModel]
+    source: object
     call: Callable[[dict[str, Any]], Any]
     is_async: bool
     returns: Any = inspect.Signature.empty
@@ -164,7 +166,9 @@ def _read_function(
 
     documented = schema.get("properties", {})
     returns = signature.return_annotation
-    return FrameworkFunction(name, description or name, model, call, is_async(function), returns, documented)
+    return FrameworkFunction(
+        name, description or name, model, function, call, is_async(function), returns, documented
+    )
 
 
 def _is_context(annotation: Any) -> bool:
@@ -190,6 +194,7 @@ def _read_langchain_tool(tool: Any) -> FrameworkFunction:
         tool.name,
         tool.description or tool.name,
         model,
+        function or tool,
         call,
         not is_sync,
         returns,

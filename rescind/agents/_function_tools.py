@@ -143,9 +143,7 @@ def undoable_tool(
         with_defaults["rejected"] = [*rejected, NON_RETRYABLE]  # the worker tells it from a wrapped timeout
     if "effect_id" in options:
         with_defaults["effect_id"] = results.adapt_callback("effect_id", options["effect_id"])
-    vars(do)["rescind_source"] = _get_source(tool)  # shows that this tool is another's compensation
-    if undo_function:
-        vars(undo_function)["rescind_source"] = _get_source(undo)
+    vars(do)["rescind_source"] = function.source  # shows that this tool is another's compensation
     if undo is tool:
         setattr(undo_function, OWN_UNDO_ATTRIBUTE, True)
     vars(do)["adapt_undo_args"] = partial(results.adapt_callback, "undo_args")  # for the default `undo_args`
@@ -224,21 +222,16 @@ def _takes_context(function: object) -> bool:
     return False
 
 
-def _get_source(tool: Any) -> object:
-    """Return the application's function, which is the same in each framework's tool for it."""
-    if hasattr(tool, "tool_call_schema"):  # LangChain
-        return getattr(tool, "coroutine", None) or getattr(tool, "func", None) or tool
-    if hasattr(tool, "function_schema"):  # pydantic-ai
-        return tool.function
-    return tool.__wrapped__ if hasattr(tool, "on_invoke_tool") else tool
-
-
 def _keep_value(_args: Sequence[Any], value: Any) -> Any:
     return value
 
 
 def _adapt_undo(undo: FrameworkFunction) -> Callable[..., Any]:
-    return _adapt(undo, undo.build_signature(), lambda arguments: nullcontext(undo.add_defaults(arguments)))
+    adapted = _adapt(
+        undo, undo.build_signature(), lambda arguments: nullcontext(undo.add_defaults(arguments))
+    )
+    vars(adapted)["rescind_source"] = undo.source
+    return adapted
 
 
 def _adapt_read(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar, copy_context
 from datetime import timedelta
-from typing import Any, Literal, TypeAlias, cast
+from typing import Any, cast
 from uuid import UUID
 
 from langchain_core.callbacks import AsyncCallbackHandler
@@ -21,7 +21,7 @@ from temporalio.langgraph import graph as registered
 
 from rescind._core.contract._errors import ToolRefused
 from rescind._core.contract._tool import AnyTool
-from rescind._core.saga._agent_frameworks import activity_classifier, node_classifiers
+from rescind._core.saga._agent_frameworks import ActivityKind, activity_classifier, node_classifiers
 from rescind._core.saga._model_calls import ToolFunction
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._saga import get_current_saga
@@ -36,8 +36,6 @@ from rescind.agents._state import Limits, begin_tool_function, find_tool_functio
 from rescind.agents._tool_calls import AgentCalls, track_framework_tool
 from rescind.plans._call_arguments import replace_maps
 from rescind.saga import Saga
-
-_NodeKind: TypeAlias = Literal["model request", "tracked elsewhere"] | None
 
 _MODEL_NODE_KEY = "rescind_model_node"
 _SAGA_TOOL_TAG = "rescind"
@@ -185,7 +183,7 @@ def get_outcome(state: State) -> AgentOutcome:
     return AgentOutcome(success=False, summary=response.text if response else "")
 
 
-def _classify_node_activity(activity: str) -> _NodeKind:
+def _classify_node_activity(activity: str) -> ActivityKind:
     """Classify an activity named `<graph>.<node>`. It may belong to a graph that another graph's node runs."""
     name, _, node = activity.rpartition(".")
     try:
@@ -219,7 +217,7 @@ class _CallTracker(AsyncCallbackHandler):
         callbacks = (var_child_runnable_config.get() or {}).get("callbacks")
         return self._functions.get(getattr(callbacks, "parent_run_id", None))
 
-    def classify_activity(self, activity: str) -> _NodeKind:
+    def classify_activity(self, activity: str) -> ActivityKind:
         is_in_chat_model = _current_model_run.get() in self._model_runs
         return "model request" if is_in_chat_model else _classify_node_activity(activity)
 

@@ -43,7 +43,7 @@ from rescind._core.protocol._status import SagaStatus
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger._export_file import verify_export
 
-Refused = LedgerRefusal  # the public name of that result, and unrelated to the exception `rescind.Refused`
+Refused = LedgerRefusal  # its public name, which is unrelated to the exception `rescind.evidence.Refused`
 
 # Names of earlier releases.
 Standing = OutstandingEffectRow

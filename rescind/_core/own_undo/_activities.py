@@ -24,6 +24,7 @@ from rescind._core.own_undo._matching import (
     find_compensated_tools,
     find_declaration,
 )
+from rescind._core.own_undo._opposite_steps import iter_effect_pages
 from rescind._core.protocol import _saga_activities as specs
 from rescind._core.protocol._keys import make_effect_key
 from rescind._core.protocol._payloads import (
@@ -101,18 +102,6 @@ async def record_overlap(
     )
 
 
-async def _iter_pages(
-    runtime: WorkerRuntime, root: str, tools: Sequence[str]
-) -> AsyncIterator[list[WorkflowEffect]]:
-    after = ""
-    while page := await runtime.ledger.list_workflow_effects(
-        runtime.ledger_saga_id(root), tools, after=after
-    ):
-        yield page
-        after = page[-1].key
-        activity.heartbeat()
-
-
 async def _iter_overlapped_keys(
     runtime: WorkerRuntime, params: specs.RecordOverlappingCallInput
 ) -> AsyncIterator[tuple[list[str], ArgumentDigests | None]]:
@@ -135,7 +124,8 @@ async def _iter_overlapped_keys(
         undo = StepUndo(declared, effect.request, effect.result, runtime.catalogue.get(effect.tool))
         return undo.compare(call)
 
-    async for page in _iter_pages(runtime, params.root, params.tools):
+    async for page in iter_effect_pages(runtime, params.root, params.tools):
+        activity.heartbeat()
         overlaps = {effect.key: compare(effect) for effect in page}
         for kind, kept in ((Overlap.PRESUMED, None), (Overlap.POSSIBLE, digests)):
             if keys := [key for key, overlap in overlaps.items() if overlap is kind]:
@@ -174,7 +164,8 @@ async def iter_matches(
 ) -> AsyncIterator[MatchedStep]:
     """Yield the steps of `tools` under `root` whose undo the call matches, exactly or with further arguments."""
     declarations = find_compensated_tools(call.service, call.name)
-    async for page in _iter_pages(runtime, root, tools):
+    async for page in iter_effect_pages(runtime, root, tools):
+        activity.heartbeat()
         for effect in page:
             origin, declared = parse_origin(effect.origin), declarations.get(effect.tool)
             if declared is None:

@@ -9,7 +9,7 @@ same time, at least one of them therefore sees the other.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import AsyncIterator, Collection
 from typing import Any, NamedTuple
 
 from pydantic import JsonValue
@@ -50,7 +50,7 @@ async def find_overlap_facts(
     if not (declared and (opposites := find_opposite_tools(declared))):
         return derived
     undo = StepUndo(declared, stored.request, stored.result, runtime.catalogue.get(step.tool))
-    for later in await _list_steps(runtime, step, opposites, later_than=step.key):
+    for later in await _list_possible_effects(runtime, step, opposites, later_than=step.key):
         call = rebuild_call(opposites[later.tool], later.request)
         if undo.matches(call, None, allow_further=True):
             return {"overlapping_call": call.name}
@@ -86,7 +86,9 @@ async def find_earlier_undo(runtime: WorkerRuntime, step: StepRef, request: Json
     if not standing:
         return earlier
     # An order was charged, refunded with the tool, charged again and undone. Its first charge only looks unrefunded.
-    calls = await _list_steps(runtime, step, [step.tool], later_than=standing[0].key, earlier_than=step.key)
+    calls = await _list_possible_effects(
+        runtime, step, [step.tool], later_than=standing[0].key, earlier_than=step.key
+    )
     is_repeat = sum(rebuild_call(declared, each.request) == call for each in calls) >= len(standing)
     return EarlierUndo(earlier.step, is_certain=False) if is_repeat else None
 
@@ -111,22 +113,31 @@ async def _list_undos(
     tools = find_reversed_tools(opposite)
     return [
         (each, StepUndo(tools[each.tool], each.request, each.result, runtime.catalogue.get(each.tool)))
-        for each in await _list_steps(runtime, step, tools, **selection)
+        for each in await _list_possible_effects(runtime, step, tools, **selection)
     ]
 
 
-async def _list_steps(
+async def iter_effect_pages(
+    runtime: WorkerRuntime, root: str, tools: Collection[str], selection: JsonValue = None
+) -> AsyncIterator[list[WorkflowEffect]]:
+    """Yield the steps of these tools in all sagas of a workflow. `Ledger.list_workflow_effects` has the arguments."""
+    after = ""
+    while tools and (
+        page := await runtime.ledger.list_workflow_effects(
+            runtime.ledger_saga_id(root), tools, after=after, selection=selection
+        )
+    ):
+        yield page
+        after = page[-1].key
+
+
+async def _list_possible_effects(
     runtime: WorkerRuntime, step: StepRef, tools: Collection[str], **selection: Any
 ) -> list[WorkflowEffect]:
     """Return the steps that may have taken effect, in all sagas of the workflow that `step` belongs to."""
-    root, found = runtime.ledger_saga_id(str(SagaId(*split_saga_id(step.saga)))), list[WorkflowEffect]()
+    pages = iter_effect_pages(runtime, str(SagaId(*split_saga_id(step.saga))), tools, selection)
     try:
-        while tools and (
-            page := await runtime.ledger.list_workflow_effects(
-                root, tools, after=found[-1].key if found else "", selection=selection
-            )
-        ):
-            found += page
+        found = [each async for page in pages for each in page]
     except LedgerUnavailable as error:
         raise TooLate(f"the ledger is unavailable, so the call was not made: {error}") from None
     return [each for each in found if each.changed and each.state is not RecordState.ABSENT]

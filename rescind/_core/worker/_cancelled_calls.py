@@ -23,8 +23,9 @@ from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._signature import encode_value, get_payload_converter
 from rescind._core.ledger._errors import TakenOver
 from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES
-from rescind._core.protocol._remote_calls import STEP_KEY_HEADER, FinishRemoteInput
+from rescind._core.protocol._remote_calls import FinishRemoteInput
 from rescind._core.worker._attempt import get_client
+from rescind._core.worker._call_events import CALL_ENDINGS, fetch_call_events, is_first_attempt
 from rescind._core.worker._failures import call_not_ended_error
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind.evidence._classification import AttemptOutcome
@@ -49,48 +50,22 @@ async def follow_cancelled_call(runtime: WorkerRuntime, params: FinishRemoteInpu
     if await runtime.ledger.fetch_step(address):  # a fence would take a lost record for an absent step
         with suppress(TakenOver):
             left = max(0, min(left - waited, (await runtime.steps.fence(address)).wait))
-    events = await _fetch_call_events(params) if left else {}
+    events = await fetch_call_events(params.cancelled_call, params.sent_after_event_id) if left else {}
     if "completed" in events:
         with suppress(Exception):  # without the result, the lookup decides
             result = await _decode_result(events, declared.name)
             if len(to_json(result)) <= MAX_PAYLOAD_BYTES:
-                delay = tool.late_for if _is_first_attempt(events) else tool.provider_delay
+                delay = tool.late_for if is_first_attempt(events) else tool.provider_delay
                 applied = {"outcome": AttemptOutcome.APPLIED, "result": result, "error": None}
                 return params.model_copy(update=applied | {"seconds": delay.total_seconds()})
     # A call that was cancelled in the workflow task that made it has no events, because it was never sent.
-    if not events or events.keys() & {"completed", "failed", "canceled", "timed_out"}:
+    if not events or events.keys() & CALL_ENDINGS:
         left = min(left, _bound_remaining_seconds(events) + tool.late_for.total_seconds())
     elif tool.lookup or tool.undo_if_unsure or waited < TIMINGS.max_in_flight_wait_seconds:
         raise call_not_ended_error(
             f"the cancelled call {declared.name} with the ID {params.cancelled_call}", left
         )
     return params.model_copy(update={"seconds": left})
-
-
-async def _fetch_call_events(params: FinishRemoteInput) -> dict[str, Any]:
-    """Return the attributes of the call's events, by names such as `scheduled` and `timed_out`."""
-    info, events, scheduled_id = activity.info(), dict[str, Any](), None
-    handle = get_client().get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id)
-    async for event in handle.fetch_history_events():
-        field = event.WhichOneof("attributes") or ""
-        attributes: Any = getattr(event, field, None)
-        name = (
-            field.removeprefix("activity_task_")
-            .removeprefix("nexus_operation_")
-            .removesuffix("_event_attributes")
-        )
-        if name == "scheduled" and not scheduled_id and event.event_id > params.sent_after_event_id:
-            call_id = getattr(attributes, "activity_id", None) or attributes.nexus_header.get(STEP_KEY_HEADER)
-            if call_id == params.cancelled_call:
-                scheduled_id, events[name] = event.event_id, attributes
-        elif getattr(attributes, "scheduled_event_id", 0) == scheduled_id:
-            events[name] = attributes
-    return events
-
-
-def _is_first_attempt(events: dict[str, Any]) -> bool:
-    """Temporal records only an activity's last attempt, and none of a Nexus operation."""
-    return getattr(events.get("started"), "attempt", 0) == 1
 
 
 def _bound_remaining_seconds(events: dict[str, Any]) -> float:
@@ -102,7 +77,7 @@ def _bound_remaining_seconds(events: dict[str, Any]) -> float:
         timed_out
         and timed_out.failure.timeout_failure_info.timeout_type == TimeoutType.TIMEOUT_TYPE_HEARTBEAT
     )
-    is_only_attempt = _is_first_attempt(events) or scheduled.retry_policy.maximum_attempts == 1
+    is_only_attempt = is_first_attempt(events) or scheduled.retry_policy.maximum_attempts == 1
     if has_missed_heartbeat or (scheduled.heartbeat_timeout.ToNanoseconds() and not is_only_attempt):
         return float(scheduled.start_to_close_timeout.ToTimedelta().total_seconds() or math.inf)
     return 0
