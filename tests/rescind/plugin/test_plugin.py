@@ -230,6 +230,22 @@ async def test_worker_is_rejected_if_later_plugin_replaces_converter(
         Worker(client, task_queue="nobody", workflows=WORKFLOWS)
 
 
+async def test_subclass_of_the_unsandboxed_runner_runs_sagas(
+    client: Client, ledger: Ledger, task_queue: str, world: World
+) -> None:
+    class ProfilingRunner(UnsandboxedWorkflowRunner):
+        pass
+
+    async with Worker(
+        client, task_queue=task_queue, workflows=[MakeThings], workflow_runner=ProfilingRunner()
+    ):
+        handle = await Sagas(client, ledger, task_queue).start(
+            MakeThings.run, Plan(world=world.name, things=["a"])
+        )
+        assert await handle.result() == ["a"]
+    assert list(world.things) == ["a"]
+
+
 async def test_unknown_workflow_runner_is_rejected(client: Client, task_queue: str) -> None:
     """It is refused when the worker is made."""
     with pytest.raises(PluginConfigurationError) as refused:
