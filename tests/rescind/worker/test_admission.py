@@ -25,7 +25,7 @@ from rescind._core.ledger import _pool
 from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._pool import ConnectionPool
 from rescind._core.ledger._turnstile import LedgerBusy, Ticket, Turnstile, current_ticket
-from rescind._core.worker import _forward, _runtime
+from rescind._core.worker import _forward, _forward_state, _runtime
 from rescind._core.worker._attempt import start_activity_state
 from rescind._core.worker._backoff import correct_backoff
 from tests.rescind.sagas import Handle, Sagas, until
@@ -212,7 +212,7 @@ async def test_margin_starts_when_the_attempt_has_its_connection(
     await jam.take()
     handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"], tool="toy.make_blind"))
     await until(is_waiting, within=60)
-    for module in (_pool, _forward, _runtime):
+    for module in (_pool, _forward, _forward_state, _runtime):
         monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + 10))
     jam.turnstile.leave()
     assert await handle.result() == ["a"]
