@@ -159,7 +159,7 @@ def attempt_in_flight_error(wait: float, message: str | None = None) -> Applicat
     """Build the failure that waits for an earlier attempt."""
     return ApplicationError(
         message
-        or f"an earlier attempt has not reported and may be in flight for up to {wait:.1f} s; nothing was sent",
+        or f"an earlier attempt has not reported and may be in flight for up to {wait:.1f} s, so this one waits",
         FailedAttempt(state=None),
         type="InFlight",
         next_retry_delay=timedelta(seconds=compute_poll_delay(wait)),
