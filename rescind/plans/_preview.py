@@ -23,6 +23,10 @@ from rescind.plans._payloads import PlanProgress
 from rescind.plans._plan import Arguments, Retry, Skip, Step
 from rescind.plans._validate import Checked, check
 
+_CAN_LEAVE_RESIDUE = (
+    "can leave residue"  # a conformance grade is the worst of all cases, not this step's result
+)
+
 
 class Left(FrozenModel):
     """A step whose effect would fully or partly remain after a failure, and the reason."""
@@ -85,7 +89,10 @@ def format_step_preview(step: StepPreview) -> list[str]:
         output.append(f"needs: {', '.join(step.needs)}")
     output += [f"on failure: {escape_control_characters(fallback)}" for fallback in step.otherwise]
     output.append(f"if it fails: {_format_steps_to_undo(step)}")
-    return [*output, *(f"   and {effect.step} remains: {effect.why}" for effect in step.left)]
+    for effect in step.left:
+        remains = "may partly remain" if effect.why.endswith(_CAN_LEAVE_RESIDUE) else "remains"
+        output.append(f"   and {effect.step} {remains}: {effect.why}")
+    return output
 
 
 def _format_undo(step: StepPreview) -> str:
@@ -230,7 +237,7 @@ class _PreviewBuilder:
         elif is_irreversible(tool):
             yield Left(step=name, why=f"{tool.name} cannot be undone; an operator must resolve it")
         elif tool.is_reversible and self._grade_of(tool.name) is CertifiedGrade.RESIDUE:
-            yield Left(step=name, why=f"the undo of {tool.name} leaves residue")
+            yield Left(step=name, why=f"the undo of {tool.name} {_CAN_LEAVE_RESIDUE}")
 
 
 def _format_fallback(alternative: object, sensitive: Collection[str]) -> str:

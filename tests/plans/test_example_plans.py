@@ -28,6 +28,7 @@ from rescind.plans import (
     load_grade_lookup,
     preview,
 )
+from rescind.plans._preview import format_step_preview
 from tests.rescind.sagas import Handle, until
 from tests.rescind.tools.fake_providers import FakeProviders
 from tests.support.application import Application
@@ -264,3 +265,10 @@ async def test_failure_after_announcement_undoes_other_steps_and_alerts(
 
     alert = f"CRITICAL: Provision the environment {name}"
     await until(is_told)
+
+
+def test_preview_does_not_promise_that_a_reversible_migration_remains() -> None:
+    checked = check(Plan.model_validate(example("environment", {})), CATALOGUE)
+    last = preview(checked, CATALOGUE, grade_of=load_grade_lookup(CONFORMANCE_REPORTS))[-1]
+    assert [left.step for left in last.left] == ["schema"]
+    assert "schema may partly remain" in format_step_preview(last)[-1]
