@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
+import pytest
 import typer.main
 
 import rescind
@@ -63,6 +64,16 @@ def test_no_option_is_missing() -> None:
     expected = (in_docstring | list_parameters(undoable).keys()) - {"do", "options"}
     named = set(re.findall(r"`([a-z_]+)`", read_section("## `undoable`"))) - {"undoable", "timedelta"}
     assert expected <= named <= expected | TOOL_DEFAULTS.keys() | {"execute_activity"}
+
+
+@pytest.mark.parametrize("subject", [undoable, Saga])
+def test_help_opens_with_code_from_a_taught_program(subject: Any) -> None:
+    """Other tests run the README's program and the quick start's workflow."""
+    programs = text("README.md") + text("rescind/cli/project/workflow.py.txt")
+    taught = {line.partition("#")[0].strip() for line in programs.splitlines()}
+    opening, *example, closing = inspect.cleandoc(subject.__doc__).split("\n\n")[1].splitlines()
+    assert (opening, closing) == ("```python", "```")
+    assert {line.strip() for line in example} <= taught
 
 
 def test_methods_and_functions_have_the_listed_parameters() -> None:
