@@ -20,6 +20,8 @@ def format_default(value: object) -> str:
     """Return ` = VALUE` for a simple default, and nothing for prose or an arbitrary object."""
     if isinstance(value, enum.Enum):
         value = value.value
+    if isinstance(value, int) and repr(value) == "...":  # a flag's default that hides its value from `help()`
+        value = bool(value)
     if isinstance(value, PurePath) and not value.is_absolute():
         value = value.as_posix()
     is_simple = (
