@@ -139,7 +139,10 @@ class ForwardState:
             if self.is_first_call and (lacks_lookup or self.needs_baseline or is_unanswered):
                 facts["has_key"] = True
         elif outcome is not AttemptOutcome.APPLIED and self.kind.lookup and not has_no_key_lookup(self.tool):
-            pass  # the call may have failed before the request that carries its key
+            # The call may have failed before the request that carries its key. Under a guessed lookup, this fact only
+            # makes another lookup doubt the call.
+            if self.guessed_lookup and self.attempt_number == 1:
+                facts["has_key"] = False
         elif lacks_lookup:
             facts["has_key"] = False
         # No baseline shows how a `Tool`'s lookup searches.

@@ -5,7 +5,7 @@ The lookup with which a step began keeps its meaning. Any other must be able to 
 | The step began with | Its call read its key | It did not | That is not recorded |
 |---|---|---|---|
 | `lookup_by_key=True`, or this lookup, expected to use its key | trusted | trusted | trusted |
-| Another lookup that was expected to use its key | trusted | `UNRECORDED` | `UNRECORDED` |
+| Another lookup that was expected to use its key | trusted | `UNRECORDED` | trusted |
 | This lookup, which then read no key | trusted | `UNRECORDED` | trusted |
 | Another lookup, which read no key | trusted | `KEYLESS` | `UNRECORDED` |
 | A baseline from before 0.8.0, which does not name its lookup | trusted | `UNRECORDED` | trusted |
@@ -44,7 +44,9 @@ def find_key_doubt(tool: AnyTool, origin: StepOrigin | None, before: JsonValue) 
         return None if origin.keyless_lookup == compute_checksum(tool.lookup) else KeyDoubt.KEYLESS
     lookup, baseline = get_step_kind(tool).lookup, parse_baseline(before)
     if lookup and origin.guessed_lookup:
-        return None if origin.guessed_lookup == lookup.checksum else KeyDoubt.UNRECORDED
+        # A deploy that kills a worker during a call may also add a log line to the lookup.
+        is_trusted = origin.guessed_lookup == lookup.checksum or origin.has_key is None
+        return None if is_trusted else KeyDoubt.UNRECORDED
     if origin.has_key is False:
         is_same = lookup and baseline and baseline.checksum == lookup.checksum
         return KeyDoubt.UNRECORDED if is_same else KeyDoubt.KEYLESS
