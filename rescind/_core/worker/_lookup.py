@@ -423,9 +423,12 @@ def compute_fingerprint(
     Raises:
         Exception: The error of the tool's `effect_id`.
     """
-    if _has_meaningless_id(tool, request, result):
-        return None
-    scope = resource_scope.get()
+    scope, interceptors = resource_scope.get(), get_activity_state().wrapper_interceptors
+    mock = next(filter(None, (each.find_mock(tool.name) for each in interceptors)), None)
+    if mock and _has_meaningless_id(tool, request, result, *mock):
+        if not tool.effect_id or _names_key(tool, mock[0]):
+            return None
+        scope += request.model_dump_json()  # a get-or-create does return one ID for equal arguments
     if tool.effect_id:
         effect_id = _hash_effect_id(tool, request, result)
         return effect_id and DECLARED_ID_PREFIX + hash_text(json.dumps([scope, tool.name, system, effect_id]))
@@ -434,21 +437,21 @@ def compute_fingerprint(
     return detect_fingerprint(tool, request, result) if is_keyless else None
 
 
-def _has_meaningless_id(tool: AnyTool, request: Any, result: Any) -> bool:
+def _names_key(tool: AnyTool, declared: Any) -> bool:
+    return not is_remote_tool(tool.name) and may_call_idempotency_key(declared.do)
+
+
+def _has_meaningless_id(
+    tool: AnyTool, request: Any, result: Any, declared: Any, constants: list[object]
+) -> bool:
     """Return whether a mock's ID does not show that two calls share an effect, as when each charge returns `pay_123`.
 
     A mock that keeps state computes its IDs, so a test can still show that two sagas share a customer.
     """
-    mocks = [
-        found for each in get_activity_state().wrapper_interceptors if (found := each.find_mock(tool.name))
-    ]
-    if not mocks:
-        return False
-    declared, constants = mocks[0]
     if tool.effect_id:
         if identify_effect(tool, request, result) == identify_effect(tool, request, tool.result_type()):
             return False  # the arguments name the effect
-    elif not is_remote_tool(tool.name) and may_call_idempotency_key(declared.do):
+    elif _names_key(tool, declared):
         return True
     call = get_step_kind(tool).describe_call(request, result)
     returned: list[object] = [

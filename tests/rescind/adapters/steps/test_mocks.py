@@ -90,18 +90,20 @@ async def real_with_key(_user: str) -> str:
 
 @pytest.mark.ci
 @pytest.mark.parametrize(
-    ("declared", "mock", "effect_id", "is_shared"),
+    ("declared", "mock", "effect_id", "second_user", "is_shared"),
     [
-        (real, fixed, None, False),
-        (real, fixed, lambda _, payment: payment, False),
-        (real_with_key, computed, None, False),
-        (None, fixed, None, False),
-        (real, fixed, lambda args, _: args[0], True),
-        (real, computed, None, True),
+        (real, fixed, None, "ada", False),
+        (real, fixed, lambda _, payment: payment, "ada", True),
+        (real, fixed, lambda _, payment: payment, "bob", False),
+        (real_with_key, fixed, lambda _, payment: payment, "ada", False),
+        (real_with_key, computed, None, "ada", False),
+        (None, fixed, None, "ada", False),
+        (real, fixed, lambda args, _: args[0], "ada", True),
+        (real, computed, None, "ada", True),
     ],
 )
 async def test_only_a_fixed_id_or_a_key_keeps_two_mocked_calls_apart(
-    app: App, declared, mock, effect_id, is_shared
+    app: App, declared, mock, effect_id, second_user, is_shared
 ) -> None:
     """Without a declared activity, the step is a remote one."""
     undone = []
@@ -120,8 +122,7 @@ async def test_only_a_fixed_id_or_a_key_keeps_two_mocked_calls_apart(
         undoable_remote("pay", task_queue=app.queue, undo="repay", **options)
     with add_plugin_everywhere(app.dsn):
         async with app.serve(define(mock), repay, tools=None):
-            body = functools.partial(
-                call, "pay", "ada", task_queue=app.queue, schedule_to_close_timeout=60 * SECOND
-            )
-            payment, outcome = [await app.run(in_saga(body, fail=fail)) for fail in (False, True)]
+            pay = functools.partial(call, "pay", task_queue=app.queue, schedule_to_close_timeout=60 * SECOND)
+            payment = await app.run(in_saga(lambda: pay("ada"), fail=False))
+            outcome = await app.run(in_saga(lambda: pay(second_user), fail=True))
     assert (outcome, undone) == (("UndoIncomplete", []) if is_shared else ("Later", [payment]))
