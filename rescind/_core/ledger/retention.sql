@@ -165,7 +165,7 @@ create or replace function purge_saga(s saga) returns void language plpgsql as $
 begin
     insert into purged_saga (id, state, has_effects, started, n, head)
     values (s.id, s.state, exists (select from effect as e where e.saga = s.id and may_be_applied(e)), s.started, s.n, s.head);
-    insert into purged_effect
+    insert into purged_effect (saga, path, last_turn, changed, fields, digest, fingerprint, completed, detected)
     select s.id, u.path, u.last_turn, e.changed, e.fields, case when may_share then e.digest end, e.fingerprint,
         greatest(last_change(s), e.landing), e.facts ->> 'detected'
     from effect as e left join resource_use as u using (key)

@@ -1,13 +1,15 @@
 """The journal: it is only added to, and every line was written by a statement that may make its change."""
 
 from collections.abc import Callable
+from importlib.resources import files
 from itertools import product
 
 import psycopg
 import pytest
 
 from rescind._core.protocol._states import RECORD_TRANSITIONS, SAGA_TRANSITIONS
-from rescind.ledger import EffectAddress, Ledger
+from rescind.ledger import EffectAddress, Ledger, install
+from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import applied, stuck, undone
 
 At = Callable[..., EffectAddress]
@@ -74,6 +76,24 @@ def test_change_of_any_column_is_journaled_as_if_whole_rows_were_compared(
                 [(expected, whole, short)] = connection.execute(compare.encode(), pair)
                 assert whole == expected, name
                 assert short == expected or (short is None and name != "state"), name
+
+
+@pytest.mark.parametrize("is_added_first", [False, True])
+async def test_administrator_can_add_and_drop_a_column(server: Server, is_added_first) -> None:
+    """The column may exist when the functions are defined, as in an upgrade."""
+    name = f"columns_{is_added_first}".lower()
+    install(dsn := server.create_database(name))
+    with psycopg.connect(dsn, autocommit=True, options="-c search_path=rescind") as connection:
+        for step, change in (("a", "add column tenant text"), ("b", "drop column tenant")):
+            connection.execute(f"alter table saga {change}; alter table effect {change}".encode())
+            if is_added_first and step == "a":
+                connection.execute(files("rescind._core.ledger").joinpath("journal.sql").read_bytes())
+            async with Ledger(dsn, connections=1) as ledger:
+                at = EffectAddress(f"namespace/{step}/run", 0, f"{step}/run/a", (1,))
+                await undone(ledger, at)
+                assert [effect.state for effect in (await ledger.show(at.saga)).effects] == ["undone"]
+                assert (await ledger.verify("namespace")).differences == []
+    server.drop_database(name)
 
 
 def _changes(
