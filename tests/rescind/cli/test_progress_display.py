@@ -61,6 +61,11 @@ def test_step_of_the_next_saga_is_printed() -> None:
     assert len(show(build_progress(build_step("applied")), *later)) == 3
 
 
+def test_equal_step_is_printed_once_for_each_key() -> None:
+    sagas = ("order/1~may", "order/1", "order/1~may", "order/1~june")
+    assert len(show(*(build_progress(build_step("applied"), saga=saga) for saga in sagas))) == 2
+
+
 def test_request_is_printed_once_although_the_history_lacks_it() -> None:
     plain = build_progress(build_step("intended"))
     first, second = (build_progress(build_step("intended"), remarks={"pay#1": f"{n} of 2"}) for n in (0, 1))
