@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import ROOT, replace_text, run_pytest, run_python, text, write_files
+from tests.docs.pages import ROOT, find_blocks, replace_text, run_pytest, run_python, text, write_files
 from tests.docs.test_links import prose
 from tests.docs.test_quick_start_page import is_shown, read_transcript
+from tests.install.environments import run_command
 from tests.support.forked import kill_on_exit
 
 PATH = re.findall(r"\((\S+\.md)\)", text("docs/index.md").split("\n## ")[1])
@@ -22,7 +23,8 @@ SEND_EMAIL = """
 def send_email(order: str) -> None:
     print("sent", order)
 
-ACTIVITIES = [send_email, """
+ACTIVITIES.append(send_email)
+"""
 
 CALL_EMAIL = """
         twice = RetryPolicy(maximum_attempts=2)
@@ -53,6 +55,23 @@ def test_path_teaches_one_declaration_one_commit_and_one_kind_of_decline() -> No
 
 
 @pytest.mark.release
+@pytest.mark.timeout(900)
+def test_programs_of_the_path_and_the_readme_pass_strict_mypy(tmp_path: Path) -> None:
+    """A copy with a planted mistake shows that the run can fail. `test_init.py` checks the quick start's project."""
+    for page in ("README.md", *(f"docs/{name}" for name in PATH)):
+        for earlier in {name for name, _ in find_blocks(page, "file") if (tmp_path / name).exists()}:
+            (tmp_path / earlier).rename(tmp_path / f"earlier_{earlier}")
+        write_files(page, tmp_path)
+        for path, _ in find_blocks(page, "quoted"):
+            if not path.startswith("rescind/"):  # `make check` covers the library
+                (tmp_path / Path(path).name.removesuffix(".txt")).write_text(text(path))
+    (tmp_path / "planted.py").write_text((tmp_path / "sell.py").read_text())
+    replace_text(tmp_path / "planted.py", "assert report", "pass")
+    output = run_command(sys.executable, "-m", "mypy", "--strict", ".", cwd=tmp_path, exit_code=1)
+    assert set(re.findall(r"(?m)^(\S+?):\d+: error", output)) == {"planted.py"}, output
+
+
+@pytest.mark.release
 def test_sales_print_shown_output(project: Path, stack_environment: dict[str, str]) -> None:
     write_files(PAGE, project)
     with kill_on_exit(
@@ -79,7 +98,7 @@ def test_sale_passes_check_saga(tmp_path: Path) -> None:
 def test_sale_with_an_email_after_its_commit_passes_check_saga(tmp_path: Path) -> None:
     """The page describes this change in prose."""
     write_files(PAGE, tmp_path)
-    replace_text(tmp_path / "steps.py", "ACTIVITIES = [", SEND_EMAIL)
+    replace_text(tmp_path / "steps.py", "pay_organizer]\n", f"pay_organizer]\n{SEND_EMAIL}")
     replace_text(tmp_path / "tickets.py", "\n        return ticket\n", CALL_EMAIL)
     imports = "from temporalio.common import RetryPolicy\nfrom temporalio.exceptions import ActivityError\n"
     replace_text(tmp_path / "tickets.py", "OPTIONS = ", f"{imports}OPTIONS = ")

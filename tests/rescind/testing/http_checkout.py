@@ -35,7 +35,7 @@ async def find_payment() -> str | None:
 async def pay_by_card(order: str) -> str:
     headers = {"Idempotency-Key": idempotency_key()}
     response = await api.post("/payments", json={"order": order}, headers=headers)
-    return response.raise_for_status().json()["id"]
+    return str(response.raise_for_status().json()["id"])
 
 
 undoable(pay_by_card, undo=repay_card, lookup=find_payment, idempotent=True, classify_error=http.proves)
