@@ -17,6 +17,9 @@ from sphinx.pycode import ModuleAnalyzer
 import rescind
 from docs._ext.autodoc_format import convert_markdown_code
 
+_FIRST_NAMES = ("undoable", "Saga", "idempotency_key", "RescindPlugin")
+"""Every program needs these, so they precede the alphabetical list."""
+
 
 def _import_public_modules() -> Iterator[ModuleType]:
     """Yield the modules whose path has no leading underscore. Old import paths have no file and are left out."""
@@ -79,7 +82,9 @@ def _format_members(
     module: ModuleType, exports: set[tuple[str, int]], documented: dict[object, str]
 ) -> Iterator[str]:
     """Yield a directive for each public name. `documented` maps objects to their entry, so that each has only one."""
-    for name in sorted(_list_public_names(module), key=lambda name: (name.isupper(), name)):
+    names = sorted(_list_public_names(module), key=lambda name: (name.isupper(), name))
+    first = [name for name in _FIRST_NAMES if name in names]
+    for name in dict.fromkeys([*first, *names]):
         value = getattr(module, name)
         if inspect.isroutine(value) and module.__name__.startswith("rescind.tools."):
             continue  # Applications use the `Tool`, not its activities.

@@ -1,7 +1,9 @@
 """Lets the pages stay plain Markdown, so that they also read well on a git host."""
 
+import os
 import posixpath
 import re
+import shutil
 from pathlib import Path
 
 from sphinx.application import Sphinx
@@ -21,6 +23,15 @@ def _append_navigation(_app: Sphinx, page: str, source: list[str]) -> None:
         source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{pages}\n```\n"
 
 
+def _format_download(app: Sphinx, path: str, label: str) -> str:
+    """Offer a copy of a sample under the name in its link, or else under its own name without `.txt`."""
+    sample = Path(app.srcdir).parent / path
+    copy = Path(app.doctreedir, "samples", sample.name, label if label.endswith(".py") else sample.stem)
+    copy.parent.mkdir(parents=True, exist_ok=True)
+    shutil.copy2(sample, copy)
+    return f"{{download}}`{label} </{os.path.relpath(copy, app.srcdir)}>`"
+
+
 def _replace_repository_links(app: Sphinx, page: str, source: list[str]) -> None:
     """Check links to files outside docs/. The site offers a sample as a download, and shows any other path as text."""
 
@@ -30,8 +41,8 @@ def _replace_repository_links(app: Sphinx, page: str, source: list[str]) -> None
             return link[0]
         if not (Path(app.srcdir).parent / path).exists():
             _LOG.warning("broken link: %s is not in the repository", path, location=page)
-        if path.startswith("tests/docs/samples/") and path.endswith(".txt"):
-            return f"{{download}}`{label.strip('`')} <{link['path']}>`"
+        elif path.startswith("tests/docs/samples/") and path.endswith(".txt"):
+            return _format_download(app, path, label.strip("`"))
         return f"`{path}`" if path.endswith(label.strip("`")) else f"{label} (`{path}`)"
 
     source[0] = _PARENT_LINK.sub(format_path, source[0])

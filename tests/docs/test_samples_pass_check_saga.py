@@ -69,6 +69,9 @@ CHECKED_BY = {
         "long-sagas": "fallback.py:BookWithFallback long_stays.py:BookGroup long_stays.py:BookInBatches "
         "long_stays.py:FrontDesk",
     },
+    "docs/test_quick_start_page.py::test_quick_start_prints_shown_output_from_wheel": {
+        "index": "activities.py workflow.py:PlaceOrder"
+    },
     "docs/test_learning_path.py::test_sale_passes_check_saga": {
         "first-saga": "steps.py tickets.py:SellTicket"
     },
@@ -251,7 +254,7 @@ def test_program_passes_check_saga(name: str, tmp_path: Path) -> None:
 
 def list_programs(page: str) -> set[str]:
     """Return each workflow that a page shows, quotes or links to, and each other file with a declaration or a plan."""
-    paths = {path for path, _ in find_blocks(page, "quoted") if not path.startswith("rescind/_core/")}
+    paths = {path for path, _ in find_blocks(page, "quoted") if not path.startswith(("rescind/_core/", "docs/"))}
     paths |= set(re.findall(r"tests/docs/samples/[\w/]+\.py(?:\.txt)?", text(page)))
     sources = [
         *find_blocks(page, "file"),
