@@ -424,7 +424,7 @@ def compute_fingerprint(
         Exception: The error of the tool's `effect_id`.
     """
     scope, interceptors = resource_scope.get(), get_activity_state().wrapper_interceptors
-    mock = next(filter(None, (each.find_mock(tool.name) for each in interceptors)), None)
+    mock = next((found for each in interceptors if (found := each.find_mock(tool.name))), None)
     if mock and _has_meaningless_id(tool, request, result, *mock):
         if not tool.effect_id or _names_key(tool, mock[0]):
             return None
