@@ -20,6 +20,8 @@ from tests.compat.discovery import (
 from tests.compat.patches import FOLDER, find_scenario_module
 from tests.compat.patches.scenarios import TOOLS, ReachPatch
 
+pytestmark = pytest.mark.ci
+
 RECORDED = sorted(path.name.removesuffix(".json.gz") for path in FOLDER.glob("*.json.gz"))
 
 
@@ -68,7 +70,6 @@ async def test_history_that_lost_its_cancellation_by_continuing_replays() -> Non
     await replay("rescind-cancels-before-continuing", FOLDER / "before")
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize("patch", RECORDED)
 async def test_renaming_a_patch_fails_replay(patch: str, monkeypatch: pytest.MonkeyPatch) -> None:
     patched = workflow.patched
@@ -77,7 +78,6 @@ async def test_renaming_a_patch_fails_replay(patch: str, monkeypatch: pytest.Mon
         await replay(patch)
 
 
-@pytest.mark.ci
 def test_sdk_calls_patched_only_in_the_list_of_patches() -> None:
     callers = [name for name, tree in parse_modules("rescind").items() if find_patch_calls(tree)]
     assert callers == ["rescind._core.saga._patches"]

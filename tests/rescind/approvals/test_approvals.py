@@ -75,6 +75,7 @@ async def test_step_runs_after_approval_and_journal_records_approver(sagas: Saga
     assert await sagas.ledger.gates(view.id) == []
 
 
+@pytest.mark.ci
 async def test_lossy_critical_step_needs_two_distinct_approvers_and_can_be_undone(
     sagas: Sagas, world: World
 ) -> None:
@@ -203,6 +204,7 @@ async def test_decision_applies_only_to_the_step_that_is_waiting(sagas: Sagas, w
     assert world.log == ["tell two"]
 
 
+@pytest.mark.ci
 async def test_reset_after_the_approval_was_used(sagas: Sagas, world: World) -> None:
     """What stands is not done again and asks nobody again; the word that Temporal offers again opens nothing else."""
     handle, people = await begun(sagas, world, before=["a"], tell=["one", "two"])

@@ -26,6 +26,8 @@ from tests.rescind.identity.conftest import write_policy
 from tests.rescind.recovery.staged import UNSERVED_QUEUE, Stage, StagedSaga
 from tests.rescind.toy_world import MAKE_BLIND
 
+pytestmark = pytest.mark.ci
+
 Decision = tuple[ActivitySpec[Any, Any], Statement, Callable[[Proof | None], Any]]
 """An activity, the statement to sign, and a function that builds its input from a proof."""
 

@@ -17,6 +17,8 @@ from tests.rescind.encryption.vault import make_keys
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import applied, begin, undoing
 
+pytestmark = pytest.mark.ci
+
 At = Callable[..., EffectAddress]
 
 KEYS = make_keys("old")

@@ -15,8 +15,10 @@ from tests.rescind.ledger.fuzz.locks import fuzz_locks
 SAGAS = int(os.environ.get("RESCIND_FUZZ_SAGAS", "120"))
 SEED = int(os.environ.get("RESCIND_FUZZ_SEED", "1"))
 
-pytestmark = pytest.mark.timeout(240 + SAGAS)
-sizes = pytest.mark.parametrize("sagas", [12, pytest.param(SAGAS, marks=pytest.mark.ci)], ids=["few", "many"])
+pytestmark = [pytest.mark.ci, pytest.mark.timeout(240 + SAGAS)]
+sizes = pytest.mark.parametrize(
+    "sagas", [12, pytest.param(SAGAS, marks=pytest.mark.release)], ids=["few", "many"]
+)
 
 
 @sizes

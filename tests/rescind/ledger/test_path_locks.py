@@ -18,6 +18,8 @@ from rescind.tools.s3 import PUT_OBJECT
 from tests.rescind.ledger.contenders import Contender, create_contenders, describe
 from tests.rescind.ledger.postgres import Server
 
+pytestmark = pytest.mark.ci
+
 DEEP = "/".join(f"level-{number}" for number in range(25))
 """Over 16 segments and over 200 bytes."""
 

@@ -20,6 +20,8 @@ from tests.rescind.encryption import vault
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import EXACT, undoing
 
+pytestmark = pytest.mark.ci
+
 ENDINGS = ("running", "sealed", "done", "partly_undone", "undone", "needs_a_person", "not_clean")
 
 

@@ -12,6 +12,8 @@ from tests.rescind.recovery.staged import open_stage
 from tests.rescind.sagas import eventually
 from tests.rescind.toy_world import World
 
+pytestmark = pytest.mark.ci
+
 ALWAYS = ["fail"] * 9999
 
 
@@ -86,7 +88,6 @@ async def test_step_in_doubt_is_undone_only_once_its_lookup_finds_it(
     assert (world.things, world.log[:3]) == ({}, ["find thing-1", "find thing-1", "unmake thing-1"])
 
 
-@pytest.mark.ci
 async def test_effect_that_was_removed_by_hand_is_not_compensated(
     desk: ReconciliationDriver, world: World
 ) -> None:
@@ -100,7 +101,6 @@ async def test_effect_that_was_removed_by_hand_is_not_compensated(
     assert (await desk.read_ledger_report(handle)).outcome is Outcome.UNDONE
 
 
-@pytest.mark.ci
 async def test_conflict_that_turns_into_a_failure_is_then_retried(
     desk: ReconciliationDriver, world: World
 ) -> None:

@@ -170,6 +170,7 @@ async def test_restored_backup_gets_every_saga_back_and_lists_the_call_in_flight
     assert await summarize(dsn, orders) == await summarize(bank.dsn, orders)
 
 
+@pytest.mark.ci
 async def test_worker_repairs_the_ledger_after_a_failover_and_recovers_its_sagas(
     stack_environment, ledger_dsn
 ) -> None:
@@ -194,6 +195,7 @@ async def test_worker_repairs_the_ledger_after_a_failover_and_recovers_its_sagas
     assert list_charges(failing) == list_charges(terminated) == []
 
 
+@pytest.mark.ci
 async def test_undo_that_found_the_step_waived_does_not_outlast_its_reopening(
     bank, orders, stack_environment, monkeypatch
 ) -> None:

@@ -18,6 +18,8 @@ from tests.rescind.recovery.staged import StagedSaga
 from tests.rescind.recovery.test_sweep_activity import summarize, sweep
 from tests.rescind.sagas import until
 
+pytestmark = pytest.mark.ci
+
 DESCRIBE, QUERY = "describe_workflow_execution", "query_workflow"
 NO_ANSWER = RPCError("no worker has answered", RPCStatusCode.DEADLINE_EXCEEDED, b"")
 

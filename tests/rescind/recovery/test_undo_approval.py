@@ -13,6 +13,8 @@ from tests.rescind.recovery.conftest import Undo, make_things
 from tests.rescind.sagas import Handle, Sagas, eventually
 from tests.rescind.toy_world import World
 
+pytestmark = pytest.mark.ci
+
 
 async def made(sagas: Sagas, world: World, *things: str) -> Handle:
     return await make_things(sagas, world, *things, tool="toy.make_dear")
@@ -73,7 +75,6 @@ async def test_second_person_refuses(sagas: Sagas, world: World, undo: Undo) -> 
     await second.terminate()
 
 
-@pytest.mark.ci
 async def test_expired_undo_approval_changes_nothing(
     sagas: Sagas, world: World, undo: Undo, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -85,7 +86,6 @@ async def test_expired_undo_approval_changes_nothing(
     await untouched(sagas, handle, world, "a")
 
 
-@pytest.mark.ci
 async def test_cancelled_while_it_waits(sagas: Sagas, world: World, undo: Undo) -> None:
     """It ends, and nothing was touched."""
     handle = await made(sagas, world, "a")
@@ -114,7 +114,6 @@ async def test_partial_undo_approval_does_not_cover_other_steps(
     assert (await sagas.view(handle)).state is SagaState.COMMITTED
 
 
-@pytest.mark.ci
 async def test_undo_is_terminated_after_the_agreement(sagas: Sagas, world: World, undo: Undo) -> None:
     """What was agreed to and begun is gone on with by the next undo, which asks nobody again."""
     handle = await made(sagas, world, "a", "b")
@@ -130,7 +129,6 @@ async def test_undo_is_terminated_after_the_agreement(sagas: Sagas, world: World
     assert await lines(sagas, handle) == ["ask", "approve", "approve"]
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize("state", ["granted", "waiting", "granted to another"])
 async def test_undo_is_terminated_before_its_claim(
     sagas: Sagas, ledger: Ledger, world: World, undo: Undo, state: str

@@ -30,6 +30,8 @@ from tests.rescind.sagas import Handle, Sagas, eventually, until, until_called
 from tests.rescind.toy_world import TOOLS, World
 from tests.support.app import define_client
 
+pytestmark = pytest.mark.ci
+
 CHANNEL = Channel()
 
 
@@ -38,7 +40,6 @@ task_queue = define_task_queue(**WORKER, max_cached_workflows=0)
 
 PAY, SHIP, READY = ["call", "a"], ["log", "ship"], ["call", "ready"]
 NAME = "log_scripted_line"
-ci = pytest.mark.ci
 
 
 @pytest.fixture(autouse=True)
@@ -81,12 +82,12 @@ async def sweep_and_wait(sagas: Sagas, look: Look, saga_id: str) -> None:
     [
         ([saga(PAY, SHIP, READY, WAIT)], {}, [NAME]),
         ([saga(PAY, SHIP, READY, WAIT, read_only_calls=[NAME])], {}, []),
-        pytest.param([SHIP, saga(PAY, READY, WAIT)], {}, [], marks=ci),
-        pytest.param([saga(PAY, SHIP, READY, WAIT, key="k")], {"key": "k"}, [NAME], marks=ci),
-        pytest.param([saga(SHIP, COMMIT, key="j"), saga(READY, WAIT, key="k")], {"key": "k"}, [], marks=ci),
-        pytest.param([saga(PAY, ["part", SHIP, READY, WAIT])], {}, [NAME], marks=ci),
-        pytest.param([saga(PAY, SHIP, ["continue_as_new", saga(READY, WAIT)])], {}, [NAME], marks=ci),
-        pytest.param([saga(PAY, ["log_locally", "ship"], READY, WAIT)], {}, [NAME], marks=ci),
+        ([SHIP, saga(PAY, READY, WAIT)], {}, []),
+        ([saga(PAY, SHIP, READY, WAIT, key="k")], {"key": "k"}, [NAME]),
+        ([saga(SHIP, COMMIT, key="j"), saga(READY, WAIT, key="k")], {"key": "k"}, []),
+        ([saga(PAY, ["part", SHIP, READY, WAIT])], {}, [NAME]),
+        ([saga(PAY, SHIP, ["continue_as_new", saga(READY, WAIT)])], {}, [NAME]),
+        ([saga(PAY, ["log_locally", "ship"], READY, WAIT)], {}, [NAME]),
     ],
 )
 @pytest.mark.usefixtures("no_queries")
@@ -101,7 +102,6 @@ async def test_sweeper_reads_the_calls_of_a_terminated_saga_from_the_history(
     await check_views(sagas, handle, calls, alerts=len(calls), **options)
 
 
-@ci
 async def test_workflow_says_which_of_its_local_activities_only_read(
     sagas: Sagas, world: World, look: Look
 ) -> None:
@@ -114,7 +114,6 @@ async def test_workflow_says_which_of_its_local_activities_only_read(
     await check_views(sagas, handle, [], alerts=0)
 
 
-@ci
 @pytest.mark.usefixtures("no_queries")
 async def test_sweeper_reports_a_call_of_a_run_that_a_reset_discarded(
     sagas: Sagas, world: World, look: Look
@@ -131,11 +130,9 @@ async def test_sweeper_reports_a_call_of_a_run_that_a_reset_discarded(
     ("after", "end"),
     [
         ([SHIP, WAIT], "cancel"),
-        pytest.param([SHIP, WAIT], "terminate", marks=ci),
-        pytest.param([SHIP, FAIL], "", marks=ci),
-        pytest.param(
-            [["continue_as_new", SHIP, ["continue_as_new", ["log", "later"], WAIT]]], "terminate", marks=ci
-        ),
+        ([SHIP, WAIT], "terminate"),
+        ([SHIP, FAIL], ""),
+        ([["continue_as_new", SHIP, ["continue_as_new", ["log", "later"], WAIT]]], "terminate"),
     ],
 )
 @pytest.mark.usefixtures("no_queries")
@@ -161,7 +158,7 @@ async def test_cancellation_alerts_and_the_web_ui_names_the_call(sagas: Sagas, w
     assert NAME in str(await handle.query("__temporal_workflow_metadata"))
 
 
-@pytest.mark.parametrize("end", [FAIL, pytest.param(ROLLBACK, marks=ci)])
+@pytest.mark.parametrize("end", [FAIL, ROLLBACK])
 async def test_rollback_by_the_block_itself_names_the_call_but_alerts_nobody(
     sagas: Sagas, world: World, end: list
 ) -> None:
@@ -170,7 +167,7 @@ async def test_rollback_by_the_block_itself_names_the_call_but_alerts_nobody(
     await check_views(sagas, handle, [NAME], alerts=0)
 
 
-@pytest.mark.parametrize("key", ["", pytest.param("k", marks=ci)])
+@pytest.mark.parametrize("key", ["", "k"])
 async def test_block_continues_after_a_handlers_rollback_and_its_call_is_reported(
     sagas: Sagas, world: World, key: str
 ) -> None:
@@ -187,7 +184,6 @@ async def test_block_continues_after_a_handlers_rollback_and_its_call_is_reporte
     await check_views(sagas, handle, [NAME], alerts=1, key=key)
 
 
-@ci
 async def test_calls_before_and_soon_after_a_handlers_rollback_share_one_alert(
     sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -198,7 +194,6 @@ async def test_calls_before_and_soon_after_a_handlers_rollback_share_one_alert(
     await check_views(sagas, handle, [NAME, "ScriptedWithoutHandlers"], alerts=1)
 
 
-@ci
 async def test_rollback_of_a_child_saga_by_another_task_alerts_although_the_root_commits(
     sagas: Sagas, world: World
 ) -> None:
@@ -210,7 +205,6 @@ async def test_rollback_of_a_child_saga_by_another_task_alerts_although_the_root
     )
 
 
-@ci
 @pytest.mark.usefixtures("no_queries")
 async def test_preview_and_report_of_an_operators_undo_name_the_calls_without_an_alert(
     sagas: Sagas, world: World, undo: Undo
@@ -228,7 +222,6 @@ async def test_preview_and_report_of_an_operators_undo_name_the_calls_without_an
     assert await get_alerts(sagas, get_saga(handle)) == []
 
 
-@ci
 async def test_termination_during_the_last_compensation_loses_neither_the_calls_nor_the_alert(
     sagas: Sagas, world: World
 ) -> None:
@@ -247,7 +240,6 @@ async def test_termination_during_the_last_compensation_loses_neither_the_calls_
     await check_views(sagas, handle, [NAME], alerts=1)
 
 
-@ci
 async def test_termination_of_a_child_saga_alerts(sagas: Sagas, world: World) -> None:
     handle = await start(sagas, world, saga(SHIP, ["child", saga(READY, WAIT)]))
     await until_called(world, "make ready")
@@ -256,7 +248,6 @@ async def test_termination_of_a_child_saga_alerts(sagas: Sagas, world: World) ->
     await check_views(sagas, handle, [NAME], alerts=1)
 
 
-@ci
 @pytest.mark.parametrize("iterations", range(6))
 async def test_child_saga_that_completes_as_its_caller_is_cancelled_keeps_its_calls_in_the_report(
     sagas: Sagas, world: World, iterations: int
@@ -267,7 +258,6 @@ async def test_child_saga_that_completes_as_its_caller_is_cancelled_keeps_its_ca
     await check_views(sagas, handle, [NAME], alerts=0)
 
 
-@ci
 async def test_run_that_fails_after_a_reset_reports_the_calls_of_the_run_before_it(
     sagas: Sagas, world: World
 ) -> None:

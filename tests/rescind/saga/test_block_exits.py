@@ -32,12 +32,9 @@ from tests.rescind.saga.scripted import (
 from tests.rescind.sagas import Sagas, eventually, until, until_called
 from tests.rescind.toy_world import World
 
+pytestmark = pytest.mark.ci
+
 task_queue = define_task_queue(**WORKER, max_cached_workflows=0)
-
-
-def list_cases(cases: dict[str, Any], *fast: str) -> list[Any]:
-    """Return the names of the cases as parameters. Those that are not listed as fast run in CI."""
-    return [pytest.param(name, marks=() if name in fast else pytest.mark.ci) for name in cases]
 
 
 CAUGHT = {
@@ -48,7 +45,7 @@ CAUGHT = {
 }
 
 
-@pytest.mark.parametrize("case", list_cases(CAUGHT))
+@pytest.mark.parametrize("case", CAUGHT)
 async def test_caught_exception_is_compensated_while_the_workflow_waits(
     sagas: Sagas, world: World, case: str
 ) -> None:
@@ -73,7 +70,7 @@ FALLBACKS = {
 }
 
 
-@pytest.mark.parametrize("case", list_cases(FALLBACKS, "savepoint", "keyed saga", "next run"))
+@pytest.mark.parametrize("case", FALLBACKS)
 async def test_fallback_follows_the_compensation(sagas: Sagas, world: World, case: str) -> None:
     await (await start(sagas, world, *FALLBACKS[case])).result()
     assert world.log == ["make a", "unmake a", "make b"]
@@ -119,7 +116,7 @@ UNAWAITED = {
 }
 
 
-@pytest.mark.parametrize("case", list_cases(UNAWAITED, "activity handle"))
+@pytest.mark.parametrize("case", UNAWAITED)
 async def test_unawaited_step_fails_the_commit(sagas: Sagas, world: World, case: str) -> None:
     failure = await sagas.failure(await start(sagas, world, saga(step("a"), *UNAWAITED[case])))
     assert (failure.cause.type, world.things) == ("SagaRefused", {})
@@ -131,7 +128,6 @@ async def test_unawaited_step_fails_continue_as_new(sagas: Sagas, world: World, 
     assert (await run(sagas, world, script), world.things) == ("SagaRefused", {})
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize("in_update", [False, True])
 async def test_incomplete_compensation_fails_a_later_result(
     sagas: Sagas, world: World, in_update: bool
@@ -179,7 +175,7 @@ SIGNALLED = {
 }
 
 
-@pytest.mark.parametrize("case", list_cases(SIGNALLED, "open", "sealed"))
+@pytest.mark.parametrize("case", SIGNALLED)
 async def test_signal_failure_fails_the_workflow_after_compensation(
     sagas: Sagas, world: World, case: str
 ) -> None:
@@ -202,7 +198,6 @@ class AcceptsNull:
         return script is None
 
 
-@pytest.mark.ci
 async def test_input_of_a_workflow_without_a_saga_is_not_validated(sagas: Sagas) -> None:
     queue = f"{sagas.task_queue}-plain"
     async with Worker(sagas.client, task_queue=queue, workflows=[AcceptsNull]):

@@ -23,6 +23,8 @@ from tests.rescind.saga.scripted import (
 from tests.rescind.sagas import get_undone_things, until_called
 from tests.rescind.toy_world import WORLDS
 
+pytestmark = pytest.mark.ci
+
 task_queue = define_task_queue(**scripted.WORKER)
 
 A, CALL, COMPENSATE, LOG = step("a"), ["call", "a"], ["compensate", "a"], ["log", "sent"]

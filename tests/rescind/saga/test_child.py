@@ -84,6 +84,7 @@ async def test_failed_child_undoes_its_steps_before_root_unwinds(sagas: Sagas, w
     assert get_undone_things(world) == ["b", "a", "x"]
 
 
+@pytest.mark.ci
 async def test_root_continues_and_seals_after_catching_child_failure(sagas: Sagas, world: World) -> None:
     """Nothing of it is left, so the root goes on, and is sealed."""
     world.things["a"] = "wanted"
@@ -117,6 +118,7 @@ async def test_failure_of_one_child_cancels_and_undoes_the_other(sagas: Sagas, w
     await sagas.cancelled(sagas.child(handle))
 
 
+@pytest.mark.ci
 async def test_root_undoes_steps_of_terminated_child(sagas: Sagas, world: World) -> None:
     """It could not undo its part; the root can't go on, and undoes it."""
     parts = [ChildSagaInput(things=["a", "b"], wait=True)]
@@ -128,6 +130,7 @@ async def test_root_undoes_steps_of_terminated_child(sagas: Sagas, world: World)
     assert "make d" not in world.log
 
 
+@pytest.mark.ci
 async def test_child_failing_after_its_block_is_undone_and_root_continues(sagas: Sagas, world: World) -> None:
     """Its part is not sealed yet, so it is undone, and the root may go on."""
     parts = [ChildSagaInput(things=["a", "b"], fail_after=True)]
@@ -138,6 +141,7 @@ async def test_child_failing_after_its_block_is_undone_and_root_continues(sagas:
     assert (await sagas.view(handle)).state is SagaState.SEALED
 
 
+@pytest.mark.ci
 async def test_savepoint_undoes_every_page_of_a_completed_child(
     sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -27,6 +27,8 @@ from tests.rescind.saga.scripted import (
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_world import World
 
+pytestmark = pytest.mark.ci
+
 task_queue = define_task_queue(**WORKER, max_cached_workflows=0)
 
 
@@ -57,7 +59,7 @@ async def test_unrelated_handler_joins_no_saga(sagas: Sagas, world: World, key: 
 @pytest.mark.filterwarnings("ignore::temporalio.workflow.UnfinishedSignalHandlersWarning")
 @pytest.mark.parametrize(
     "ending",
-    ["return", "continue_as_new", *(pytest.param(end, marks=pytest.mark.ci) for end in ("fail", "cancel"))],
+    ["return", "continue_as_new", "fail", "cancel"],
 )
 async def test_saga_in_a_handler_is_undone_when_the_run_ends(sagas: Sagas, world: World, ending: str) -> None:
     handle = await start(sagas, world, WAIT, *([] if ending in ("return", "cancel") else [[ending]]))
@@ -94,9 +96,7 @@ async def test_key_is_used_once_across_runs(sagas: Sagas, world: World) -> None:
     assert (await handle.result(), world.makes) == (["SagaRefused"] * 2, {"a": 1, "b": 1})
 
 
-@pytest.mark.parametrize(
-    ("ending", "kept"), [pytest.param(COMMIT, ["a", "b"], marks=pytest.mark.ci), (ROLLBACK, [])]
-)
+@pytest.mark.parametrize(("ending", "kept"), [(COMMIT, ["a", "b"]), (ROLLBACK, [])])
 async def test_open_saga_resumes_in_the_next_run(
     sagas: Sagas, world: World, ending: Any, kept: list[str]
 ) -> None:
@@ -111,7 +111,6 @@ async def test_saga_that_is_not_resumed_is_undone(sagas: Sagas, world: World) ->
     assert (failure.type, world.things) == ("SagaRefused", {})
 
 
-@pytest.mark.ci
 async def test_reset_repeats_committed_sagas_without_new_calls(sagas: Sagas, world: World) -> None:
     handle = await start(
         sagas, world, order("a", locks=[world.name], once=True), saga(step("b"), COMMIT, key="b")
@@ -130,7 +129,6 @@ async def test_saga_can_clean_up_after_a_cancellation(sagas: Sagas, world: World
     assert list(world.things) == ["b", "d"]
 
 
-@pytest.mark.ci
 async def test_reset_of_a_continued_run_resumes_its_saga(sagas: Sagas, world: World) -> None:
     handle = await start(
         sagas, world, order("a"), ["continue_as_new", saga(step("b"), WAIT, COMMIT, key="b")]
@@ -152,14 +150,12 @@ async def test_workflow_retry_gets_new_sagas(sagas: Sagas, world: World, continu
     assert (world.log, len(world.keys["a"])) == (["make a", "unmake a", "make a"], 2)
 
 
-@pytest.mark.ci
 async def test_each_cron_run_gets_new_sagas(sagas: Sagas, world: World) -> None:
     handle = await start(sagas, world, order("a"), cron_schedule="@every 1s")
     await eventually(lambda: world.makes["a"] >= 3, within=60)
     await handle.terminate()
 
 
-@pytest.mark.ci
 async def test_child_sagas_belong_to_their_keyed_saga(sagas: Sagas, world: World) -> None:
     kept = saga(["child", saga(step("a"), COMMIT)], COMMIT, key="a")
     undone = saga(["child", saga(step("b"), COMMIT)], ROLLBACK, key="b")
@@ -176,7 +172,6 @@ FIRST, SECOND_STEP, LOG = saga(step("a"), FINAL_COMMIT), step("b"), ["log", "rea
 READS = {"read_only_calls": ["log_scripted_line"]}
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize(
     ("script", "advice", "advised"),
     [

@@ -102,6 +102,7 @@ async def test_cancellation_undoes_the_saga_without_a_fallback(sagas: Sagas, wor
     assert world.log == ["make a", "make b", "unmake b", "unmake a"]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("first", "fallback", "caught"),
     [

@@ -27,6 +27,7 @@ client = define_client([MAKE_THING], undo_page=3)
 task_queue = define_task_queue(**WORKER)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("undo", "outcome", "left"), [("ok", "undone", []), ("conflict", "incomplete", ["c"])]
 )

@@ -33,6 +33,8 @@ from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, Plan
 from tests.rescind.toy_world import MAKE_IN_THREAD, TOOLS, World
 from tests.support.app import ConnectApp
 
+pytestmark = pytest.mark.ci
+
 
 async def queue_up(turnstile: Turnstile, *, is_new: bool) -> asyncio.Task[bool]:
     task = asyncio.create_task(turnstile.enter(60, is_new=is_new))
@@ -136,7 +138,6 @@ async def test_steps_and_undos_that_are_turned_away_record_nothing_and_keep_thei
     assert len(await list_events(sagas, undone, "undo_begin")) == 2
 
 
-@pytest.mark.ci
 async def test_attempts_that_were_turned_away_do_not_lengthen_the_backoff(
     jam: Jam, sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -219,7 +220,6 @@ async def test_margin_starts_when_the_attempt_has_its_connection(
     assert len(await list_events(sagas, handle, "begin")) == 1
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize(("tool", "call"), [("toy.make_in_thread", "make"), ("toy.count_in_thread", "count")])
 async def test_wait_for_a_thread_uses_no_attempt(connect_app, sagas, world, tool, call) -> None:
     client = await connect_app(TOOLS, threads=1, operations=False)

@@ -20,6 +20,8 @@ from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import Behaviour, World
 from tests.support.cases import one_quick
 
+pytestmark = pytest.mark.ci
+
 STUMBLES: dict[Behaviour, str] = {
     "exit": "the tool was interrupted by SystemExit: usage: make THING",
     "cut_off": "the tool was interrupted by CancelledError: its connection was closed",

@@ -29,9 +29,12 @@ PLUGIN_OPTIONS: dict[str, dict[str, Any]] = {
     "auction": {},
     "mcp": {"keys": TEST_KEYS},
 }
+LAST_RELEASE = list_releases("gallery_histories.json.gz")[-1]
 RECORDINGS = [
     # The examples import their tools into the workflow sandbox for each run, which takes several times as long.
-    pytest.param(release, session, marks=[pytest.mark.ci] if session == "example" else [])
+    pytest.param(
+        release, session, marks=pytest.mark.ci if session == "example" or release != LAST_RELEASE else ()
+    )
     for session in PLUGIN_OPTIONS
     for release in list_releases(f"{session}_histories.json.gz")
 ]

@@ -20,6 +20,8 @@ from tests.rescind.namespaces import new_namespace
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.sagas import Handle, until
 
+pytestmark = pytest.mark.ci
+
 
 class Bank:
     """The first call of the function `slow` blocks until it is released, whatever happens to its activity."""
@@ -67,7 +69,7 @@ async def read_saga(app: App, handle: Handle) -> Any:
     [
         ("charge", "refund"),
         ("refund", "refund"),
-        pytest.param("refund", "refund_in_thread", marks=pytest.mark.ci),
+        ("refund", "refund_in_thread"),
     ],
 )
 async def test_thread_is_in_flight_until_it_has_stopped(app: App, slow: str, refund: str) -> None:
@@ -90,7 +92,6 @@ async def test_thread_is_in_flight_until_it_has_stopped(app: App, slow: str, ref
         assert (await get_outcome(handle), bank.log) == ("Later", ["charge", "refund"])
 
 
-@pytest.mark.ci
 @pytest.mark.filterwarnings("ignore:Worker max_concurrent_activities")
 async def test_call_that_gets_no_thread_times_out_without_an_effect(app: App) -> None:
     bank, reserve = Bank("charge"), activity.defn(name="reserve")(lambda: bank.book("reserve"))
@@ -106,7 +107,6 @@ async def test_call_that_gets_no_thread_times_out_without_an_effect(app: App) ->
     assert bank.log == ["charge"]
 
 
-@pytest.mark.ci
 @pytest.mark.filterwarnings("ignore:Worker max_concurrent_activities")
 async def test_call_is_not_recorded_while_it_waits_for_a_thread(app: App) -> None:
     """If the worker were killed now, only a recorded attempt could be in doubt."""
@@ -146,7 +146,6 @@ def test_held_thread_is_freed_once_its_loop_has_stopped() -> None:
             held.release()
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize("final", [True, False])
 async def test_second_effect_after_the_commit_goes_to_an_operator(app: App, monkeypatch, final: bool) -> None:
     # Behave as if the worker were suspended.

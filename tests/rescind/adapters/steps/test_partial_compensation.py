@@ -277,6 +277,7 @@ async def test_undo_is_unverified_after_a_call_that_only_appears_to_name_another
         assert await asyncio.gather(run("a"), run("b")) == [[Grade.UNVERIFIED], [Grade.EXACT]]
 
 
+@pytest.mark.ci
 async def test_other_call_runs_as_written_and_the_undo_is_escalated(app: App) -> None:
     cases = {
         "amount": (charge_and_refund(100, charges=(700,)), INCOMPLETE, [700, -100]),
@@ -302,6 +303,7 @@ async def test_compensation_that_undoes_the_remainder_runs_after_a_partial_call(
     await check(app, cases, undo_args=lambda args, _: [args.account], undoes_remainder=True)
 
 
+@pytest.mark.ci
 async def test_call_for_other_declared_resources_leaves_a_step_alone(app: App) -> None:
     async def refund_another_account() -> None:
         await charge(700)
@@ -346,6 +348,7 @@ async def test_handlers_call_after_a_rollback_is_skipped_or_leaves_the_step_unve
     assert accounts.list_amounts(handle.id) == [700, -700, -100]
 
 
+@pytest.mark.ci
 async def test_call_is_not_skipped_if_it_may_be_meant_for_another_charge(app: App) -> None:
     async def bill(month: str) -> None:
         with suppress(ApplicationError):
@@ -473,6 +476,7 @@ async def test_compensation_declared_after_its_call_still_replays(app: App) -> N
         assert await get_outcome(handle) is None
 
 
+@pytest.mark.ci
 async def test_mutual_compensations_cancel_out_only_without_anything_between_them(app: App) -> None:
     entries: dict[str, list[str]] = defaultdict(list)
 
@@ -545,6 +549,7 @@ async def test_mutual_compensation_that_is_retired_does_not_cancel_out_another_s
     assert (seen, shipped) == ({"retired": (INCOMPLETE, [700, -700])}, [])
 
 
+@pytest.mark.ci
 async def test_removal_of_an_earlier_member_is_not_cancelled_out_by_adding_it(app: App) -> None:
     members = {"ada"}
 

@@ -16,6 +16,8 @@ from rescind.ledger import Ledger
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, retries
 from tests.rescind.sagas import Sagas, eventually
 
+pytestmark = pytest.mark.ci
+
 
 class InvalidName(Exception):
     """The base of the provider's errors."""
@@ -76,7 +78,7 @@ def insert(name: str = "acme") -> Any:
 KINDS = pytest.mark.parametrize("kind", ["local", "remote"])
 
 
-@pytest.mark.parametrize("kind", ["local", pytest.param("remote", marks=pytest.mark.ci)])
+@pytest.mark.parametrize("kind", ["local", ("remote")])
 async def test_rejected_call_with_unlimited_retries_fails_once_and_rolls_back(app: App, kind: str) -> None:
     tenants = Tenants("", "taken")
     declare(kind, rejected=["NameTaken"])
@@ -109,8 +111,8 @@ async def test_rejection_after_lost_response_is_escalated(app: App, kind: str) -
     ("fault", "option", "listed"),
     [
         ("cut off", "rejected", RuntimeError),
-        pytest.param("cut off", "refused", RuntimeError, marks=pytest.mark.ci),
-        pytest.param("hangs", "rejected", OSError, marks=pytest.mark.ci),
+        ("cut off", "refused", RuntimeError),
+        ("hangs", "rejected", OSError),
     ],
 )
 async def test_listed_error_type_does_not_cover_an_interruption(
@@ -128,7 +130,7 @@ async def test_listed_error_type_does_not_cover_an_interruption(
     assert (tenants.attempts, tenants.rows) == (1, {"acme"})
 
 
-@pytest.mark.parametrize("fault", ["cut off", pytest.param("hangs", marks=pytest.mark.ci)])
+@pytest.mark.parametrize("fault", ["cut off", ("hangs")])
 async def test_classifier_cannot_rule_out_an_interrupted_call(app: App, fault: str) -> None:
     def classify(error: BaseException) -> Evidence | None:
         return NOTHING if isinstance(error, OSError | RuntimeError) else None
@@ -158,7 +160,6 @@ async def test_listed_error_type_does_not_cover_a_result_that_cannot_be_serializ
     assert (tenants.attempts, tenants.rows) == (1, {"acme"})
 
 
-@pytest.mark.ci
 async def test_rejection_after_lost_request_is_settled_by_the_lookup(app: App) -> None:
     tenants = Tenants("request lost", "taken")
     declare("local", rejected=[NameTaken], lookup=Tenants.find)
@@ -167,7 +168,6 @@ async def test_rejection_after_lost_request_is_settled_by_the_lookup(app: App) -
     assert (tenants.attempts, tenants.undo_attempts) == (2, 0)
 
 
-@pytest.mark.ci
 @KINDS
 async def test_rejected_undo_is_stuck_after_one_attempt(app: App, kind: str) -> None:
     tenants = Tenants("", undo_error=NameTaken("in use"))
@@ -179,7 +179,6 @@ async def test_rejected_undo_is_stuck_after_one_attempt(app: App, kind: str) -> 
     assert (tenants.undo_attempts, [step.state for step in report.left]) == (1, [RecordState.STUCK])
 
 
-@pytest.mark.ci
 async def test_refused_call_is_retried_and_show_counts_its_attempts(app: App, ledger: Ledger) -> None:
     tenants = Tenants("taken")
     declare("local", refused=[NameTaken], rejected=[InvalidName])
@@ -209,7 +208,6 @@ def test_invalid_rejected_list_is_a_declaration_error(kind: str, options: dict[s
         declare(kind, **options)
 
 
-@pytest.mark.ci
 async def test_lookup_and_undo_whose_decorator_supplies_a_parameter_are_called(app: App) -> None:
     tenants = Tenants("response lost")
 

@@ -41,6 +41,8 @@ from tests.rescind.adapters.steps.bank import Bank, charge
 from tests.rescind.sagas import Handle, Sagas
 from tests.support.cases import one_quick
 
+pytestmark = pytest.mark.ci
+
 KEYS = ",".join(f"{name}:{base64.b64encode(name[0].encode() * 32).decode()}" for name in ("one", "digest"))
 
 
@@ -176,8 +178,6 @@ ENDINGS = [
     (tool_stuck, Outcome.INCOMPLETE, "out of stock", ["create#1"]),
     (failure_after_block, Outcome.INCOMPLETE, "out of stock", ["charge#1"]),
     (failure_replaced, Outcome.UNDONE, "declined", []),
-]
-FURTHER_ENDINGS = [
     (tool_undone, Outcome.UNDONE, "out of stock", []),
     (in_saga(charge_twice), Outcome.UNDONE, "declined", []),
     (in_saga(charge), Outcome.COMPLETED, None, []),
@@ -192,7 +192,7 @@ FURTHER_ENDINGS = [
 
 @pytest.mark.parametrize(
     ("body", "outcome", "error", "left"),
-    ENDINGS + [pytest.param(*ending, marks=pytest.mark.ci) for ending in FURTHER_ENDINGS],
+    ENDINGS,
 )
 async def test_report_of_closed_workflow_needs_only_the_history(
     app: App, bank: Bank, body: Body, outcome: Outcome, error: str | None, left: list[str]
@@ -242,7 +242,6 @@ async def test_report_of_committed_and_undone_sagas_is_incomplete(
     assert report.error.startswith(f"{handle.id}{committed} committed, but {handle.id}")
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize("other", one_quick(["committed", "stuck"]))
 async def test_watch_with_ledger_is_not_clean_if_another_saga_has_effects(
     app: App, bank: Bank, ledger_dsn: str, other: str
@@ -262,7 +261,6 @@ async def test_watch_with_ledger_is_not_clean_if_another_saga_has_effects(
     assert (finished.code, len(finished.report.left), bank.payments) == (ExitCode.NOT_CLEAN, 1, {})
 
 
-@pytest.mark.ci
 async def test_report_by_key_is_of_that_saga_alone(app: App, bank: Bank) -> None:
     async with app.serve(*bank.activities, cache=10):
         await get_outcome(handle := await app.start(undone_saga_after_committed_saga))
@@ -322,7 +320,6 @@ async def test_report_after_reset_to_before_the_saga_is_incomplete(
     assert await get_saga_report(first) == report
 
 
-@pytest.mark.ci
 async def test_report_without_a_saga_is_none(app: App) -> None:
     async with app.serve():
         await get_outcome(failed := await app.start(fail))
@@ -331,7 +328,6 @@ async def test_report_without_a_saga_is_none(app: App) -> None:
         assert (await get_saga_report(failed), await get_saga_report(terminated)) == (None, None)
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize(
     ("end", "outcome", "payments"), [("cancel", Outcome.CANCELED, 0), ("terminate", Outcome.INCOMPLETE, 1)]
 )
@@ -358,7 +354,6 @@ async def test_report_after_timeout_without_steps_or_worker_is_incomplete(app: A
     assert (await get_saga_report(handle)).outcome is Outcome.INCOMPLETE
 
 
-@pytest.mark.ci
 async def test_report_with_reused_workflow_id_is_of_the_handles_run(app: App, bank: Bank) -> None:
     async with app.serve(*bank.activities):
         await get_outcome(first := await app.start(in_saga(charge_twice)))
@@ -366,7 +361,6 @@ async def test_report_with_reused_workflow_id_is_of_the_handles_run(app: App, ba
     assert (await get_saga_report(first)).outcome is Outcome.UNDONE
 
 
-@pytest.mark.ci
 async def test_report_after_quick_steps_comes_from_the_failure_or_a_worker(app: App) -> None:
     async def caught() -> None:
         with suppress(ApplicationError):
@@ -380,7 +374,6 @@ async def test_report_after_quick_steps_comes_from_the_failure_or_a_worker(app: 
     assert (await get_saga_report(raised)).outcome is Outcome.UNDONE
 
 
-@pytest.mark.ci
 async def test_encrypted_report_is_clean_only_with_the_keys(app: App, bank: Bank) -> None:
     async with app.serve(*bank.activities, keys=KEYS):
         await get_outcome(handle := await app.start(in_saga(charge_twice)))
