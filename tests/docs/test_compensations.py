@@ -10,6 +10,8 @@ import pytest
 from tests.docs.pages import ROOT, find_blocks, run_python, text, write_files, write_project
 from tests.docs.test_pages import PAGES
 
+pytestmark = pytest.mark.release
+
 DECLARATION = re.compile(r"\bundoable(_remote|_tool)?\(")
 FRAGMENTS = {"docs/errors.md"}
 """These pages show a declaration without its functions."""

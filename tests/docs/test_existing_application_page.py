@@ -59,6 +59,7 @@ def assert_passes(folder: Path, variables: dict[str, str], *arguments: str) -> s
     return process.stdout + process.stderr
 
 
+@pytest.mark.release
 def test_tests_pass_before_the_adoption(application: Path, servers: dict[str, str]) -> None:
     (application / "pytest.ini").unlink()
     activities = next(code for name, code in find_blocks(PAGE, "file") if name == "activities.py")
@@ -74,6 +75,7 @@ def test_same_tests_pass_afterwards_without_advice(application: Path, servers: d
     assert "unimplemented" not in output.lower()
 
 
+@pytest.mark.release
 def test_other_kinds_of_test_pass_with_the_fixture(application: Path, servers: dict[str, str]) -> None:
     (application / "test_kinds.py").write_text(text("tests/docs/samples/existing_tests.py.txt"))
     assert_passes(application, servers, "test_kinds.py", *ASYNCIO)

@@ -166,6 +166,7 @@ def any_order(order, request):
     return order
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("source", ["ledger", "report", "none"])
 async def test_changed_request_is_rejected_with_any_of_its_digests(any_order, source):
     order = any_order
@@ -237,6 +238,7 @@ async def test_approvals_and_an_early_refusal_replay_after_a_deploy(any_order):
     assert await order.finish() == (None, ["mail old"] * 2)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("step", "moment"), [(mail_bill, VOTE), (fax_bill, "fax_bill#1")])
 async def test_deploy_between_an_approval_and_its_call_asks_again(any_order, step, moment):
     order = any_order
@@ -250,6 +252,7 @@ async def test_deploy_between_an_approval_and_its_call_asks_again(any_order, ste
     assert await order.finish() == (None, [step.__name__.replace("_bill", " new")])
 
 
+@pytest.mark.release
 async def test_versions_that_take_turns_pause_instead_of_looping(order):
     await order.start(mail_bill)
     for timers, text in enumerate(["new", "old"], 1):
@@ -274,6 +277,7 @@ async def test_repair_keeps_the_votes_for_a_reverted_request_and_no_lapsed_one(o
             assert (restored.shown, [vote.who for vote in restored.given]) == (request.shown, ["cleo"])
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_bulk", [False, True])
 async def test_resume_shows_and_uses_a_corrected_argument(any_order, is_bulk):
     order = any_order
@@ -289,6 +293,7 @@ async def test_resume_shows_and_uses_a_corrected_argument(any_order, is_bulk):
     assert await order.finish() == (None, ["mail old", "file new"])
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_after_decision", [False, True])
 async def test_scripted_resume_approves_no_changed_request(any_order, is_after_decision):
     order = any_order
@@ -308,6 +313,7 @@ async def test_scripted_resume_approves_no_changed_request(any_order, is_after_d
     assert await order.finish() == (None, ["mail old", "file new"])
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("failed_resets", [0, 2])
 async def test_reset_uses_a_corrected_argument_without_repeating_the_pivot(order, failed_resets):
     await order.start(mail_bill, file_bill, pivot=mail_bill, approved=[mail_bill, file_bill])
@@ -323,6 +329,7 @@ async def test_reset_uses_a_corrected_argument_without_repeating_the_pivot(order
     assert await order.finish() == (None, ["mail old", "file new"])
 
 
+@pytest.mark.release
 async def test_resume_that_a_deploy_made_fail_works_after_the_revert(order):
     async def has_step_ended():
         return (await order.run("resume", "--dry-run")).code == 0

@@ -29,6 +29,8 @@ from tests.support.application import LEDGER_LOGIN
 from tests.support.commands import invoke, point_at
 from tests.support.databases import create_database
 
+pytestmark = pytest.mark.release
+
 __all__ = ["case"]
 
 CHARGE, BOOK = "debit#1", "book_table#1"

@@ -84,6 +84,7 @@ async def test_rejected_step_is_among_the_steps(site: Site, world: World, web: h
     assert f"rejected by {ANNA}: too early" in steps
 
 
+@pytest.mark.release
 async def test_decision_completed_on_another_replica_is_applied_once(
     site: Site, world: World, web: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -131,6 +132,7 @@ async def follow_undo(web: httpx.AsyncClient, page: httpx.Response) -> httpx.Res
     return page
 
 
+@pytest.mark.release
 async def test_undo_of_critical_step(site: Site, world: World, web: httpx.AsyncClient) -> None:
     """The undo waits for a second operator, and a repeated submission starts no other."""
     case = await site.start(world, "make_dear vault")
@@ -150,6 +152,7 @@ async def test_undo_of_critical_step(site: Site, world: World, web: httpx.AsyncC
     await eventually(lambda: not world.things, within=60)
 
 
+@pytest.mark.release
 async def test_undo_does_not_start_if_preview_is_stale(
     site: Site, world: World, web: httpx.AsyncClient
 ) -> None:
@@ -217,6 +220,7 @@ async def local(sagas: Sagas, ledger_dsn: str, new_worker: NewWorker) -> AsyncIt
         yield Site(config, sagas, ledger_dsn)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("action", ["confirm", "absent"])
 async def test_in_doubt_without_login(local: Site, world: World, action: str) -> None:
     """The form asks for a name, which the journal marks as unverified."""

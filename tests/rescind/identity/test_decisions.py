@@ -229,6 +229,7 @@ async def test_command_signs_a_decision_about_an_unresolved_step(
     assert await list_authors(sagas, handle) == [("resolve", "anna@example.com", "ssh")]
 
 
+@pytest.mark.release
 async def test_undo_needs_a_proof_of_itself(sagas: Sagas, people: People, world: World) -> None:
     """No input makes an undo look automatic, and the proof of a partial undo neither widens nor repeats."""
     handle = await start(sagas, world, "make_thing", "make_blind", "make_in_thread")
@@ -264,6 +265,7 @@ async def test_undo_needs_a_proof_of_itself(sagas: Sagas, people: People, world:
     assert await list_authors(sagas, handle) == [("claim", "cleo@example.com", "ssh")]
 
 
+@pytest.mark.release
 async def test_critical_undo_needs_second_approver_from_tool_group(
     sagas: Sagas, people: People, world: World, rescind: Any
 ) -> None:

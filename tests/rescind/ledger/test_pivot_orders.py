@@ -157,6 +157,7 @@ def test_pending_bill_is_called_again_only_if_it_has_no_effect(orders_connection
     assert {world.run for world, ledger in orders if ledger.state == "sealed"} == {1, 2}
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "fault",
     [

@@ -30,7 +30,7 @@ from tests.rescind.toy_world import TOOLS, World
 from tests.support.app import ConnectApp
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_reconciliation_survives_worker_restart_without_new_alert(
     connect_app: ConnectApp, ledger: Ledger, world: World
 ) -> None:
@@ -50,7 +50,7 @@ async def test_reconciliation_survives_worker_restart_without_new_alert(
     assert (await desk.view(handle)).state is SagaState.CLOSED
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_one_for_a_saga_with_several_effects(desk: ReconciliationDriver, world: World) -> None:
     """An outage opens one workflow and sends one alert, however many effects are stuck; each is answered by itself."""
     names = ["a", "b", "c", "d"]
@@ -71,7 +71,7 @@ async def test_one_for_a_saga_with_several_effects(desk: ReconciliationDriver, w
     assert list(world.things) == ["d"]
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_cancelled_saga_with_incomplete_undo_opens_reconciliation(
     desk: ReconciliationDriver, world: World
 ) -> None:
@@ -86,7 +86,7 @@ async def test_cancelled_saga_with_incomplete_undo_opens_reconciliation(
     await desk.wait_until_closed(handle)
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_one_that_is_missing(desk: ReconciliationDriver, world: World) -> None:
     """It is opened anew by a client, and once: a second call finds it and makes it look again."""
     handle = await desk.leave_unresolved(world, b=["conflict"])
@@ -106,7 +106,7 @@ async def test_one_that_is_missing(desk: ReconciliationDriver, world: World) -> 
     await desk.wait_until_closed(handle)
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_one_for_a_saga_with_nothing_open(desk: ReconciliationDriver, world: World) -> None:
     """It looks and ends, and tells nobody."""
     handle = await desk.start(MakeThings.run, Plan(world=world.name, things=["a"]))
@@ -123,7 +123,7 @@ async def test_reconciliation_of_unknown_saga_fails_immediately(desk: Reconcilia
     assert "the ledger has no saga" in (await desk.failure(opened)).message
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_operator_decision_is_accepted_after_takeover(
     desk: ReconciliationDriver, ledger: Ledger, world: World
 ) -> None:
@@ -136,7 +136,7 @@ async def test_operator_decision_is_accepted_after_takeover(
     assert (await desk.view(handle)).state is SagaState.CLOSED
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_reconciliation_ends_if_step_was_resolved_elsewhere(
     desk: ReconciliationDriver, world: World
 ) -> None:
@@ -153,7 +153,7 @@ async def test_reconciliation_ends_if_step_was_resolved_elsewhere(
     }
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_maximum_length_workflow_id_gets_valid_reconciliation_id(
     desk: ReconciliationDriver, world: World
 ) -> None:
@@ -199,7 +199,7 @@ async def test_stale_refresh_does_not_overwrite_a_decision(
     assert (await desk.wait_until_closed(handle)).closed == {B: "waived by anna: keep it"}
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_conflict_is_retried_as_soon_as_the_other_saga_is_undone(
     stack_environment, ledger_dsn: str
 ) -> None:
@@ -226,7 +226,7 @@ async def test_waiting_saga_brings_the_next_retry_forward(desk: ReconciliationDr
     await eventually(lambda: not world.things)
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_continues_as_new_while_a_retry_is_always_due(
     connect_app: ConnectApp, ledger: Ledger, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -249,7 +249,7 @@ async def test_continues_as_new_while_a_retry_is_always_due(
         assert list((await desk.wait_until_closed(handle)).closed) == [B]
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_continue_as_new_keeps_the_decisions(desk: ReconciliationDriver, world: World) -> None:
     handle = await desk.leave_unresolved(world, a=["conflict"], b=["conflict"])
     reconciliation = desk.reconciliation(handle)

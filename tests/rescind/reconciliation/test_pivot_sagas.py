@@ -62,7 +62,7 @@ async def end_saga(desk, name: str, verb: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "policy", [None, pytest.param(RetryPolicy(maximum_attempts=1), marks=pytest.mark.ci)]
+    "policy", [None, pytest.param(RetryPolicy(maximum_attempts=1), marks=pytest.mark.release)]
 )
 async def test_every_period_is_billed(desk, world, policy):
     later = ["continue_as_new", pay("3", COMMIT), pay("4", COMMIT, key="k")]
@@ -77,7 +77,7 @@ async def test_workflow_that_is_retried_has_no_pivot(desk, world, attempts):
     assert world.log == []
 
 
-@pytest.mark.ci
+@pytest.mark.release
 @pytest.mark.parametrize(("verb", "policy"), [("keep", None), ("undo", RetryPolicy(maximum_attempts=1))])
 async def test_unfinished_saga_blocks_a_retry_until_an_operator_ends_it(desk, world, verb, policy):
     next_run = [
@@ -99,7 +99,7 @@ async def test_unfinished_saga_blocks_a_retry_until_an_operator_ends_it(desk, wo
     assert "rescind resume" not in alert.text
 
 
-@pytest.mark.ci
+@pytest.mark.release
 @pytest.mark.parametrize("verb", ["keep", "undo"])
 async def test_saga_that_continue_as_new_interrupts_past_its_pivot_is_unfinished(desk, world, verb):
     interrupted = pay("1", ["set", "paid"], ["wait", "never"], key="k")
@@ -111,7 +111,7 @@ async def test_saga_that_continue_as_new_interrupts_past_its_pivot_is_unfinished
     assert (await finish(handle), get_undone_things(world)) == ([], ["1"] * (verb == "undo"))
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_keyed_saga_that_still_runs_is_not_kept(desk, world):
     handle = await start(desk, world, pay("1", ["log", "paid"], WAIT, COMMIT, key="k"))
     await until_called(world, "paid")
@@ -120,7 +120,7 @@ async def test_keyed_saga_that_still_runs_is_not_kept(desk, world):
     assert await finish(handle) == []
 
 
-@pytest.mark.ci
+@pytest.mark.release
 @pytest.mark.parametrize("is_last", [True, False])
 async def test_reset_is_advised_only_if_no_other_saga_followed_the_pivot(desk, world, is_last):
     other = pay("2", COMMIT, key="ab")
@@ -129,7 +129,7 @@ async def test_reset_is_advised_only_if_no_other_saga_followed_the_pivot(desk, w
     assert ("rescind resume" in alert.text) == is_last
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_period_after_a_free_one_is_billed_and_its_report_is_found(desk, world):
     free = saga(firm_step("free"), COMMIT, pivot="MAKE_BLIND")
     handle = await start(desk, world, free, catch(pay("2", FAIL)), pay("3", COMMIT))

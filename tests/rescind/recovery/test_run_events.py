@@ -20,7 +20,7 @@ WITH_KEYS = EncryptionConfig.load(TEST_KEYS).configure_converter(None)
 UNREADABLE = replace(DataConverter.default, payload_codec=OtherKey())
 
 
-@pytest.mark.ci
+@pytest.mark.release
 @pytest.mark.parametrize(
     "folder",
     [HISTORIES, *sorted({path.parent for path in FOLDER.glob("*/*_histories.json.gz")})],

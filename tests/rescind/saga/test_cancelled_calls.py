@@ -59,7 +59,7 @@ async def test_loser_that_takes_effect_is_undone_before_the_saga_continues(
     assert set(world.things) - {"next"} == {"winner"}
 
 
-@pytest.mark.ci
+@pytest.mark.release
 @pytest.mark.parametrize("then", [COMMIT, NEXT], ids=["commit", "next-step"])
 @pytest.mark.parametrize(
     "body", [["unserved"], ["catch", ["unserved"], ["call", "cleanup"], FAIL]], ids=["activity", "cleanup"]
@@ -91,7 +91,7 @@ async def test_savepoint_that_ignores_its_cancellation_can_wait_for_the_next_ste
     assert (await run(sagas, world, script), list(world.things)) == (["CancelledError"], ["next"])
 
 
-@pytest.mark.ci
+@pytest.mark.release
 @pytest.mark.parametrize("iterations", range(7))
 async def test_continue_as_new_is_refused_instead_of_waiting_for_a_cancelled_call(
     sagas: Sagas, world: World, iterations: int
@@ -114,7 +114,7 @@ async def test_call_cancelled_as_its_result_arrives_stays_only_if_cancel_returne
     assert (outcome, list(world.things)) in (([], []), (["too late"], ["loser"]))
 
 
-@pytest.mark.ci
+@pytest.mark.release
 @pytest.mark.parametrize("iterations", range(5))
 @pytest.mark.parametrize(
     "loser", [CALL, ["child", saga(CALL, COMMIT)], ["part", CALL]], ids=["call", "child", "part"]

@@ -102,10 +102,10 @@ def cancel_and_signal(client, new_worker, world):
     ("key", "stages", "signal"),
     [
         (None, ["wait in the block"], "wake"),
-        pytest.param("order", ["wait in the block"], "wake", marks=pytest.mark.ci),
-        pytest.param(None, ["wait in the block"], "continue_in_handler", marks=pytest.mark.ci),
+        pytest.param("order", ["wait in the block"], "wake", marks=pytest.mark.release),
+        pytest.param(None, ["wait in the block"], "continue_in_handler", marks=pytest.mark.release),
         *(
-            pytest.param(key, ["make", "wait before the block"], signal, marks=pytest.mark.ci)
+            pytest.param(key, ["make", "wait before the block"], signal, marks=pytest.mark.release)
             for key in (None, "order")
             for signal in ("wake", "continue_in_handler")
         ),

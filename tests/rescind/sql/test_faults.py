@@ -31,6 +31,8 @@ from tests.support.faults import Fault
 from tests.support.faults.postgres import PostgresFaults
 from tests.support.postgres_cluster import DurablePostgres, run_pgbouncer
 
+pytestmark = pytest.mark.release
+
 LOCK_WAITS = (
     "select pid from pg_stat_activity where wait_event_type = 'Lock' and datname = current_database()"
 )
@@ -85,7 +87,6 @@ async def test_connection_cut_after_commit_repeats_nothing(site: Site, faults, k
     assert (BANK.calls, [call.acted for call in faults.calls()]) == (["do", "undo"], [True, True])
 
 
-@pytest.mark.release
 @every_isolation
 @pytest.mark.parametrize("attempts", [1, 3], ids=["lookup", "retry"])
 async def test_commit_that_outlives_its_attempt_is_waited_for(site: Site, faults, level, attempts) -> None:
@@ -110,7 +111,6 @@ async def test_undo_is_verified_although_no_lookup_saw_the_step(site: Site) -> N
     await assert_undone(site, handle)
 
 
-@pytest.mark.release
 async def test_server_ends_transaction_whose_commit_never_arrives(site: Site, faults) -> None:
     await site.use("async pool", faults.through(site.dsn))
     faults.late = 600
@@ -121,7 +121,6 @@ async def test_server_ends_transaction_whose_commit_never_arrives(site: Site, fa
     assert (await site.sagas.states(handle), site.balance) == (["absent"], 100)
 
 
-@pytest.mark.release
 async def test_attempt_that_connects_after_the_fence_does_nothing(site: Site, stack_environment) -> None:
     """Every lookup that can settle a step follows this fence in the ledger."""
     gate, numbers = asyncio.Event(), count()
@@ -143,7 +142,6 @@ async def test_attempt_that_connects_after_the_fence_does_nothing(site: Site, st
     assert (BANK.calls, site.balance) == ([], 100)
 
 
-@pytest.mark.release
 @pytest.mark.parametrize("kind", ["engine", "async pool"])
 async def test_call_that_cannot_finish_ends_without_effect(site: Site, kind: str) -> None:
     """Nothing can interrupt the synchronous function, except the server's lock timeout."""
@@ -155,7 +153,6 @@ async def test_call_that_cannot_finish_ends_without_effect(site: Site, kind: str
     assert (await site.sagas.states(handle), site.balance) == (["absent"], 100)
 
 
-@pytest.mark.release
 async def test_deadlock_and_serialization_failure_use_no_attempt(site: Site) -> None:
     async def write_changed_row(db) -> None:
         site.sql("update tickets set seat = 2")
@@ -197,7 +194,6 @@ def test_unrelated_serializable_steps_do_not_conflict(site: Site) -> None:
     assert len(calls) == 2
 
 
-@pytest.mark.release
 async def test_reset_repeats_nothing(site: Site) -> None:
     handle = await site.sagas.reset(await site.start_applied(), before_activity=1)
     await handle.signal(Debit.release)
@@ -205,7 +201,6 @@ async def test_reset_repeats_nothing(site: Site) -> None:
     assert (BANK.calls, site.balance) == (["do", "undo"], 100)
 
 
-@pytest.mark.release
 @pytest.mark.parametrize(
     ("purge", "level", "reconnects"),
     [
@@ -241,7 +236,6 @@ async def test_undo_of_purged_step_is_escalated_and_later_steps_are_not(site: Si
     assert (await site.sagas.states(later), site.balance) == (["absent"], 70)
 
 
-@pytest.mark.release
 async def test_lookup_in_another_database_concludes_nothing(site: Site, faults, stack_environment) -> None:
     other, _ = create_database(stack_environment)
     with psycopg.connect(other) as db:
@@ -253,7 +247,6 @@ async def test_lookup_in_another_database_concludes_nothing(site: Site, faults, 
     assert (BANK.calls, site.balance) == (["do"], 70)
 
 
-@pytest.mark.release
 async def test_copy_of_the_database_counts_only_once_it_is_declared_moved(site: Site, connect_app) -> None:
     async def run_worker(**options) -> Worker:
         client = await connect_app(**options)
@@ -278,7 +271,6 @@ async def test_copy_of_the_database_counts_only_once_it_is_declared_moved(site: 
     assert site.balance == 100
 
 
-@pytest.mark.release
 async def test_replica_concludes_nothing_until_it_is_promoted(site: Site) -> None:
     def connect():
         connections.append(site.admin)
@@ -299,7 +291,6 @@ async def test_replica_concludes_nothing_until_it_is_promoted(site: Site) -> Non
             await assert_undone(site, handle)
 
 
-@pytest.mark.release
 async def test_steps_work_through_pgbouncer_and_a_crash(site: Site) -> None:
     async def crash(_: object) -> None:
         await asyncio.to_thread(server.kill)

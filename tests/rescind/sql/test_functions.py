@@ -77,7 +77,7 @@ async def test_undo_without_an_applied_step_changes_nothing(site: Site, cents: i
     assert (ended.error, BANK.calls.count("undo"), site.balance) == ("NoStepToUndo", own_undos - 1, 100)
 
 
-@pytest.mark.ci
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("step", "other_cents", "is_verified"),
     [("upsert", 30, False), ("named debit", 30, False), ("named setter", 31, False), ("async", 30, True)],
@@ -254,6 +254,7 @@ async def test_sensitive_argument_is_masked_in_errors(site: Site) -> None:
     assert (ended.error, "'ada'" in ended.report.model_dump_json()) == ("IntegrityError", False)
 
 
+@pytest.mark.release
 async def test_unusable_database_is_refused_before_the_function_runs(site: Site) -> None:
     await site.use("engine", isolation_level="AUTOCOMMIT")
     errors = [(await site.run()).error]

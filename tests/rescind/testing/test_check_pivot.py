@@ -12,6 +12,8 @@ from temporalio.common import RetryPolicy
 from rescind import Risk, Saga, UndoIncomplete, idempotency_key, undoable
 from rescind.testing import Fault, RunVerdict
 
+pytestmark = pytest.mark.release
+
 BOOKS: dict[str, dict[str, str]] = defaultdict(dict)
 """Each owner's entries, by ID."""
 
@@ -100,7 +102,6 @@ def check(check_rescind_saga: Any) -> Any:
     )
 
 
-@pytest.mark.release
 @pytest.mark.parametrize(
     ("names", "leftovers"), [(TRANSFER, ["send_receipt"]), (ORDER, [])], ids=["transfer", "order"]
 )
@@ -126,7 +127,6 @@ async def test_refund_by_the_workflow_itself_fails_although_the_saga_alerts(chec
     assert [(point.step, point.found) for point in report.wrong] == [("send_receipt", RunVerdict.LOST_WORK)]
 
 
-@pytest.mark.ci
 async def test_double_withdrawal_before_the_pivot_is_not_reported_as_undone(check_rescind_saga: Any) -> None:
     def read_totals(arguments: tuple) -> dict[str, int]:
         return {name: list(BOOKS[arguments[0]].values()).count(name) for name in arguments[1]}

@@ -8,7 +8,7 @@ from embedded import Description
 from tests.system.model.deployment import run_scenarios
 from tests.system.model.scenarios import Group, Program, SagaProgram, Scenario, Step, UndoFault
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
 
 
 async def test_saga_with_failover_after_remote_step_is_undone(stack: Description, tmp_path: Path) -> None:

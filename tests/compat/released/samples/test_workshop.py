@@ -43,6 +43,7 @@ def shelves() -> Iterator[dict[str, str]]:
     SHELVES.clear()
 
 
+@pytest.mark.release
 async def test_sagas_are_found_by_label_tool_and_status(restore: Restore) -> None:
     async with Ledger(restore("workshop")["RESCIND_LEDGER_DSN"], connections=1, keys=TEST_KEYS) as ledger:
         search = SagaSearch(ledger)

@@ -35,7 +35,7 @@ ERRORS = {
 }
 
 
-@pytest.mark.ci
+@pytest.mark.release
 @pytest.mark.parametrize("declare", [undoable, undoable_remote])
 @pytest.mark.parametrize("rejected", [NON_RETRYABLE, ()])
 async def test_decline_needs_an_operator_only_if_undeclared(app: App, declare: Any, rejected: Any) -> None:
@@ -145,7 +145,7 @@ def test_smtp_rejection_is_no_server_error() -> None:
     assert not is_inconclusive(aiosmtplib.SMTPDataError(550, "no such mailbox"), has_lookup=True)
 
 
-@pytest.mark.ci
+@pytest.mark.release
 @pytest.mark.parametrize("fault", ["timeout", "504", "missing field"])
 async def test_remote_charge_that_lands_after_its_first_lookup_is_refunded(
     app: App, fault: str, monkeypatch

@@ -76,6 +76,7 @@ async def assert_duplicate(ledger: Ledger, handle: Handle, *, expected: bool) ->
         assert (POSSIBLE_DUPLICATE_MESSAGE in format_step_note(step)) is expected
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("faults", "is_idempotent", "fails", "expected"),
     [
@@ -187,6 +188,7 @@ def test_report_of_an_earlier_release_has_the_duplicate_only_in_its_error(
 SEND = Tool(name="shop.send", description="Send.", forward=create_item, is_reversible=False, risk=Risk.HIGH)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("commits", [False, True])
 @pytest.mark.parametrize("error", ["rejected by ada: too early", "the approval request has expired"])
 async def test_views_agree_on_a_step_that_was_not_approved(
@@ -266,6 +268,7 @@ RETRIES = {
 }
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("case", RETRIES)
 async def test_retry_supersedes_only_an_undone_saga_with_its_key(app: App, case: str) -> None:
     body, outcome, outcome_by_key = RETRIES[case]

@@ -21,6 +21,8 @@ from tests.rescind.mcp.declarations.support import Connection, get_failure, open
 from tests.rescind.mcp.proxies import connect
 from tests.rescind.tools.clocks import pause_loop_clock
 
+pytestmark = pytest.mark.release
+
 NO_APPLIED = ("    applied: $after.name == request.name\n", "")
 EXISTS = (
     "    find:",
@@ -51,7 +53,6 @@ async def declare(crm, tmp_path, admin_dsn):
         yield declare
 
 
-@pytest.mark.release
 @pytest.mark.parametrize("replacements", [[], [NO_APPLIED], [ASYNCHRONOUS]])
 async def test_declared_tool_passes_conformance_checks(replacements, crm, declare, admin_dsn) -> None:
     tool = (await declare(*replacements)).tools["rename"]
@@ -59,7 +60,6 @@ async def test_declared_tool_passes_conformance_checks(replacements, crm, declar
     (await check_tool(tool, request, crm, ledger=admin_dsn)).require()
 
 
-@pytest.mark.release
 async def test_conformance_checks_detect_wrong_undo(crm, declare, admin_dsn) -> None:
     tool = (await declare(("name: $before.name", "name: $request.name"))).tools["rename"]
     assert (await check_tool(tool, tool.request_type(id=1, name="Bob"), crm, ledger=admin_dsn)).failed
