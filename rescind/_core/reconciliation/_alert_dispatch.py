@@ -7,9 +7,9 @@ import re
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 
-from temporalio import workflow
+from temporalio import exceptions, workflow
 from temporalio.common import RetryPolicy
-from temporalio.exceptions import ActivityError, is_cancelled_exception
+from temporalio.exceptions import ActivityError, TimeoutType, is_cancelled_exception
 
 from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import get_cause_message
@@ -132,12 +132,19 @@ class AlertDispatcher:
             workflow.logger.error(
                 f"alert {alert.key} was not delivered to {channel}: {get_cause_message(error)}"
             )
+            # An attempt that never reported may have opened an incident, as when its worker is killed after sending.
+            is_unreported = (
+                isinstance(error.cause, exceptions.TimeoutError)
+                and error.cause.type is TimeoutType.START_TO_CLOSE
+            )
+            if not (is_unreported and Patch.ALERT_IDLE_CHANNELS.is_active()):
+                return
         else:
             self.delivery_errors.pop(channel, None)
-            if channel not in self._progress.told:
-                self._progress.told.append(channel)
         finally:
             self._busy_channels.discard(channel)
+        if channel not in self._progress.told:
+            self._progress.told.append(channel)
 
     def _build_alert(self, status: ReconciliationStatus, number: int) -> Alert:
         params = self._params

@@ -77,6 +77,26 @@ async def test_alert_outlasts_an_outage_and_is_followed_by_the_all_clear(
     )
 
 
+@pytest.mark.release
+async def test_alert_whose_worker_never_reported_is_followed_by_the_all_clear(
+    desk: ReconciliationDriver, world, monkeypatch
+) -> None:
+    """A worker can be killed just after the pager has opened the incident."""
+    monkeypatch.setattr(desk.pager, "gate", gate := asyncio.Event())
+    handle = await desk.leave_unresolved(world, b=["conflict"])
+    await desk.alerts(handle, 1)
+    await desk.send_action(handle, "waive", B, note="they keep it")
+
+    async def has_timed_out() -> bool:
+        history = await desk.reconciliation(handle).fetch_history()
+        return any(event.HasField("activity_task_timed_out_event_attributes") for event in history.events)
+
+    await until(has_timed_out, within=90)
+    gate.set()
+    await desk.wait_until_closed(handle)
+    assert [alert.number for alert in await desk.alerts(handle, 1)] == [1, 0]
+
+
 @pytest.mark.ci
 async def test_reopened_step_is_alerted_while_its_all_clear_is_still_retried(
     desk: ReconciliationDriver, world: World, monkeypatch
