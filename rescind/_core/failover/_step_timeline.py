@@ -72,7 +72,7 @@ class StepTimeline:
     ) -> None:
         seq = next((tuple(item.params["seq"]) for item in activities if item.params.get("seq")), (0,))
         self.address = EffectAddress(address.saga, address.epoch, address.key, seq)
-        self.is_unsettled = self._is_closed = False
+        self.is_unsettled = self._is_closed = self._may_be_compensated = False
         self.handed_over: RecordState | None = None
         self._ledger, self._restored, self._all = ledger, restored, sorted(activities, key=_get_time)
         self._state, self._seen, self._activities = None, set[RecordState | None](), self._all
@@ -199,6 +199,9 @@ class StepTimeline:
             is_lost |= await restore_facts(self._ledger, at.saga, [at.key], failed.facts)
         # As after a worker's death, the lookup decides about the repeat of a call that may have been made.
         if undo.role is Role.UNDO and undo.attempts and not (failed and (undo.failure or undo.is_waiting)):
+            self._may_be_compensated = True
+        # What is assumed depends on the step's state, so a second repair would add to it after a later undo got stuck.
+        if self._may_be_compensated:
             facts: dict[str, JsonValue] = {"unknown_undo": {}, "may_have_returned": True, "was_seen": True}
             await restore_facts(self._ledger, at.saga, [at.key], facts, is_assumed=True)
         return is_lost
@@ -214,6 +217,7 @@ class StepTimeline:
     async def _restore_decision(self, activity: SagaActivity) -> bool:
         action, at = OperatorActionInput.model_validate(activity.params), self.address
         result, is_hold = OperatorActionResult.model_validate(activity.result), action.verb is Action.HOLD
+        self._may_be_compensated = False  # a second repair starts after this decision
         left = action.seconds and max(
             _EXPIRED_HOLD_SECONDS, action.seconds - seconds_since(activity.last_active)
         )

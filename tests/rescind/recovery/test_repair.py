@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock
 
 import psycopg
 import pytest
+from temporalio.api.failure.v1 import Failure
 
 from rescind._core._timings import TIMINGS
 from rescind._core.failover._history_scan import HistoryScan
@@ -241,6 +242,33 @@ async def test_repair_restores_the_undo_after_a_lost_reopening(
             monkeypatch.setattr(HistoryScan, "run", AsyncMock(return_value=history))
             await repair_ledger(bank.client, ledger, namespace_id, "anna", forced=timedelta(hours=1))
             assert [row.state for row in (await ledger.show(f"{namespace_id}/{saga}")).effects] == [state]
+
+
+@pytest.mark.ci
+async def test_second_repair_adds_nothing_to_an_interrupted_undo_that_later_got_stuck(
+    bank, orders, stack_environment
+) -> None:
+    saga, namespace_id = get_saga(orders["failed"]), await fetch_namespace_id(bank.client)
+    found = await HistoryScan(bank.client, datetime.now(UTC) - timedelta(hours=1)).run()
+    call, undo = (
+        next(item for item in found if item.saga == saga and item.role is role)
+        for role in (Role.FORWARD, Role.UNDO)
+    )
+    interrupted = replace(undo, ending="canceled", result=None)
+    stuck = replace(
+        undo, ending="failed", failure=Failure(message="down"), result={"state": "stuck", "facts": {}}
+    )
+    admin_dsn, dsn = install_ledger(stack_environment)
+    async with Ledger(dsn, connections=1) as ledger:
+        await ledger.force_repair(namespace_id, timedelta(hours=1), "anna")
+        await LedgerRebuilder(ledger, namespace_id).apply([call])
+        with psycopg.connect(admin_dsn, autocommit=True, options="-c search_path=rescind") as connection:
+            connection.execute("update effect set state = 'undoing', undo_try = 1")
+            rows = []
+            for _ in range(2):
+                await LedgerRebuilder(ledger, namespace_id).apply([call, interrupted, stuck])
+                rows += connection.execute("select state, facts from effect")
+    assert (rows[0][0], rows[0]) == ("stuck", rows[1])
 
 
 async def test_step_whose_decision_does_not_fit_goes_to_an_operator(bank, orders, stack_environment) -> None:
