@@ -8,6 +8,7 @@ from embedded.environment import STRIPE_KEY, environment
 from embedded.state import running
 from rescind_dev.errors import StandInError
 
+BROKEN_IMAGE = "rescind-demo:broken"  # the fake ECS fails its deployment
 _ADMIN_VARIABLE = "RESCIND_SANDBOX_ADMIN_URL"
 
 

@@ -17,6 +17,7 @@ from moto.ecs.models import ecs_backends
 from moto.moto_api._internal import mock_random
 from moto.s3.models import s3_backends
 
+from embedded._fakes import BROKEN_IMAGE
 from embedded.environment import REGION
 
 MOTO_DEFAULT_CLIENT_TOKEN = "ABCDE"  # noqa: S105 - moto's default client token, not a password
@@ -49,7 +50,7 @@ def patch_s3() -> None:
 
 
 def patch_ecs() -> None:
-    """Create the `default` cluster, in which a new service's task runs immediately."""
+    """Create the `default` cluster, in which a new service's task runs immediately unless its image is broken."""
     os.environ["MOTO_ECS_SERVICE_RUNNING"] = "1"  # moto reports no running tasks by default
     backend: Any = ecs_backends[DEFAULT_ACCOUNT_ID][REGION]
     backend.create_cluster("default")
@@ -65,7 +66,7 @@ def patch_ecs() -> None:
                 return existing
             raise InvalidParameterException("Creation of service was not idempotent.")
         require_active_task_definition(backend, revision)
-        return create(cluster, name, count, revision, *args, **kwargs)
+        return _roll_out(backend, create(cluster, name, count, revision, *args, **kwargs))
 
     def update_service(properties: dict[str, Any]) -> Any:
         revision_arn = properties.get("task_definition")
@@ -78,9 +79,21 @@ def patch_ecs() -> None:
             if existing and revision_arn not in (None, existing.task_definition)
             else {}
         )
-        return update(properties | redeploy)
+        return _roll_out(backend, update(properties | redeploy))
 
     backend.create_service, backend.update_service = create_service, update_service
+
+
+def _roll_out(backend: Any, service: Any) -> Any:
+    """Fail a deployment of `BROKEN_IMAGE`, as ECS's circuit breaker does. The next deployment clears the failure."""
+    if service.task_definition and service.deployments:
+        containers = backend.describe_task_definition(service.task_definition).container_definitions
+        deployment = service.deployments[0]
+        if any(container.get("image") == BROKEN_IMAGE for container in containers):
+            deployment.update(rolloutState="FAILED", rolloutStateReason="tasks failed to start")
+        elif deployment["rolloutState"] == "FAILED":
+            deployment.update(rolloutState="COMPLETED", rolloutStateReason="the deployment completed")
+    return service
 
 
 def require_active_task_definition(backend: Any, task_definition: str | None) -> None:

@@ -21,6 +21,8 @@ from localstripe import resources
 from embedded.stripe import _clock
 from embedded.stripe._routes import merge_routes
 
+_SAMPLE_CUSTOMER = "cus_ada"  # of the fake CRM's sample orders
+
 
 @dataclass(frozen=True)
 class JournaledWrite:
@@ -58,10 +60,16 @@ class Localstripe:
         return pickle.dumps(dict(self._store))
 
     def load(self, dumped: bytes | None) -> None:
-        """Replace the store with a dump, or clear it if None."""
+        """Replace the store with a dump, or clear it if None. Add the sample customer if it is missing."""
         self._store.clear()
         if dumped:
             self._store.update(pickle.loads(dumped))  # noqa: S301 - we wrote it
+        if f"customer:{_SAMPLE_CUSTOMER}" not in self._store:
+            _clock.set_request_context(0, 0.0)  # journaled writes are numbered from 1
+            customer: Any = resources.Customer(name="Ada Example", email="ada@example.com")
+            del self._store[f"customer:{customer.id}"]  # localstripe accepts no ID for a new customer
+            customer.id = _SAMPLE_CUSTOMER
+            self._store[f"customer:{_SAMPLE_CUSTOMER}"] = customer
 
 
 @asynccontextmanager

@@ -10,6 +10,7 @@ import pytest
 from botocore.exceptions import ClientError
 from moto.moto_api._internal.models import moto_api_backend
 
+from embedded._fakes import BROKEN_IMAGE
 from embedded.aws import Remembering
 from tests.rescind.tools.aws_stubs import serve_fake_aws
 from tests.support.machines import an_image
@@ -118,3 +119,17 @@ def test_recreated_bucket_does_not_inherit_tags(tmp_path: Path) -> None:
                 s3.get_bucket_tagging(Bucket="twice")
             s3.put_bucket_tagging(Bucket="twice", Tagging={"TagSet": [{"Key": "by", "Value": "me"}]})
             s3.delete_bucket(Bucket="twice")
+
+
+def test_broken_image_fails_its_deployment_until_another_replaces_it(tmp_path: Path) -> None:
+    states = []
+    with served(tmp_path / "aws.jsonl") as (_, ecs):
+        for image in (BROKEN_IMAGE, "web:1", BROKEN_IMAGE):
+            containers = [{"name": "web", "image": image, "memory": 64}]
+            ecs.register_task_definition(family="web", containerDefinitions=containers)
+            if states:
+                reply = ecs.update_service(service="web", taskDefinition="web")
+            else:
+                reply = ecs.create_service(serviceName="web", taskDefinition="web", desiredCount=1)
+            states.append(reply["service"]["deployments"][0]["rolloutState"])
+    assert states == ["FAILED", "COMPLETED", "FAILED"]
