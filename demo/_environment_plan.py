@@ -1,11 +1,21 @@
 """The goal and the five steps with which the scripted models provision an environment."""
 
+from itertools import pairwise
 from typing import Any
 
 GOAL = "Provision an environment and tell the team"
+IMAGE = "rescind-demo:1"
 
 
-def build_steps(name: str) -> list[dict[str, Any]]:
+def build_plan(name: str, image: str) -> dict[str, Any]:
+    """Return a plan that runs the steps one after another, so that the order of a rollback is plain to see."""
+    steps = build_steps(name, image)
+    for earlier, step in pairwise(steps):
+        step["needs"] = [earlier["id"]]
+    return {"steps": steps}
+
+
+def build_steps(name: str, image: str = IMAGE) -> list[dict[str, Any]]:
     """Return the steps in the format of a plan. Only the last one is irreversible."""
     table = f'"{name}_settings"'
     migration = {
@@ -15,7 +25,7 @@ def build_steps(name: str) -> list[dict[str, Any]]:
         "down": f"DROP TABLE {table}",
         "restores": "exact",
     }
-    service = {"cluster": "default", "service": name, "image": "rescind-demo:1"}
+    service = {"cluster": "default", "service": name, "image": image}
     message = {"webhook": "ops", "text": f"The environment {name} is ready."}
     return [
         {

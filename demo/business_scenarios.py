@@ -97,7 +97,7 @@ def _set_up_trip(
     yield ("--trip", name, "--traveller", name, "--email", f"{name}@example.com", "--hotel", "Grand")
 
 
-def inject_fault(settings: Mapping[str, str], fault: dict[str, str]) -> None:
+def inject_fault(settings: Mapping[str, str], fault: Mapping[str, object]) -> None:
     """Schedule a fault in the fake providers, or raise `StandInError` if they do not know it."""
     response = httpx.post(settings["RESCIND_SANDBOX_ADMIN_URL"] + "/faults", json=fault, trust_env=False)
     if response.is_client_error:

@@ -17,8 +17,11 @@ from rich.rule import Rule
 from rich.table import Table
 from rich.text import Text
 
-from embedded import AlreadyRunningError, Description, Stack, StandInError, environment, running
-from embedded._fakes import find_fakes
+from demo._environment_plan import GOAL, IMAGE, build_plan
+from demo._faults import FAULT_NAMES_HELP, format_scheduled_fault, require_known_names
+from demo._forked_starter import preload_starter
+from embedded import AlreadyRunningError, Description, Stack, StandInError, adopt, environment, running
+from embedded._fakes import BROKEN_IMAGE, find_fakes
 from embedded.found import use_running
 from rescind.cli import ExitCode, Stopped
 from rescind.cli._console import DEFAULT_PORT as CONSOLE_PORT
@@ -30,6 +33,7 @@ LEDGER_LOGIN = "rescind_ledger_worker"
 MIN_UPTIME_SECONDS = 5.0  # a worker that keeps exiting sooner than this is in a crash loop
 MAX_CONSECUTIVE_CRASHES = 3
 COMPARISON_TITLE = "Comparison: a hand-written saga and the same saga with Rescind"
+_MAX_PLAN_REQUESTS = 10  # the planner asks again if a name makes the plan invalid, and then reports why
 app = typer.Typer(add_completion=False, pretty_exceptions_enable=False)
 DirectoryOption = Annotated[
     Path, typer.Option(envvar="RESCIND_DIRECTORY", help="Data directory of the local services.")
@@ -43,7 +47,7 @@ def demo(
     *,
     directory: DirectoryOption = DEFAULT_DIRECTORY,
     runs: Annotated[int | None, typer.Option(min=1, help="Run only the first N scenarios.")] = None,
-    every: Annotated[bool, typer.Option("--every", help="Run additional failure scenarios.")] = False,
+    every: Annotated[bool, typer.Option("--every", help="Run all other scenarios too.")] = False,
 ) -> None:
     """Run the example sagas with injected failures, then compare Rescind with a hand-written saga."""
     if context.invoked_subcommand is not None:
@@ -83,15 +87,43 @@ def order(name: str, *, directory: DirectoryOption = DEFAULT_DIRECTORY) -> None:
     typer.echo(f"The order {name} is on hold. To fulfil it:\n\npython starter.py order {shlex.join(options)}")
 
 
-@app.command("fault")
-def schedule_fault(operation: str, fault: str, *, directory: DirectoryOption = DEFAULT_DIRECTORY) -> None:
-    """Make the next call to a fake provider fail, for example `fault hotels.book drop_after`."""
+@app.command("fault", epilog=FAULT_NAMES_HELP)
+def schedule_fault(
+    operation: str,
+    fault: str,
+    *,
+    calls: Annotated[int, typer.Option(min=1, help="How many calls get the fault.")] = 1,
+    directory: DirectoryOption = DEFAULT_DIRECTORY,
+) -> None:
+    """Make the next calls to a fake provider fail, for example `fault hotels.book drop_after`."""
     from demo.business_scenarios import inject_fault  # noqa: PLC0415  (slow import)
 
     with _exit_on_service_error():
-        inject_fault(
-            find_fakes(directory, "RESCIND_SANDBOX_ADMIN_URL"), {"operation": operation, "fault": fault}
-        )
+        require_known_names(operation, fault)
+        settings = find_fakes(directory, "RESCIND_SANDBOX_ADMIN_URL")
+        inject_fault(settings, {"operation": operation, "fault": fault, "calls": calls})
+    typer.echo(format_scheduled_fault(operation, fault, calls))
+
+
+@app.command("agent")
+def _run_agent(
+    name: Annotated[str, typer.Argument(help="Environment name. The workflow ID is agent-NAME.")],
+    *,
+    image: Annotated[str, typer.Option(help=f"Image to deploy. {BROKEN_IMAGE} fails to start.")] = IMAGE,
+    directory: DirectoryOption = DEFAULT_DIRECTORY,
+) -> None:
+    """Run `starter.py agent` with a scripted model, which plans the five steps of an environment."""
+    from command_line.starter_app import create_app  # noqa: PLC0415  (slow import)
+    from embedded.scripted_model import scripted_model  # noqa: PLC0415
+
+    with _exit_on_service_error():
+        settings = find_fakes(directory, "RESCIND_S3_ENDPOINT", "RESCIND_ECS_ENDPOINT")
+    if services := running(directory):
+        settings["RESCIND_WEB_UI_URL"] = services.web_ui
+    with scripted_model() as model:
+        model.answers = [build_plan(name, image)] * _MAX_PLAN_REQUESTS
+        adopt(settings | model.environment())
+        typer.main.get_command(create_app())(["agent", GOAL, "--yes", "--workflow-id", f"agent-{name}"])
 
 
 @app.command("graph")
@@ -131,6 +163,7 @@ def _run_demo(console: Console, directory: Path, runs: int | None, *, every: boo
     started_at = time.monotonic()
     console.print("Starting Temporal, PostgreSQL and fake services (S3, Stripe, email, ...).")
     with _start_or_reuse_services(directory) as stack, ExitStack() as cleanup:
+        cleanup.enter_context(preload_starter())
         # Provider clients are slow to import, and `up` needs none of them.
         from demo.processes import start_worker, stop_process  # noqa: PLC0415
         from demo.runner import run_scenarios  # noqa: PLC0415

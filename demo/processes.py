@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from subprocess import PIPE, STDOUT
 
+from demo._forked_starter import IS_PRELOADED, run_forked_starter
 from embedded import Description
 from rescind_dev import ports
 from rescind_dev.processes import Leashed, Program, launch
@@ -60,6 +61,8 @@ def stop_process(process: Leashed) -> None:
 
 async def run_starter(environment: Mapping[str, str], *args: str) -> tuple[int, str]:
     """Run `starter.py` and return its exit code and output."""
+    if IS_PRELOADED.get():
+        return await run_forked_starter(environment, args)
     process = await asyncio.create_subprocess_exec(
         sys.executable, ROOT / "starter.py", *args, env=dict(environment), stdout=PIPE, stderr=STDOUT
     )

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
+from typing import Literal
 
 from embedded import Description, addresses
 from embedded.scripted_model import Scripted
@@ -58,6 +59,8 @@ class Scenario:
         fails_at: The step that should fail. None expects success; "" expects a rollback without a failed step.
         command: The starter command.
         rejection_note: If set, the demo rejects the saga's approval request with this note.
+        decision: The command with which the demo approves a step, or confirms a booking that is in doubt.
+        creates: If set, the kind of each resource that a committed saga must have created.
     """
 
     name: str
@@ -67,3 +70,5 @@ class Scenario:
     fails_at: str | None = None
     command: str = "provision"
     rejection_note: str | None = None
+    decision: Literal["approve", "confirm"] | None = None
+    creates: tuple[str, ...] = ()

@@ -8,6 +8,7 @@ from typing import Any
 
 import boto3
 
+from demo._stories import build_stories
 from demo.agent_scenarios import build_agent_scenarios
 from demo.business_scenarios import build_business_failures, build_business_scenarios
 from demo.scenario import DemoContext, Scenario
@@ -22,7 +23,9 @@ exit 1
 
 
 def build_scenarios(provider: str, *, every: bool = False) -> list[Scenario]:
-    """Return the scenarios for `docker` or `ecs`. With `every`, include the additional failure scenarios."""
+    """Return the scenarios for `docker` or `ecs`. With `every`, the three stories are followed by all others."""
+    if not every:
+        return build_stories()
     rejected = Scenario(
         "env",
         "Infrastructure: an approver rejects the last step",
@@ -30,10 +33,11 @@ def build_scenarios(provider: str, *, every: bool = False) -> list[Scenario]:
         rejection_note="not before Monday",
     )
     return [
+        *build_stories(),
         rejected,
         *build_business_scenarios(),
         *build_agent_scenarios(),
-        *(_build_failure_scenarios(provider) if every else ()),
+        *_build_failure_scenarios(provider),
     ]
 
 

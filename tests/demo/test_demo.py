@@ -42,7 +42,7 @@ def no_container_stays() -> Iterator[None]:
 
 
 def test_demo_runs_every_scenario_and_exits_0(tmp_path: Path) -> None:
-    """Ten of twelve scenarios roll back, residue is reported, and the hand-written saga fails only on termination."""
+    """The three stories come first, residue is reported, and the hand-written saga fails only on termination."""
     with demo(tmp_path, "--every") as process:
         output, _ = process.communicate()
         assert process.returncode == 0, output
@@ -53,24 +53,32 @@ def test_demo_runs_every_scenario_and_exits_0(tmp_path: Path) -> None:
         ["9 of 12", "12 of 12"],
     ]
     assert max(map(len, output.splitlines())) <= 80
-    first = output.partition("\n1/12 ")[2].partition("\n2/12 ")[0]
-    assert first.startswith("Infrastructure")
-    assert "not before Monday" in " ".join(first.split())
-    assert first.count("create_bucket") == 1
-    assert first.count(" undone ") == 4
-    assert output.count("\nVerified ") == 10
-    assert "12.00 EUR" in output.partition("\n3/12 ")[2].partition("\n4/12 ")[0]
-    assert "\nNotified " in output
-    planned = re.split(r"\n\d+/12 ", output.partition("plans five steps")[2])[0]
-    labels = ["Workflow", "Goal", "Plan", "Created", "Waiting", "Failed", "Steps", "Notified", "Verified"]
-    assert [label for label in re.findall(r"(?m)^\w+", planned) if label != "Residue"] == labels
-    assert (re.findall(r" (\d)\. ", planned), planned.count(" undone ")) == (list("12345"), 4)
+    scenes = [" ".join(scene.split()) for scene in re.split(r"\n\d+/17 ", output)[1:]]
+    broken, fixed, outage, lookup, blind, rejected, _, trip, planned = scenes[:9]
+    assert re.search(r"Plan branch, bucket, schema, deploy, announce Failed .* tasks failed to start", broken)
+    assert "Undone schema, bucket, branch," in broken
+    assert re.search(r"Created branch .* container \S+ Waiting .* Approved .* Committed message ", fixed)
+    assert re.search(r" 451 .* Undone create_invoice, set_status, .* Notified Order \S+ failed", outage)
+    assert "hotels.book_stay applied (found by the lookup)" in lookup
+    assert re.search(r"book_blind_stay in doubt Notified .* Operator .* Verified ", blind)
+    assert rejected.startswith("Infrastructure")
+    assert "not before Monday" in rejected
+    assert rejected.count(" undone ") == 4
+    assert output.count("\nVerified ") == 13
+    assert "12.00 EUR" in trip
+    assert re.search(
+        r"Goal .* Plan .* Created .* Waiting .* Failed .* Steps .* Notified .* Verified ", planned
+    )
+    assert planned.count(" undone ") == 4
     assert "make up" in output.splitlines()[-1]
     assert running(tmp_path) is None
     with fresh_stack(tmp_path) as again:
         world = snapshot(environment(again.description))
-    assert len(world.buckets) == 1  # of the scripted model that went another way
-    assert not world.bookings
+    assert sorted(name.rpartition("-")[2] for name in world.buckets) == [
+        "fix",
+        "fixed",
+    ]  # the agents' commits
+    assert [booking.who.rpartition("-")[2] for booking in world.bookings.values()] == ["lookup"] * 2
     assert [invoice.status for invoice in world.invoices.values()] == ["open"]
     assert all(score in text("README.md") for score in rows[-1])
 
@@ -80,7 +88,7 @@ def test_demo_reports_injected_leftover_and_exits_3(tmp_path: Path) -> None:
     with fresh_stack(tmp_path) as stack, demo(tmp_path, "--runs", "1") as process:
         with only(settings := environment(stack.description)):
             s3 = s3_client(settings["RESCIND_S3_ENDPOINT"])
-        read_until(process, "provision-demo-")
+        read_until(process, "agent-demo-")
         process.send_signal(signal.SIGSTOP)  # so that it takes its second snapshot after the bucket exists
         s3.create_bucket(Bucket="planted-by-hand")
         process.send_signal(signal.SIGCONT)
