@@ -219,17 +219,23 @@ def deployment(
 
 
 def test_walkthrough_prints_documented_output_and_changes_the_systems(deployment: Deployment) -> None:
+    def read_world() -> str:
+        sandbox = deployment.environment["RESCIND_SANDBOX_ADMIN_URL"].removesuffix("/admin")
+        paths = ("/messages", "/admin/blind/bookings")
+        return "".join(httpx.get(sandbox + path, trust_env=False).text for path in paths).replace("\\n", "\n")
+
     follow_example_page(
         lambda command: deployment.runner.launch("worker", "python", *command),
         deployment.restart_workers,
+        read_world,
     )
     deployment.restart("ecs")  # the ledger outlives a restart, so the services must too
     left = {name: deployment.list_environment(name) for name in ("red", "blue", "teal", "green")}
-    assert left == {"red": [], "blue": [], "teal": ENVIRONMENT, "green": []}
+    assert left == {"red": ENVIRONMENT, "blue": [], "teal": ENVIRONMENT, "green": []}
     page = httpx.get(
         f"{deployment.environment['RESCIND_CONSOLE_URL']}/sagas", trust_env=False, timeout=60
     ).text
-    assert {"provision-red", "provision-teal", "trip-rome"} <= set(re.findall(r">([\w-]+)</a>", page))
+    assert {"agent-red", "provision-teal", "trip-rome"} <= set(re.findall(r">([\w-]+)</a>", page))
 
 
 @pytest.mark.parametrize("mail_fails", [False, True], ids=["commit", "rollback"])

@@ -24,14 +24,14 @@ from tests.support.stack_fixture import server_binary_variables
 pytestmark = pytest.mark.timeout(600)
 
 EXIT_CODES = {
-    "trip --trip rome": 1,
-    "order --order 1001 --customer cus_unknown": 1,
-    "provision --name red": 1,
+    "demo agent red --image": 1,
+    "order --order O-1001": 1,
+    "trip --trip bern": 3,
     "provision --name blue": 3,
     "undo provision-green": 3,
     "demo graph violet": 1,
 }
-WAITING = ("provision --name red", "provision --name blue", "provision --name teal", "demo graph violet")
+WAITING = ("demo agent red", "provision --name blue", "provision --name teal", "demo graph violet")
 BRANCH = {"remote": "app", "from_ref": "main"}
 
 
@@ -44,12 +44,14 @@ def list_commands(page: str, *, with_graph: bool = True) -> list[list[str]]:
     own_text = re.sub(
         r"<!-- quoted: \S+ -->\n```.*?```", "", read_page(page, with_graph=with_graph), flags=re.DOTALL
     )
+    own_text = re.sub(r"(?m)^\$ make world$", "$ python -m embedded world", own_text)
     lines = re.findall(r"^\$ python ((?:starter\.py|-m) .*)$", own_text, re.MULTILINE)
     commands = [shlex.split(line.partition(" # ")[0]) for line in lines]
     return [
         command
         for command in commands
-        if command[0] == "starter.py" or command[2] in ("put", "take", "order", "fault", "graph")
+        if command[0] == "starter.py"
+        or command[2] in ("put", "take", "world", "order", "fault", "agent", "graph")
     ]
 
 
@@ -106,6 +108,7 @@ def check_documented_output(page_text: str, printed: str) -> None:
 def follow_example_page(
     launch: Callable[[list[str]], subprocess.Popen[str]],
     restart_worker: Callable[[], None],
+    read_world: Callable[[], str],
     *,
     with_graph: bool = False,
 ) -> None:
@@ -121,6 +124,12 @@ def follow_example_page(
         commands = list_commands("docs/example.md", with_graph=with_graph)
         while commands:
             command = commands.pop(0)
+            if command[1:] == ["embedded", "world"]:
+                printed += read_world()
+                continue
+            if command[1] == "confirm":
+                reference = re.findall(r'(?:blind/|"reference":")(\w+)', printed)[-1]
+                command[-1] = command[-1].replace("REFERENCE", reference)
             if command[1:3] == ["approve", "provision-teal"]:
                 restart_worker()
             process = terminals.enter_context(kill_on_exit(launch(command)))
@@ -145,8 +154,16 @@ def follow_example_page(
 def test_example_page_commands_print_documented_output_and_exit_codes(tmp_path: Path) -> None:
     with make_up(tmp_path) as environment:
         follow_example_page(
-            lambda command: start(command, environment), lambda: kill_worker(tmp_path), with_graph=True
+            lambda command: start(command, environment),
+            lambda: kill_worker(tmp_path),
+            lambda: run(["-m", "embedded", "world"], environment).out.replace("│", ""),
+            with_graph=True,
         )
+        world = run(["-m", "embedded", "world"], environment | {"COLUMNS": "200"}).out
+    assert (
+        re.findall(r"│ (flights|hotels|blind)/", world) == ["flights"] * 2 + ["hotels"] * 2
+    )  # Rome and Oslo
+    assert len(re.findall(r"│ ops +│ The environment red is ready\. +│", world)) == 1
 
 
 @pytest.mark.release
