@@ -29,6 +29,8 @@ from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import TOOLS, World
 from tests.support.app import ConnectApp
 
+pytestmark = pytest.mark.ci
+
 
 @pytest.mark.release
 async def test_reconciliation_survives_worker_restart_without_new_alert(

@@ -146,6 +146,7 @@ async def test_failed_later_step_that_was_done_manually_is_confirmed(
     assert (await desk.view(handle)).effects[2].result["name"] == "by hand"
 
 
+@pytest.mark.ci
 async def test_rejected_step_is_called_by_a_reset_without_another_decision(
     desk: ReconciliationDriver, world: World
 ) -> None:
@@ -221,6 +222,7 @@ async def test_workflow_that_catches_the_error_hides_nothing(
     assert (get_undone_things(world), await finish(handle)) == (["ship", "hold"], ["UndoIncomplete"])
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("end", ["cancel", "terminate"])
 async def test_workflow_that_is_stopped_while_it_waits_keeps_its_steps(
     desk: ReconciliationDriver, world: World, end: str
@@ -252,6 +254,7 @@ async def test_saga_is_unfinished_only_once_its_running_call_has_ended(
     assert (await desk.alerts(handle, 1))[0].status is SagaStatus.STALLED
 
 
+@pytest.mark.ci
 async def test_pivot_that_a_lookup_finds_absent_after_a_termination_alerts_nobody(
     desk: ReconciliationDriver, world: World
 ) -> None:

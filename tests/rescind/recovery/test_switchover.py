@@ -37,6 +37,8 @@ from tests.rescind.recovery.bank import TOOLS
 from tests.rescind.recovery.deployment import Deployment, resume
 from tests.rescind.sagas import eventually, until
 
+pytestmark = pytest.mark.ci
+
 _UNUSUAL_QUEUE = 'it\'s \\ "new"'
 
 
@@ -136,7 +138,6 @@ async def test_repair_skips_a_task_queue_only_if_the_records_are_complete(switch
         assert await switchover.repair() == {"own", "new"}
 
 
-@pytest.mark.ci
 async def test_repair_reads_everything_if_only_temporal_has_seen_an_earlier_release(
     switchover: Switchover,
 ) -> None:
@@ -177,7 +178,6 @@ async def test_scan_keeps_its_progress_for_the_same_pause_only(switchover: Switc
     assert await switchover.repair() == {*names}
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize("evidence", ["sweep", "worker"])
 async def test_lossless_declaration_is_refused_after_a_loss(switchover: Switchover, evidence: str) -> None:
     ledger, namespace = switchover.ledger, switchover.namespace
@@ -199,7 +199,6 @@ async def test_lossless_declaration_is_refused_after_a_loss(switchover: Switchov
     )
 
 
-@pytest.mark.ci
 async def test_lossless_declaration_resumes_sagas_and_is_recorded(switchover: Switchover) -> None:
     bank, who = switchover.bank, f"anna-{uuid.uuid4()}"
     async with bank.run_worker():
@@ -247,7 +246,6 @@ async def test_sweep_count_includes_an_interrupted_sweep(switchover: Switchover)
         await until(is_counted)
 
 
-@pytest.mark.ci
 async def test_lossless_declaration_stops_a_running_scan(switchover: Switchover) -> None:
     ledger, namespace, count = switchover.ledger, switchover.namespace, 80
     await switchover.start_idle_workflows(**{f"idle-{number}": "us" for number in range(count)})
@@ -265,7 +263,6 @@ async def test_lossless_declaration_stops_a_running_scan(switchover: Switchover)
     assert len(await repair) < count
 
 
-@pytest.mark.ci
 async def test_lossless_declaration_after_the_scan_stops_the_replay(
     switchover: Switchover, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -11,6 +11,8 @@ from tests.rescind.sagas import Sagas, eventually, get_undone_things, until
 from tests.rescind.toy_world import World
 from tests.support.app import define_worker
 
+pytestmark = pytest.mark.ci
+
 THREE = [["a", "b"], ["c", "d"], ["e"]]
 
 
@@ -48,7 +50,6 @@ async def test_failure_in_last_run_undoes_steps_of_all_runs(sagas: Sagas, world:
     assert (await sagas.view(handle)).state is SagaState.CLOSED
 
 
-@pytest.mark.ci
 async def test_cancellation_in_later_run_undoes_steps_of_all_runs(sagas: Sagas, world: World) -> None:
     """Everything of every run is undone, and the workflow is CANCELED."""
     handle = await sagas.start(MakeInStages.run, Stages(world=world.name, things=THREE, wait=True))
@@ -60,9 +61,7 @@ async def test_cancellation_in_later_run_undoes_steps_of_all_runs(sagas: Sagas, 
     assert get_undone_things(world) == ["e", "d", "c", "b", "a"]
 
 
-@pytest.mark.parametrize(
-    "mistake", ["running", *(pytest.param(each, marks=pytest.mark.ci) for each in ("savepoint", "commit"))]
-)
+@pytest.mark.parametrize("mistake", ["running", "savepoint", "commit"])
 async def test_unsafe_continue_as_new_is_rejected_and_saga_undone(
     sagas: Sagas, world: World, mistake: str
 ) -> None:
@@ -73,7 +72,7 @@ async def test_unsafe_continue_as_new_is_rejected_and_saga_undone(
     assert (world.things, (await sagas.view(handle)).state) == ({}, SagaState.CLOSED)
 
 
-@pytest.mark.parametrize("skip", ["saga", pytest.param("fail", marks=pytest.mark.ci)])
+@pytest.mark.parametrize("skip", ["saga", "fail"])
 async def test_run_that_skips_inherited_saga_fails_and_undoes_it(
     sagas: Sagas, world: World, skip: str
 ) -> None:

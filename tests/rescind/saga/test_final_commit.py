@@ -99,6 +99,7 @@ async def test_bug_that_is_caught_outside_the_block_does_not_undo_a_final_commit
     assert await get_state(sagas, handle) is SagaState.COMMITTED
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("end", ["cancel", "terminate", pytest.param("fail in a signal", marks=ci)])
 async def test_final_commit_keeps_its_lock_while_the_block_waits_and_outlasts_the_workflow(
     sagas: Sagas, world: World, end: str

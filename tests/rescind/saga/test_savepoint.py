@@ -90,6 +90,7 @@ async def test_rollback_waits_for_its_running_steps_and_spares_other_tasks(
     assert (sorted(world.things), world.log[2:]) == (["b", "x"], ["unmake a", "make b"])
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("held", ["make b", "unmake b"])
 async def test_cancellation_undoes_the_saga_without_a_fallback(sagas: Sagas, world: World, held: str) -> None:
     world.plan[held] = ["held"]

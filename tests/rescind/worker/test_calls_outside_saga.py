@@ -2,6 +2,7 @@
 
 from datetime import timedelta
 
+import pytest
 from temporalio import workflow
 from temporalio.exceptions import ActivityError
 
@@ -13,6 +14,8 @@ from tests.rescind.toy_world import World
 
 with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy
+
+pytestmark = pytest.mark.ci
 
 
 @workflow.defn

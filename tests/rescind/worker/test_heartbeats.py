@@ -14,6 +14,8 @@ from tests.rescind.sagas import Sagas, eventually, until
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
 
+pytestmark = pytest.mark.ci
+
 task_queue = define_task_queue(workflows=[MakeThings], max_cached_workflows=0)
 
 
@@ -57,7 +59,6 @@ async def test_long_attempt_keeps_sending_heartbeats() -> None:
     assert set(sent) == {(7,)}
 
 
-@pytest.mark.ci
 async def test_worker_heartbeats_for_blocked_read_only_tool(
     sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:

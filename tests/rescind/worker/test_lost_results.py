@@ -14,6 +14,8 @@ from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
 from tests.support.cases import one_quick
 
+pytestmark = pytest.mark.ci
+
 LAST = [False, True]
 """Whether the activity is tried again after its answer was lost, or was the last attempt."""
 

@@ -28,6 +28,8 @@ from tests.rescind.sagas import eventually
 from tests.rescind.toy_world import MAKE_THING, MakeThing, World
 from tests.support.cases import one_quick
 
+pytestmark = pytest.mark.ci
+
 
 async def charge_twice() -> None:
     await charge(700)
@@ -159,9 +161,7 @@ FURTHER = {
 }
 
 
-@pytest.mark.parametrize(
-    "expected", [BASIC, pytest.param(FURTHER, marks=pytest.mark.ci)], ids=["basic", "further"]
-)
+@pytest.mark.parametrize("expected", [BASIC, FURTHER], ids=["basic", "further"])
 async def test_undo_runs_once_or_fails_visibly(app: App, expected: dict[Any, Any]) -> None:
     accounts = Accounts()
     accounts.declare()
@@ -169,7 +169,6 @@ async def test_undo_runs_once_or_fails_visibly(app: App, expected: dict[Any, Any
         assert await accounts.run_all(app, {body: body for body in expected}) == expected
 
 
-@pytest.mark.ci
 async def test_undo_in_a_handler_is_not_repeated_by_a_cancellation(app: App) -> None:
     async def body() -> None:
         async with Saga(undoable_only=True) as saga:
@@ -195,7 +194,6 @@ async def test_undo_in_a_handler_is_not_repeated_by_a_cancellation(app: App) -> 
     assert accounts.list_amounts(handle.id) == [300, 300, -300, -300]
 
 
-@pytest.mark.ci
 async def test_undo_after_the_commit(app: App) -> None:
     def undo_after(key: str | None, *, final: bool = False, step: str = "charge#1") -> Any:
         async def body() -> str:
@@ -327,7 +325,6 @@ async def test_undo_of_a_remote_step(app: App) -> None:
         assert await accounts.run_all(app, {"remote": body}) == {"remote": (None, [700, -700])}
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize("is_quick", [False, True])
 async def test_undo_of_a_tool_before_and_after_the_commit(app: App, world: World, is_quick: bool) -> None:
     async def body() -> None:

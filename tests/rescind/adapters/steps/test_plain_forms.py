@@ -21,6 +21,8 @@ from tests.rescind.adapters.steps.accounts import Accounts, charge, charge_remot
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, retries
 from tests.rescind.sagas import eventually
 
+pytestmark = pytest.mark.ci
+
 
 @pytest.fixture
 def accounts() -> Accounts:
@@ -29,7 +31,6 @@ def accounts() -> Accounts:
     return accounts
 
 
-@pytest.mark.ci
 async def test_saga_per_run_keeps_the_earlier_commits_when_a_later_run_fails(
     app: App, accounts: Accounts, ledger: Ledger
 ) -> None:
@@ -184,7 +185,6 @@ async def test_child_with_the_plugin_that_times_out_before_its_step_starts_is_cl
         assert await accounts.run_all(app, {"child": in_saga(body)}) == {"child": ("ChildWorkflowError", [])}
 
 
-@pytest.mark.ci
 async def test_child_that_is_cancelled_before_it_starts_is_clean(app: App, accounts: Accounts) -> None:
     async def body() -> None:
         child = asyncio.create_task(
