@@ -290,7 +290,10 @@ def add_ledger_facts(waits: Sequence[Wait], saga: str, effects: Sequence[EffectV
         # The ledger has only one attempt for all retries of a remote call.
         if effect and kind in (WaitKind.CALL, WaitKind.COMPENSATION) and not is_remote_tool(effect.tool):
             is_running = wait.state is WaitState.RUNNING and effect.attempt in effect.unproven
-            ended = count_calls(effect) - (is_running and kind is WaitKind.CALL)
+            # The row is read after Temporal's list, so the call may have ended meanwhile.
+            ended = (
+                _count_forward_calls(effect) - is_running if kind is WaitKind.CALL else count_calls(effect)
+            )
             attempts = min(attempts, max(ended, 1))
         error = error and mask_text(error, secrets)
         return wait.model_copy(update={"step": step, "kind": kind, "last_error": error, "attempts": attempts})
@@ -304,10 +307,14 @@ def add_ledger_facts(waits: Sequence[Wait], saga: str, effects: Sequence[EffectV
 def count_calls(effect: EffectView) -> int:
     """Return the attempts of a step's call, or of its undo once that has begun, without those that only waited."""
     return (
-        effect.attempt - (effect.unsent_attempts or 0)
+        _count_forward_calls(effect)
         if effect.state is RecordState.INTENDED
         else effect.undo_try - (effect.unsent_undo_attempts or 0)
     )
+
+
+def _count_forward_calls(effect: EffectView) -> int:
+    return effect.attempt - (effect.unsent_attempts or 0)
 
 
 def _to_local_wait(saga: str, step: str, effect: EffectView) -> Wait | None:

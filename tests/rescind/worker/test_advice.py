@@ -187,6 +187,13 @@ async def test_stall_alert_names_the_type_that_ends_the_retries(new_script, monk
     await run(new_script(), followed, "forward find:none do:exists -> failed absent")
 
 
+async def test_call_that_has_just_ended_keeps_its_number_of_attempts(new_script):
+    effect = await run(new_script(), "-lookup +refused", "forward do:busy; forward do:busy; forward do:p1")
+    saga, _, step = effect.key.rpartition("/")
+    wait = Wait(kind=WaitKind.CALL, state=WaitState.BACKING_OFF, workflow_id="A", step=step, attempts=2)
+    assert [each.attempts for each in add_ledger_facts([wait], saga, [effect])] == [2]
+
+
 @pytest.mark.parametrize("declaration", ["+lookup_by_key", "+lookup_by_key +authoritative_lookup"])
 async def test_longer_verify_within_outlasts_a_slow_undo(new_script, declaration):
     calls = "forward do:p1; compensate find:p1 undo:ok find:p1; wait 2; compensate find:p1 -> "
