@@ -55,15 +55,18 @@ def check_unrepeated_undos(provider: Provider, rows: Sequence[EffectView]) -> It
 
     For a `Tool`, that alert is optional, and allowed only once its attempts have run out. The provider cannot see
     that a killed worker has lost a response, so an alert is also accepted after a second attempt that was not allowed
-    to repeat the call.
+    to repeat the call. An automatic retry can drop the compensation just before an operator's decision arrives, which
+    then answers that alert.
     """
     for row in rows:
         alerts, is_required, is_allowed = len(provider.unrepeated.get(row.key, ())), False, False
+        is_answered = bool(alerts) and row.state is RecordState.RESOLVED
         for name in find_step_names(row.request)[:1]:
             step = provider.scenario.steps[name]
             if not (step.has_lookup and provider.calls["remove", name]):
                 continue
-            is_dropped = row.state is RecordState.UNDONE and name not in provider.answered_undos
+            has_ended = row.state is RecordState.UNDONE or is_answered
+            is_dropped = has_ended and name not in provider.answered_undos
             was_removed = any(each.call.step == name and each.removed_at for each in provider.effects)
             if step.kind in ("undoable", "remote"):
                 is_required = is_dropped and was_removed and name not in provider.repaired
@@ -77,7 +80,7 @@ def check_unrepeated_undos(provider: Provider, rows: Sequence[EffectView]) -> It
             yield Violation(
                 Rule.WRONG_ALERT, f"{alerts} alerts say that the undo of {row.key} was not repeated"
             )
-        elif alerts != row.is_unrepeated:
+        elif (0 if is_answered else alerts) != row.is_unrepeated:
             yield Violation(
                 Rule.LEDGER_DISAGREES, f"{row.key} has {alerts} alerts, and is listed: {row.is_unrepeated}"
             )
