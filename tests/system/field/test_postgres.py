@@ -106,7 +106,10 @@ async def runs(
                 stack.enter_context(use_django_databases(default=conninfo_to_dict(dsn)))
                 steps = django_steps.STEPS
             else:
-                engine = create_engine("postgresql+psycopg://", connect_args=conninfo_to_dict(dsn))
+                # The proxy holds connections for 20 seconds, so a call could time out while it waits for the pool.
+                engine = create_engine(
+                    "postgresql+psycopg://", connect_args=conninfo_to_dict(dsn), max_overflow=-1
+                )
                 stack.callback(engine.dispose)
                 sql_steps.sessions.configure(bind=engine)
                 connect = partial(psycopg.AsyncConnection.connect, dsn)
