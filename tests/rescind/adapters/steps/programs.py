@@ -262,7 +262,7 @@ def executor() -> Any:
 
 @program()
 def all_threads_at_once() -> None:
-    _barriers[activity.info().workflow_id].wait(20)
+    _barriers[activity.info().workflow_id].wait(55)  # just under the call's timeout
 
 
 @program()
