@@ -201,7 +201,7 @@ class Driver:
     async def _audit_unrepeated_undos(self, view: SagaView | None) -> None:
         if view:
             await wait_for_unrepeated_alerts(self._client, view)
-            self._contradictions += check_unrepeated_undos(self.provider, view.effects)
+            self._contradictions += check_unrepeated_undos(self.provider, view.effects, view.journal)
 
     def judge(self) -> list[Violation]:
         """Return the current violations."""

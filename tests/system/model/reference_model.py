@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from rescind import RecordState, SagaState
 from rescind._core.ledger._report import build_report_from_ledger
-from rescind.ledger import EffectView, SagaView
+from rescind.ledger import EffectView, JournalLine, SagaView
 from tests.system.model.oracle import Rule, Violation, list_passed_calls
 from tests.system.model.provider import Provider
 from tests.system.model.scenarios import Outcome, SagaProgram, find_step_names
@@ -50,7 +50,9 @@ def find_unnoted_repeats(provider: Provider, rows: Sequence[EffectView]) -> Iter
                 yield f"{step} was refunded {refunds[step]} times, and is undone as {row.restoration}"
 
 
-def check_unrepeated_undos(provider: Provider, rows: Sequence[EffectView]) -> Iterator[Violation]:
+def check_unrepeated_undos(
+    provider: Provider, rows: Sequence[EffectView], journal: Sequence[JournalLine] = ()
+) -> Iterator[Violation]:
     """A step that is undone although its compensation never returned has one alert, and no other step has any.
 
     For a `Tool`, that alert is optional, and allowed only once its attempts have run out. The provider cannot see
@@ -58,9 +60,11 @@ def check_unrepeated_undos(provider: Provider, rows: Sequence[EffectView]) -> It
     to repeat the call. An automatic retry can drop the compensation just before an operator's decision arrives, which
     then answers that alert.
     """
+    bodies = (line.body for line in journal if isinstance(line.body, dict))
+    once_undone = {body["key"] for body in bodies if body.get("effect", {}).get("state") == "undone"}
     for row in rows:
         alerts, is_required, is_allowed = len(provider.unrepeated.get(row.key, ())), False, False
-        is_answered = bool(alerts) and row.state is RecordState.RESOLVED
+        is_answered = bool(alerts) and row.state is RecordState.RESOLVED and row.key in once_undone
         for name in find_step_names(row.request)[:1]:
             step = provider.scenario.steps[name]
             if not (step.has_lookup and provider.calls["remove", name]):

@@ -1,11 +1,12 @@
 """The reference model accepts correct ledger rows and names each wrong one."""
 
 from dataclasses import replace
+from datetime import UTC, datetime
 
 import pytest
 
 from rescind import RecordState, SagaState
-from rescind.ledger import EffectView
+from rescind.ledger import EffectView, JournalLine
 from tests.system.model.oracle import Rule
 from tests.system.model.provider import Provider, ProviderCall
 from tests.system.model.reference_model import check_unrepeated_undos, compare_outcome, compare_rows
@@ -127,3 +128,16 @@ async def test_tool_may_alert_only_after_all_attempts_failed(requests, lost, rul
         await provider.handle(ProviderCall(action=action, step=STEP))
     undone = replace(row(RecordState.UNDONE), request={"step": STEP}, undo_try=requests, is_unrepeated=True)
     assert [each.rule for each in check_unrepeated_undos(provider, [undone])] == rules
+
+
+@pytest.mark.parametrize(("state_before", "rules"), [("undone", []), ("stuck", [Rule.WRONG_ALERT])])
+async def test_operator_may_resolve_a_step_after_its_alert_only_if_it_was_undone(state_before, rules):
+    step = Step(name=STEP, kind="checked", undo_faults=["lost response"] * 3)
+    saga = SagaProgram(name="n1-a-0", groups=[Group(kind="sequence", members=[step])], ending="failure")
+    scenario = Scenario(name="n1", first=Program(shape="one saga", layout="single", sagas=[saga]))
+    provider = Provider(scenario, unrepeated={"k": {"0"}})
+    for action in ("apply", *["remove"] * 3):
+        await provider.handle(ProviderCall(action=action, step=STEP))
+    resolved = replace(row(RecordState.RESOLVED), request={"step": STEP}, undo_try=3)
+    line = JournalLine(1, datetime.now(UTC), "undo_finish", {"key": "k", "effect": {"state": state_before}})
+    assert [each.rule for each in check_unrepeated_undos(provider, [resolved], [line])] == rules
