@@ -38,7 +38,7 @@ help:
 	@echo "make up             run the local servers and a worker on the demo's data; Web UI on port 8233, console on 8234"
 	@echo "make down           stop them from another terminal"
 	@echo "make world          list the state of the fake services: branches, buckets, tables, containers, messages"
-	@echo "make test           test the ledger, the engine, old histories and the example workflows"
+	@echo "make test           test the main paths of the ledger and the engine, recent histories and the example workflows"
 	@echo "make test-ci        run the tests that CI adds to these"
 	@echo "make release-check  run or continue all other tests; AREA=rescind/recovery selects a folder below tests/"
 	@echo "make test-all       run test-ci and release-check together"

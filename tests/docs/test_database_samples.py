@@ -71,7 +71,6 @@ def shop(project: Path, stack_environment: dict[str, str]) -> dict[str, str]:
     }
 
 
-@pytest.mark.release
 def test_django_view_sells_the_last_item_and_rolls_back_the_next_order(project: Path, shop) -> None:
     run_python(project, shop, "-m", "django", "migrate")
     with kill_on_exit(subprocess.Popen([sys.executable, "-m", "django", "worker"], cwd=project, env=shop)):

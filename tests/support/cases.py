@@ -7,7 +7,7 @@ import pytest
 
 
 def one_quick(cases: Iterable[Any]) -> list[Any]:
-    """Cases of a parametrization: `make test` tries the first, the release checks the others.
+    """Cases of a parametrization: the test's own tier tries the first, the release checks the others.
 
     A tuple holds the values of several arguments.
     """
