@@ -74,7 +74,8 @@ _MAX_ATTEMPTS = 200
 _NO_EFFECT_STATES = frozenset({RecordState.ABSENT, RecordState.UNDONE})
 
 _EXPIRE_IN_FLIGHT_SQL = (
-    "with landed as (update rescind.effect set landing = '-infinity', landings = null, undo_landing = '-infinity'"
+    "with landed as (update rescind.effect set landing = '-infinity', landings = null, undo_landing ="
+    " case when $2::boolean and isfinite(undo_landing) then 'epoch'::timestamptz else '-infinity' end"
     " where saga = $1 returning 1) select jsonb_build_object('effects', count(*)) from landed"
 )
 
@@ -195,10 +196,13 @@ class CrashingRuntime(WorkerRuntime):
         """See base class."""
         return self.crashes
 
-    async def expire_in_flight(self, saga: str) -> None:
-        """Expire the saga's in-flight deadlines instead of waiting for them."""
+    async def expire_in_flight(self, saga: str, *, remembers_undo: bool) -> None:
+        """Expire the saga's in-flight deadlines instead of waiting for them.
+
+        With `remembers_undo`, the ledger still shows that an undo attempt never reported.
+        """
         try:
-            await self.ledger._execute_with_retry(_EXPIRE_IN_FLIGHT_SQL, saga)  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (meant for this harness)
+            await self.ledger._execute_with_retry(_EXPIRE_IN_FLIGHT_SQL, saga, remembers_undo)  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (meant for this harness)
         except (LedgerUnavailable, LedgerNotInstalled):
             raise
         except LedgerError as error:
@@ -422,7 +426,9 @@ class StepHarness:
                     stale=Absent, until=self.called_at + self.tool.provider_delay.total_seconds()
                 )
             self._watch_next_lookup()
-        await self.runtime.expire_in_flight(self._saga_id)
+        # A missing marker is a conflict, unless the tool can see that a crashed undo may have removed it.
+        has_marker = hasattr(self.tool.lookup, "rescind_reads_marker")
+        await self.runtime.expire_in_flight(self._saga_id, remembers_undo=has_marker)
 
     @property
     def settling_seconds(self) -> float:
