@@ -17,8 +17,7 @@ from rescind._core.contract._errors import error_if_serializable
 from rescind._core.contract._models import Applied, Receipt, Restoration, UndoReason
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool, get_activity_names
 from rescind._core.ledger._errors import IllegalTransition
-from rescind._core.ledger._results import Busy, UndoDone, UndoGo
-from rescind._core.ledger._results import LedgerRefusal as LedgerRefused
+from rescind._core.ledger._results import Busy, LedgerRefusal, UndoDone, UndoGo
 from rescind._core.own_undo._activities import add_overlap_doubt, drop_unrelated_overlap
 from rescind._core.own_undo._explicit_undo import ExplicitUndoCalls
 from rescind._core.own_undo._opposite_steps import find_overlap_facts
@@ -126,7 +125,7 @@ class _UndoAttempt:
                 return Restoration.model_validate(admission.restoration)
             case Busy():
                 raise attempt_in_flight_error(admission.wait)
-            case LedgerRefused():
+            case LedgerRefusal():
                 raise ledger_rejection_error(admission, self.params.step)
             case UndoGo():
                 # The ledger has the declaration from the time of the call. A retry follows one that was corrected.
