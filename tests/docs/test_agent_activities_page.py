@@ -24,6 +24,8 @@ from tests.rescind.agents.scenarios import report_outcome
 from tests.rescind.sagas import eventually
 from tests.support.forked import kill_on_exit, read_until, start
 
+pytestmark = pytest.mark.release
+
 __all__ = ["python", "wheel"]
 
 PAGE = "docs/agent-activities.md"
@@ -49,13 +51,11 @@ def test_loop_skips_receipt_and_refunds_after_returned_error(loop, stack_environ
     assert run_python(loop, stack_environment, "shop.py") == ""
 
 
-@pytest.mark.release
 def test_loop_commits_and_sends_receipt(loop, stack_environment) -> None:
     assert "receipt for order 42" in run_python(loop, stack_environment, "loop.py", "42", "chair")
     assert run_python(loop, stack_environment, "shop.py").count("order 42") == 2
 
 
-@pytest.mark.release
 async def test_loop_stops_once_a_step_is_in_doubt(loop, stack_environment) -> None:
     """The courier never answers about a lamp. If it were asked again, this model would send the receipt."""
     for option in ('lookup=f"Find{tool}",', "lookup_by_key=True,"):  # a lookup would settle the step
@@ -124,7 +124,6 @@ async def order(client: Client, project: Path, model: Scripted, item: str, *resp
     )
 
 
-@pytest.mark.release
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("framework", IMPORTS)
 async def test_activity_tools_commit_only_on_success(framework, project, stack_environment, request) -> None:
@@ -161,7 +160,6 @@ async def test_activity_tools_commit_only_on_success(framework, project, stack_e
     assert run_python(project, stack_environment, "shop.py") == "order chair (chair): payment-1\n"
 
 
-@pytest.mark.release
 @pytest.mark.timeout(900)
 async def test_strands_sends_no_receipt_with_a_call_that_fails(
     strands_python, project, stack_environment
@@ -189,7 +187,6 @@ FAULTY_HOOK = """
         async with Saga(undoable_only=True)"""
 
 
-@pytest.mark.release
 @pytest.mark.timeout(900)
 async def test_strands_model_failure_rolls_back_but_a_bug_pauses(
     strands_python, project, stack_environment

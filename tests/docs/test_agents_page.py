@@ -139,6 +139,7 @@ def test_agent_sample_commits_on_success_and_rolls_back_on_failure(
     assert model.heard() == ['{"value":"reservation-3"}']
 
 
+@pytest.mark.release
 def test_plan_prints_preview_and_rolls_back(project: Path, stack_environment: dict[str, str]) -> None:
     """The courier declines, so no payment remains."""
     write_agent_project(project)

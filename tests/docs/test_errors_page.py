@@ -44,6 +44,7 @@ def test_docstrings_list_exactly_the_tested_errors() -> None:
     )
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("client", "error", "outcome", "retry"), read_documented_errors())
 def test_client_error_is_classified_as_documented(
     client: str, error: str, outcome: str, retry: str, request: pytest.FixtureRequest

@@ -10,7 +10,7 @@ from tests.docs.pages import find_blocks, run_pytest, text, write_files
 from tests.docs.test_testing_page import assert_shown
 from tests.support.stack_fixture import server_binary_variables
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [pytest.mark.release, pytest.mark.timeout(400)]
 PAGE = "docs/existing-application.md"
 ASYNCIO = [
     *("-o", "asyncio_mode=auto"),
@@ -31,7 +31,7 @@ Environment.start_time_skipping = start
 """
 
 
-@pytest.fixture(scope="module", params=["dev", pytest.param("time-skipping", marks=pytest.mark.release)])
+@pytest.fixture(scope="module", params=["dev", "time-skipping"])
 def servers(request, tmp_path_factory) -> dict[str, str]:
     """The variables that choose the server of a `WorkflowEnvironment`."""
     variables = server_binary_variables() | {"TEMPORAL_VERSION_CHECK_DISABLED": "1"}
@@ -59,7 +59,6 @@ def assert_passes(folder: Path, variables: dict[str, str], *arguments: str) -> s
     return process.stdout + process.stderr
 
 
-@pytest.mark.release
 def test_tests_pass_before_the_adoption(application: Path, servers: dict[str, str]) -> None:
     (application / "pytest.ini").unlink()
     activities = next(code for name, code in find_blocks(PAGE, "file") if name == "activities.py")
@@ -75,13 +74,11 @@ def test_same_tests_pass_afterwards_without_advice(application: Path, servers: d
     assert "unimplemented" not in output.lower()
 
 
-@pytest.mark.release
 def test_other_kinds_of_test_pass_with_the_fixture(application: Path, servers: dict[str, str]) -> None:
     (application / "test_kinds.py").write_text(text("tests/docs/samples/existing_tests.py.txt"))
     assert_passes(application, servers, "test_kinds.py", *ASYNCIO)
 
 
-@pytest.mark.release
 def test_transfer_passes_check_saga(application: Path) -> None:
     output = assert_passes(application, server_binary_variables(), "-s", "test_faults.py")
     assert_shown(dict(find_blocks(PAGE, "output"))["test_faults"], output)

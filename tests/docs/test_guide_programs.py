@@ -34,6 +34,7 @@ def test_program_prints_shown_output(page: str, project: Path, stack_environment
     assert_transcript(f"docs/{page}.md", project, stack_environment)
 
 
+@pytest.mark.release
 def test_recipe_undoes_payment_and_stock(project: Path, stack_environment: dict[str, str]) -> None:
     write_files("docs/recipes.md", project)
     command, log = [sys.executable, "-m", "uvicorn", "provider:app", "--port=0"], project / "uvicorn.log"
@@ -56,6 +57,7 @@ def test_recipe_undoes_payment_and_stock(project: Path, stack_environment: dict[
     ]
 
 
+@pytest.mark.release
 def test_invoice_is_sent_after_approval(project: Path, stack_environment: dict[str, str]) -> None:
     page, folder = "docs/approvals.md", project / "orders"
     write_project(folder)

@@ -30,6 +30,7 @@ def test_metrics_sample_serves_default_runtimes_metrics(tmp_path: Path) -> None:
     assert "# TYPE sample counter" in run_python(tmp_path, dict(os.environ), "-c", program, address)
 
 
+@pytest.mark.release
 def test_policy_sample_gives_finance_only_the_generated_projects_charge(tmp_path: Path) -> None:
     write_project(tmp_path)
     write_files("docs/security.md", tmp_path)

@@ -71,6 +71,7 @@ def test_readme_program_prints_documented_output(project: Path, stack_environmen
     assert run_python(project, stack_environment, "order.py") == expected
 
 
+@pytest.mark.release
 def test_long_sagas(project: Path, stack_environment: dict[str, str]) -> None:
     """The first saga takes room 1, so the others that want it release rooms 6 to 8."""
     for page in ("tools", "long-sagas"):

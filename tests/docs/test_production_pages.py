@@ -27,6 +27,8 @@ from tests.rescind.namespaces import new_namespace
 from tests.support.forked import kill_on_exit
 from tests.support.polling import wait_until
 
+pytestmark = pytest.mark.release
+
 DEPLOYMENT, RUNBOOK = "docs/production.md", "docs/runbook.md"
 PATIENCE_SECONDS = 200
 VARYING = (
@@ -163,7 +165,6 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
         yield Shell(tmp_path, addresses, alerts, cleanup)
 
 
-@pytest.mark.release
 @pytest.mark.timeout(600)
 def test_deployed_sale_alerts_the_pager_and_is_resumed(shell: Shell) -> None:
     shell.follow(DEPLOYMENT)
@@ -189,7 +190,6 @@ def test_production_worker_ships_an_order_and_finishes_its_step_on_sigterm(shell
     assert shell.read_states("order-19") == ["applied", "applied"]
 
 
-@pytest.mark.release
 @pytest.mark.timeout(900)
 def test_runbook_prints_shown_alert_and_output(shell: Shell) -> None:
     shell.deploy_generated_project()

@@ -48,6 +48,7 @@ def test_saga_sample_without_declaration_fails_as_shown(samples: Path) -> None:
     assert_shown(dict(find_blocks(PAGE, "output"))["test_order"], process.stdout)
 
 
+@pytest.mark.release
 def test_tool_sample_is_graded_exact_and_writes_report(samples: Path) -> None:
     """The tool is graded exact, and its report is written."""
     process = run_pytest(samples, "test_prices.py")

@@ -16,6 +16,8 @@ from rescind.testing import CertifiedGrade, check_tool
 from tests.docs.pages import text, write_files
 from tests.support.app import ConnectApp
 
+pytestmark = pytest.mark.release
+
 
 class Club:
     """A fake of the sample's client module, and its members."""

@@ -24,7 +24,7 @@ from tests.install.environments import run_command
 
 __all__ = ["wheel"]
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.release
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]

@@ -1,5 +1,6 @@
 """A tool that calls `require_approval` waits for an approval of each reason, even if it is pre-approved."""
 
+import pytest
 from temporalio import activity, workflow
 
 from rescind import Call, Risk, Saga, Tool, require_approval
@@ -7,6 +8,8 @@ from tests.rescind.approvals.conftest import People, lines
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import WORLDS, MakeThing, Thing, World
 from tests.support.app import define_client, define_worker
+
+pytestmark = pytest.mark.ci
 
 
 @activity.defn

@@ -37,7 +37,7 @@ from tests.support.application import LEDGER_LOGIN
 from tests.support.commands import point_at
 from tests.support.databases import create_database
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.release
 
 PAST = "past its pivot"
 FAULTS: dict[str, Exception] = {}

@@ -156,6 +156,7 @@ def read_books(order) -> list[str]:
     return [*BOOKS[order.id].values()]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_stopped", [False, True])
 async def test_two_terminals_resume_a_saga_once(views, is_stopped):
     order = await start_order(views, lambda: call(send_letter, "note", fresh()), label, error="Reset")
@@ -328,6 +329,7 @@ async def test_reset_that_is_not_safe_changes_nothing(views, case):
     assert (await views.run("keep", order.id, "--note", "done")).code == 0
 
 
+@pytest.mark.release
 async def test_tool_resumes_waiting_and_expired_sagas_but_not_stopped_ones(views):
     waits = [timedelta(seconds=seconds) for seconds in (600, 0.1, 600, 600)]
     orders = [await start_order(views, label, error="Declined", approval_within=wait) for wait in waits]

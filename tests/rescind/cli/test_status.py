@@ -34,6 +34,7 @@ def test_every_status_has_an_expected_outcome_and_exit_code() -> None:
     assert set(OUTCOMES_AND_CODES) == set(SagaStatus)
 
 
+@pytest.mark.release
 async def test_views_agree_on_commit_and_undo_in_parts(case: Case) -> None:
     await case.start((MAKE_THING, "first"), pause, (MAKE_THING, "second"))
     await case.handle.execute_update(RunBody.wait_until_paused)
@@ -139,6 +140,7 @@ async def test_views_agree_on_terminated_and_swept_saga(case: Case) -> None:
     assert (await get_saga_report(case.handle)).note == HISTORICAL_NOTE
 
 
+@pytest.mark.release
 async def test_views_agree_on_stalled_and_cancelled_saga(case: Case) -> None:
     async def crash() -> None:
         await workflow.sleep(0.1)

@@ -29,6 +29,8 @@ from tests.support.application import LEDGER_LOGIN
 from tests.support.commands import point_at
 from tests.support.databases import create_database
 
+pytestmark = pytest.mark.release
+
 KEYS = " ".join(f"{name}:{base64.b64encode(name.encode().ljust(32)).decode()}" for name in ("k1", "digest"))
 PAYMENT, TOKEN = "arn:pay:" + "-".join(["4711"] * 16), "tok_kestrel_991"
 BLOCKED = set[str]()

@@ -27,6 +27,8 @@ from tests.support.application import LEDGER_LOGIN
 from tests.support.commands import invoke_async
 from tests.support.databases import create_database
 
+pytestmark = pytest.mark.release
+
 __all__ = ["views"]
 
 KINDS = get_args(CaseKind)
@@ -164,7 +166,6 @@ async def test_resume_reaches_only_the_previewed_sagas_and_each_once(views: View
     assert [order.effects for order in (*orders, late)] == [ALL_EFFECTS] * 3
 
 
-@pytest.mark.release
 async def test_terminated_saga_resumes_after_a_preview_with_the_reason(views: Views) -> None:
     order = await fail_capture(views, "stopped-1")
     await order.handle.terminate(reason="a stolen card")
@@ -194,7 +195,6 @@ async def test_printed_command_works_for_another_namespace(
     assert (await get_outcome(order.handle), order.effects) == (None, ALL_EFFECTS)
 
 
-@pytest.mark.release
 async def test_with_a_login_a_selection_is_retried_but_not_resumed(site: Site, world: World) -> None:
     world.plan.update({"unmake a": ["refuse"], "unmake b": ["refuse"]})
     cases = [await site.start(world, f"make_thing {name}", fail=True) for name in "ab"]
@@ -208,7 +208,6 @@ async def test_with_a_login_a_selection_is_retried_but_not_resumed(site: Site, w
     assert set(world.things) == {"a"}
 
 
-@pytest.mark.release
 @pytest.mark.parametrize("decision", ["approve", "resume"])
 async def test_resume_needs_the_login_of_an_approver(site: Site, world: World, decision: str) -> None:
     world.plan["make b"], pivot = ["refuse"], MAKE_DEDUPLICATED.name

@@ -34,6 +34,7 @@ async def send(page: Page, button: str) -> None:
         await page.get_by_role("button", name=button).click()
 
 
+@pytest.mark.release
 async def test_retrying_step_is_held_and_confirmed_against_its_lookup(
     views: Views, page: Page, tmp_path: Path
 ) -> None:

@@ -109,6 +109,7 @@ async def test_dry_run_lists_steps_that_no_lookup_has_checked(history: History, 
     assert [(change.id, len(change.unverified)) for change in result.changes] == [("c", 1), ("b", 0)]
 
 
+@pytest.mark.release
 async def test_no_system_worker(sagas: Sagas, world: World, connect_app: ConnectApp) -> None:
     """The undo is rejected instead of waiting for one."""
     sagas.client = await connect_app(toy.TOOLS, own_namespace="alone", operations=False)

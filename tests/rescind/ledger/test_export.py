@@ -17,6 +17,8 @@ from tests.rescind.encryption.vault import make_keys
 from tests.rescind.ledger import steps
 from tests.rescind.ledger.contenders import create_contenders
 
+pytestmark = pytest.mark.ci
+
 
 async def export(ledger: Ledger, saga_id: str, **options: object) -> list[bytes]:
     """Return the lines of an export of the saga's namespace."""

@@ -16,7 +16,7 @@ from rescind.ledger import EffectAddress, Ledger, UndoGo
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import EXACT, applied, undoing
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.release
 
 SLACK = 15
 """Deleted index entries are read once more, and a few calls leave a varying number of them."""

@@ -23,7 +23,7 @@ from tests.rescind.ledger.test_migrations import (
 )
 from tests.rescind.sagas import eventually
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.release
 
 ROWS = 1_500
 

@@ -12,6 +12,8 @@ from rescind_dev.postgres import binaries
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import applied
 
+pytestmark = pytest.mark.ci
+
 PROBES = {"worker": "version()", "reader": "history", "admin": "saga"}
 TABLES = ("saga", "effect", "journal", "gate", "installed")
 FORBIDDEN = (
@@ -109,7 +111,6 @@ def list_access(server: Server, database: str, prefix: str) -> set[str]:
     return allowed
 
 
-@pytest.mark.ci
 def test_new_ledgers_on_one_server_share_no_access(server: Server) -> None:
     """The server also has the shared roles of an earlier release, and a second installation names no logins."""
     for name in ("blue", "green"):
@@ -133,7 +134,6 @@ def test_functions_do_not_run_as_the_installing_superuser(admin_dsn: str) -> Non
         assert connection.execute(query).fetchall() == [(False,)]
 
 
-@pytest.mark.ci
 def test_installer_takes_a_restored_ledger_from_the_superuser(server: Server, admin_dsn: str) -> None:
     dump = subprocess.check_output([binaries() / "pg_dump", "--format=custom", admin_dsn])
     dsn = server.create_database("restored")
@@ -144,7 +144,6 @@ def test_installer_takes_a_restored_ledger_from_the_superuser(server: Server, ad
         worker.execute("select rescind.compare_sweep_count('n', null, true)")
 
 
-@pytest.mark.ci
 async def test_doctor_warns_only_while_a_shared_role_has_access(server: Server) -> None:
     async def list_warnings() -> list[str]:
         return [

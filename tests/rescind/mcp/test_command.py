@@ -23,6 +23,7 @@ from tests.rescind.mcp.proxies import notes_command
 from tests.support import forked
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "arguments",
     [

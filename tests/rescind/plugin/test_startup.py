@@ -135,6 +135,7 @@ async def test_unreachable_ledger_holds_only_sagas_until_it_is_back(
     assert login["password"] not in caplog.text
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("status", [None, RPCStatusCode.INTERNAL, RPCStatusCode.PERMISSION_DENIED])
 async def test_failing_schedule_and_attributes_are_retried(
     site: Site, ledger_dsn: str, status: RPCStatusCode | None, monkeypatch: pytest.MonkeyPatch

@@ -10,7 +10,7 @@ from tests.rescind.reconciliation.test_pivot import BILL, HOLD, decide, get_stat
 from tests.rescind.saga.scripted import COMMIT, WORKER, get_outcome, saga, start, step
 from tests.rescind.sagas import get_undone_things, until
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.release
 
 task_queue = define_task_queue(**WORKER)
 

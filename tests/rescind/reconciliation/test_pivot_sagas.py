@@ -29,6 +29,8 @@ from tests.rescind.saga.scripted import (
 )
 from tests.rescind.sagas import get_undone_things, until, until_called
 
+pytestmark = pytest.mark.ci
+
 task_queue = define_task_queue(**WORKER)
 
 

@@ -140,6 +140,7 @@ async def test_webhook_gets_the_documented_json_and_the_login(hook) -> None:
     }
 
 
+@pytest.mark.release
 async def test_all_clear_resolves_only_its_own_incident_in_pagerduty(hook) -> None:
     finding = Question(key="second-undo/refund#1", what="refunded twice", world="", to_do="")
     notice = STUCK.model_copy(update={"key": "notice", "effects": [], "questions": [finding]})
@@ -180,6 +181,7 @@ async def test_refused_delivery_names_the_status_and_can_be_repeated(hook, url, 
     assert len(hook.requests) == 2
 
 
+@pytest.mark.release
 async def test_hanging_server_takes_no_activity_slot_and_its_failure_is_retried(
     hook, connect_app, task_queue
 ) -> None:

@@ -9,6 +9,8 @@ from tests.rescind.reconciliation.test_pivot import BILL, decide, order
 from tests.rescind.saga.scripted import COMMIT, FAIL, WORKER, get_outcome, start
 from tests.rescind.sagas import until
 
+pytestmark = pytest.mark.ci
+
 task_queue = define_task_queue(**WORKER)
 
 
@@ -41,7 +43,7 @@ async def read_poll_interval(handle):
 
 
 @pytest.mark.usefixtures("old_waits")
-@pytest.mark.parametrize("is_reset", [False, pytest.param(True, marks=pytest.mark.ci)])
+@pytest.mark.parametrize("is_reset", [False, True])
 async def test_decision_wakes_a_workflow_that_polls_hourly(desk, world, is_reset):
     world.plan["make ship"] = ["lose_reply"]
     latest = handle = await start(desk, world, order(BILL, COMMIT))
@@ -54,7 +56,6 @@ async def test_decision_wakes_a_workflow_that_polls_hourly(desk, world, is_reset
     assert (await get_outcome(latest), list(world.things)) == ([], ["hold", "ship", "bill"])
 
 
-@pytest.mark.ci
 @pytest.mark.usefixtures("old_waits")
 @pytest.mark.parametrize("end", ["approve", "keep"])
 async def test_decision_elsewhere_wakes_the_reconciliation_for_its_all_clear(desk, world, end):
@@ -73,7 +74,6 @@ async def test_decision_elsewhere_wakes_the_reconciliation_for_its_all_clear(des
     assert [alert.total for alert in await desk.alerts(handle, 2)] == [1, 0]
 
 
-@pytest.mark.ci
 @pytest.mark.usefixtures("old_waits")
 @pytest.mark.parametrize("fault", [{"make bill": ["refuse"]}, {"make ship": ["lose_reply"]}], ids=str)
 async def test_takeover_ends_the_wait(desk, world, fault):
@@ -84,7 +84,6 @@ async def test_takeover_ends_the_wait(desk, world, fault):
     assert (await get_outcome(handle), "bill" in world.things) == ("SagaTakenOver", False)
 
 
-@pytest.mark.ci
 async def test_poll_continues_a_workflow_that_nobody_wakes(desk, world, monkeypatch):
     async def take_nobody(*_):
         return []

@@ -109,6 +109,7 @@ def get_undo_workflow(sagas: Sagas, handle: Handle) -> Handle:
     return sagas.client.get_workflow_handle(undo_id(f"{handle.id}/{handle.first_execution_run_id}"))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("script", "waves"),
     [

@@ -11,6 +11,8 @@ from rescind._core.recovery._preview_activity import find_step_and_dependents
 from tests.rescind.recovery.staged import INSTANT, Stage, StagedSaga
 from tests.rescind.toy_world import MAKE_BLIND, MAKE_DEAR, MAKE_THING, TELL_WORLD
 
+pytestmark = pytest.mark.ci
+
 
 async def preview(stage: Stage, saga: StagedSaga, step: str | None = None) -> previews.SagaUndoPreview:
     """Run the activities of a preview, and check that they change nothing."""

@@ -37,7 +37,7 @@ from tests.rescind.recovery.bank import TOOLS
 from tests.rescind.recovery.deployment import Deployment, resume
 from tests.rescind.sagas import eventually, until
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.release
 
 _UNUSUAL_QUEUE = 'it\'s \\ "new"'
 

@@ -39,7 +39,7 @@ from tests.rescind.namespaces import define_task_queue
 from tests.rescind.recovery.staged import install_ledger
 from tests.rescind.sagas import Handle, Sagas, eventually, until
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.release
 
 KEYS = make_keys("reasons")
 SEEN: defaultdict[str, list[UndoReason]] = defaultdict(list)

@@ -19,6 +19,8 @@ from tests.rescind.recovery.notices import Channel
 from tests.rescind.sagas import Sagas
 from tests.support.app import define_client
 
+pytestmark = pytest.mark.ci
+
 CHANNEL = Channel()
 
 
@@ -55,7 +57,7 @@ client = define_client([], own_namespace="undone-result", alerts=[CHANNEL])
 task_queue = define_task_queue(workflows=[PayOrder], activities=[charge_by_order, refund_by_payment])
 
 
-@pytest.mark.parametrize("kind", ["same", pytest.param("new", marks=pytest.mark.ci)])
+@pytest.mark.parametrize("kind", ["same", "new"])
 async def test_commit_on_a_refunded_payment_is_marked_and_alerted(sagas: Sagas, kind: str) -> None:
     order, client = f"{kind}-{uuid.uuid4()}", sagas.client
     options = {"id": order, "task_queue": sagas.task_queue}

@@ -77,6 +77,7 @@ async def sweep_and_wait(sagas: Sagas, look: Look, saga_id: str) -> None:
     await sagas.client.get_workflow_handle(undo_id(saga_id)).result()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("script", "options", "calls"),
     [
@@ -126,6 +127,7 @@ async def test_sweeper_reports_a_call_of_a_run_that_a_reset_discarded(
     assert len(await get_alerts(sagas, get_saga(handle))) == 1
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("after", "end"),
     [
@@ -184,6 +186,7 @@ async def test_block_continues_after_a_handlers_rollback_and_its_call_is_reporte
     await check_views(sagas, handle, [NAME], alerts=1, key=key)
 
 
+@pytest.mark.release
 async def test_calls_before_and_soon_after_a_handlers_rollback_share_one_alert(
     sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -248,6 +251,7 @@ async def test_termination_of_a_child_saga_alerts(sagas: Sagas, world: World) ->
     await check_views(sagas, handle, [NAME], alerts=1)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("iterations", range(6))
 async def test_child_saga_that_completes_as_its_caller_is_cancelled_keeps_its_calls_in_the_report(
     sagas: Sagas, world: World, iterations: int

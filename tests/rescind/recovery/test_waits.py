@@ -22,7 +22,7 @@ from tests.rescind.recovery.deployment import Deployment, wait_for_outcome
 from tests.rescind.recovery.staged import INSTANT
 from tests.rescind.sagas import Handle, until
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.release
 
 BUSY = "busy"
 LONG_CALL_ENDS = asyncio.Event()

@@ -15,6 +15,8 @@ from tests.rescind.toy_world import World
 with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy
 
+pytestmark = pytest.mark.release
+
 HALF, LONG = "caf\ud83d", "x" * 3_000_000
 """Half of a character, which a provider leaves that cuts a text; and more than Temporal carries."""
 
@@ -51,7 +53,6 @@ class FailOddly:
             raise ApplicationError(*odd.get("error", ["no"]), non_retryable=True)
 
 
-@pytest.mark.ci
 async def test_unusual_workflow_failures_still_unwind_and_escalate(
     sagas: Sagas, world: World, new_worker: NewWorker
 ) -> None:

@@ -21,6 +21,8 @@ from tests.rescind.saga.scripted import (
 from tests.rescind.sagas import Sagas, until_called
 from tests.rescind.toy_world import World
 
+pytestmark = pytest.mark.ci
+
 task_queue = define_task_queue(**WORKER, max_cached_workflows=0)
 
 CANCEL, CALL = ["cancel"], ["call", "loser"]
@@ -73,7 +75,6 @@ async def test_cancelled_savepoint_is_rolled_back_before_the_saga_continues(
     assert list(world.things) == ["next"] * (then is NEXT)
 
 
-@pytest.mark.ci
 async def test_next_step_waits_for_the_compensation_that_a_cancelled_task_calls(
     sagas: Sagas, world: World
 ) -> None:
@@ -82,7 +83,6 @@ async def test_next_step_waits_for_the_compensation_that_a_cancelled_task_calls(
     assert [call for call in world.log if "make" in call] == ["make loser", "unmake loser", "make next"]
 
 
-@pytest.mark.ci
 async def test_savepoint_that_ignores_its_cancellation_can_wait_for_the_next_step(
     sagas: Sagas, world: World
 ) -> None:
@@ -104,7 +104,6 @@ async def test_continue_as_new_is_refused_instead_of_waiting_for_a_cancelled_cal
     assert outcome in ((["SagaRefused"], []), (["too late", "SagaRefused"], ["loser"]))
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize("iterations", range(7))
 @pytest.mark.parametrize("loser", [["start_call", "loser"], ["spawn", CALL]], ids=["handle", "task"])
 async def test_call_cancelled_as_its_result_arrives_stays_only_if_cancel_returned_false(

@@ -13,6 +13,8 @@ with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy
     from tests.rescind.sagas import until
 
+pytestmark = pytest.mark.ci
+
 
 @workflow.defn
 class HoldUntilSignal:
@@ -116,21 +118,18 @@ async def test_open_saga_is_undone(cancel_and_signal, world, key, stages, signal
     assert (world.log, status) == (["make a", "unmake a"], WorkflowExecutionStatus.CANCELED)
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize("key", [None, "order"])
 async def test_run_method_can_clean_up_with_a_saga(cancel_and_signal, world, key):
     status = await cancel_and_signal(key, ["wait in the block"], "wake_with_fee")
     assert (world.log, status) == (["make a", "unmake a", "make fee"], WorkflowExecutionStatus.CANCELED)
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize("key", [None, "order"])
 async def test_inherited_saga_is_not_passed_on_after_a_delivered_cancellation(cancel_and_signal, world, key):
     status = await cancel_and_signal(key, ["make", "wait before the block"], "continue_once_cancelled")
     assert ("a" in world.things, status) == (False, WorkflowExecutionStatus.CANCELED)
 
 
-@pytest.mark.ci
 async def test_workflow_without_an_open_saga_continues_as_on_plain_temporal(cancel_and_signal, world):
     status = await cancel_and_signal(None, ["wait after the block"], "wake")
     assert (world.log, status) == (["make a"], WorkflowExecutionStatus.COMPLETED)

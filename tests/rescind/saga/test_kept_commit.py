@@ -30,6 +30,8 @@ from tests.rescind.sagas import Handle, Sagas, until_called
 from tests.rescind.toy_world import TOOLS, World
 from tests.support.app import define_client
 
+pytestmark = pytest.mark.ci
+
 CHANNEL = Channel()
 
 client = define_client(TOOLS, own_namespace="kept", alerts=[CHANNEL])

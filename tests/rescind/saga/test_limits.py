@@ -77,7 +77,7 @@ async def worker(new_worker: NewWorker, request: pytest.FixtureRequest) -> Async
         yield running
 
 
-@pytest.mark.ci
+@pytest.mark.release
 @pytest.mark.usefixtures("worker")
 async def test_steps_with_unusual_names_are_undone_and_reported_in_full(sagas: Sagas, world: World) -> None:
     names = ["x" * 2_000, "é" * 250, 'Paris, "France" {1}\n|/#\\', "👩‍🚀\u202e"]
@@ -86,14 +86,14 @@ async def test_steps_with_unusual_names_are_undone_and_reported_in_full(sagas: S
     assert (len(world.makes), world.things) == (4, {})
 
 
-@pytest.mark.ci
+@pytest.mark.release
 @pytest.mark.usefixtures("worker")
 async def test_unstorable_step_name_is_rejected_before_any_call(sagas: Sagas, world: World) -> None:
     failure = await sagas.failure(await sagas.start(MakeWide.run, Wide(world=world.name, steps=["a\0b"])))
     assert (failure.cause.type, world.log) == ("SagaRefused", [])
 
 
-@pytest.mark.ci
+@pytest.mark.release
 @pytest.mark.parametrize("children", [0, 3])
 @pytest.mark.usefixtures("worker")
 async def test_maximum_length_workflow_id_yields_valid_derived_ids(
@@ -125,7 +125,7 @@ async def test_large_concurrent_requests_are_sent_in_turns(sagas: Sagas, world: 
     assert (await sagas.events(handle)).count("timer_started") == 2
 
 
-@pytest.mark.ci
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("worker", "steps", "most"),
     [
@@ -160,7 +160,7 @@ def test_summary_is_truncated_to_character_and_byte_limits(text: str) -> None:
     assert truncate_summary(text * 20) == text * 20
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_approval_works_in_namespace_without_search_attribute(
     stack_environment: dict[str, str], ledger: Ledger, ledger_dsn: str, task_queue: str, world: World
 ) -> None:

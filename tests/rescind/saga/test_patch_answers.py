@@ -15,11 +15,12 @@ from tests.rescind.saga.scripted import BUG, COMMIT, FINAL_COMMIT, WAIT, WORKER,
 from tests.rescind.sagas import Handle, Sagas, until, until_called
 from tests.rescind.toy_world import World
 
+pytestmark = pytest.mark.ci
+
 NEEDS_PATCH = catch(saga(step("a"), WAIT, BUG), saga(step("b"), COMMIT, key="next"))
 """Without a patch, the first saga stays applied until the workflow ends."""
 
 
-@pytest.mark.ci
 async def test_query_that_runs_new_code_leaves_patches_active(
     sagas: Sagas, world: World, new_worker: NewWorker
 ) -> None:
@@ -36,7 +37,6 @@ async def test_query_that_runs_new_code_leaves_patches_active(
     assert world.log == ["make a", "unmake a", "make b"]
 
 
-@pytest.mark.ci
 async def test_activation_callback_cannot_decline_rescinds_patches(
     sagas: Sagas, world: World, new_worker: NewWorker
 ) -> None:
@@ -54,8 +54,8 @@ async def is_waiting_for(sagas: Sagas, lock: str, count: int = 1) -> bool:
     "call",
     [
         ["call", "b"],
-        pytest.param(step("b"), marks=pytest.mark.ci),
-        pytest.param(["child", saga(["child", saga(step("b"), COMMIT)], COMMIT)], marks=pytest.mark.ci),
+        step("b"),
+        ["child", saga(["child", saga(step("b"), COMMIT)], COMMIT)],
     ],
     ids=["undoable", "tool", "grandchild"],
 )

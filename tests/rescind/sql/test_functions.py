@@ -160,6 +160,7 @@ async def test_misuse_that_the_client_library_stops_is_not_retried(site: Site, m
     assert ((await site.run()).error, BANK.calls, site.balance) == ("Refused", ["do"], 100)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["engine", "async sessions"])
 async def test_session_cannot_commit_after_swallowing_the_error(site: Site, kind: str) -> None:
     async def insist(db) -> None:

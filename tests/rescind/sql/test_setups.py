@@ -25,6 +25,8 @@ from tests.rescind.sql.test_functions import Base, Ticket, raise_sqlstate
 from tests.support.django_databases import use_django_databases
 from tests.support.postgres_cluster import DurablePostgres
 
+pytestmark = pytest.mark.release
+
 REVOKE = "revoke execute on function pg_control_system from public"
 GRANT = "grant execute on function pg_control_system to public"
 
@@ -94,7 +96,6 @@ async def test_undo_does_not_depend_on_the_privilege_to_name_the_cluster(site: S
     assert BANK.calls == ["do", "do", "undo"]
 
 
-@pytest.mark.release
 async def test_login_without_the_privilege_survives_a_restart_and_trusts_no_twin(site: Site) -> None:
     """Two clusters that one script has set up have the same OIDs."""
 

@@ -7,7 +7,7 @@ import pytest
 from rescind.testing import Fault
 from tests.rescind.testing.http_checkout import PAYMENTS, PayOverHttp, charge_wallet, pay_by_card, repay_card
 
-pytestmark = [pytest.mark.ci, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(300)]
 
 
 @pytest.mark.parametrize(("step", "is_warned"), [("charge_wallet", True), ("pay_by_card", False)])

@@ -43,6 +43,7 @@ async def test_correct_tool_passes_all_checks_with_exact_grade(
     assert certificate.require() is certificate
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("lie", list(Law)[: list(Law).index(Law.READ_ONLY)])
 async def test_tool_with_one_violation_fails_only_related_checks(
     lie: Law, tmp_path: Path, test_ledger: str

@@ -220,6 +220,7 @@ async def test_margin_starts_when_the_attempt_has_its_connection(
     assert len(await list_events(sagas, handle, "begin")) == 1
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("tool", "call"), [("toy.make_in_thread", "make"), ("toy.count_in_thread", "count")])
 async def test_wait_for_a_thread_uses_no_attempt(connect_app, sagas, world, tool, call) -> None:
     client = await connect_app(TOOLS, threads=1, operations=False)

@@ -8,6 +8,8 @@ from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import UNSERIALIZABLE_VALUES, World
 from tests.support.cases import one_quick
 
+pytestmark = pytest.mark.ci
+
 task_queue = define_task_queue(workflows=[MakeThings], max_cached_workflows=0)
 
 

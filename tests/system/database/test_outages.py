@@ -10,6 +10,8 @@ from tests.support.polling import wait_until
 from tests.support.postgres_cluster import DurablePostgres, run_replicated_ledger
 from tests.system.database.bank import STEPS, WAITING_FOR_STANDBY, Bank, run_bank
 
+pytestmark = pytest.mark.release
+
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[DurablePostgres]:
@@ -29,7 +31,6 @@ async def is_retrying(bank: Bank, order: str) -> bool:
     return any(pending.attempt > 1 for pending in description.raw_description.pending_activities)
 
 
-@pytest.mark.release
 @pytest.mark.parametrize("point", ["before-image", "charged", "refunded"])
 async def test_outage_outlasts_the_attempt(bank: Bank, server: DurablePostgres, point: str) -> None:
     """The worker records the attempt's outcome when the database is back."""
@@ -64,7 +65,6 @@ async def test_crash_between_the_commit_of_an_attempt_and_its_response(
     assert server.sql("select 1 from rescind.effect where key like 'unacknowledged/%' and unmade > 0")
 
 
-@pytest.mark.release
 async def test_synchronous_failover_fails_no_healthy_saga(stack_environment: dict[str, str]) -> None:
     """One saga is recording a result and another its first attempt. Neither write reaches the standby."""
     with run_replicated_ledger(synchronous=True) as pair:

@@ -14,7 +14,7 @@ from rescind import RescindPlugin, get_saga_report
 from tests.system.operations.deployment import Deployment
 from tests.system.operations.traced_order import PAYMENTS, TracedOrder, charge_traced, refund_traced
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.release
 
 EXPECTED_SPANS = {
     "shop.charge": ("RunActivity:charge_traced", 1),

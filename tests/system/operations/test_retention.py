@@ -23,7 +23,7 @@ from tests.rescind.sagas import until
 from tests.support.forked import run
 from tests.system.operations.deployment import QUEUE, Deployment, reset_and_fail
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.release
 
 
 @workflow.defn(sandboxed=False)

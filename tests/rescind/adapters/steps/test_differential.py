@@ -18,6 +18,8 @@ from tests.rescind.adapters.steps.app import SECOND, App, Body, describe_error, 
 from tests.rescind.adapters.steps.programs import CALLS, INFOS, PROGRAMS, QUICK_PROGRAMS, RUNNING
 from tests.rescind.sagas import eventually
 
+pytestmark = pytest.mark.ci
+
 ROOT = Path(__file__).parents[4]
 
 DIFFERENCES: dict[str, dict[str, str] | str] = {
@@ -144,8 +146,8 @@ def configure_worker(kind: str, stack: ExitStack) -> dict[str, Any]:
     ("worker", "names"),
     [
         pytest.param("threads", CHEAPEST, id="cheapest"),
-        pytest.param("threads", COMMON - CHEAPEST, id="common", marks=pytest.mark.ci),
-        pytest.param("one thread and a codec", ON_ONE_THREAD, id="one thread", marks=pytest.mark.ci),
+        pytest.param("threads", COMMON - CHEAPEST, id="common", marks=pytest.mark.release),
+        pytest.param("one thread and a codec", ON_ONE_THREAD, id="one thread", marks=pytest.mark.release),
         pytest.param("threads", OTHERS, id="others", marks=pytest.mark.release),
         pytest.param(
             "one thread and a codec",
@@ -154,7 +156,7 @@ def configure_worker(kind: str, stack: ExitStack) -> dict[str, Any]:
             marks=pytest.mark.release,
         ),
         pytest.param("processes", {"process_pool"}, id="processes", marks=pytest.mark.release),
-        pytest.param("quick", COMMON_QUICK, id="common quick", marks=pytest.mark.ci),
+        pytest.param("quick", COMMON_QUICK, id="common quick", marks=pytest.mark.release),
         pytest.param("quick", OTHER_QUICK, id="other quick", marks=pytest.mark.release),
     ],
 )
@@ -187,7 +189,7 @@ async def test_programs_differ_only_as_listed(app: App, worker: str, names: set[
     assert not problems, "\n".join(problems)
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_manual_lists_exactly_these_differences() -> None:
     lists = (ROOT / "docs/differences.md").read_text().partition("\n## Missed heartbeats")[0]
     assert sorted(re.findall(r"^- \*\*(.+?)\.\*\* ", lists, re.MULTILINE)) == sorted(DIFFERENCES)

@@ -13,6 +13,8 @@ from rescind._core.adapters._undoable import build_undoable_tools
 from rescind.testing._existing_tests import add_plugin_everywhere
 from tests.rescind.adapters.steps.app import SECOND, App, call, in_saga
 
+pytestmark = pytest.mark.ci
+
 
 class Provider:
     """Has the declared activity."""
@@ -88,7 +90,6 @@ async def real_with_key(_user: str) -> str:
     return idempotency_key()
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize(
     ("declared", "mock", "effect_id", "second_user", "is_shared"),
     [

@@ -11,7 +11,7 @@ from rescind._core.recovery._waits import WaitKind, fetch_waits
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, retries
 from tests.rescind.sagas import until
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.release
 
 
 @pytest.mark.parametrize(

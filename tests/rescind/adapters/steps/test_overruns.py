@@ -20,7 +20,7 @@ from tests.rescind.namespaces import new_namespace
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.sagas import Handle, until
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.release
 
 
 class Bank:

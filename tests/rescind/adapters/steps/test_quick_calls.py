@@ -79,6 +79,7 @@ async def test_compensation_is_local_if_its_timeout_is_short(
     assert [step.report.state for step in await read_steps_from_history(handle)] == ["undone"] * 2
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("worker", "declared", "options", "reason"),
     [

@@ -18,6 +18,8 @@ from rescind._core.recovery._preview_workflow import PreviewUndoInput, preview_u
 from tests.rescind.adapters.steps.app import App, call, get_outcome, in_saga, pause, then_pause
 from tests.support.cases import one_quick
 
+pytestmark = pytest.mark.ci
+
 ACTS_ON = ("notes/{name}",)
 
 
@@ -147,7 +149,6 @@ async def test_dry_run_compares_the_state(app: App) -> None:
         assert sorted(await handle.result()) == [[True, False], [True, True]]
 
 
-@pytest.mark.ci
 async def test_state_keeps_a_note_that_another_saga_commits_during_the_call(app: App) -> None:
     """The saga that fails reads the state before the other writes, whichever of them began first."""
     notes: dict[str, str] = {}
@@ -211,7 +212,6 @@ async def test_state_does_not_repeat_a_call_that_is_not_idempotent(app: App) -> 
     assert (outcome, notes.adds) == ("UndoIncomplete", {"lost request": 1})
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize("option", one_quick(["undo_failed_if", "state"]))
 async def test_own_call_of_a_failing_undo_gets_its_value_and_the_step_is_stuck(app: App, option: str) -> None:
     notes, seen = Notes(), list[str]()

@@ -190,6 +190,7 @@ ENDINGS = [
 ]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("body", "outcome", "error", "left"),
     ENDINGS,

@@ -49,7 +49,7 @@ from tests.rescind.adapters.steps.bank import Bank, charge
 from tests.rescind.adapters.steps.test_saga_report import CREATE, Item, create_item, fail, start_child
 from tests.rescind.sagas import Handle, eventually, until
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.release
 
 
 async def read_views(ledger: Ledger, handle: Handle) -> tuple[list[SagaReport], LabeledSaga]:
