@@ -74,8 +74,7 @@ _MAX_ATTEMPTS = 200
 _NO_EFFECT_STATES = frozenset({RecordState.ABSENT, RecordState.UNDONE})
 
 _EXPIRE_IN_FLIGHT_SQL = (
-    "with landed as (update rescind.effect set landing = '-infinity', landings = null, undo_landing ="
-    " case when $2::boolean and isfinite(undo_landing) then 'epoch'::timestamptz else '-infinity' end"
+    "with landed as (update rescind.effect set landing = '-infinity', landings = null, undo_landing = '-infinity'"
     " where saga = $1 returning 1) select jsonb_build_object('effects', count(*)) from landed"
 )
 
@@ -196,13 +195,10 @@ class CrashingRuntime(WorkerRuntime):
         """See base class."""
         return self.crashes
 
-    async def expire_in_flight(self, saga: str, *, remembers_undo: bool) -> None:
-        """Expire the saga's in-flight deadlines instead of waiting for them.
-
-        With `remembers_undo`, the ledger still shows that an undo attempt never reported.
-        """
+    async def expire_in_flight(self, saga: str) -> None:
+        """Expire the saga's in-flight deadlines instead of waiting for them."""
         try:
-            await self.ledger._execute_with_retry(_EXPIRE_IN_FLIGHT_SQL, saga, remembers_undo)  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (meant for this harness)
+            await self.ledger._execute_with_retry(_EXPIRE_IN_FLIGHT_SQL, saga)  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (meant for this harness)
         except (LedgerUnavailable, LedgerNotInstalled):
             raise
         except LedgerError as error:
@@ -247,7 +243,7 @@ class StepHarness:
         self.compensated_at: float | None = None
         self.call_timeout: timedelta | None = None
         self._request, self._scope = request, scope
-        self._is_effect_unrecorded = False
+        self._is_effect_unrecorded = self._has_undo_crashed = False
         self._skipped_time = timedelta(0)
         self._lost_request: Exception | None = None
         self._lost_response: Exception | None = None
@@ -392,6 +388,7 @@ class StepHarness:
             await work()
         except SimulatedCrash:
             self._is_effect_unrecorded = point is CrashPoint.AFTER_CALL
+            self._has_undo_crashed |= point is CrashPoint.AFTER_UNDO
             return True
         finally:
             self.runtime.crashes.kill_at = self.runtime.crashes.killed_at = None
@@ -426,9 +423,7 @@ class StepHarness:
                     stale=Absent, until=self.called_at + self.tool.provider_delay.total_seconds()
                 )
             self._watch_next_lookup()
-        # A missing marker is a conflict, unless the tool can see that a crashed undo may have removed it.
-        has_marker = hasattr(self.tool.lookup, "rescind_reads_marker")
-        await self.runtime.expire_in_flight(self._saga_id, remembers_undo=has_marker)
+        await self.runtime.expire_in_flight(self._saga_id)
 
     @property
     def settling_seconds(self) -> float:
@@ -493,7 +488,7 @@ class StepHarness:
 
         async def run() -> Any:
             state = start_activity_state()
-            state.can_be_late = False
+            state.can_be_late, state.follows_hidden_undo = False, self._has_undo_crashed
             if isinstance(argument, UndoInput):  # a worker's interceptor does this
                 state.origin = await self.runtime.fetch_origin(argument)
             resource_scope.set(self._scope)

@@ -12,13 +12,22 @@ import boto3
 import docker
 import pytest
 from botocore.config import Config
+from temporalio import activity
 
-from rescind import Absent, Applied, Receipt, Tool
+from rescind import Absent, Applied, Call, Receipt, Tool, Unknown
+from rescind.testing import check_tool
 from rescind.tools.docker import DEPLOY_CONTAINER, DeployContainer
 from rescind.tools.ecs import DEPLOY_SERVICE, DeployService
 from rescind.tools.git import CREATE_BRANCH, CreateBranch
 from rescind.tools.postgres import ADD_COLUMN, RENAME_TABLE, AddColumn, RenameTable
-from rescind.tools.postgres.migration import MIGRATE, Migrate
+from rescind.tools.postgres.migration import (
+    MIGRATE,
+    Migrate,
+    Migration,
+    find_migration,
+    migrate,
+    migrate_back,
+)
 from rescind.tools.s3.object import PUT_OBJECT, PutObject
 from tests.rescind.tools import docker_fixtures, postgres_fixtures
 from tests.rescind.tools.attempts import AttemptRunner
@@ -60,6 +69,38 @@ async def check_round_trip(tool: Tool[Any, Any], request: Any, read_state: Calla
 )
 async def test_schema_change_is_found_and_undone(database: str, tool: Tool[Any, Any], change: Any) -> None:
     await check_round_trip(tool, change, lambda: postgres_fixtures.snapshot(database))
+
+
+@activity.defn
+async def find_own_migration(call: Call[Migrate]) -> Applied[Migration] | Absent | Unknown:
+    return await find_migration(call)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("lookup", [find_migration, find_own_migration], ids=["bundled", "own"])
+async def test_migration_of_rows_conforms_with_any_lookup(database: str, lookup: Any) -> None:
+    """After a crashed undo, the missing marker is no conflict."""
+
+    class Orders:
+        async def reset(self) -> None:
+            postgres_fixtures.run(database, "DROP SCHEMA IF EXISTS rescind_marks CASCADE")
+            postgres_fixtures.run(database, "DELETE FROM orders WHERE id = 3")
+
+        async def snapshot(self) -> object:
+            return postgres_fixtures.run(database, "SELECT * FROM orders ORDER BY id")
+
+    up, down = "INSERT INTO orders VALUES (3, 'jam')", "DELETE FROM orders WHERE id = 3"
+    request = Migrate(database="app", name="seed", up=up, down=down)
+    tool = Tool(
+        name="app.migrate",
+        description="Migrate.",
+        forward=migrate,
+        compensate=migrate_back,
+        lookup=lookup,
+        is_reversible=True,
+    )
+    report = await check_tool(tool, request, Orders())
+    assert not report.failed
 
 
 async def test_branch_is_found_and_undone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
