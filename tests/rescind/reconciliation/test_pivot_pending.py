@@ -10,7 +10,7 @@ from tests.rescind.reconciliation.test_pivot import BILL, HOLD, decide, get_stat
 from tests.rescind.saga.scripted import COMMIT, WORKER, get_outcome, saga, start, step
 from tests.rescind.sagas import get_undone_things, until
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 
 task_queue = define_task_queue(**WORKER)
 
@@ -40,6 +40,7 @@ async def test_pending_pivot_follows_its_lookup_without_an_alert(desk, world, is
     assert (await desk.alerts(handle, 0), "unmake pay" in world.log) == ([], False)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("script", [AS_PIVOT, AFTER_PIVOT], ids=["pivot", "later"])
 async def test_payment_that_settles_clears_its_alert(desk, world, monkeypatch, script):
     monkeypatch.setattr(TIMINGS, "pending_alert_delay", timedelta(seconds=1))
@@ -51,6 +52,7 @@ async def test_payment_that_settles_clears_its_alert(desk, world, monkeypatch, s
     assert (await desk.alerts(handle, 2))[-1].total == 0
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_paid", [True, False])
 async def test_approval_calls_a_pending_step_only_if_it_has_not_settled(desk, world, monkeypatch, is_paid):
     monkeypatch.setattr(TIMINGS, "in_flight_poll_seconds", 600)
@@ -63,6 +65,7 @@ async def test_approval_calls_a_pending_step_only_if_it_has_not_settled(desk, wo
     assert (world.makes["pay"], get_undone_things(world)) == ((1, []) if is_paid else (2, ["pay"]))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("end", "is_paid"), [("terminate", False), ("cancel", False), ("terminate", True)])
 async def test_pending_pivot_is_looked_up_after_its_workflow_has_stopped(desk, world, end, is_paid):
     handle = await start_pending(desk, world, AS_PIVOT)

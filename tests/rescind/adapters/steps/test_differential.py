@@ -189,7 +189,6 @@ async def test_programs_differ_only_as_listed(app: App, worker: str, names: set[
     assert not problems, "\n".join(problems)
 
 
-@pytest.mark.release
 def test_manual_lists_exactly_these_differences() -> None:
     lists = (ROOT / "docs/differences.md").read_text().partition("\n## Missed heartbeats")[0]
     assert sorted(re.findall(r"^- \*\*(.+?)\.\*\* ", lists, re.MULTILINE)) == sorted(DIFFERENCES)

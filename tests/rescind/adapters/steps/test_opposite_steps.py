@@ -21,7 +21,7 @@ from tests.rescind.adapters.steps.app import SECOND, App, Body, call, get_outcom
 from tests.rescind.approvals.conftest import People
 from tests.rescind.sagas import eventually
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 
 INCOMPLETE = "UndoIncomplete"
 ONCE, TWICE = [100, -100], [100, -100, -100]
