@@ -137,15 +137,20 @@ class Driver:
     async def wait_for_recovery(self) -> None:
         """Wait while the only violations are those that recovery or the operator can still correct."""
         self.is_awaiting_recovery, deadline = True, time.monotonic() + STALL_SECONDS
+        progress = self._count_progress()
         while not self._has_stalled:
-            decisions = self.operator.accepted.total()
             await self._attend_to_sagas()
-            if self.operator.accepted.total() > decisions:  # an operator may retry in vain several times
-                deadline = time.monotonic() + STALL_SECONDS
+            if (count := self._count_progress()) > progress:
+                progress, deadline = count, time.monotonic() + STALL_SECONDS
             if {violation.rule for violation in self.judge()} - {Rule.UNREPORTED} != {Rule.STALL}:
                 return
             await asyncio.sleep(0.5)
             self._has_stalled = time.monotonic() > deadline
+
+    def _count_progress(self) -> int:
+        """Count removed effects, and decisions, because an operator may retry in vain several times."""
+        removed = sum(effect.removed_at is not None for effect in self.provider.effects)
+        return removed + self.operator.accepted.total()
 
     async def wait_for_alerts(self) -> None:
         """Wait for recovery, and then for the alerts that are still missing."""
@@ -261,10 +266,27 @@ class Driver:
         self.provider.sealed_before_reset |= self.provider.reported_commits
         self._has_first_closed = self._have_all_closed = False
         async with self._interrupting:
-            await self._reset()
+            lost = await self._find_lost_children()
+            await self._reset(before=lambda event: event.event_id in lost)
         self._note_disruption(f"reset {self.scenario.late_reset}")
         await self._finish_first()
         self._have_all_closed = True
+
+    async def _find_lost_children(self) -> set[int]:
+        """Return the events that start a plain child whose end the closed run never received.
+
+        Temporal does not deliver that end to a reset run either, which then waits forever with or without a saga.
+        """
+        lost: set[int] = set()
+        async for event in self._first.fetch_history_events():
+            name = event_name(event)
+            attributes = getattr(event, f"{name}_event_attributes")
+            if name == "start_child_workflow_execution_initiated":
+                if attributes.workflow_type.name == "DeliverParcel":
+                    lost.add(event.event_id)
+            elif "child_workflow_execution" in name and name != "child_workflow_execution_started":
+                lost.discard(attributes.initiated_event_id)
+        return lost
 
     async def _finish_first(self) -> None:
         program = self.scenario.first
