@@ -524,7 +524,13 @@ class Driver:
                 with suppress(WorkflowFailureError, WorkflowContinuedAsNewError):
                     await run.result(follow_runs=False)
             case "terminate":
-                await self._first.terminate()
+                try:
+                    await self._first.terminate()
+                except (
+                    RPCError
+                ):  # after Temporal's crash, the client resends a request that may have succeeded
+                    if (await self._first.describe()).status is not WorkflowExecutionStatus.TERMINATED:
+                        raise
                 self._terminated_at = len(self.provider.log)
             case _:
                 await self._reset()

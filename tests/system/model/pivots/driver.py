@@ -14,6 +14,7 @@ from tests.system.model.oracle import PENDING_RULES, Observation, Rule, Violatio
 from tests.system.model.pivots.oracle import End, can_reject_retry, find_pivot_violations
 from tests.system.model.pivots.simulated_operator import PivotOperator
 from tests.system.model.provider import Provider
+from tests.system.model.reference_model import find_unnoted_repeats
 from tests.system.model.scenarios import Outcome, SagaProgram, Scenario, find_step_names
 
 _POLL_SECONDS = 0.5
@@ -33,6 +34,8 @@ def compare_steps(provider: Provider, saga: SagaProgram, view: SagaView | None) 
         applied, is_live = states.count(RecordState.APPLIED), bool(provider.get_live_effect(step))
         if applied > is_live or (is_live and not applied and RecordState.RESOLVED not in states):
             yield Violation(Rule.LEDGER_DISAGREES, f"{step} has the rows {states}, and is live: {is_live}")
+    for message in find_unnoted_repeats(provider, view.effects if view else ()):
+        yield Violation(Rule.UNDONE_TWICE, message)
 
 
 class PivotDriver(Driver):

@@ -87,7 +87,11 @@ class _Oracle:
                 was_undone = (first.removed_at or math.inf) < second.applied_at
                 if not (was_undone and name in self._later and can_fail_in_part(step)):
                     yield Violation(Rule.DUPLICATE, f"{name} took effect twice")
-            if step.has_lookup and any(effect.refunds > 1 for effect in self._get_effects(name)):
+            # A lookup by key never sees manual work. Its refund is repeated as without one, and the report must say so.
+            visible = [
+                effect for effect in self._get_effects(name) if not effect.call.key.startswith("manual-")
+            ]
+            if step.has_lookup and any(effect.refunds > 1 for effect in visible):
                 yield Violation(Rule.UNDONE_TWICE, f"{name} was refunded twice")
 
     def _check_undos(self) -> Iterator[Violation]:
