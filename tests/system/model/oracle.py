@@ -189,7 +189,7 @@ class _Oracle:
                 yield Violation(Rule.UNDONE_TWICE, f"{effect.call.step} was refunded {effect.refunds} times")
 
     def _check_notices(self, saga: SagaProgram) -> Iterator[Violation]:
-        """A saga gets one notice if it commits on an undone effect, or if others roll it back past a call."""
+        """A saga gets a notice if it commits on an undone effect, or if others roll it back past a call."""
         provider = self._provider
         notices = list(provider.notices.get(provider.saga_ids.get(saga.name, ""), {}).values())
         kept = [notice for notice in notices if notice.questions[0].key == "kept-commit"]
@@ -208,7 +208,10 @@ class _Oracle:
                 yield Violation(Rule.WRONG_ALERT, f"the notice for {saga.name} is not of the lowest severity")
         for name in sorted(name for name in required if name not in text):
             yield Violation(Rule.UNREPORTED, f"no alert for {saga.name} names {name}")
-        if len(notices) > is_allowed:
+        # A notice waits only ten seconds for further calls, so a slow undo can need another that names more.
+        named = [{name for name in UNDECLARED_CALLS.values() if name in notice.text} for notice in notices]
+        additions = sum(set() < earlier < later for earlier, later in itertools.pairwise(named))
+        if len(notices) - additions > is_allowed:
             yield Violation(Rule.WRONG_ALERT, f"{saga.name} got {len(notices)} notices")
         if READ_ONLY_CALL in text:
             yield Violation(Rule.WRONG_ALERT, f"the notice for {saga.name} names a read-only call")

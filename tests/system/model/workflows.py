@@ -275,7 +275,8 @@ def _suppress_local_failure(group: Group) -> Iterator[None]:
     try:
         yield
     except ApplicationError as error:
-        if error.type != "Refused" or not any(map(_is_local, group.steps)):
+        is_from_call = type(error) is ApplicationError and error.type != "ErrorValue"
+        if not is_from_call or not any(map(_is_local, group.steps)):
             raise
 
 
@@ -342,7 +343,7 @@ async def _call_activity(step: Step) -> None:
 
 def _check_result(result: str | None) -> str:
     if result is None:
-        raise ApplicationError("the provider returned an error", non_retryable=True)
+        raise ApplicationError("the provider returned an error", type="ErrorValue", non_retryable=True)
     return result
 
 
