@@ -56,11 +56,19 @@ def judge_all(batch: Batch) -> Judgement[Verdict]:
     """Share the differences out among the cells, and judge each."""
     cases = [ended.case for ended in batch.ended]
     keys = {ended.keys.call: ended.case.cell.name for ended in batch.ended}
+    # Sent items have no IDs, so those of an earlier test would look changed when new ones move them in the list.
+    sent = list(batch.after.sent)
+    for item in batch.before.sent:
+        sent.remove(item)
+    before, after = (
+        batch.before.model_copy(update={"sent": []}),
+        batch.after.model_copy(update={"sent": sent}),
+    )
     lines = [
         _KEY.sub(lambda found: keys.get(found[0], found[0]), line)  # a mark in a database has nothing else
-        for line in difference(batch.before, batch.after)
+        for line in difference(before, after)
     ]
-    shares = _shared_out(lines, batch.after, cases)
+    shares = _shared_out(lines, after, cases)
     verdicts = [_judge(ended, shares[ended.case.cell.name], batch.history) for ended in batch.ended]
     return Judgement(verdicts, shares[""])
 
