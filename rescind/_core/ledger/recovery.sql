@@ -6,6 +6,7 @@ declare
     entered saga;
     this saga;
 begin
+    perform admit_writer(saga_id, null);  -- a failover may have lost the seal
     select * into entered from saga where id = saga_id for no key update;
     this := entered;
     if this.state = 'sealed' then

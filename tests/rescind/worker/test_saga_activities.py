@@ -1,11 +1,13 @@
 """The activities with which a workflow enters, seals and unwinds a saga, called on staged sagas."""
 
 from datetime import UTC, datetime
+from unittest.mock import AsyncMock
 
 import pytest
 from temporalio.exceptions import ApplicationError
 
-from rescind._core.ledger._results import StepIsolation
+from rescind._core.ledger._errors import LedgerUnavailable
+from rescind._core.ledger._results import Sealed, StepIsolation
 from rescind._core.protocol import _locks, _payloads
 from rescind._core.protocol import _saga_activities as specs
 from rescind._core.protocol._checkpoint import BeginUnwindInput, SagaCheckpoint
@@ -115,6 +117,20 @@ async def test_seal_succeeds_only_if_the_ledger_agrees(stage, state, steps, fina
         assert await stage.read(saga) == f"{expected} 0: applied"
     else:
         assert (await stage.get_rejection(specs.SEAL_ACTIVITY, params)).startswith(expected)
+
+
+@pytest.mark.parametrize("state", ["open", None])
+async def test_commit_is_retried_if_a_failover_loses_its_seal(stage, monkeypatch, state):
+    """The first seal is acknowledged and not kept. Without a state, the saga's earlier writes are lost too."""
+    saga = await stage.add("applied" if state else "", owner="gone")
+    digest = seal_digest([saga.at(1).key] if state else [])
+    params = _payloads.SealInput(saga=saga.name, epoch=0, digest=digest, table=[], final=True)
+    with monkeypatch.context() as patch:
+        patch.setattr(stage.runtime.ledger, "seal", AsyncMock(return_value=Sealed()))
+        with pytest.raises(LedgerUnavailable):
+            await stage.call(specs.SEAL_ACTIVITY, params)
+    await stage.call(specs.SEAL_ACTIVITY, params)
+    assert (await stage.read(saga)).startswith("committed")
 
 
 @pytest.mark.parametrize(("page", "steps", "more"), [(3, [4, 2, 1], False), (2, [4, 2], True)])
