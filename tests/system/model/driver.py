@@ -526,9 +526,8 @@ class Driver:
             case "terminate":
                 try:
                     await self._first.terminate()
-                except (
-                    RPCError
-                ):  # after Temporal's crash, the client resends a request that may have succeeded
+                except RPCError:
+                    # After Temporal's crash, the client resends a request that may have succeeded.
                     if (await self._first.describe()).status is not WorkflowExecutionStatus.TERMINATED:
                         raise
                 self._terminated_at = len(self.provider.log)
