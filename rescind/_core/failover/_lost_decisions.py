@@ -18,6 +18,7 @@ from rescind._core.approvals._payloads import (
     RequestApprovalInput,
 )
 from rescind._core.ledger._client import Ledger
+from rescind._core.ledger._digests import KeyedDigests
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._states import GateState
 from rescind._core.recovery._history import APPROVAL_ACTIVITIES, SagaActivity
@@ -88,9 +89,10 @@ async def restore_approval(
         await record_approval_request(ledger, at, request, workflow_id=run.workflow_id, run_id=run.run_id)
     elif activity.name == RECORD_DECISION_ACTIVITY.name and not activity.result["refused"]:
         vote = RecordDecisionInput.model_validate(activity.params)
+        digest = activity.result.get("digest") or vote.digest
         await ledger.decide(
             at,
-            digest=activity.result.get("digest") or vote.digest,
+            digest=await KeyedDigests(ledger).match_approval_digest(at.key, digest),
             verdict=vote.verdict.value,
             who=ApprovalStatus.model_validate(activity.result).author or vote.who,
             note=vote.note,

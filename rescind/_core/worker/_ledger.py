@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hmac
 import json
 import logging
 import time
@@ -31,7 +30,8 @@ from rescind._core.ledger._client import (
     UndoBeginOptions,
     UndoBeginResult,
 )
-from rescind._core.ledger._connection import ResultDecoder, object_decoder
+from rescind._core.ledger._connection import ResultDecoder
+from rescind._core.ledger._digests import KeyedDigests
 from rescind._core.ledger._errors import (
     LedgerBehind,
     LedgerError,
@@ -45,7 +45,6 @@ from rescind._core.ledger._results import (
     EffectAddress,
     Fenced,
     Finished,
-    GateAnswer,
     Go,
     LedgerRefusal,
     Refusal,
@@ -65,10 +64,6 @@ T = TypeVar("T")
 
 _LOG = logging.getLogger(__name__)
 
-_DECODE_DIGESTS: ResultDecoder[dict[str, str | None]] = object_decoder(dict[str, str | None])
-
-_KEY_ID_SEPARATOR = "~"
-
 _MAX_REMEMBERED_ATTEMPTS = 50_000
 
 _VERSION_FUNCTIONS = frozenset({"serves", "version"})
@@ -80,10 +75,8 @@ _UNHELD_FUNCTIONS = frozenset({"compare_sweep_count", "exchange_routes", "read_g
 class WorkerLedger(ObservedLedger):
     """The ledger client of a worker. A call that `StepStore` has must go through `steps`.
 
-    Workflows compute plain digests, against which a reader of the ledger could test guessed requests, so this client
-    stores keyed ones.
-
     Attributes:
+        digests: Gives each digest the form in which it is stored.
         hold: Why the ledger has not passed the check for a restore, or None. Meanwhile, calls fail as in an outage.
         outage_log: Where its outages are logged.
         steps: The store in which attempts are recorded.
@@ -91,6 +84,7 @@ class WorkerLedger(ObservedLedger):
 
     def __init__(self, dsn: str, **options: Any) -> None:
         super().__init__(dsn, **options)
+        self.digests = KeyedDigests(self)
         self.hold: str | None = None
         self.outage_log, self._is_connected = OutageLog("The ledger"), False
         self.steps = StepStore(self, self._metrics)
@@ -149,66 +143,23 @@ class WorkerLedger(ObservedLedger):
     async def wait_until_reachable(self, key: str) -> None:
         """Return once the database responds. A busy worker knows that already, and has no statement to spare."""
         if time.monotonic() - self._pool.last_response > TIMINGS.outage_grace_seconds:
-            await self.read_digests(key)
+            await self.digests.read_digests(key)
 
     async def withdraw_attempt(self, at: CallAddress) -> None:
         """Withdraw an attempt that may have been recorded, but was never made."""
         await self._call_function(bytes, "withdraw_attempt", at.saga, at.key, at.call_id)
 
-    async def ask(
-        self, at: EffectAddress, *, digest: str, shown: JsonValue, **options: Any
-    ) -> GateAnswer | LedgerRefusal:
-        """Record an approval request. Approvers get the plain digest from its encrypted details."""
-        stored = await self.match_approval_digest(at.key, digest)
-        if stored != digest and isinstance(shown, dict):
-            shown = {**shown, "digest": digest}
-        return await super().ask(at, digest=stored, shown=shown, **options)
-
-    async def decide(self, at: EffectAddress, *, digest: str, **options: Any) -> GateAnswer | LedgerRefusal:
-        """Record an approver's decision."""
-        return await super().decide(at, digest=await self.match_approval_digest(at.key, digest), **options)
-
     async def claim(
         self, saga: str, *args: Any, agreed: str | None = None, **options: Any
     ) -> Claimed | LedgerRefusal | Blocked:
         """Claim a saga for an undo."""
-        agreed = agreed and await self.match_approval_digest(f"{saga.partition('/')[2]}/undo", agreed)
+        agreed = agreed and await self.digests.match_approval_digest(f"{saga.partition('/')[2]}/undo", agreed)
         return await super().claim(saga, *args, agreed=agreed, **options)
-
-    async def match_approval_digest(self, key: str, digest: str) -> str:
-        """Return the form of the digest that the stored approval request has, or that a new one gets."""
-        stored, keyed = (await self.read_digests(key))["approval"], self.key_digest(digest)
-        self.require_digest_key(stored)
-        return keyed if stored == keyed or (self._encryption.is_enabled and stored != digest) else digest
-
-    async def read_digests(self, key: str) -> dict[str, str | None]:
-        """Return the stored digests of a step's `request` and `approval`."""
-        return await self._call_function(_DECODE_DIGESTS, "stored_digests", key)
-
-    def key_digest(self, digest: str) -> str:
-        """Return the digest's HMAC followed by a fingerprint of the key, or the digest itself if there is no key."""
-        key = self._encryption.digest_key
-        if key is None:
-            return digest
-        keyed, fingerprint = (
-            hmac.digest(key, text.encode(), "sha256").hex() for text in (digest, "fingerprint")
-        )
-        return f"{keyed}{_KEY_ID_SEPARATOR}{fingerprint[:8]}"
 
     def key_fingerprint(self, fingerprint: str) -> str:
         """Return the stored form of a fingerprint. It keeps the prefix, which tells the ledger how to compare it."""
         prefix = fingerprint[: fingerprint.find(":") + 1]
-        return prefix + self.key_digest(fingerprint) if self.is_encrypting else fingerprint
-
-    def require_digest_key(self, stored: str | None) -> None:
-        """Raise `LedgerKeyUnavailable` if a stored digest was made with another key."""
-        fingerprint = (stored or "").partition(_KEY_ID_SEPARATOR)[2]
-        if fingerprint and not self.key_digest("").endswith(fingerprint):
-            raise LedgerKeyUnavailable(
-                "The step was recorded under a digest key that this worker does not have. No attempt was started. "
-                "Restore the original `digest` entry in RESCIND_KEYS or RescindPlugin(keys=...).",
-                ran=False,
-            )
+        return prefix + self.digests.key_digest(fingerprint) if self.is_encrypting else fingerprint
 
 
 class StepStore:
@@ -235,17 +186,17 @@ class StepStore:
         ledger, digest = self._ledger, options["digest"]
         if isinstance(approval := options.get("approval"), dict):
             options["approval"] = {
-                "digest": await ledger.match_approval_digest(at.key, str(approval["digest"]))
+                "digest": await ledger.digests.match_approval_digest(at.key, str(approval["digest"]))
             }
         if ledger.has_keys:
-            options["other_digests"] = (digest, ledger.key_digest(digest))
+            options["other_digests"] = (digest, ledger.digests.key_digest(digest))
         if ledger.is_encrypting:
-            options["digest"], options["min_version"] = ledger.key_digest(digest), 5
+            options["digest"], options["min_version"] = ledger.digests.key_digest(digest), 5
         admission = await self._start_attempt(at, lambda call: ledger.begin(call, **options))
         if isinstance(admission, Go):
             _remember_admission(at, admission, options)
         elif isinstance(admission, LedgerRefusal) and admission.why is Refusal.KEY_REUSED:
-            ledger.require_digest_key((await ledger.read_digests(at.key))["request"])
+            ledger.digests.require_digest_key((await ledger.digests.read_digests(at.key))["request"])
         return admission
 
     async def remember(
@@ -352,7 +303,7 @@ class StepStore:
         """Let SQL recognize a late report of the effect that a lookup has found, although both are encrypted."""
         if result is None or not self._ledger.is_encrypting:
             return None
-        return self._ledger.key_digest(hash_text(json.dumps(result, sort_keys=True)))
+        return self._ledger.digests.key_digest(hash_text(json.dumps(result, sort_keys=True)))
 
     async def _start_attempt(self, at: EffectAddress, begin: Callable[[CallAddress], Awaitable[T]]) -> T:
         """Record an attempt under a unique ID, by which it is withdrawn if the response is lost."""

@@ -1,0 +1,52 @@
+"""Keys the digests in an encrypted ledger.
+
+Workflows compute plain digests, against which a reader of the ledger could test guessed requests.
+"""
+
+from __future__ import annotations
+
+import hmac
+
+from rescind._core.ledger._connection import LedgerConnection, ResultDecoder, object_decoder
+from rescind._core.ledger._errors import LedgerKeyUnavailable
+
+_DECODE_DIGESTS: ResultDecoder[dict[str, str | None]] = object_decoder(dict[str, str | None])
+
+_KEY_ID_SEPARATOR = "~"
+
+
+class KeyedDigests:
+    """Works with any ledger client, because `reconcile_restored_ledger` must store the same digests as a worker."""
+
+    def __init__(self, ledger: LedgerConnection) -> None:
+        self._encryption, self._call_function = ledger._encryption, ledger._call_function  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (a new method of `Ledger` would be public)
+
+    async def match_approval_digest(self, key: str, digest: str) -> str:
+        """Return the form of the digest that the stored approval request has, or that a new one gets."""
+        stored, keyed = (await self.read_digests(key))["approval"], self.key_digest(digest)
+        self.require_digest_key(stored)
+        return keyed if stored == keyed or (self._encryption.is_enabled and stored != digest) else digest
+
+    async def read_digests(self, key: str) -> dict[str, str | None]:
+        """Return the stored digests of a step's `request` and `approval`."""
+        return await self._call_function(_DECODE_DIGESTS, "stored_digests", key)
+
+    def key_digest(self, digest: str) -> str:
+        """Return the digest's HMAC followed by a fingerprint of the key, or the digest itself if there is no key."""
+        key = self._encryption.digest_key
+        if key is None:
+            return digest
+        keyed, fingerprint = (
+            hmac.digest(key, text.encode(), "sha256").hex() for text in (digest, "fingerprint")
+        )
+        return f"{keyed}{_KEY_ID_SEPARATOR}{fingerprint[:8]}"
+
+    def require_digest_key(self, stored: str | None) -> None:
+        """Raise `LedgerKeyUnavailable` if a stored digest was made with another key."""
+        fingerprint = (stored or "").partition(_KEY_ID_SEPARATOR)[2]
+        if fingerprint and not self.key_digest("").endswith(fingerprint):
+            raise LedgerKeyUnavailable(
+                "The step was recorded under a digest key that this worker does not have. No attempt was started. "
+                "Restore the original `digest` entry in RESCIND_KEYS or RescindPlugin(keys=...).",
+                ran=False,
+            )
