@@ -154,6 +154,8 @@ class StepTimeline:
         )
         if has_ended:
             yield self._write(call, self._restore_call, step, call)
+        else:
+            yield self._write(get_start(call), self._restore_call_before_reset, calls)
 
     def _list_votes(self) -> Iterator[Write]:
         """Return a request that has ended, with its votes."""
@@ -187,6 +189,22 @@ class StepTimeline:
         if step.is_new and step.state is RecordState.APPLIED and not (is_lost or step.only_start):
             return await self._hand_over_unless(*{*RecordState} - {RecordState.ABSENT, RecordState.IN_DOUBT})
         return is_lost
+
+    async def _restore_call_before_reset(self, calls: Sequence[SagaActivity]) -> bool:
+        """An activity that never reached the ledger says nothing about the one that it repeats.
+
+        For example, a payment's response is lost, the workflow is reset, and the new run's activity has not started.
+        """
+        for n, later in reversed(list(enumerate(calls))):
+            if later.role is not Role.FORWARD:
+                continue
+            # A ledger that may have the later attempt would have everything before it.
+            if self.is_unsettled or _was_blocked(later) or (later.attempts and self._state):
+                break
+            if not (step := _fold_calls(calls[:n])) or step.state is not RecordState.INTENDED:
+                break
+            await self._restore_call(step, later)
+        return self.is_unsettled
 
     async def _restore_undo(self, undo: SagaActivity, is_new: bool) -> bool:  # noqa: FBT001  (called through `_write`)
         step, at = _describe_undo(undo), self.address
@@ -325,6 +343,12 @@ def _is_undo(activity: SagaActivity) -> bool:
     return is_recorded or activity.role in (Role.UNDO, Role.MARK_STUCK)
 
 
+def _was_blocked(activity: SagaActivity) -> bool:
+    """Only a step without effect is blocked."""
+    failure = activity.failure
+    return failure is not None and failure.application_failure_info.type == BLOCKED_FAILURE_TYPE
+
+
 def _describe(activity: SagaActivity) -> str:
     what = "an undo" if _is_undo(activity) else "the call" if activity.role is Role.FORWARD else "a check"
     what = activity.params["verb"] if _is_decision(activity) else what
@@ -350,10 +374,6 @@ def _start_step(activity: SagaActivity) -> RestoredStep:
         undo=UNKNOWN_TOOL_UNDO_SPEC.model_copy(update={"queue": queue, "sensitive": fields}),
         risk=Risk.HIGH,
     )
-    was_blocked = (
-        activity.failure is not None
-        and activity.failure.application_failure_info.type == BLOCKED_FAILURE_TYPE
-    )
     timeout = scheduled.start_to_close_timeout.ToTimedelta().total_seconds()
     timeout += activity.params.get("seconds") or 0  # a remote call starts after the activity that records it
     return RestoredStep(
@@ -361,7 +381,7 @@ def _start_step(activity: SagaActivity) -> RestoredStep:
         origin=origin.model_dump(mode="json") | {"sensitive": activity.params.get("sensitive") or []},
         request=request,
         labels=activity.params.get("labels"),
-        activity_attempts=0 if was_blocked else activity.attempts,  # only a step without effect is blocked
+        activity_attempts=0 if _was_blocked(activity) else activity.attempts,
         in_flight=max(0, timeout - seconds_since(activity.last_active)),
     )
 

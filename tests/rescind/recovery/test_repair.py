@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from copy import copy, deepcopy
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -15,9 +16,11 @@ from rescind._core._timings import TIMINGS
 from rescind._core.failover._history_scan import HistoryScan
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
 from rescind._core.failover._watcher import repair_ledger
+from rescind._core.protocol._locks import BLOCKED_FAILURE_TYPE
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind._core.recovery._history import Role
 from rescind._core.recovery._keep import KeepSagaInput, KeepSagaWorkflow
+from rescind._core.worker._ledger import WorkerLedger
 from rescind._core.worker._workflow_status import list_runs
 from rescind._operator._connection import fetch_namespace_id
 from rescind._operator._submit import send_resolution
@@ -25,6 +28,7 @@ from rescind.cli import Server
 from rescind.ledger import Ledger, LedgerBehind
 from rescind.reconciliation import Action, reconciliation_id
 from rescind.recovery import UndoSagaInput, reconcile_restored_ledger, start_undo
+from tests.rescind.encryption.vault import make_keys
 from tests.rescind.recovery.bank import Account
 from tests.rescind.recovery.conftest import get_saga
 from tests.rescind.recovery.deployment import Deployment, list_charges, resume, wait_for_outcome
@@ -283,3 +287,55 @@ async def test_step_whose_decision_does_not_fit_goes_to_an_operator(bank, orders
             assert rebuilder.handed_over == expected
         [effect] = (await ledger.desk())[0].effects
         assert (effect.is_handed_over, effect.is_reopened, "reopen" in effect.error) == (True, True, True)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("repeat", "expected"),
+    [
+        ({"attempts": 0}, [("intended", [1])]),
+        ({"attempts": 1}, [("intended", [1])]),
+        ({"ending": "failed", "failure": Failure(), "result": {"state": "absent"}}, []),
+        (
+            {"ending": "failed", "failure": Failure(application_failure_info={"type": BLOCKED_FAILURE_TYPE})},
+            [],
+        ),
+    ],
+    ids=["not started", "started", "absent", "blocked"],
+)
+async def test_call_before_a_reset_is_restored_unless_its_repeat_proves_that_it_had_no_effect(
+    bank, orders, stack_environment, repeat, expected
+) -> None:
+    namespace_id = await fetch_namespace_id(bank.client)
+    [call] = [item for item in await HistoryScan(bank.client, datetime.now(UTC)).run() if item.role]
+    repeated = replace(call, run=copy(call.run), event=deepcopy(call.event), **repeat)
+    call.run.close_time, repeated.run.run_id = datetime.now(UTC), "reset"
+    repeated.event.event_time.GetCurrentTime()
+    admin_dsn, dsn = install_ledger(stack_environment)
+    async with Ledger(dsn, connections=1) as ledger:
+        await ledger.force_repair(namespace_id, timedelta(hours=1), "anna")
+        for _ in range(2):
+            await LedgerRebuilder(ledger, namespace_id).apply([call, repeated])
+            with psycopg.connect(admin_dsn) as connection:
+                assert connection.execute("select state, unproven from rescind.effect").fetchall() == expected
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("client", [Ledger, WorkerLedger])
+async def test_repair_of_an_encrypted_ledger_keeps_a_request_and_its_vote_with_any_client(
+    bank, orders, stack_environment, client
+) -> None:
+    """`reconcile_restored_ledger` gets a plain `Ledger`, whereas the requests were recorded by a worker."""
+    saga, namespace_id = get_saga(orders["approved"]), await fetch_namespace_id(bank.client)
+    found = await HistoryScan(bank.client, datetime.now(UTC) - timedelta(hours=1)).run()
+    request, vote = (item for item in found if item.saga == saga and item.name.endswith("_approval"))
+    request.run.close_time, request.params["people"] = None, 2
+    (admin_dsn, dsn), rows = install_ledger(stack_environment), []
+    for kind, activities in ((WorkerLedger, [request]), (client, [request, vote]), (client, [request, vote])):
+        async with kind(dsn, connections=1, keys=make_keys("one")) as ledger:
+            await LedgerRebuilder(ledger, namespace_id).apply(activities)
+        with psycopg.connect(admin_dsn) as connection:
+            rows += connection.execute("select digest, jsonb_array_length(given) from rescind.gate")
+    keyed = rows[0][0]
+    assert keyed != request.result["digest"]
+    assert rows == [(keyed, 0), (keyed, 1), (keyed, 1)]
