@@ -33,7 +33,7 @@ pytestmark = pytest.mark.release
 
 __all__ = ["case"]
 
-CHARGE, BOOK = "debit#1", "book_table#1"
+CHARGE, BOOK = "debit_guest#1", "book_table#1"
 PAYMENTS = dict[str, str]()
 REFUNDS = Counter[str]()
 FAULTS = dict[str, str]()
@@ -47,7 +47,7 @@ class DeclinedError(Exception):
 
 
 @activity.defn
-async def debit(order: str) -> str:
+async def debit_guest(order: str) -> str:
     PAYMENTS[order] = idempotency_key()
     return idempotency_key()
 
@@ -89,7 +89,7 @@ async def cancel_table(booking: Booking) -> None:
 
 
 undoable(
-    debit,
+    debit_guest,
     undo=credit,
     undo_args=lambda args, _: [args.order],
     lookup=find_debit,
@@ -108,7 +108,7 @@ async def views(stack_environment: dict[str, str]) -> AsyncIterator[Views]:
     app = App(address, await new_namespace(address, "corrections"), dsn)
     with point_at(address, app.namespace, dsn):
         async with (
-            app.serve(debit, credit, book_table, cancel_table, operations=True, alerts=[inbox]),
+            app.serve(debit_guest, credit, book_table, cancel_table, operations=True, alerts=[inbox]),
             Ledger(dsn, connections=2) as ledger,
             run_console(Backend(connect_to(app.client), dsn, app.namespace)) as console,
             open_client(console.url) as web,
@@ -118,7 +118,7 @@ async def views(stack_environment: dict[str, str]) -> AsyncIterator[Views]:
 
 async def start_order(case: Case, fault: str, *, fail: bool = True) -> str:
     FAULTS[order := case.world.name] = fault
-    await case.start(lambda: call(debit, order), fail=fail)
+    await case.start(lambda: call(debit_guest, order), fail=fail)
     return order
 
 
@@ -176,7 +176,7 @@ async def test_unrepeated_undo_alerts_once_and_only_a_warned_retry_repeats_it(ca
     words = ("retry", case.handle.id, CHARGE)
 
     await views.sweep()
-    await views.run("retry", "--tool", "debit", "--yes")
+    await views.run("retry", "--tool", "debit_guest", "--yes")
     await views.run("undo", case.handle.id, "--yes")
     await asyncio.to_thread(invoke, rescind, *words, stdin="n\n", is_terminal=True, has_screen=True)
     view = await views.ledger.show((await views.ledger.sagas_of(case.handle.id))[0].id)
@@ -227,7 +227,7 @@ async def test_undo_reopens_a_disputed_step_of_a_committed_saga_but_no_waived_on
     await case.run("retry", CHARGE, code=2)
     await case.run("reopen", CHARGE, "--note", "the waiver was a mistake")
     del FAULTS[order]
-    await case.views.run("retry", "--tool", "debit", "--yes")
+    await case.views.run("retry", "--tool", "debit_guest", "--yes")
     assert order in PAYMENTS
     await case.run("resolve", CHARGE, "--note", "and so is this", code=3)
     await case.expect(SagaStatus.NEEDS_A_PERSON)
@@ -302,7 +302,7 @@ async def test_held_step_is_not_undone_on_any_path_and_every_view_names_its_hold
     await case.run("retry", CHARGE, code=2)
     texts = [
         next(alert.text for alert in views.inbox.alerts if case.handle.id in alert.text),
-        (await views.run("retry", "--tool", "debit", "--yes")).out,
+        (await views.run("retry", "--tool", "debit_guest", "--yes")).out,
         (await views.run("unresolved")).out,
         await case.run("undo", "--dry-run", code=3),
         await case.run("undo", "--yes", code=3),

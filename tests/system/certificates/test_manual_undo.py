@@ -51,7 +51,7 @@ async def connect() -> psycopg.AsyncConnection:
     return await psycopg.AsyncConnection.connect(WALLET["dsn"])
 
 
-async def debit(db: Any, order: str) -> str:
+async def book_payment(db: Any, order: str) -> str:
     await db.execute("insert into payment values (%s, 30)", [order])
     return order
 
@@ -76,13 +76,13 @@ async def find(db: Any, order: str) -> str | None:
 
 
 PLAIN, BLIND, REMOTE = (
-    [define_activity(f"{kind}_{each.__name__}", each) for each in (debit, credit, find)]
+    [define_activity(f"{kind}_{each.__name__}", each) for each in (book_payment, credit, find)]
     for kind in ("plain", "blind", "remote")
 )
 PLAIN_TOOL = undoable(PLAIN[0], undo=PLAIN[1], lookup=PLAIN[2])
 undoable(BLIND[0], undo=BLIND[1])
 undoable_remote(REMOTE[0], undo=REMOTE[1], lookup=REMOTE[2], idempotent=False)
-TRANSACTION = undoable_transaction(connect, debit, undo=credit, detect_conflicts=False)
+TRANSACTION = undoable_transaction(connect, book_payment, undo=credit, detect_conflicts=False)
 KINDS = {
     "undoable": PLAIN[0],
     "undoable without a lookup": BLIND[0],
