@@ -112,6 +112,12 @@ class Timeline:
                     return True
         return False
 
+    def has_uncounted_attempts(self, item: SagaActivity) -> bool:
+        """An activity that ends while it waits has no start in its history, whether or not it had earlier attempts."""
+        starts = (each.activity_task_started_event_attributes for each in self._get_events(item))
+        is_interrupted = bool(item.scheduled_at) and item.ending in ("canceled", "timed_out")
+        return is_interrupted and all(each.scheduled_event_id != item.event.event_id for each in starts)
+
     def _get_events(self, item: SagaActivity) -> Sequence[HistoryEvent]:
         return next(events for run, events in self._runs if run.run_id == item.run.run_id)
 

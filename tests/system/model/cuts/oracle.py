@@ -28,6 +28,7 @@ Mode = Literal["forced", "killed", "restore", "lossless"]
 
 _LOSSY_MODES: list[Mode] = ["forced", "forced", "killed", "restore"]
 _CUTS_PER_VACUUM = 20
+_UNCOUNTED_ATTEMPTS = "an activity that ended while it waited, and may have had an attempt"
 _INSERTS = "".join(
     f"insert into {name} select (r::{name}).* from jsonb_array_elements_text($1 -> '{name}') as r "
     "on conflict do nothing;"
@@ -160,7 +161,11 @@ class _Oracle:
         lost = [entry for entry in timeline.list_entries(moment.copies) if entry.row not in kept]
         findings = list(Comparison(true, found, activities, lost, handed_over).list_findings())
         if mode == "lossless":
-            findings += find_changed_steps(true, found, "changed without a loss")
+            assumed = _find_assumed_calls(timeline, activities, found) - true.steps.keys()
+            findings += [
+                each._replace(limit=_UNCOUNTED_ATTEMPTS) if each.subject in assumed else each
+                for each in find_changed_steps(true, found, "changed without a loss")
+            ]
             findings += [Finding("handed over without a loss", key) for key in handed_over]
         else:
             await self._repair(scanned, mode, set())
@@ -243,6 +248,18 @@ class _Oracle:
                 f"  {start} to {end} {item.saga[-6:]} {item.name} {item.scheduled.activity_id} "
                 f"{item.params.get('verb', '')} x{item.attempts} {item.ending} {failure:.60} {item.result!s:.160}"
             )
+
+
+def _find_assumed_calls(timeline: Timeline, activities: Sequence[SagaActivity], found: View) -> set[str]:
+    """Return the steps that have one unproven attempt, which their history can neither show nor rule out."""
+    uncounted = {
+        get_key(item)
+        for item in activities
+        if item.role is Role.FORWARD and timeline.has_uncounted_attempts(item)
+    } - {get_key(item) for item in activities if item.role and item.reported_state}
+    return uncounted & {
+        key for key, step in found.steps.items() if (step.status, step.row["unproven"]) == ("intended", [1])
+    }
 
 
 def _format_entry(mark: str, saga: str, n: int, at: Any, event: str, body: dict[str, Any]) -> str:
