@@ -252,11 +252,10 @@ class _Oracle:
 
 def _find_assumed_calls(timeline: Timeline, activities: Sequence[SagaActivity], found: View) -> set[str]:
     """Return the steps that have one unproven attempt, which their history can neither show nor rule out."""
-    uncounted = {
-        get_key(item)
-        for item in activities
-        if item.role is Role.FORWARD and timeline.has_uncounted_attempts(item)
-    } - {get_key(item) for item in activities if item.role and item.reported_state}
+    calls = [item for item in activities if item.role is Role.FORWARD]
+    uncounted = set(map(get_key, calls))
+    uncounted -= {get_key(item) for item in calls if not timeline.has_uncounted_attempts(item)}
+    uncounted -= {get_key(item) for item in activities if item.role and item.reported_state}
     return uncounted & {
         key for key, step in found.steps.items() if (step.status, step.row["unproven"]) == ("intended", [1])
     }
