@@ -22,7 +22,7 @@ from temporalio.client import (
     WorkflowUpdateRPCTimeoutOrCancelledError,
 )
 from temporalio.common import RetryPolicy
-from temporalio.exceptions import ActivityError, ApplicationError, CancelledError, TerminatedError
+from temporalio.exceptions import ApplicationError, CancelledError, TerminatedError
 from temporalio.exceptions import TimeoutError as WorkflowTimeoutError
 from temporalio.service import RPCError
 
@@ -33,7 +33,14 @@ from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.sagas import Handle, event_name
 from tests.system.harness import ignore_closed_workflow
 from tests.system.model.history import fetch_attempt_result, follow_waits, histories
-from tests.system.model.oracle import PENDING_RULES, Observation, Rule, Violation, find_violations
+from tests.system.model.oracle import (
+    PENDING_RULES,
+    Observation,
+    Rule,
+    Violation,
+    find_violations,
+    is_original_error,
+)
 from tests.system.model.provider import Provider, ProviderCall
 from tests.system.model.reference_model import (
     FINAL_STATES,
@@ -419,13 +426,9 @@ class Driver:
             or error is None
             or isinstance(error, CancelledError | TerminatedError | WorkflowTimeoutError)
             or any(work.kind in FAILING_WORK for work in self.scenario.work.values())
+            or is_original_error(self.scenario, error)
         ):
             return
-        steps = self.scenario.steps.values()
-        if isinstance(error, ActivityError) and any(
-            step.kind == "undoable" and ("error" in step.faults or step.can_stay_pending) for step in steps
-        ):
-            return  # as in Temporal, the activity's own error fails the workflow
         kind = getattr(error, "type", None)
         is_explained = self._was_reset and "start a new workflow" in str(error)
         if kind not in _FAILURE_TYPES or (kind == "SagaTakenOver" and not is_explained):

@@ -9,6 +9,8 @@ from enum import Enum, auto
 from itertools import pairwise
 from typing import get_args
 
+from temporalio.exceptions import ActivityError, ApplicationError
+
 from tests.system.model.provider import OUTSIDE_WRITER, Effect, Provider
 from tests.system.model.scenarios import (
     FAILING_WORK,
@@ -17,6 +19,7 @@ from tests.system.model.scenarios import (
     UNDECLARED_CALLS,
     Outcome,
     SagaProgram,
+    Scenario,
     SpecialKind,
 )
 
@@ -377,3 +380,30 @@ class _Oracle:
                     yield Violation(
                         Rule.NOT_ISOLATED, f"{other.call.step} ran before the undo of {effect.call.step}"
                     )
+
+
+def is_original_error(scenario: Scenario, error: BaseException) -> bool:
+    """Return whether the scenario explains an error that a saga of `undoable` calls passes on unchanged."""
+    program = scenario.first
+    steps = [step for step in scenario.steps.values() if step.kind == "undoable"]
+    if isinstance(error, ActivityError):
+        return any("error" in step.faults or step.can_stay_pending for step in steps)
+    if not isinstance(error, ApplicationError):
+        return False
+    if error.type is None:
+        return error.message == "planned" and any(
+            saga.ending == "failure" and any(step.kind == "undoable" for step in saga.steps)
+            for saga in program.sagas
+        )
+    for step in steps:
+        is_local = step.is_local and program.layout != "split"  # the SDK does not wrap a local call's error
+        is_rejected, returns_errors = "error" in step.faults, step.provider == "error values"
+        possible = {
+            "ErrorValue": is_rejected and returns_errors,
+            "Refused": is_local and is_rejected and not returns_errors,
+            "TimeoutError": is_local and step.has_few_attempts,
+            "Unproven": is_local and step.provider == "pending, no keys",
+        }
+        if possible.get(error.type):
+            return True
+    return False

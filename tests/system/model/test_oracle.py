@@ -1,9 +1,10 @@
 """The oracle rejects each kind of wrong external state, and accepts the nearest correct one."""
 
 import pytest
+from temporalio.exceptions import ApplicationError
 
 from rescind.reconciliation import Alert, Question, Severity
-from tests.system.model.oracle import Observation, Rule, find_violations
+from tests.system.model.oracle import Observation, Rule, find_violations, is_original_error
 from tests.system.model.provider import Provider, ProviderCall
 from tests.system.model.scenarios import (
     Group,
@@ -295,3 +296,28 @@ async def test_oracle_requires_one_alert_for_a_rollback_after_a_final_commit(
         Scenario(name="n", first=program), f"apply a-1, work a-w1, {events}", {"a": "committed"}
     )
     assert found == {rule} - {None}
+
+
+@pytest.mark.parametrize(
+    ("fields", "layout", "ending", "expected"),
+    [
+        ({"provider": "pending, no keys", "is_local": True}, "single", "commit", ["Unproven"]),
+        ({"provider": "pending, no keys", "is_local": True}, "split", "commit", []),
+        ({"provider": "pending, no keys"}, "single", "commit", []),
+        ({"provider": "pending", "is_local": True, "pending_reads": 9}, "single", "commit", ["TimeoutError"]),
+        ({"provider": "pending", "is_local": True}, "single", "commit", []),
+        ({"faults": ["error"], "is_local": True}, "single", "commit", ["Refused"]),
+        ({"faults": ["error"]}, "single", "commit", []),
+        ({"provider": "error values", "faults": ["error"]}, "single", "commit", ["ErrorValue"]),
+        ({"provider": "error values"}, "single", "commit", []),
+        ({}, "single", "failure", [None]),
+        ({"kind": "tool"}, "single", "failure", []),
+    ],
+)
+def test_workflow_fails_only_with_an_error_that_its_scenario_explains(fields, layout, ending, expected):
+    program = _build_program("a", Step(**{"name": "a-0", "kind": "undoable", **fields}))
+    program.layout, program.sagas[0].ending = layout, ending
+    scenario = Scenario(name="n1", first=program)
+    types = [None, "ErrorValue", "Refused", "TimeoutError", "Unproven", "KeyError", "SagaTakenOver"]
+    accepted = [each for each in types if is_original_error(scenario, ApplicationError("planned", type=each))]
+    assert accepted == expected
