@@ -3,6 +3,7 @@
 import asyncio
 import json
 import time
+from bisect import insort
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
@@ -32,7 +33,10 @@ _RESPONSES = {"error": "rejected", "lost request": "lost", "lost response": "los
 
 
 class ProviderCall(BaseModel):
-    """A request. With a `value`, it compares and sets the record. The provider drops it after `deadline`."""
+    """A request. With a `value`, it compares and sets the record.
+
+    The provider drops it after `deadline`, or `LATE_SECONDS` after a copy of it with the action `abandon`.
+    """
 
     action: str
     step: Annotated[str, AfterValidator(lambda name: name.partition(" ")[0])]  # without a random argument
@@ -150,6 +154,7 @@ class Provider:
     undo_keys: dict[str, set[str]] = field(default_factory=dict[str, set[str]])
     log: list[str] = field(default_factory=list[str])
     _served: Counter[tuple[str, str]] = field(default_factory=Counter[tuple[str, str]])
+    _abandoned_at: dict[tuple[str, float], float] = field(default_factory=dict[tuple[str, float], float])
     _late_calls: list[tuple[float, ProviderCall]] = field(default_factory=list[tuple[float, ProviderCall]])
 
     def __post_init__(self) -> None:
@@ -229,9 +234,12 @@ class Provider:
             else:
                 self._remove(call)
 
-    async def handle(self, call: ProviderCall) -> str:
+    async def handle(self, call: ProviderCall) -> str:  # noqa: C901  (one case for each action)
         """Return the response to a call."""
         self.apply_late_calls()
+        if call.action == "abandon":
+            self._abandoned_at[call.step, call.deadline] = time.time()
+            return "ok"
         if call.action == "inspect":
             return self.foreign.get(call.step, "free")
         if call.action == "account":
@@ -315,7 +323,9 @@ class Provider:
 
     def _change_with_fault(self, call: ProviderCall) -> str:
         change = self._apply if call.action == "apply" else self._remove
-        if time.time() > call.deadline:
+        now = time.time()
+        latest = self._abandoned_at.get((call.step, call.deadline), now) + LATE_SECONDS
+        if now > min(call.deadline, latest):
             self.append_log(f"{call.action} {call.step}: expired")
             return "lost"
         if call.action == "remove" and call.step in self.left_to_operator:
@@ -326,7 +336,7 @@ class Provider:
         if fault == "down until alert":
             return change(call) if self.is_alerted(call.step) else "busy"
         if fault.startswith("late call"):
-            self._late_calls.append((time.time() + LATE_SECONDS, call))
+            insort(self._late_calls, (latest, call), key=lambda each: each[0])
         elif fault not in ("error", "lost request", *_FAULTS_WITHOUT_EFFECT) and change(call) == "conflict":
             return "conflict"
         return _RESPONSES.get(fault, fault)

@@ -7,6 +7,7 @@ import asyncio
 import os
 import sys
 import time
+from contextlib import suppress
 from contextvars import ContextVar
 from datetime import timedelta
 from typing import Any, get_args
@@ -72,7 +73,13 @@ _ERRORS = {
 async def send(action: str, step: str, key: str = "", **fields: Any) -> str:
     """Call the provider, and raise its errors."""
     fields |= {"store": STORE.get(), "release": RELEASE, "deadline": time.time() + time_left()}
-    response = await send_message(PORT, ProviderCall(action=action, step=step, key=key, **fields))
+    call = ProviderCall(action=action, step=step, key=key, **fields)
+    try:
+        response = await send_message(PORT, call)
+    except asyncio.CancelledError:
+        with suppress(OSError):  # the declared delay counts from now, and not from the deadline
+            await send_message(PORT, call.model_copy(update={"action": "abandon"}))
+        raise
     if response == "slow":
         await asyncio.sleep(_SLOW_SECONDS[action])
         return await send(action, step, key, **fields)

@@ -1,11 +1,13 @@
 """The oracle rejects each kind of wrong external state, and accepts the nearest correct one."""
 
+from types import SimpleNamespace
+
 import pytest
 from temporalio.exceptions import ApplicationError
 
 from rescind.reconciliation import Alert, Question, Severity
 from tests.system.model.oracle import Observation, Rule, find_violations, is_original_error
-from tests.system.model.provider import Provider, ProviderCall
+from tests.system.model.provider import LATE_SECONDS, Provider, ProviderCall
 from tests.system.model.scenarios import (
     Group,
     Interruption,
@@ -321,3 +323,27 @@ def test_workflow_fails_only_with_an_error_that_its_scenario_explains(fields, la
     types = [None, "ErrorValue", "Refused", "TimeoutError", "Unproven", "KeyError", "SagaTakenOver"]
     accepted = [each for each in types if is_original_error(scenario, ApplicationError("planned", type=each))]
     assert accepted == expected
+
+
+@pytest.mark.parametrize("faults", [[], ["late call"]])
+@pytest.mark.parametrize(
+    ("is_abandoned", "held_for", "effects"), [(True, 0.5, 1), (True, 2, 0), (False, 2, 1), (False, 8, 0)]
+)
+async def test_held_request_takes_effect_only_within_the_declared_delay(
+    monkeypatch, faults, is_abandoned, held_for, effects
+):
+    clock = SimpleNamespace(now=0, time=lambda: clock.now, strftime=str)
+    monkeypatch.setattr("tests.system.model.provider.time", clock)
+    call = ProviderCall(action="apply", step="a-0", deadline=7)
+
+    async def hold():
+        if is_abandoned:
+            await provider.handle(call.model_copy(update={"action": "abandon"}))
+        clock.now = held_for
+
+    program = _build_program("a", Step(name="a-0", kind="tool", faults=faults))
+    provider = Provider(Scenario(name="n1", first=program), hold)
+    await provider.handle(call)
+    clock.now = max(held_for, LATE_SECONDS) if is_abandoned else held_for + LATE_SECONDS
+    provider.apply_late_calls()
+    assert (len(provider.effects), provider.has_late_calls) == (effects, False)
