@@ -50,6 +50,7 @@ class StepProgress:
     progress: Progress
     is_awaited: bool
     has_effect: bool
+    is_undone: bool
     since: datetime
     error: str | None
 

@@ -100,6 +100,7 @@ class ClosedRun(RunEvents):
     Attributes:
         steps: What the ledger knows of the saga's pivot and later steps, by name.
         by_step: The saga's own calls by step. Those that concern the whole saga are under the empty name.
+        undo_tasks: For each step, the last task that scheduled its compensation.
         tasks: The points to which Temporal can reset the run.
         timers: The application's timers, by the event that started each.
         last_message: The last signal or Update, apart from decisions about steps.
@@ -118,6 +119,7 @@ class ClosedRun(RunEvents):
         self._timer_summaries: dict[int, Payload] = {}
         self.stopped_by: str | None = None
         self.by_step: defaultdict[str, list[RunCall]] = defaultdict(list)
+        self.undo_tasks: dict[str, int] = {}
         self.tasks, self.timers = list[int](), dict[int, Timer]()
         self.cancelled_at, self.last_message = math.inf, 0
         self.message_count = self.forked_at = 0
@@ -235,6 +237,8 @@ class ClosedRun(RunEvents):
         call.is_forward = bool(step and "asked" in params) or bool(
             activity and activity.context.is_local and activity.scheduled.activity_id in self._quick_ids
         )
+        if name := self._find_undone_step(call, params or {}):
+            self.undo_tasks[name] = call.task
         call.is_open_request = call.name in _REQUESTS and output.get("state") == "waiting"
         if step and output.get("state") == "intended" and output.get("began_at"):
             self.remote_calls.append((call, step.tool))
@@ -242,6 +246,12 @@ class ClosedRun(RunEvents):
             self.report = params["report"]
         if call.saga == self.saga and call.name == DECLARE_PIVOT_ACTIVITY.name:
             self.read_only_calls = params.get("read_only_calls")
+
+    def _find_undone_step(self, call: RunCall, params: dict[str, Any]) -> str | None:
+        """Return the saga's step that a call compensates. The history has no input of a local call, but has its ID."""
+        if call.activity and call.activity.context.is_local:
+            return self._quick_ids.get(call.activity.scheduled.activity_id.rpartition("/undo")[0])
+        return call.step if call.saga == self.saga and "whole" in params else None
 
     def _take_remote_call(self, call: RunCall) -> RunCall | None:
         """Return the activity that recorded the start of this call, if it is the call of a remote step."""

@@ -188,9 +188,9 @@ def _choose_point(run: ClosedRun, *, keeps_input: bool) -> int:
     called = max(
         [decided, *(_find_call_task(run, name) for name, step in run.steps.items() if step.has_effect)]
     )
-    choices = (
-        [task for task in tasks if task > bound] for bound in (called, decided) for tasks in (strict, lenient)
-    )
+    # A reset does not redo an undone step, so the new run must not get the chance to keep it.
+    bounds = (max([called, *run.undo_tasks.values()]), called, decided)
+    choices = ([task for task in tasks if task > bound] for bound in bounds for tasks in (strict, lenient))
     later = next(filter(None, choices), None)
     if not later:
         return max(strict, default=0)
@@ -311,6 +311,11 @@ def _list_warnings(run: ClosedRun, point: int) -> Iterator[str]:
     for name, step in run.steps.items():
         if step.progress == "rejected" and any(call.task < point for call in run.by_step[name]):
             yield f"corrected data is not read for {name}, because no earlier point is safe"
+        if step.is_undone and run.undo_tasks.get(name, math.inf) >= point:
+            yield (
+                f"{name} was undone, and a reset does not redo it. Unless the new run rolls it back too, later steps "
+                "run without it and the commit is refused. In that case, use `keep` or `undo` instead"
+            )
     if run.last_message >= point and _find_last_call(run) >= point:
         yield "later signals and Updates arrive again at once, so the workflow may take another branch than before"
     if any(timer.is_overdue and timer.task < point < timer.end for timer in run.timers.values()):

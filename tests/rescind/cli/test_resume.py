@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import threading
 from collections import defaultdict
 from collections.abc import AsyncIterator
 from contextlib import suppress
@@ -84,11 +85,22 @@ async def grant_credit() -> None:
     await call_courier("")
 
 
+@activity.defn
+async def book_van() -> None:
+    await book("van")
+
+
+@activity.defn
+async def cancel_van() -> None:
+    await book("no van")
+
+
 async def find_postage() -> str | None:
     return next((books[key] for books in BOOKS.values() if (key := idempotency_key()) in books), None)
 
 
 STEPS = [take_payment, buy_postage, send_letter, call_courier]
+undoable(book_van, undo=cancel_van, idempotent=True)
 undoable(take_payment, undo=None, risk=Risk.HIGH, idempotent=True)
 undoable(send_letter, undo=None, risk=Risk.HIGH, idempotent=True)
 undoable(buy_postage, undo=None, risk=Risk.HIGH, idempotent=True, lookup=find_postage, rejected=["Declined"])
@@ -108,6 +120,8 @@ async def views(stack_environment: dict[str, str]) -> AsyncIterator[Views]:
                 read_street,
                 invoke_model_activity,
                 grant_credit,
+                book_van,
+                cancel_van,
                 cache=100,
                 operations=True,
                 alerts=[inbox],
@@ -442,6 +456,44 @@ async def test_child_from_before_the_pivot_is_an_obstacle_only_if_it_closed_unse
     if child == "still runs":
         await papers.signal(RunBody.resume)
     assert (result.code, await get_outcome(order), read_books(order)) == (0, None, ["pay", "label"])
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("ending", ["caught", "raised", "cancelled"])
+async def test_reset_keeps_a_savepoint_s_rollback_or_warns_of_it(views, ending):
+    async def body() -> None:
+        if not workflow.unsafe.is_replaying():
+            BROKEN[workflow.info().workflow_id] = "Declined"
+        async with Saga(pivot=take_payment, approved=STEPS, key="k") as saga:
+            await call(take_payment, fresh())
+            with suppress(*[ApplicationError] * (ending == "caught")):
+                async with saga.savepoint():
+                    await call(book_van)
+                    if ending == "cancelled":
+                        is_waiting.set()
+                        await call(read_street, task_queue="nobody")
+                    if await call(read_street) == "wrong":
+                        raise ApplicationError("no such street")
+                    await label()
+            is_waiting.set()
+            await pause()
+            await saga.commit()
+
+    is_waiting = threading.Event()  # an Update would move the reset point
+    order = await views.app.start(body)
+    if ending != "raised":
+        await eventually(is_waiting.is_set)
+        await (order.terminate() if ending == "caught" else order.cancel())
+        await get_outcome(order)
+        await views.sweep()
+    order = await wait_until_unfinished(views, order.id)
+    assert any("book_van#1" in line for line in await preview(views, order)) == (ending == "cancelled")
+    if ending != "cancelled":
+        await views.run("resume", order.id)
+        with suppress(RPCError):  # the new run may have failed already
+            await order.signal(RunBody.resume)
+    outcome = None if ending == "caught" else "UndoIncomplete"
+    assert (await get_outcome(order), read_books(order)) == (outcome, ["pay", "van", "no van"])
 
 
 @pytest.mark.release

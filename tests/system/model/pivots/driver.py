@@ -49,6 +49,7 @@ class PivotDriver(Driver):
         self.operator = PivotOperator(client, self.provider, self._saga)
         self._end: End | None = None
         self._excused_interruptions = 0
+        self._was_reset_after_rollback = self._lacks_undone_step = False
 
     def judge(self) -> list[Violation]:
         """Return the current violations."""
@@ -126,7 +127,7 @@ class PivotDriver(Driver):
         assert self._saga.pivot
         is_interrupted = self._count_interruptions() > self._excused_interruptions
         has_failed = not self._saga.can_commit or can_reject_retry(self._saga.pivot)
-        return is_interrupted or has_failed or self.operator.has_rejected
+        return is_interrupted or has_failed or self.operator.has_rejected or self._lacks_undone_step
 
     def _count_interruptions(self) -> int:
         return self.disruptions["cancel"] + self.disruptions["terminate"]
@@ -135,6 +136,11 @@ class PivotDriver(Driver):
         async with self._interrupting:
             self._excused_interruptions, self.operator.has_rejected = self._count_interruptions(), False
             self._has_first_closed = False
+            removed = {effect.call.step for effect in self.provider.effects if effect.removed_at}
+            alternatives = (group for group in self._saga.groups if group.kind == "alternative")
+            self._was_reset_after_rollback = any(
+                step.name in removed for group in alternatives for step in group.steps
+            )
             await self._reset(before=_may_stop_saga)
         self._note_disruption("reset after the pivot")
         await self._wait_until_closed()
@@ -144,7 +150,10 @@ class PivotDriver(Driver):
         self.observations[self._saga.name] = Observation(outcomes[self._saga.name], position)
 
     def _check_failure(self, error: BaseException | None) -> None:
-        """`_check_outcome` compares the failure with the saga's end."""
+        """A reset does not redo what a savepoint has undone. `_check_outcome` judges any other failure."""
+        # A workflow that catches its failure does not show the reason.
+        may_be_refused = "was not sealed" in str(error) or self.scenario.first.catches_failures
+        self._lacks_undone_step = self._was_reset_after_rollback and may_be_refused
 
     def _check_outcome(self) -> None:
         """A reset that overtakes the commit can fail although the saga stays committed."""
