@@ -50,9 +50,9 @@ class StepProgress:
     progress: Progress
     is_awaited: bool
     has_effect: bool
-    is_undone: bool
     since: datetime
     error: str | None
+    is_undone: bool = False
 
     @property
     def concern(self) -> str | None:

@@ -189,13 +189,20 @@ def _choose_point(run: ClosedRun, *, keeps_input: bool) -> int:
         [decided, *(_find_call_task(run, name) for name, step in run.steps.items() if step.has_effect)]
     )
     # A reset does not redo an undone step, so the new run must not get the chance to keep it.
-    bounds = (max([called, *run.undo_tasks.values()]), called, decided)
+    # But after `reject`, a read before that undo may return corrected data. It is repeated, and the preview warns.
+    undone = max([called, *run.undo_tasks.values()])
+    is_rejected = any(step.progress == "rejected" for step in run.steps.values())
+    must_read_again = is_rejected and any(
+        called < call.task <= undone
+        for call in run.calls
+        if not (call.saga or is_internal_activity(call.name))
+    )
+    bounds = (called, decided) if must_read_again else (undone, called, decided)
     choices = ([task for task in tasks if task > bound] for bound in bounds for tasks in (strict, lenient))
     later = next(filter(None, choices), None)
     if not later:
         return max(strict, default=0)
     # A late "withdraw" must stay late. But an operator who has given up a step may have corrected it by a signal.
-    is_rejected = any(step.progress == "rejected" for step in run.steps.values())
     in_order = (task for task in later if is_rejected or task > run.last_message)
     return later[-1] if keeps_input else next(in_order, later[-1])
 

@@ -215,6 +215,23 @@ async def test_corrected_address_is_used_even_after_a_second_call(views):
 
 
 @pytest.mark.release
+async def test_corrected_address_is_used_even_if_an_undo_followed_its_read(views):
+    async def post() -> None:
+        await call(book_van)
+        street = await call(read_street)
+        await call(cancel_van)
+        await call(buy_postage, street)
+
+    order = await start_order(views, post, error="Declined")
+    await get_alert(views, order, "buy_postage#1")
+    await views.run("reject", order.id, "--note", "wrong address")
+    await wait_until_unfinished(views, order.id)
+    assert any("book_van#1" in line for line in await preview(views, order))
+    assert (await views.run("resume", order.id)).code == 0
+    assert (await get_outcome(order), read_books(order)) == (None, ["pay", "van", "no van", "label"])
+
+
+@pytest.mark.release
 @pytest.mark.parametrize("before", ["remote call", "second call", "fallback"])
 async def test_reset_repeats_no_earlier_work(views, before):
     async def work() -> None:

@@ -177,7 +177,8 @@ class SeriesDriver(Driver):
         self._awaited.clear()
         self._stopped_at.clear()
         has_warned = plan.recomputed_steps and any(step.has_random_argument for step in saga.steps)
-        has_warned = has_warned or any("was undone" in warning for warning in plan.warnings)
+        if scenario.interruption == "cancel":  # a savepoint's rollback then follows every usable point
+            has_warned = has_warned or any("was undone" in warning for warning in plan.warnings)
         can_fail = any(step.undo_faults or can_reject_retry(step) for step in saga.steps)
         if saga.can_commit and not (has_warned or can_fail):
             self._promised.add(saga.name)
