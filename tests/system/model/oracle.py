@@ -355,15 +355,26 @@ class _Oracle:
     def _check_record(self) -> Iterator[Violation]:
         """The record has the value of the last write that was not undone. A committed no-op counts as a write."""
         provider, steps = self._provider, self._scenario.steps
-        writes = [
-            (effect.applied_at, effect.call.value) for effect in provider.live_effects if effect.call.value
-        ]
+        live = [effect for effect in provider.live_effects if effect.call.value]
+        writes = [(each.applied_at, each.call.value) for each in live if not self._may_be_overwritten(each)]
         writes += [
             (at, steps[step].value) for step, at in provider.no_ops.items() if step in self._kept - self._live
         ]
-        _, expected = max(writes, default=(0, "initial"))
-        if provider.record != expected:
+        last, expected = max(writes, default=(0, "initial"))
+        if provider.record not in (expected, *(each.call.value for each in live if each.applied_at > last)):
             yield Violation(Rule.LOST_WORK, f"the record is {provider.record} instead of {expected}")
+
+    def _may_be_overwritten(self, write: Effect) -> bool:
+        """Overlapping writes that are both rolled back are undone by the order of their reads, not of their arrival."""
+        provider, step = self._provider, write.call.step
+        if step in self._committable or step in provider.waived or not provider.is_alerted(step):
+            return False
+        read_at = provider.first_reads.get(step, math.inf)
+        return any(
+            read_at < other.applied_at < write.applied_at < (other.removed_at or 0)
+            for other in provider.effects
+            if other.call.value and other.call.step.rpartition("-")[0] != step.rpartition("-")[0]
+        )
 
     def _check_isolation(self) -> Iterator[Violation]:
         """Neither a restart nor a lock's next holder acts between an effect and its compensation."""

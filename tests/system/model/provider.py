@@ -87,6 +87,7 @@ class Provider:
 
     Attributes:
         declined: The pending effects that came to nothing. They are no longer in `effects`.
+        first_reads: For each step, when it first read the record.
         no_ops: For each step, when it last found that the record already had its value.
         alerts: For each saga ID, the steps named in alerts since its last all-clear.
         received: Each alert and all-clear that is not in `unrepeated`, with the length of the log at its arrival.
@@ -123,6 +124,7 @@ class Provider:
     record: str = "initial"
     effects: list[Effect] = field(default_factory=list[Effect])
     declined: list[Effect] = field(default_factory=list[Effect])
+    first_reads: dict[str, int] = field(default_factory=dict[str, int])
     no_ops: dict[str, int] = field(default_factory=dict[str, int])
     alerts: dict[str, set[str]] = field(default_factory=dict[str, set[str]])
     received: list[tuple[int, Alert]] = field(default_factory=list[tuple[int, Alert]])
@@ -248,6 +250,7 @@ class Provider:
             effect = self._find(call)
             return "ok" if effect and self._read_confirmation(effect) else "pending"
         if call.action == "read":
+            self.first_reads.setdefault(call.step, len(self.log))
             if call.value == self.record:
                 self.no_ops[call.step] = self.append_log(f"{call.step} finds {call.value}")
             return self.record

@@ -7,7 +7,7 @@ from temporalio.exceptions import ApplicationError
 
 from rescind.reconciliation import Alert, Question, Severity
 from tests.system.model.oracle import Observation, Rule, find_violations, is_original_error
-from tests.system.model.provider import LATE_SECONDS, Provider, ProviderCall
+from tests.system.model.provider import LATE_SECONDS, OUTSIDE_WRITER, Effect, Provider, ProviderCall
 from tests.system.model.scenarios import (
     Group,
     Interruption,
@@ -347,3 +347,21 @@ async def test_held_request_takes_effect_only_within_the_declared_delay(
     clock.now = max(held_for, LATE_SECONDS) if is_abandoned else held_for + LATE_SECONDS
     provider.apply_late_calls()
     assert (len(provider.effects), provider.has_late_calls) == (effects, False)
+
+
+@pytest.mark.parametrize("change", [None, "committed", "waived", "no alert", "no overlap"])
+async def test_undo_may_overwrite_only_an_overlapping_write_that_is_stuck(change):
+    first, second = (_build_program(name, Step(name=f"{name}-0", kind="set", value="y")) for name in "ab")
+    provider = Provider(Scenario(name="n1", first=first, second=second))
+    provider.effects.append(Effect(ProviderCall(action="apply", step=OUTSIDE_WRITER, value="initial"), 0))
+    calls = [("read", "b-0", "y"), ("apply", "a-0", "y")][:: -1 if change == "no overlap" else 1]
+    for action, step, value in [*calls, ("apply", "b-0", "y"), ("remove", "a-0", "initial")]:
+        await provider.handle(
+            ProviderCall(action=action, step=step, key=step, value=value, expected=provider.record)
+        )
+    provider.alerts["b"] = set() if change == "no alert" else {"b-0"}
+    provider.waived = {"b-0"} if change == "waived" else set()
+    outcome = "committed" if change == "committed" else "incomplete"
+    violations = find_violations(provider, {"a": Observation("undone", 9), "b": Observation(outcome, 9)})
+    expected = {None: set(), "no alert": {Rule.STALL}}.get(change, {Rule.LOST_WORK})
+    assert {each.rule for each in violations} & {Rule.LOST_WORK, Rule.STALL} == expected
