@@ -54,14 +54,9 @@ def test_show_without_a_ledger(program: Program) -> None:
 def test_list_shows_newest_sagas_with_untruncated_ids(program: Program, undone: str) -> None:
     """The newest sagas are listed, for people and for programs, and a long id is whole on a narrow terminal."""
     program.make("refused", workflow_id="long".ljust(150, "-"))
-    lines = program.run("list", "--limit", "500", COLUMNS="60").out.splitlines()
-    assert [name for name in lines[0].split() if name != "reference"] == [
-        "started",
-        "status",
-        "steps",
-        "type",
-        "saga",
-    ]
+    # Older sagas belong to other files, and would add a column if one has a reference or is held.
+    lines = program.run("list", "--limit", "2", COLUMNS="60").out.splitlines()
+    assert lines[0].split() == ["started", "status", "steps", "type", "saga"]
     assert any(line.split()[2] == "undone" and line.endswith(f" {undone}") for line in lines)
     assert any(line.endswith(f" {'long'.ljust(150, '-')}") for line in lines)
     listed = json.loads(program.run("list", "--limit", "500", "--json").out)
