@@ -63,6 +63,11 @@ class RunCall:
     activity: ActivityEvents | None = None
     listed_name: str | None = None
 
+    @property
+    def is_undeclared(self) -> bool:
+        """Whether the application made this call, and not as a step."""
+        return not (self.saga or is_internal_activity(self.name))
+
 
 @dataclass
 class Timer:
@@ -101,6 +106,7 @@ class ClosedRun(RunEvents):
         steps: What the ledger knows of the saga's pivot and later steps, by name.
         by_step: The saga's own calls by step. Those that concern the whole saga are under the empty name.
         undo_tasks: For each step, the last task that scheduled its compensation.
+        rolled_back_at: The last of those tasks that a failure caused, unlike an undo for which the workflow asked.
         tasks: The points to which Temporal can reset the run.
         timers: The application's timers, by the event that started each.
         last_message: The last signal or Update, apart from decisions about steps.
@@ -120,6 +126,7 @@ class ClosedRun(RunEvents):
         self.stopped_by: str | None = None
         self.by_step: defaultdict[str, list[RunCall]] = defaultdict(list)
         self.undo_tasks: dict[str, int] = {}
+        self.rolled_back_at, self._is_rolling_back = 0, False
         self.tasks, self.timers = list[int](), dict[int, Timer]()
         self.cancelled_at, self.last_message = math.inf, 0
         self.message_count = self.forked_at = 0
@@ -237,8 +244,7 @@ class ClosedRun(RunEvents):
         call.is_forward = bool(step and "asked" in params) or bool(
             activity and activity.context.is_local and activity.scheduled.activity_id in self._quick_ids
         )
-        if name := self._find_undone_step(call, params or {}):
-            self.undo_tasks[name] = call.task
+        self._note_undo(call, params or {})
         call.is_open_request = call.name in _REQUESTS and output.get("state") == "waiting"
         if step and output.get("state") == "intended" and output.get("began_at"):
             self.remote_calls.append((call, step.tool))
@@ -247,11 +253,19 @@ class ClosedRun(RunEvents):
         if call.saga == self.saga and call.name == DECLARE_PIVOT_ACTIVITY.name:
             self.read_only_calls = params.get("read_only_calls")
 
-    def _find_undone_step(self, call: RunCall, params: dict[str, Any]) -> str | None:
-        """Return the saga's step that a call compensates. The history has no input of a local call, but has its ID."""
+    def _note_undo(self, call: RunCall, params: dict[str, Any]) -> None:
+        """Record a call that compensates a step. The history has no input of a local call, but has its ID."""
+        name = None
         if call.activity and call.activity.context.is_local:
-            return self._quick_ids.get(call.activity.scheduled.activity_id.rpartition("/undo")[0])
-        return call.step if call.saga == self.saga and "whole" in params else None
+            name = self._quick_ids.get(call.activity.scheduled.activity_id.rpartition("/undo")[0])
+        elif call.saga == self.saga and "whole" in params:
+            name, why = call.step, params.get("why")
+            if not isinstance(why, str):  # only the first compensation of a rollback has its reason
+                self._is_rolling_back = why is not None and why["kind"] != "rolled_back"
+        if name:
+            self.undo_tasks[name] = call.task
+            if self._is_rolling_back:
+                self.rolled_back_at = call.task
 
     def _take_remote_call(self, call: RunCall) -> RunCall | None:
         """Return the activity that recorded the start of this call, if it is the call of a remote step."""

@@ -188,16 +188,8 @@ def _choose_point(run: ClosedRun, *, keeps_input: bool) -> int:
     called = max(
         [decided, *(_find_call_task(run, name) for name, step in run.steps.items() if step.has_effect)]
     )
-    # A reset does not redo an undone step, so the new run must not get the chance to keep it.
-    # But after `reject`, a read before that undo may return corrected data. It is repeated, and the preview warns.
-    undone = max([called, *run.undo_tasks.values()])
     is_rejected = any(step.progress == "rejected" for step in run.steps.values())
-    must_read_again = is_rejected and any(
-        called < call.task <= undone
-        for call in run.calls
-        if not (call.saga or is_internal_activity(call.name))
-    )
-    bounds = (called, decided) if must_read_again else (undone, called, decided)
+    bounds = (_find_kept_undo(run, called, is_rejected=is_rejected), called, decided)
     choices = ([task for task in tasks if task > bound] for bound in bounds for tasks in (strict, lenient))
     later = next(filter(None, choices), None)
     if not later:
@@ -205,6 +197,24 @@ def _choose_point(run: ClosedRun, *, keeps_input: bool) -> int:
     # A late "withdraw" must stay late. But an operator who has given up a step may have corrected it by a signal.
     in_order = (task for task in later if is_rejected or task > run.last_message)
     return later[-1] if keeps_input else next(in_order, later[-1])
+
+
+def _find_kept_undo(run: ClosedRun, called: int, *, is_rejected: bool) -> int:
+    """Return the last task with an undo that the reset point should follow, or else `called`.
+
+    A reset does not redo an undone step, so the new run should not get the chance to keep it. But the point must not
+    skip what an operator may have repaired, such as a failed undo or an address that was read. The preview then warns.
+    """
+    undone = max([called, *run.undo_tasks.values()])
+    skipped = [call for call in run.calls if called < call.task <= undone]
+    absent = {name for name, step in run.steps.items() if not step.has_effect}
+    if any(call.has_failed and call.saga == run.saga and call.step not in absent for call in skipped):
+        return called
+    has_read = any(call.is_undeclared for call in skipped)
+    if is_rejected:
+        return called if has_read or run.last_message > called else undone
+    # If a read has made a savepoint fail, a better answer would only let the workflow go on without the undone steps.
+    return max(called, run.rolled_back_at) if has_read else undone
 
 
 def _select_tasks(run: ClosedRun, first: float, spans: Iterable[_Span]) -> list[int]:
@@ -230,11 +240,7 @@ def _find_last_step(run: ClosedRun) -> int:
 def _find_last_call(run: ClosedRun) -> int:
     """Return the last task in which the block began a step or another call."""
     end = min(_find_block_end(run), run.cancelled_at)
-    others = (
-        call.task
-        for call in run.calls
-        if not (call.saga or is_internal_activity(call.name)) and call.task < end
-    )
+    others = (call.task for call in run.calls if call.is_undeclared and call.task < end)
     return max([_find_last_step(run), *others])
 
 
@@ -361,9 +367,7 @@ async def _find_lost_child(client: Client, run: ClosedRun, point: int) -> str | 
 
 def _list_writes(run: ClosedRun) -> list[RunCall]:
     """Return the calls of the whole workflow that are not steps, and are not known to be read-only."""
-    calls = [
-        call for call in run.calls if call.listed_name and not (call.saga or is_internal_activity(call.name))
-    ]
+    calls = [call for call in run.calls if call.listed_name and call.is_undeclared]
     if run.read_only_calls is not None:
         return [call for call in calls if call.listed_name not in run.read_only_calls]
     # In a run of an earlier release, only the report shows a read: it omits one that the block has made.

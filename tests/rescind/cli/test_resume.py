@@ -5,7 +5,7 @@ import json
 import threading
 from collections import defaultdict
 from collections.abc import AsyncIterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from datetime import timedelta
 
 import pytest
@@ -92,6 +92,8 @@ async def book_van() -> None:
 
 @activity.defn
 async def cancel_van() -> None:
+    if BROKEN.get(activity.info().workflow_id) == "DepotClosed":
+        raise ApplicationError("the depot is closed", non_retryable=True)
     await book("no van")
 
 
@@ -215,18 +217,45 @@ async def test_corrected_address_is_used_even_after_a_second_call(views):
 
 
 @pytest.mark.release
-async def test_corrected_address_is_used_even_if_an_undo_followed_its_read(views):
+@pytest.mark.parametrize("checked_by", ["provider", "workflow"])
+async def test_corrected_address_is_used_even_if_an_undo_followed_its_read(views, checked_by):
     async def post() -> None:
         await call(book_van)
         street = await call(read_street)
         await call(cancel_van)
+        if checked_by == "workflow" and street == "wrong":
+            raise ApplicationError("no such street")
         await call(buy_postage, street)
 
     order = await start_order(views, post, error="Declined")
-    await get_alert(views, order, "buy_postage#1")
-    await views.run("reject", order.id, "--note", "wrong address")
+    if checked_by == "provider":
+        await get_alert(views, order, "buy_postage#1")
+        await views.run("reject", order.id, "--note", "wrong address")
     await wait_until_unfinished(views, order.id)
     assert any("book_van#1" in line for line in await preview(views, order))
+    assert (await views.run("resume", order.id)).code == 0
+    assert (await get_outcome(order), read_books(order)) == (None, ["pay", "van", "no van", "label"])
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("undone_by", ["call", "savepoint"])
+async def test_reset_does_not_replay_the_failure_of_an_undo(views, undone_by):
+    async def body() -> None:
+        if not workflow.unsafe.is_replaying():
+            BROKEN[workflow.info().workflow_id] = "DepotClosed"
+        async with Saga(pivot=take_payment, approved=STEPS) as saga:
+            await call(take_payment, fresh())
+            with suppress(ApplicationError):
+                async with saga.savepoint() if undone_by == "savepoint" else nullcontext():
+                    await call(book_van)
+                    raise ApplicationError("the van is too small")
+            if undone_by == "call":
+                await call(cancel_van)
+            await label()
+            await saga.commit()
+
+    order = await wait_until_unfinished(views, (await views.app.start(body)).id)
+    assert (await views.run("retry", order.id, "book_van#1")).code == 0
     assert (await views.run("resume", order.id)).code == 0
     assert (await get_outcome(order), read_books(order)) == (None, ["pay", "van", "no van", "label"])
 
