@@ -107,6 +107,7 @@ class ClosedRun(RunEvents):
         by_step: The saga's own calls by step. Those that concern the whole saga are under the empty name.
         undo_tasks: For each step, the last task that scheduled its compensation.
         rolled_back_at: The last of those tasks that a failure caused, unlike an undo for which the workflow asked.
+        rolled_back_by: The step whose failure caused that rollback, if it was a step.
         tasks: The points to which Temporal can reset the run.
         timers: The application's timers, by the event that started each.
         last_message: The last signal or Update, apart from decisions about steps.
@@ -127,6 +128,7 @@ class ClosedRun(RunEvents):
         self.by_step: defaultdict[str, list[RunCall]] = defaultdict(list)
         self.undo_tasks: dict[str, int] = {}
         self.rolled_back_at, self._is_rolling_back = 0, False
+        self.rolled_back_by: str | None = None
         self.tasks, self.timers = list[int](), dict[int, Timer]()
         self.cancelled_at, self.last_message = math.inf, 0
         self.message_count = self.forked_at = 0
@@ -262,6 +264,8 @@ class ClosedRun(RunEvents):
             name, why = call.step, params.get("why")
             if not isinstance(why, str):  # only the first compensation of a rollback has its reason
                 self._is_rolling_back = why is not None and why["kind"] != "rolled_back"
+                if why and self._is_rolling_back:
+                    self.rolled_back_by = why.get("step")
         if name:
             self.undo_tasks[name] = call.task
             if self._is_rolling_back:

@@ -199,7 +199,7 @@ def _choose_point(run: ClosedRun, *, keeps_input: bool) -> int:
     return later[-1] if keeps_input else next(in_order, later[-1])
 
 
-def _find_kept_undo(run: ClosedRun, called: int, *, is_rejected: bool) -> int:
+def _find_kept_undo(run: ClosedRun, called: float, *, is_rejected: bool) -> float:
     """Return the last task with an undo that the reset point should follow, or else `called`.
 
     A reset does not redo an undone step, so the new run should not get the chance to keep it. But the point must not
@@ -213,8 +213,11 @@ def _find_kept_undo(run: ClosedRun, called: int, *, is_rejected: bool) -> int:
     has_read = any(call.is_undeclared for call in skipped)
     if is_rejected:
         return called if has_read or run.last_message > called else undone
+    if has_read and not run.stopped_by and run.rolled_back_by not in (None, run.report.get("failed_at")):
+        return called  # the block survived that step's failure, so the read may be what ended it
+    has_failure = any(call.has_failed and called < call.end <= undone for call in run.calls)
     # If a read has made a savepoint fail, a better answer would only let the workflow go on without the undone steps.
-    return max(called, run.rolled_back_at) if has_read else undone
+    return max(called, run.rolled_back_at) if has_read or has_failure else undone
 
 
 def _select_tasks(run: ClosedRun, first: float, spans: Iterable[_Span]) -> list[int]:

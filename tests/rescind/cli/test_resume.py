@@ -237,6 +237,44 @@ async def test_corrected_address_is_used_even_if_an_undo_followed_its_read(views
     assert (await get_outcome(order), read_books(order)) == (None, ["pay", "van", "no van", "label"])
 
 
+async def release_van_despite_failure(saga) -> None:
+    await (van := call(book_van))
+    try:
+        async with saga.savepoint():
+            await label()
+    except ActivityError as error:
+        raise ApplicationError("no carrier") from error
+    finally:
+        await saga.undo(van)
+
+
+async def read_street_in_optional_work(saga) -> None:
+    with suppress(ActivityError):
+        async with saga.savepoint():
+            await call(book_van)
+            street = await call(read_street)
+            await call(buy_postage, "wrong")
+    if street == "wrong":
+        raise ApplicationError("no such street")
+    await label()
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("program", [release_van_despite_failure, read_street_in_optional_work])
+async def test_reset_repeats_a_repaired_call_that_an_unrelated_undo_followed(views, program):
+    async def body() -> None:
+        if not workflow.unsafe.is_replaying():
+            BROKEN[workflow.info().workflow_id] = "Declined"
+        async with Saga(pivot=take_payment, approved=STEPS) as saga:
+            await call(take_payment, fresh())
+            await program(saga)
+            await saga.commit()
+
+    order = await wait_until_unfinished(views, (await views.app.start(body)).id)
+    assert (await views.run("resume", order.id)).code == 0
+    assert (await get_outcome(order), read_books(order)) == (None, ["pay", "van", "no van", "label"])
+
+
 @pytest.mark.release
 @pytest.mark.parametrize("undone_by", ["call", "savepoint"])
 async def test_reset_does_not_replay_the_failure_of_an_undo(views, undone_by):
