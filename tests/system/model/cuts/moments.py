@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import cache
-from itertools import pairwise, takewhile
+from itertools import accumulate, pairwise, takewhile
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -45,13 +45,19 @@ class Moment:
 
     def list_positions(self) -> list[int]:
         """Return the numbers of copies that a backup or a standby can have. It has whole transactions."""
-        inner = enumerate(pairwise(self.copies), 1)
-        return [0, *(n for n, (a, b) in inner if a.transaction != b.transaction), len(self.copies)]
+        return [0, *_list_gaps(self.copies), len(self.copies)]
 
     def get_state(self, position: int) -> list[Copy]:
         """Return each saga's last copy at a position, newest first."""
         latest = {copy.saga: copy for copy in self.copies[:position]}
         return sorted(latest.values(), key=lambda copy: copy.at, reverse=True)
+
+
+def _list_gaps(copies: Sequence[Copy]) -> list[int]:
+    """Return the positions between two copies at which time has passed and no transaction is partly copied."""
+    ends = {copy.transaction: n for n, copy in enumerate(copies, 1)}
+    reach = list(accumulate((ends[copy.transaction] for copy in copies), max))
+    return [n for n, (a, b) in enumerate(pairwise(copies), 1) if reach[n - 1] == n and a.at < b.at]
 
 
 def get_key(activity: SagaActivity) -> str:
@@ -73,6 +79,8 @@ class Timeline:
     def __init__(self, recording: Recording, name: str) -> None:
         self.name, self._recording = name, recording
         self._copies = [copy for copy in recording.copies if _get_scenario(copy.saga) == name]
+        # Concurrent commits can take their numbers in one order and their times in another. Histories are cut by time.
+        self._copies.sort(key=lambda copy: copy.at)
         self.journal = [  # an entry counts from its commit
             entry._replace(
                 at=next(each.at for each in self._copies if each.saga == entry.saga and each.n >= entry.n)
@@ -97,10 +105,10 @@ class Timeline:
         """Return the last moment before each commit, the first after the end of each call, and the end."""
         ends = {(each.saga, each.n) for each in self.journal if each.event in ("finish", "undo_finish")}
         moments = [Moment(datetime.now(UTC), self._copies)]
-        for n, (last, following) in enumerate(pairwise(self._copies), 1):
-            if last.transaction != following.transaction:
-                times = [following.at - _TICK, *([last.at] if (last.saga, last.n) in ends else [])]
-                moments += [Moment(at, self._copies[:n]) for at in times]
+        for n in _list_gaps(self._copies):
+            last, following = self._copies[n - 1 : n + 1]
+            times = [following.at - _TICK, *([last.at] if (last.saga, last.n) in ends else [])]
+            moments += [Moment(at, self._copies[:n]) for at in times]
         return [moment for moment in moments if not self._has_unreported_write(moment.at)]
 
     def _has_unreported_write(self, at: datetime) -> bool:
