@@ -240,6 +240,7 @@ async def read_without_bookkeeping(case: Case) -> Any:
         if case[0] != "email.send" or moment == "stuck, resolve"
     ],
 )
+@pytest.mark.timeout(1200)  # test_reports.py may have the Docker engine alone for 900 seconds
 async def test_tool_undone_by_hand_changes_nothing_more_and_closes(
     client: Client, outside: Outside, name: str, variant: str, moment: str, *, is_plan: bool
 ) -> None:
