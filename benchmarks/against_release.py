@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import psycopg
 from psycopg import sql
 
-LAST_RELEASE = "903fea7e"
+LAST_RELEASE = "aead7838"
 CHECKOUT = Path(__file__).resolve().parents[1]
 
 

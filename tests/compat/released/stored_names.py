@@ -17,6 +17,7 @@ from temporalio.common import SearchAttributeKey
 
 from activities.catalogue import CATALOGUE
 from rescind import RescindPlugin, Tool, undoable
+from rescind._core.ledger._facts import FACTS
 from rescind.ledger import seal_digest
 from rescind.planner import planner_activities
 from rescind.reconciliation import reconciliation_id
@@ -29,6 +30,7 @@ from tests.compat.discovery import (
     parse_modules,
 )
 from tests.compat.released.samples import gallery  # noqa: F401  (declares a remote step)
+from tests.compat.released.sentences import snapshot_sentences
 
 _PACKAGES = ("rescind", "activities", "workflows")
 
@@ -220,6 +222,8 @@ def snapshot_stored_names() -> dict[str, Any]:
             key.name: key.indexed_value_type.name for key in values if isinstance(key, SearchAttributeKey)
         },
         "literals": dict.fromkeys(sorted(filter(_STORED_LITERAL.fullmatch, strings)), "value"),
+        "facts": dict.fromkeys(sorted(FACTS), "value"),
+        "sentences": snapshot_sentences(),
         "computed": {
             "seal digest": seal_digest(["order/run/b#1", "order/run/ä#1", "order/run/a#1"]),
             "undo IDs": [undo_id("order/run"), undo_id("x" * 300)],
