@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from pydantic import JsonValue
 
+from rescind._core.contract._sentences import FAILED_WITH_PREFIX, LAST_ATTEMPT_PREFIX, LOOKUP_FAILED_PREFIX
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
@@ -25,7 +26,8 @@ from rescind.reconciliation import Action
 _MAX_STEPS_PER_SAGA = 10_000
 
 _ERROR_TYPE_PATTERN = re.compile(
-    r"(?:^|the last with |lookup failed: |it failed with )(?:ApplicationError: )?+([A-Z]\w*|[a-z_]+): "
+    f"(?:^|{LAST_ATTEMPT_PREFIX}|{LOOKUP_FAILED_PREFIX}|{FAILED_WITH_PREFIX})"
+    r"(?:ApplicationError: )?+([A-Z]\w*|[a-z_]+): "
 )
 """The ledger records an error as `Type: message`, after any words of Rescind's own."""
 

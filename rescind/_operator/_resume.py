@@ -19,6 +19,7 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import get_cause_message
+from rescind._core.contract._sentences import APPROVAL_REASON_FIELD
 from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._formatting import format_command, format_step_summary
@@ -261,9 +262,7 @@ async def _preview_calls(server: Server, ledger: Ledger, saga: str, only: str | 
 def _format_arguments(request: OpenGate) -> str:
     """Show a changed request whole, because a summary may omit the field that has changed."""
     details = get_approval_details(request)
-    arguments = {
-        name: value for name, value in details["request"].items() if name != "needs approval because"
-    }
+    arguments = {name: value for name, value in details["request"].items() if name != APPROVAL_REASON_FIELD}
     if has_request_changed(request):
         return f"arguments that have changed: {to_json(arguments).decode()}"
     return f"the same arguments: {format_step_summary(details['tool'], arguments)}"

@@ -16,6 +16,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError
 
 from rescind._core.approvals._decisions import parse_approval_decision
+from rescind._core.contract._sentences import APPROVAL_REASON_FIELD
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._formatting import (
     escape_control_characters,
@@ -338,5 +339,5 @@ def _get_approval_target(approval: OpenGate) -> str:
 
 def _summarize_pending_step(approval: OpenGate) -> str:
     details = get_approval_details(approval)
-    omitted = ["needs approval because"] if approval.has_failed else []  # only its digest needs that
+    omitted = [APPROVAL_REASON_FIELD] if approval.has_failed else []  # only its digest needs that
     return format_step_summary(str(details["tool"]), details["request"], omit=omitted)

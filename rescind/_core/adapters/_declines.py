@@ -21,6 +21,7 @@ from rescind._core.adapters._catch_alls import (
     is_for_the_model,
 )
 from rescind._core.adapters._step_kind import TOOL_KIND, get_step_kind
+from rescind._core.contract._sentences import ADVICE_PREFIX
 from rescind._core.contract._tool import AnyTool
 from rescind.evidence._classification import Evidence, run_classifier
 from rescind.evidence._exception_utils import error_message
@@ -35,9 +36,6 @@ those. Rescind knows them as common HTTP and database clients report them, so ke
 If the activity may only have failed to read a response, as with a `KeyError` that the retry policy lists, the step's
 lookup decides.
 """
-
-ADVICE_PREFIX = ". To prevent this doubt, "
-"""Starts the last sentence of the error of a step in doubt. It names options and error types, but no values."""
 
 _INTERRUPTION = re.compile(
     r"Timeout|DeadlineExceeded|IncompleteRead|(Remote|Server)Disconnected|ProtocolError$"

@@ -27,6 +27,7 @@ from rescind._core.adapters._signature import (
 from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.adapters._undoable import UndoableActivity
 from rescind._core.compat._find_step_payloads import FIND_COMPENSATED_STEP_ACTIVITY, FindCompensatedStepInput
+from rescind._core.contract._sentences import OTHER_RUN_ORIGIN
 from rescind._core.own_undo._call_as_undo import run_as_compensation
 from rescind._core.own_undo._compensation_calls import OutboundCall, make_stuck_error, raise_if_task_cancelled
 from rescind._core.own_undo._matching import CompensationCall, Declaration, find_compensated_tools
@@ -171,7 +172,7 @@ async def _claim_step_in_ledger(block: SagaBlock, claims: _Claims, call: Outboun
         found = await start_internal_activity(FIND_COMPENSATED_STEP_ACTIVITY, params, None, summary)
         if not found.standing:
             return None
-        record = make_record_from_effect(found.standing[0], "from an earlier run or a child saga")
+        record = make_record_from_effect(found.standing[0], OTHER_RUN_ORIGIN)
         claims.steps.add(record.step)
         if record.state is RecordState.APPLIED and not context.closed:
             move_to_records(context, record)

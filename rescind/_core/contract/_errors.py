@@ -15,6 +15,7 @@ from temporalio.exceptions import (
 )
 
 from rescind._core.contract._sensitive import mask_text
+from rescind._core.contract._sentences import TRUNCATED_MESSAGE
 from rescind.evidence._exception_utils import error_message, iter_causes
 
 TAKEN_OVER_FAILURE_TYPE = "SagaTakenOver"
@@ -162,9 +163,7 @@ def truncate_and_escape(message: str) -> str:
     message = mask_text(message)
     excess = len(message) - _MAX_MESSAGE_CHARS
     if excess > _MAX_TRUNCATION_NOTE_CHARS:
-        message = (
-            f"{message[:_MAX_MESSAGE_CHARS]} ({excess} more characters are left out)"  # can feed digests
-        )
+        message = TRUNCATED_MESSAGE.format(start=message[:_MAX_MESSAGE_CHARS], count=excess)
     return message.encode(errors="backslashreplace").decode()
 
 

@@ -13,6 +13,7 @@ from datetime import UTC, datetime
 from pydantic import JsonValue
 
 from rescind._core.contract._errors import truncate_and_escape
+from rescind._core.contract._sentences import UNREPEATED_MARK
 from rescind._core.contract._tool import Risk
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.failover._ledger_calls import REPAIR_EPOCH, RestoredStep
@@ -32,7 +33,6 @@ from rescind._core.protocol._saga_activities import (
     UNDONE_AFTER_COMMIT,
 )
 from rescind._core.protocol._states import CLEARED_STATES, GateState, OperatorAction, RecordState
-from rescind._core.protocol._undo_rules import UNREPEATED_MARK
 from rescind._core.reconciliation._activities import VERDICT_BY_ACTION
 from rescind._core.reconciliation._payloads import (
     OPERATOR_ACTION_ACTIVITY,

@@ -1,7 +1,6 @@
 """Ledger exceptions."""
 
-_KEEPER = "rescind keep"
-"""The owner that the SQL function `keep` sets."""
+from rescind._core.contract._sentences import KEEP_OWNER
 
 
 class LedgerError(Exception):
@@ -12,7 +11,7 @@ class TakenOver(LedgerError):
     """Another owner has claimed the saga. The statement changed nothing."""
 
     def __init__(self, saga: str, owner: str | None, epoch: int) -> None:
-        outcome = "keeps" if owner == _KEEPER else "undoes"
+        outcome = "keeps" if owner == KEEP_OWNER else "undoes"
         super().__init__(
             f"Saga {saga} was taken over by {owner or 'an unknown owner'} (epoch {epoch}), which {outcome} its "
             "outstanding steps. This statement changed nothing. To redo the work, use a new workflow run."

@@ -5,6 +5,7 @@ from typing import Any, TypeVar, cast
 from pydantic import BaseModel, JsonValue, ValidationError
 
 from rescind._core.contract._models import Grade, Restoration
+from rescind._core.contract._sentences import POSSIBLE_DUPLICATE_MESSAGE
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._views import EffectView, SagaSummary, SagaView, UnapprovedStep
@@ -12,7 +13,6 @@ from rescind._core.protocol._formatting import summarize_stored_step
 from rescind._core.protocol._keys import parse_saga_id, split_saga_id
 from rescind._core.protocol._remains import describe_remains
 from rescind._core.protocol._report import (
-    POSSIBLE_DUPLICATE_MESSAGE,
     CompensationStatus,
     Outcome,
     SagaReport,

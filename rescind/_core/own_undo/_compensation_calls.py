@@ -21,6 +21,7 @@ from rescind._core.adapters._remote import RemoteDeclaration, find_remote_declar
 from rescind._core.adapters._signature import decode_value, encode_value, get_set_fields
 from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind._core.contract._sentences import OTHER_RUN_ORIGIN
 from rescind._core.own_undo._call_as_undo import compensate_if_open
 from rescind._core.own_undo._matching import (
     CompensationCall,
@@ -28,12 +29,7 @@ from rescind._core.own_undo._matching import (
     StepUndo,
     find_compensated_tools,
 )
-from rescind._core.own_undo._saga_undo import (
-    OTHER_RUN_ORIGIN,
-    add_reported_grades,
-    move_to_records,
-    run_before_commit,
-)
+from rescind._core.own_undo._saga_undo import add_reported_grades, move_to_records, run_before_commit
 from rescind._core.protocol import _saga_activities as activities
 from rescind._core.protocol._keys import shorten_id
 from rescind._core.protocol._payloads import StepRef

@@ -10,6 +10,7 @@ from temporalio import workflow
 
 from rescind._core.contract._errors import SagaRefused, UndoIncomplete
 from rescind._core.contract._models import Grade
+from rescind._core.contract._sentences import OTHER_RUN_ORIGIN
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.protocol._report import Outcome, Record, StepCounts, has_no_outstanding_effect
 from rescind._core.protocol._saga_activities import REQUEST_UNDO_ACTIVITY, RequestUndoInput, RequestUndoResult
@@ -26,8 +27,6 @@ from rescind._core.saga._ui_details import current_live_details
 from rescind._core.saga._unwind import make_record_from_effect
 
 T = TypeVar("T")
-
-OTHER_RUN_ORIGIN = "from an earlier run or a child saga"
 
 
 async def undo_one_step(own: SagaBlock, step: object) -> None:

@@ -5,9 +5,9 @@ from typing import Protocol, cast
 
 from pydantic import JsonValue
 
-from rescind._core.adapters._declines import ADVICE_PREFIX
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._sensitive import find_secrets, mask_text
+from rescind._core.contract._sentences import ADVICE_PREFIX
 from rescind._core.protocol._formatting import (
     format_result,
     quote_text,

@@ -11,6 +11,7 @@ from pydantic import BaseModel, Field, JsonValue, model_validator
 from pydantic_core import to_json
 
 from rescind._core.contract._models import FrozenModel, Grade, Restoration
+from rescind._core.contract._sentences import OTHER_RUN_ORIGIN, POSSIBLE_DUPLICATE_MESSAGE
 from rescind._core.protocol._operator_input import Hold
 from rescind._core.protocol._payloads import StepResult, UndoOrder, UndoSpec
 from rescind._core.protocol._remains import Remains
@@ -19,11 +20,6 @@ from rescind._core.protocol._status import HISTORICAL_NOTE, SagaStatus
 
 MAX_REPORT_STEPS = 30
 """Reports are sent in failure details, so their size is bounded."""
-
-POSSIBLE_DUPLICATE_MESSAGE = (
-    "an earlier attempt has an unknown outcome, so the step may have taken effect twice"
-)
-"""Up to 0.5.0, this text was all that a step's result or report stored of a possible duplicate. Do not reword it."""
 
 _STATES_WITH_EFFECT = (RecordState.APPLIED, RecordState.UNDOING, RecordState.STUCK)
 
@@ -260,7 +256,7 @@ class StepReport(BaseModel):
     @property
     def has_placeholder_summary(self) -> bool:
         """Whether the workflow that reported the step did not know its request."""
-        return self.summary.endswith("(from an earlier run or a child saga)")
+        return self.summary.endswith(f"({OTHER_RUN_ORIGIN})")
 
 
 def format_undone_result(saga: str | None) -> str:

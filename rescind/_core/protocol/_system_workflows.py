@@ -9,6 +9,7 @@ from pydantic import BaseModel, Field
 
 from rescind._core.contract._errors import truncate_text
 from rescind._core.contract._models import FrozenModel
+from rescind._core.contract._sentences import REQUESTED_UNDO_PREFIX
 from rescind._core.protocol._formatting import escape_markdown, quote_text
 from rescind._core.protocol._keys import MAX_ID_BYTES, parse_saga_id, split_saga_id
 from rescind._core.protocol._operator_input import MAX_NOTE_CHARS, OperatorName, OperatorReason, Proof
@@ -39,15 +40,6 @@ UNDO_SAGA_WORKFLOW = "rescind.UndoSaga"
 
 NOTIFY_WORKFLOW = "rescind.Notify"
 SEND_NOW_SIGNAL = "send_now"
-
-KEEP_TERMINATION_REASON = "an operator stopped the saga and kept its effects; see `rescind show`"
-"""Temporal does not encrypt this, so it omits the note. Read back from histories: do not change it."""
-
-SWEEPER_NAME = "the sweeper"
-"""The `who` of an automatic undo."""
-
-REQUESTED_UNDO_PREFIX = "undone after the fact, "
-"""Prefixes a report's error if the undo was requested rather than caused by a failure. Stored and parsed."""
 
 
 def choose_operations_queue(min_version: int) -> str:

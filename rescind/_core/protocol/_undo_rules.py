@@ -21,11 +21,9 @@ from dataclasses import dataclass, replace
 
 from rescind._core.adapters._lookup import Baseline
 from rescind._core.contract._models import Grade, Restoration
+from rescind._core.contract._sentences import UNREPEATED_MARK
 from rescind._core.protocol._evidence import Action, Declared, Facts, Finding, Stage, decide
 from rescind._core.protocol._payloads import ReturnedCompensation, StepFacts, UnknownCompensation
-
-UNREPEATED_MARK = "It never returned, so check that it did all of its work"
-"""A repair finds this in a result, because workflows reject a `Restoration` with a new field. Do not reword it."""
 
 _UNREPEATED_NOTE = (
     f"the lookup no longer finds the effect, so the compensation was not called again. {UNREPEATED_MARK}"

@@ -13,6 +13,7 @@ from urllib.parse import quote, urlsplit
 from pydantic import Field
 
 from rescind._core.contract._models import FrozenModel, Grade
+from rescind._core.contract._sentences import LAST_ERROR_PREFIX
 from rescind._core.protocol._formatting import escape_control_characters, quote_text
 from rescind._core.protocol._keys import provider_key
 from rescind._core.protocol._pivot_advice import format_past_pivot
@@ -22,9 +23,6 @@ from rescind._core.protocol._system_workflows import format_undo_reason
 
 MAX_ALERT_ITEMS = 30
 """Maximum number of steps or findings listed in an alert. The rest are only counted."""
-
-LAST_ERROR_PREFIX = "; last error: "
-"""Precedes an error that a finding quotes, which ends the finding."""
 
 APPROVERS = "approvers/"
 """Precedes the name of a channel for approvers, so that no worker takes it for the operators' channel of that name."""

@@ -20,6 +20,7 @@ from temporalio.converter import WorkflowSerializationContext
 from rescind._core.approvals._decisions import Verdict
 from rescind._core.approvals._payloads import REQUEST_APPROVAL_ACTIVITY, REQUEST_DECISION_ACTIVITY
 from rescind._core.contract._errors import truncate_and_escape
+from rescind._core.contract._sentences import APPROVAL_TIMER_PREFIX, OPERATOR_TIMER_PREFIX
 from rescind._core.ledger._forward_sagas import StepProgress
 from rescind._core.protocol._keys import parse_saga_id, prefix_with_saga_key, shorten_activity_id, shorten_id
 from rescind._core.protocol._payloads import StepRef, is_internal_activity
@@ -32,9 +33,6 @@ from rescind._core.worker._run_events import ActivityEvents, RunEvents, parse_or
 from rescind._core.worker._workflow_status import PATCH_MARKER
 
 _REQUESTS = (REQUEST_APPROVAL_ACTIVITY.name, REQUEST_DECISION_ACTIVITY.name)
-
-_REQUEST_TIMERS = ("wait for an operator: ", "wait for approval: ")
-"""How `saga/_approvals.py` labels its own timers, which only make the workflow read the ledger."""
 
 _TIMER_MARGIN = timedelta(minutes=10)
 """A timer with less time left would expire while the reset workflow catches up."""
@@ -157,7 +155,7 @@ class ClosedRun(RunEvents):
         for at, payload in self._timer_summaries.items():
             with suppress(Exception):  # the timer has no summary, or the application's codec has failed
                 [summary] = await self._client.data_converter.with_context(context).decode([payload])
-                if summary.startswith(_REQUEST_TIMERS):
+                if summary.startswith((OPERATOR_TIMER_PREFIX, APPROVAL_TIMER_PREFIX)):
                     del self.timers[at]
 
     def _read_event(self, event: HistoryEvent, begun: dict[int, RunCall]) -> None:

@@ -8,6 +8,7 @@ from contextlib import suppress
 from temporalio.client import Client
 from temporalio.service import RPCError
 
+from rescind._core.contract._sentences import CANCELLED_ERROR, LAST_ERROR_PREFIX
 from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._operator_calls import OpenSaga
 from rescind._core.ledger._report import strip_namespace
@@ -21,7 +22,7 @@ from rescind._core.protocol._pivot_advice import (
     list_saga_options,
 )
 from rescind._core.protocol._states import RecordState, SagaState
-from rescind._core.reconciliation._alerts import LAST_ERROR_PREFIX, SweepFinding
+from rescind._core.reconciliation._alerts import SweepFinding
 from rescind._core.reconciliation._reset_point import plan_reset
 from rescind._core.worker._attempt import get_client
 from rescind._core.worker._runtime import WorkerRuntime
@@ -80,7 +81,7 @@ async def describe_unfinished_saga(runtime: WorkerRuntime, saga: OpenSaga) -> tu
             f"{'decide about the step in doubt first, and then ' if is_in_doubt else ''}finish the saga."
             + (f" It cannot be continued now, because {quote_text(obstacle)}." if obstacle else "")
             + (_BLOCKS_LATER_SAGAS if is_running and parse_saga_id(name).key[:1] in ("", "+") else "")
-            + (f" {CANCELLATION_ADVICE}." if saga.error == "cancelled" else ""),
+            + (f" {CANCELLATION_ADVICE}." if saga.error == CANCELLED_ERROR else ""),
             list_saga_options(name, can_resume=not obstacle),
         ),
     )

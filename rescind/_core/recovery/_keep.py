@@ -14,6 +14,7 @@ from temporalio.client import Client, WorkflowExecutionDescription
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core.contract._models import FrozenModel
+from rescind._core.contract._sentences import KEEP_TERMINATION_REASON
 from rescind._core.identity._errors import ProofRejected
 from rescind._core.identity._statement import Statement
 from rescind._core.ledger._forward_sagas import ForwardSagas
@@ -23,7 +24,6 @@ from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._operator_input import Identity, OperatorName, OperatorNote, Proof
 from rescind._core.protocol._payloads import ActivitySpec, SagaRef
 from rescind._core.protocol._states import RecordState, SagaState
-from rescind._core.protocol._system_workflows import KEEP_TERMINATION_REASON
 from rescind._core.reconciliation._payloads import action_rejected_error
 from rescind._core.saga._scheduling import StepQueues, start_internal_activity
 from rescind._core.worker._approvals import identify_author

@@ -18,6 +18,7 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core._timings import TIMINGS
 from rescind._core.contract._models import Grade
+from rescind._core.contract._sentences import KEEP_TERMINATION_REASON
 from rescind._core.encryption._config import decode_failure_messages, get_workflow_converter
 from rescind._core.encryption._keys import EncryptionError
 from rescind._core.protocol import _saga_activities as activities
@@ -27,11 +28,7 @@ from rescind._core.protocol._locks import CHECK_ONCE_ACTIVITY
 from rescind._core.protocol._report import Outcome, SagaReport, list_grades, with_outcome, with_undo_status
 from rescind._core.protocol._states import CLEARED_STATES
 from rescind._core.protocol._status import SagaStatus
-from rescind._core.protocol._system_workflows import (
-    KEEP_TERMINATION_REASON,
-    RECONCILE_WORKFLOW,
-    UNDO_SAGA_WORKFLOW,
-)
+from rescind._core.protocol._system_workflows import RECONCILE_WORKFLOW, UNDO_SAGA_WORKFLOW
 from rescind._core.recovery._history import (
     HistoryStep,
     RunHistory,

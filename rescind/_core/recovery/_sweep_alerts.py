@@ -21,6 +21,7 @@ from rescind._core.adapters._declines import format_stall_advice
 from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.contract._errors import get_cause_message, truncate_text
 from rescind._core.contract._models import FrozenModel
+from rescind._core.contract._sentences import LAST_ERROR_PREFIX
 from rescind._core.ledger._errors import LedgerBehind
 from rescind._core.protocol._formatting import escape_markdown, format_command, quote_text
 from rescind._core.protocol._keys import provider_key
@@ -28,14 +29,7 @@ from rescind._core.protocol._payloads import truncate_summary
 from rescind._core.protocol._pivot_advice import format_options, format_past_pivot, offer_show
 from rescind._core.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
 from rescind._core.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY, SendAlertInput
-from rescind._core.reconciliation._alerts import (
-    LAST_ERROR_PREFIX,
-    MAX_ALERT_ITEMS,
-    Alert,
-    Pace,
-    Severity,
-    SweepFinding,
-)
+from rescind._core.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, Pace, Severity, SweepFinding
 from rescind._core.recovery._claim_activity import format_duration
 from rescind._core.recovery._waits import Wait, WaitKind, WaitState
 from rescind._core.saga._scheduling import start_internal_activity

@@ -27,6 +27,7 @@ from temporalio.common import RetryPolicy
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core.contract._models import FrozenModel
+from rescind._core.contract._sentences import SCHEDULE_NOTE_PREFIX
 from rescind._core.encryption._config import get_workflow_converter, require_keys
 from rescind._core.encryption._keys import EncryptionError, StrictKeyRing, make_missing_key_error
 from rescind._core.protocol._payloads import ActivitySpec
@@ -42,9 +43,6 @@ SWEEP_WORKFLOW = "rescind.Sweep"
 
 SWEEP_ID = "rescind-sweep"
 """The ID of the sweep schedule in each namespace, and the prefix of its workflow IDs."""
-
-_NOTE_PREFIX = "kept by Rescind's workers with "
-"""Workers of every release compare the schedule's note to detect changed settings. Do not reword it."""
 
 _SWEEP_TIMEOUT = timedelta(minutes=20)
 """Longer than all attempts of the activity. A sweep that cannot continue would make the schedule skip all others."""
@@ -234,19 +232,19 @@ def _build_schedule(sweeping: Sweeping) -> Schedule:
         policy=SchedulePolicy(
             overlap=ScheduleOverlapPolicy.SKIP, catchup_window=max(sweeping.every, timedelta(seconds=10))
         ),
-        state=ScheduleState(note=_NOTE_PREFIX + sweeping.model_dump_json()),
+        state=ScheduleState(note=SCHEDULE_NOTE_PREFIX + sweeping.model_dump_json()),
     )
 
 
 async def fetch_sweep_settings(client: Client) -> Sweeping:
     """Return the settings in the schedule's note, which no codec encodes. Raise `ValueError` if it has another text."""
     note = (await client.get_schedule_handle(SWEEP_ID).describe()).schedule.state.note or ""
-    if not note.startswith(_NOTE_PREFIX):
+    if not note.startswith(SCHEDULE_NOTE_PREFIX):
         raise ValueError(
             "The sweeper's settings were encoded by another codec. Nothing was swept. Restart a worker that maintains "
             "the schedule."
         )
-    return Sweeping.model_validate_json(note.removeprefix(_NOTE_PREFIX))
+    return Sweeping.model_validate_json(note.removeprefix(SCHEDULE_NOTE_PREFIX))
 
 
 async def fetch_sweep_count(client: Client) -> int | None:

@@ -17,6 +17,12 @@ from rescind._core.contract._errors import (
     raise_if_taken_over,
 )
 from rescind._core.contract._models import Grade, Restoration
+from rescind._core.contract._sentences import (
+    ALL_STEPS,
+    MORE_CRITICAL_STEPS,
+    NO_WAIVED_STEPS,
+    REQUESTED_UNDO_PREFIX,
+)
 from rescind._core.contract._tool import Catalogue, Risk
 from rescind._core.ledger._recovery import EffectOutline
 from rescind._core.protocol._formatting import format_hashed_summary, mask_stored_request
@@ -33,7 +39,6 @@ from rescind._core.protocol._report import (
 from rescind._core.protocol._saga_activities import MARK_STUCK_ACTIVITY, StateAttributeValue
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
 from rescind._core.protocol._system_workflows import (
-    REQUESTED_UNDO_PREFIX,
     SYSTEM_WORKFLOW_VERSION,
     UNDO_SAGA_WORKFLOW,
     UndoSagaInput,
@@ -68,7 +73,7 @@ _MAX_LISTED_CRITICAL_STEPS = 30
 
 def summarize_critical_steps(catalogue: Catalogue, effects: Iterable[EffectOutline]) -> list[str]:
     """Summarize the outstanding, undoable steps of critical tools, newest first."""
-    # This text is hashed into the approval digest. Rewording it invalidates pending approvals.
+    # The layout of these lines is hashed into the approval digest.
     summaries = [
         f"{effect.key.rpartition('/')[2]}: "
         f"{format_hashed_summary(effect.tool, mask_stored_request(effect.request, effect.origin))}"
@@ -79,7 +84,8 @@ def summarize_critical_steps(catalogue: Catalogue, effects: Iterable[EffectOutli
     ]
     summaries.reverse()
     more = len(summaries) - _MAX_LISTED_CRITICAL_STEPS
-    return [*summaries[:_MAX_LISTED_CRITICAL_STEPS], f"and {more} more"] if more > 0 else summaries
+    rest = [MORE_CRITICAL_STEPS.format(count=more)] if more > 0 else []
+    return summaries[:_MAX_LISTED_CRITICAL_STEPS] + rest
 
 
 def _is_undoable_and_critical(catalogue: Catalogue, effect: EffectOutline) -> bool:
@@ -96,16 +102,16 @@ def undo_approval_digest(params: UndoSagaInput, critical: list[str]) -> str:
 
 
 def _build_approval_request(params: UndoSagaInput, critical: list[str]) -> dict[str, JsonValue]:
-    # Keys and values are hashed into the approval digest. Do not reword them.
+    # The keys are also hashed into the approval digest.
     return {
         "saga": params.saga,
         "who": params.who,
         "why": params.why,
         "critical": "\n".join(critical),
-        "steps": ", ".join(params.steps) if params.steps else "all of it",
+        "steps": ", ".join(params.steps) if params.steps else ALL_STEPS,
         # A signed request needs its own approvals, the first of which records its proof.
         **(
-            {"request": params.request_id, "waived": ", ".join(params.let_stand) or "none"}
+            {"request": params.request_id, "waived": ", ".join(params.let_stand) or NO_WAIVED_STEPS}
             if params.proof
             else {}
         ),

@@ -28,6 +28,7 @@ from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._sensitive import find_secrets, mask_text
+from rescind._core.contract._sentences import LAST_ERROR_PREFIX
 from rescind._core.encryption._config import decode_failure_messages, get_workflow_converter
 from rescind._core.ledger._views import EffectView
 from rescind._core.protocol import _keys
@@ -39,7 +40,6 @@ from rescind._core.protocol._saga_activities import AWAIT_DECISION_ACTIVITY
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.protocol._system_workflows import reconciliation_id, undo_id
 from rescind._core.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY
-from rescind._core.reconciliation._alerts import LAST_ERROR_PREFIX
 from rescind._core.recovery._history_cache import HistoryCache
 from rescind._core.recovery._saga_work import SagaWork
 from rescind._core.worker._existing_activities import unwrap_server_failure

@@ -41,6 +41,7 @@ from rescind._core.contract._errors import (
     raise_if_taken_over,
 )
 from rescind._core.contract._models import FrozenModel
+from rescind._core.contract._sentences import CHILD_ABSENT, CHILD_ALREADY_RUNNING, CHILD_REMAINS, STEP_FAILED
 from rescind._core.protocol._checkpoint import ChildSagaPosition, SagaCheckpoint
 from rescind._core.protocol._formatting import escape_markdown
 from rescind._core.protocol._keys import parse_saga_id, shorten_id
@@ -157,7 +158,7 @@ async def _execute_child_step(
     try:
         result = await context.in_flight.wait_for_step(record.step, task)
     except WorkflowAlreadyStartedError as error:
-        reason = f"a workflow with the id {child_id} is running already"  # do not reword: see below
+        reason = CHILD_ALREADY_RUNNING.format(child_id=child_id)
         context.set_state(record, RecordState.ABSENT, error=reason)
         _raise_child_failure(record, error)
     except ChildWorkflowError as error:
@@ -260,10 +261,8 @@ def _raise_child_failure(record: Record, error: BaseException) -> NoReturn:
     if is_cancelled_exception(error):
         raise asyncio.CancelledError from error
     absent = record.state is RecordState.ABSENT
-    # Do not reword: a workflow may quote the error in a request, which would then need another approval.
-    remaining = "something of it stands, or may stand, so this saga can't go on"
-    outcome = "nothing of it is left" if absent else remaining
-    message = f"{record.step} failed: {record.error} ({outcome})"
+    outcome = CHILD_ABSENT if absent else CHILD_REMAINS
+    message = STEP_FAILED.format(step=record.step, error=record.error, outcome=outcome)
     raise StepFailed(message, step=record.step, absent=absent) from error
 
 

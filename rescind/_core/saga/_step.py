@@ -21,6 +21,13 @@ from rescind._core.contract._errors import (
     get_failure_type,
     raise_if_taken_over,
 )
+from rescind._core.contract._sentences import (
+    STEP_ABSENT,
+    STEP_APPLIED,
+    STEP_FAILED,
+    STEP_IN_DOUBT,
+    STEP_UNSETTLED,
+)
 from rescind._core.contract._tool import AnyTool
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.protocol._locks import render_resources
@@ -293,17 +300,16 @@ def _raise_step_failure(record: Record, error: ActivityError, *, unusable: bool 
     """Raise the step's failure. An `unusable` result takes precedence over the last attempt's error as the cause."""
     if is_cancelled_exception(error):
         raise asyncio.CancelledError from error
-    # Do not reword: a workflow may quote the error in a request, which would then need another approval.
     outcome = {
-        RecordState.ABSENT: "it is proven to have done nothing",
-        RecordState.APPLIED: "it has taken effect, and is undone",
-        RecordState.IN_DOUBT: "nobody can tell whether it took effect",
-    }.get(record.state, "it is not known yet whether it took effect")
+        RecordState.ABSENT: STEP_ABSENT,
+        RecordState.APPLIED: STEP_APPLIED,
+        RecordState.IN_DOUBT: STEP_IN_DOUBT,
+    }.get(record.state, STEP_UNSETTLED)
     cause: BaseException = error
     if unusable:
         cause = ApplicationError(str(record.error), type=get_failure_type(error))
         cause.__cause__ = error
-    message = f"{record.step} failed: {record.error} ({outcome})"
+    message = STEP_FAILED.format(step=record.step, error=record.error, outcome=outcome)
     raise StepFailed(message, step=record.step, absent=record.state is RecordState.ABSENT) from cause
 
 

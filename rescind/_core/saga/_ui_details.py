@@ -12,6 +12,7 @@ from temporalio.api.sdk.v1 import WorkflowMetadata
 from rescind._core.contract._errors import truncate_text
 from rescind._core.contract._models import Grade
 from rescind._core.contract._sensitive import mask_fields
+from rescind._core.contract._sentences import GRADES_PREFIX
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.protocol._formatting import (
     escape_markdown,
@@ -39,9 +40,6 @@ from rescind._core.protocol._status import HISTORICAL_NOTE, SagaStatus
 _MAX_TABLE_ROWS = 30
 
 _STATUSES_BY_LABEL = {status.label: status for status in SagaStatus}
-
-_GRADES_PREFIX = "grades of the compensations: "
-"""Read back from histories: do not change it."""
 
 _STATE_SYMBOLS = {
     RecordState.INTENDED: "…",
@@ -121,13 +119,13 @@ def append_deferred_calls(table: list[str], calls: Sequence[str]) -> list[str]:
 
 def append_grades(table: list[str], grades: Collection[Grade]) -> list[str]:
     """Add a last line to a seal's table, which is all that the history keeps of a local seal."""
-    return [*table, "", _GRADES_PREFIX + ", ".join(grades)] if grades else table
+    return [*table, "", GRADES_PREFIX + ", ".join(grades)] if grades else table
 
 
 def read_grades(table: JsonValue) -> list[Grade]:
     """Return what `append_grades` added to a table."""
     line = str(table[-1]) if isinstance(table, list) and table else ""
-    names = line.removeprefix(_GRADES_PREFIX).split(", ") if line.startswith(_GRADES_PREFIX) else []
+    names = line.removeprefix(GRADES_PREFIX).split(", ") if line.startswith(GRADES_PREFIX) else []
     return [grade for grade in Grade if grade in names]
 
 

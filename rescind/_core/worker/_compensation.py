@@ -23,6 +23,7 @@ from rescind._core.adapters._signature import encode_value, get_payload_converte
 from rescind._core.adapters._step_kind import TOOL_KIND, can_duplicate, get_step_kind, states_sharing
 from rescind._core.contract._errors import error_if_serializable, truncate_and_escape
 from rescind._core.contract._models import Applied, Call, Grade, Receipt, Repeat, Restoration, UndoReason
+from rescind._core.contract._sentences import POSSIBLE_DUPLICATE_MESSAGE
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._results import UndoGo
@@ -34,7 +35,6 @@ from rescind._core.protocol._payloads import (
     has_lookup,
     parse_origin,
 )
-from rescind._core.protocol._report import POSSIBLE_DUPLICATE_MESSAGE
 from rescind._core.protocol._undo_rules import (
     UndoFacts,
     compute_repeat_wait,

@@ -11,6 +11,7 @@ from temporalio import activity
 
 from rescind._core.adapters._lookup import parse_baseline
 from rescind._core.contract._models import Call, Result
+from rescind._core.contract._sentences import POSSIBLE_DUPLICATE_MESSAGE
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._errors import LedgerError, LedgerUnavailable
 from rescind._core.ledger._results import Finished
@@ -22,7 +23,6 @@ from rescind._core.protocol._payloads import (
     UsedResources,
     get_changed_flag,
 )
-from rescind._core.protocol._report import POSSIBLE_DUPLICATE_MESSAGE
 from rescind._core.protocol._states import RecordState
 from rescind._core.worker import _failures
 from rescind._core.worker._attempt import AttemptContext

@@ -11,10 +11,10 @@ from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
 from rescind._core.contract._errors import get_cause_message, truncate_text
+from rescind._core.contract._sentences import WAIT_SUFFIX
 from rescind._core.protocol._payloads import FailedUndo
 from rescind._core.worker._existing_activities import decode_failure, fetch_last_failure
 from rescind._core.worker._failures import TooLate
-from rescind._core.worker._late_requests import WAIT_SUFFIX
 
 _WAIT_TYPES = ("InFlight", "LookupFailed", "TooLate")
 

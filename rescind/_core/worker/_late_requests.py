@@ -8,15 +8,13 @@ from __future__ import annotations
 
 import math
 
+from rescind._core.contract._sentences import WAIT_SUFFIX
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._results import UndoGo
 from rescind._core.worker._attempt import get_activity_state
 
 RETRY_WAIT_PREFIX = "the call is not repeated yet, because "
 """Starts the error of an attempt that made no call, and only waits for the previous request."""
-
-WAIT_SUFFIX = " s (max_provider_delay)"
-"""Ends the error of any attempt that waits for a late request."""
 
 
 def compute_default_wait(tool: AnyTool, unanswered_for: float | None) -> float:

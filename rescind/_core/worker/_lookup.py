@@ -33,6 +33,7 @@ from rescind._core.adapters._lookup import (
 )
 from rescind._core.adapters._step_kind import get_step_kind, is_remote_tool, states_sharing
 from rescind._core.contract._models import Absent, Applied, Call, Unknown, record_reads
+from rescind._core.contract._sentences import FAILED_WITH_PREFIX, LOOKUP_FAILED_PREFIX
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._report import strip_namespace
@@ -345,7 +346,7 @@ async def look_up_stored_step(
                 await look_up_outcome(tool, runtime, read_call(tool, stored), attempt, limit=limit)
             ).result
     except Exception as error:  # noqa: BLE001  (any error is inconclusive)
-        return Unknown(why=f"it failed with {type(error).__name__}: {truncated_message(error)}")
+        return Unknown(why=f"{FAILED_WITH_PREFIX}{type(error).__name__}: {truncated_message(error)}")
 
 
 async def has_twin(runtime: WorkerRuntime, address: EffectAddress, result: Any) -> bool:
@@ -372,7 +373,7 @@ async def doubt_if_taken(
 def to_failed_sighting(tool: AnyTool, attempt: AttemptContext, error: Exception) -> Sighting:
     """Return the sighting of a lookup that raised an error."""
     lookup = get_step_kind(tool).lookup
-    why = f"the lookup failed: {type(error).__name__}: {truncated_message(error)}"
+    why = f"the {LOOKUP_FAILED_PREFIX}{type(error).__name__}: {truncated_message(error)}"
     before = _get_baseline(attempt, is_keyed=lookup.is_keyed) if lookup else None
     return Sighting(Finding.FAILED, Unknown(why=why), before=before, error=error)
 

@@ -11,10 +11,11 @@ from pydantic import JsonValue
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind._core.adapters._declines import ADVICE_PREFIX, format_rejected_undo_advice
+from rescind._core.adapters._declines import format_rejected_undo_advice
 from rescind._core.adapters._step_kind import get_step_kind, has_marker_lookup
 from rescind._core.contract._errors import error_if_serializable
 from rescind._core.contract._models import Applied, Receipt, Restoration, UndoReason
+from rescind._core.contract._sentences import ADVICE_PREFIX, LAST_ATTEMPT_PREFIX, SWEEPER_NAME, WAIT_SUFFIX
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool, get_activity_names
 from rescind._core.ledger._errors import IllegalTransition
 from rescind._core.ledger._results import Busy, LedgerRefusal, UndoDone, UndoGo
@@ -31,7 +32,6 @@ from rescind._core.protocol._payloads import (
 )
 from rescind._core.protocol._saga_activities import CompensateInput
 from rescind._core.protocol._states import RecordState, UndoOutcome
-from rescind._core.protocol._system_workflows import SWEEPER_NAME
 from rescind._core.worker import _runtime, _tool_values
 from rescind._core.worker._attempt import get_activity_state
 from rescind._core.worker._compensation import (
@@ -52,7 +52,7 @@ from rescind._core.worker._failures import (
     truncated_message,
 )
 from rescind._core.worker._isolation import admit_undo, attribute_conflict
-from rescind._core.worker._late_requests import WAIT_SUFFIX, get_repeat_delay
+from rescind._core.worker._late_requests import get_repeat_delay
 from rescind._core.worker._outages import LookupFailed
 from rescind._core.worker._versions import add_version_note
 from rescind.evidence import Conflict, classify_error
@@ -226,7 +226,7 @@ class _UndoAttempt:
         await self._record_outcome(admission, outcome, error=message)
         evidence = classify_error(error, self.tool.proves)
         is_exhausted = admission.tries >= self.max_attempts and not not_sent
-        reason = f"all {admission.tries} attempts failed, the last with {message}"
+        reason = f"all {admission.tries} attempts failed, {LAST_ATTEMPT_PREFIX}{message}"
         if self._explicit and not not_sent:
             failure = await self._explicit.to_failure(error, evidence.retry_after)
             if failure.non_retryable and is_exhausted:  # otherwise a rollback makes the remaining attempts

@@ -15,9 +15,9 @@ from temporalio.worker import Worker
 
 from rescind import RescindPlugin
 from rescind._core.contract._errors import get_cause_message
+from rescind._core.contract._sentences import SWEEPER_NAME
 from rescind._core.identity._verifier import ProofVerifier
 from rescind._core.ledger._report import strip_namespace
-from rescind._core.protocol._system_workflows import SWEEPER_NAME
 from rescind._core.recovery._keep import KeepSagaInput
 from rescind._operator._submit import send_keep
 from rescind.cli import Server, Stopped

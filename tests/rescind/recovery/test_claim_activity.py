@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 from temporalio.exceptions import ApplicationError
 
+from rescind._core.contract._sentences import SWEEPER_NAME
 from rescind._core.ledger._recovery import Extent
 from rescind._core.protocol._report import StepCounts, count_by_status
-from rescind._core.protocol._system_workflows import SWEEPER_NAME
 from rescind._core.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult
 from rescind._core.recovery._undo_workflow import undo_approval_digest
 from rescind._core.worker import _workflow_status

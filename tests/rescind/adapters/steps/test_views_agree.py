@@ -28,9 +28,9 @@ from rescind import (
     get_saga_report,
     undoable_remote,
 )
+from rescind._core.contract._sentences import POSSIBLE_DUPLICATE_MESSAGE
 from rescind._core.ledger._report import build_report_from_ledger
 from rescind._core.ledger._search import LabeledSaga, SagaSearch
-from rescind._core.protocol._report import POSSIBLE_DUPLICATE_MESSAGE
 from rescind._core.saga._registry import QUERY
 from rescind._operator._formatting import format_step_note
 from rescind.ledger import Ledger
