@@ -123,6 +123,9 @@ def undoable_tool(
         results.store,
     )
     vars(do)["rescind_refusals"] = refusals  # for the warning of a catch-all
+    vars(do)["rescind_declared_types"] = {  # the signature lacks rules such as `WHOLE`
+        key: info.rebuild_annotation() for key, info in function.arguments.model_fields.items()
+    }
     setattr(
         do,
         _WRAPPED_ATTRIBUTE,

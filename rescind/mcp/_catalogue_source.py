@@ -53,8 +53,8 @@ class CatalogueSource:
     async def read(self, call: ToolCall) -> JsonObject:
         """Run the activity in this process, because a read must not wait for Temporal."""
         tool, key = self._served[call.name], uuid.uuid4().hex
-        params = Call[Any](request=parse_request(tool, call), key=key, undo_key=key)
-        run = ActivityEnvironment().run
+        run = ActivityEnvironment().run  # the arguments are checked with the converter that will decode them
+        params = Call[Any](request=run(parse_request, tool, call), key=key, undo_key=key)
         try:
             async with asyncio.timeout(tool.timeout.total_seconds()):
                 is_async = inspect.iscoroutinefunction(tool.forward)

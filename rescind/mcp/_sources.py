@@ -12,6 +12,7 @@ from rescind.mcp._responses import CallRejected, JsonObject, ToolCall, shorten
 from rescind.mcp._workflows import ChangeInput
 from rescind.mcp.declarations import UndoPreview
 from rescind.parsing import explain_validation_error, validate_new_input
+from rescind.plans._activity_calls import check_call_arguments
 
 _MAX_PROBLEMS, _MAX_PROBLEM_CHARS = 10, 500
 
@@ -84,7 +85,9 @@ class ToolSource(Protocol):
 def parse_request(tool: Tool[Any, Any], call: ToolCall) -> Request:
     """Return the tool's request, or raise `CallRejected`."""
     try:
-        request: Request = validate_new_input(tool.request_type, call.arguments)
+        request: Request = validate_new_input(
+            tool.request_type, check_call_arguments(tool.request_type, call.arguments)
+        )
     except ValidationError as error:
         problems = (
             explain_validation_error(tool.request_type, detail).about(".".join(map(str, detail["loc"])))

@@ -10,6 +10,7 @@ from temporalio.exceptions import ApplicationError
 from rescind import Saga
 from rescind.history import UndoChangesInput, UndoChangesResult, undo_changes
 from rescind.parsing import validate_new_input
+from rescind.plans._activity_calls import check_call_arguments
 from rescind.saga import get_worker_catalogue
 
 CHANGE_WORKFLOW = "rescind.McpChange"
@@ -41,7 +42,9 @@ class ChangeWorkflow:
         if tool is None:
             message = f"the worker has no tool {params.tool!r}; restart all clients that use this server"
             raise ApplicationError(message, type="SagaRefused", non_retryable=True)
-        request = validate_new_input(tool.request_type, params.request)
+        request = validate_new_input(
+            tool.request_type, check_call_arguments(tool.request_type, params.request)
+        )
         async with Saga(approved=[tool.name] if params.is_pre_approved else []) as saga:
             result = await saga.step(tool, request)
             await saga.commit(final=True)

@@ -9,8 +9,10 @@ from typing import Any, NamedTuple
 
 from pydantic import BaseModel
 from pydantic.errors import PydanticUserError
-from pydantic_core import ErrorDetails
+from pydantic.json_schema import GenerateJsonSchema
+from pydantic_core import ErrorDetails, core_schema
 
+from rescind._core.adapters._signature import build_declared_model
 from rescind._core.contract._errors import truncate_text
 from rescind.parsing._schema_walker import Schema, walk_schemas
 from rescind.parsing._source_map import ValuePath
@@ -113,16 +115,32 @@ def find_field_names(model: type[BaseModel], path: ValuePath) -> set[str]:
     return {name for schema in find_schemas_at(model, path) for name in schema.get("properties", ())}
 
 
+class _SchemaWithStrictness(GenerateJsonSchema):
+    def int_schema(self, schema: core_schema.IntSchema) -> dict[str, Any]:
+        """Show a field's own `strict`. That of its model does not count, because every `Request` has it."""
+        return super().int_schema(schema) | {"strict": schema.get("strict", False)}
+
+
 @lru_cache(maxsize=32)
 def _get_schema_or_empty(model: type[BaseModel]) -> dict[str, Any]:
     try:
-        return model.model_json_schema()
-    except PydanticUserError:  # a field type has no JSON Schema
+        return (build_declared_model(model) or model).model_json_schema(
+            schema_generator=_SchemaWithStrictness
+        )
+    except (PydanticUserError, TypeError):  # a field type has no JSON Schema, or an override takes no options
         return {}
 
 
 def find_schemas_at(model: type[BaseModel], path: ValuePath) -> list[Schema]:
     """Return the schemas at `path`, skipping Pydantic's union member labels."""
+    # The items of a long list share one entry of the cache, because a workflow may check thousands in one task.
+    return list(
+        _walk_to_schemas(model, tuple(min(name, 100) if type(name) is int else name for name in path))
+    )
+
+
+@lru_cache(maxsize=256)
+def _walk_to_schemas(model: type[BaseModel], path: ValuePath) -> list[Schema]:
     root = _get_schema_or_empty(model)
     definitions = root.get("$defs", {})
     schemas = list(walk_schemas([root], definitions))
@@ -133,8 +151,10 @@ def find_schemas_at(model: type[BaseModel], path: ValuePath) -> list[Schema]:
 
 
 def _iter_child_schemas(schema: Schema, name: str | int) -> Iterator[dict[str, Any]]:
-    if isinstance(name, int):
-        child = schema.get("items")
+    if member := schema.get("discriminator", {}).get("mapping", {}).get(str(name)):
+        child = {"$ref": member} if isinstance(member, str) else member
+    elif isinstance(name, int):
+        child = next(iter(schema.get("prefixItems", ())[name:]), schema.get("items"))
     else:
         child = schema.get("properties", {}).get(name, schema.get("additionalProperties"))
     if isinstance(child, dict):

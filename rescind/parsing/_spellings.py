@@ -56,6 +56,7 @@ def respell_scalar(
 
     An integer field may count cents without declaring it, and 42.00 would then be read as 0.42. A decimal therefore
     stays as it is if its two places, the field's name or a `currency` field beside it suggest an amount.
+    A strict field takes no decimal.
     """
     if isinstance(value, bool) or not isinstance(value, str | float):
         return value
@@ -67,14 +68,21 @@ def respell_scalar(
         return float(text)
     if is_number and "integer" in types:
         number, is_decimal = Decimal(text), isinstance(value, float) or "." in text
-        is_small = any(schema.get("maximum", 1_000) < 1_000 for schema in schemas)
-        may_be_money = _MONEY_NAME.search(name) or ((has_currency or ".00" in text) and not is_small)
-        return value if number != int(number) or (is_decimal and may_be_money) else int(number)
+        may_be_money = _MONEY_NAME.search(name) or (
+            (has_currency or ".00" in text) and not has_small_maximum(schemas)
+        )
+        takes_no_decimal = may_be_money or any(schema.get("strict") for schema in schemas)
+        return value if number != int(number) or (is_decimal and takes_no_decimal) else int(number)
     with suppress(ValueError):
         parsed = from_json(text)
         if json.dumps(parsed) == value and not isinstance(parsed, dict | list):  # such as null or 1e+20
             return parsed
     return value
+
+
+def has_small_maximum(schemas: Sequence[Schema]) -> bool:
+    """Return whether a field's limit is too low for an amount in cents."""
+    return any(schema.get("maximum", schema.get("exclusiveMaximum", 1_001) - 1) < 1_000 for schema in schemas)
 
 
 def respell_text(text: str, schemas: Sequence[Schema]) -> str:

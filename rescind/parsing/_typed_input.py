@@ -1,18 +1,20 @@
 """Reads what a person typed: accepts other spellings of a value, and quotes the typed text in errors.
 
 This is separate from the models and from `validate_new_input`, because workflows run those. A call that they rejected
-in a workflow's history must be rejected again on replay.
+in a workflow's history must be rejected again on replay, so a workflow uses this module only behind a patch.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, cast
 
 from pydantic import BaseModel, JsonValue, ValidationError
 from pydantic_core import ErrorDetails
 
+from rescind._core.contract._models import NEW
 from rescind.parsing import _spellings
+from rescind.parsing._activity_arguments import find_suspect_arguments, list_declared_errors, locate_error
 from rescind.parsing._document import Document
 from rescind.parsing._error_messages import TYPED_KEY, find_field_names, find_schemas_at, format_input_value
 from rescind.parsing._source_map import ValuePath
@@ -20,6 +22,8 @@ from rescind.parsing._validate_input import ModelT, validate_new_input
 
 _MAX_PASSES = 3
 """A conversion can reveal another error, such as a date in the object that has just been put in a list."""
+
+_PROBE = 0.123456789
 
 AmountReader: TypeAlias = Callable[[str, JsonValue], tuple[int, str] | None]
 """Returns the minor units and the currency that a text names, given the value of the `currency` field."""
@@ -34,12 +38,17 @@ class AmountError(ValueError):
 
 
 class TypedInput:
-    """One input, with the original of each value that was converted. A path starts at the input's root."""
+    """One input, with the original of each value that was converted. A path starts at the input's root.
+
+    Attributes:
+        decimals: Each decimal that was read as an integer, with that integer if its field has no small maximum.
+    """
 
     def __init__(self, document: Document | None = None) -> None:
         self._document = document
         self._originals: dict[ValuePath, JsonValue] = {}
         self._reasons: dict[ValuePath, str] = {}
+        self.decimals: dict[ValuePath, int | None] = {}
 
     def validate(
         self, model: type[ModelT], value: JsonValue, path: ValuePath = (), durations: Collection[str] = ()
@@ -59,14 +68,33 @@ class TypedInput:
         """
         for _ in range(_MAX_PASSES):
             earlier, value = value, _copy_tree(value)
-            try:
-                validate_new_input(model, value)
-            except ValidationError as error:
-                for detail in error.errors(include_url=False):
-                    self._convert(model, value, detail, (*path, *detail["loc"]), durations)
+            suspects = find_suspect_arguments(model, value)
+            for index, error in enumerate(add_model_errors(model, value, suspects)):
+                # No member of a union takes a suspect as it is, so the labels of the members can be skipped.
+                location = locate_error(value, error)[0] if index < len(suspects) else error["loc"]
+                if (parent := _find_parent(value, {**error, "loc": location})) is not None:
+                    self._convert(model, value, parent, error, (*path, *location), durations=durations)
             if repr(value) == repr(earlier):  # 1.0 equals 1
                 break
         return value
+
+    def find_refused_arguments(
+        self, model: type[BaseModel], value: JsonValue, path: ValuePath = ()
+    ) -> list[ErrorDetails]:
+        """Return the errors in an activity's arguments that its request model does not find.
+
+        A value that `respell_scalar` reads as an integer, such as `nights: 2.0`, is no error even if it stays
+        unconverted, because the activity receives that integer. The same holds for an amount of "4200".
+        """
+        return [
+            error
+            for error in find_suspect_arguments(model, value)
+            if not (
+                error["type"] == "int_type"
+                or (_is_amount_error(error) and str(error["input"]).lstrip("-").isdigit())
+            )
+            or type(self._respell_scalar(model, error, (*path, *locate_error(value, error)[0]))) is not int
+        ]
 
     def quote(self, error: ErrorDetails, path: ValuePath) -> ErrorDetails:
         """Return the error about the value at `path`, with that value as it was typed."""
@@ -90,34 +118,45 @@ class TypedInput:
         text = self._document.places.written.get(path) if self._document and is_scalar else None
         return text if text and not text.startswith(("*", '"', "'")) else None
 
+    def _respell_scalar(self, model: type[BaseModel], error: ErrorDetails, path: ValuePath) -> JsonValue:
+        value, location = error["input"], error["loc"]
+        schemas = find_schemas_at(model, location)
+        if error["type"] == "int_type":  # the schema omits some fields, such as one given by its second alias
+            schemas.append({"type": "integer"})
+        name = next((part for part in reversed(path) if isinstance(part, str)), "")
+        typed = self._find_text(value, path) or str(value)
+        has_currency = _has_currency(model, error, path[-1])
+        result = _spellings.respell_scalar(value, typed, name, schemas, has_currency=has_currency)
+        if type(result) is int and "." in str(value):
+            self.decimals[path] = None if _spellings.has_small_maximum(schemas) else result
+        return result
+
     def _convert(
         self,
         model: type[BaseModel],
         root: JsonValue,
+        parent: Any,
         error: ErrorDetails,
         path: ValuePath,
+        *,
         durations: Collection[str],
     ) -> None:
-        location = error["loc"]
-        if (parent := _find_parent(root, error)) is None:
-            return
-        key, value = location[-1], error["input"]
+        key, value, location = path[-1], error["input"], error["loc"]
         cause, schemas = error.get("ctx", {}).get("error"), find_schemas_at(model, location)
-        has_currency = isinstance(key, str) and "currency" in find_field_names(model, location[:-1])
         try:
             if isinstance(cause, AmountError):
-                if has_currency and (money := cause.read(str(value), parent.get("currency"))):
-                    parent[key], parent["currency"] = money[0], parent.get("currency") or money[1]
+                if _has_currency(model, error, key) and (
+                    money := cause.read(str(value), parent.get("currency"))
+                ):
+                    if not parent.get("currency"):
+                        _fill_currency(model, root, parent, _get_parent_location(error, key), money[1])
+                    parent[key] = money[0]
             elif error["type"] in ("list_type", "set_type", "frozen_set_type", "tuple_type"):
                 parent[key] = _spellings.respell_list(value, find_schemas_at(model, (*location, 0)))
             elif key in durations and isinstance(value, str) and not value.strip()[-1:].isdigit():
                 parent[key] = _spellings.respell_duration(value)
             elif error["type"] in ("int_type", "int_from_float", "float_type", "bool_type"):
-                name = next((part for part in reversed(location) if isinstance(part, str)), "")
-                typed = self._find_text(value, path) or str(value)
-                parent[key] = _spellings.respell_scalar(
-                    value, typed, name, schemas, has_currency=has_currency
-                )
+                parent[key] = self._respell_scalar(model, error, path)
             elif isinstance(value, str):
                 parent[key] = _spellings.respell_text(value, schemas)
         except ValueError as reason:
@@ -126,11 +165,106 @@ class TypedInput:
             self._originals.setdefault(path, value)
 
 
-def _copy_tree(value: JsonValue) -> JsonValue:
-    """Unlike `deepcopy`, separate the places that a YAML alias joins, because their fields can differ in type."""
+def add_model_errors(
+    model: type[BaseModel], value: JsonValue, errors: list[ErrorDetails]
+) -> list[ErrorDetails]:
+    """Return the errors, followed by those that `validate_new_input` finds in other places."""
+    try:
+        validate_new_input(model, value)
+    except ValidationError as error:
+        paths = {locate_error(value, each)[0] for each in errors}
+        return errors + [
+            each for each in error.errors(include_url=False) if locate_error(value, each)[0] not in paths
+        ]
+    return errors
+
+
+def _is_amount_error(error: ErrorDetails) -> bool:
+    return isinstance(error.get("ctx", {}).get("error"), AmountError)
+
+
+def _get_parent_location(error: ErrorDetails, key: str | int) -> ValuePath:
+    """Return the location before `key`, which the label of a union's member may follow."""
+    return error["loc"][: max(index for index, name in enumerate(error["loc"]) if name == key)]
+
+
+def _has_currency(model: type[BaseModel], error: ErrorDetails, key: str | int) -> bool:
+    return isinstance(key, str) and "currency" in find_field_names(model, _get_parent_location(error, key))
+
+
+def _fill_currency(
+    model: type[BaseModel], root: JsonValue, parent: Any, location: ValuePath, code: str
+) -> None:
+    """Set the omitted `currency` field of `parent` to an amount's currency, in the case that the field expects.
+
+    Raises:
+        ValueError: Another amount relies on the field's default, as in `amount: 4200, fee: 1.00 USD`.
+    """
+    field = (*location, "currency")
+    schemas = find_schemas_at(model, field)
+    is_default = any(str(schema.get("default")).lower() == code for schema in schemas)
+    is_required = any("currency" in schema.get("required", ()) for schema in find_schemas_at(model, location))
+    if not (is_default or is_required) and (other := _find_bare_amount(model, root, parent, location)):
+        raise ValueError(
+            f"{code.upper()} would also become the currency of {other}. State the currency in the field `currency`"
+        )
+    parent["currency"] = code
+    samples = (each for schema in schemas for each in (schema.get("default"), *schema.get("examples", ())))
+    if str(next(filter(None, samples), "")).isupper() or any(
+        error["loc"][: len(field)] == field for error in list_declared_errors(model, root, context=NEW)
+    ):
+        parent["currency"] = code.upper()
+
+
+def _find_bare_amount(
+    model: type[BaseModel], root: JsonValue, parent: Any, location: ValuePath
+) -> str | None:
+    """Return the name of an amount in or below `parent` that has no currency of its own, and is not zero.
+
+    An amount is the field `amount`, or one that declares `WHOLE`. Only a validator knows the latter, so each number and
+    reference is replaced with a fraction, which that validator rejects.
+    """
+
+    def probe(value: Any, path: ValuePath) -> Any:
+        if isinstance(value, list):
+            return [probe(item, (*path, index)) for index, item in enumerate(cast("list[object]", value))]
+        if not isinstance(value, dict) or "$ref" in value or "$literal" in value:
+            return (
+                _PROBE
+                if value and (isinstance(value, dict) or str(value).lstrip("-").isdigit())
+                else cast("Any", value)
+            )
+        fields = {
+            key: each
+            for schema in find_schemas_at(model, path)
+            for key, each in schema.get("properties", {}).items()
+        }
+        given = {key: each["default"] for key, each in fields.items() if each.get("default")} | cast(
+            "Any", value
+        )
+        return (
+            given
+            if path != location and "currency" in fields
+            else {key: probe(item, (*path, key)) for key, item in given.items()}
+        )
+
+    probed = probe(parent, location)
+    names = (
+        ".".join(map(str, error["loc"][len(location) :]))
+        for error in list_declared_errors(model, _copy_tree(root, (parent, probed)), context=NEW)
+        if _is_amount_error(error) and error["input"] == _PROBE
+    )
+    return "amount" if probed.get("amount") == _PROBE else next(names, None)
+
+
+def _copy_tree(value: JsonValue, swap: tuple[JsonValue, JsonValue] = (None, None)) -> JsonValue:
+    """Unlike `deepcopy`, separate the places that a YAML alias joins, because their fields can differ in type.
+
+    The copy has the second object of `swap` in place of the first.
+    """
     if isinstance(value, dict):
-        return {key: _copy_tree(item) for key, item in value.items()}
-    return [_copy_tree(item) for item in value] if isinstance(value, list) else value
+        return swap[1] if value is swap[0] else {key: _copy_tree(item, swap) for key, item in value.items()}
+    return [_copy_tree(item, swap) for item in value] if isinstance(value, list) else value
 
 
 def _find_parent(root: JsonValue, error: ErrorDetails) -> Any:

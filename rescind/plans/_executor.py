@@ -16,7 +16,13 @@ from rescind._core.contract._errors import StepFailed, get_cause_message
 from rescind._core.contract._sensitive import find_secrets, find_sensitive_names, mask_fields
 from rescind._core.contract._tool import AnyTool, Catalogue
 from rescind._core.saga._saga import Saga, get_saga_context
-from rescind.plans._expressions import UnresolvedReferenceError, get_dependencies, resolve_expressions
+from rescind.plans._activity_calls import check_resolved_arguments
+from rescind.plans._expressions import (
+    UnresolvedReferenceError,
+    get_dependencies,
+    resolve_expressions,
+    unwrap_literals,
+)
 from rescind.plans._payloads import (
     ExecutedStep,
     FailedStep,
@@ -167,6 +173,7 @@ class PlanExecutor:
         try:
             data = resolve_expressions(arguments, self._results)
             request: BaseModel = tool.request_type.model_validate_json(to_json(data))
+            check_resolved_arguments(tool.request_type, data, unwrap_literals(arguments))
         except (UnresolvedReferenceError, ValidationError) as error:
             # Do not reword: this becomes `ReplanRequest.error`, which would then need another approval.
             message = f"{step.id} was not begun, since {tool.name} does not take its arguments: {error}"

@@ -134,6 +134,7 @@ class ProblemCode(StrEnum):
     """The tool's request model rejects the arguments."""
     BAD_REFERENCE = "bad_reference"
     WRONG_TYPE = "wrong_type"
+    """A reference does not fit its field. As a warning: a decimal such as 1200.0 is read as an integer."""
     MAY_BE_MISSING = "may_be_missing"
     """A reference can be null or missing, and has no `otherwise`."""
     CYCLE = "cycle"

@@ -129,7 +129,8 @@ def _parse_quoted_integer(value: Any) -> Any:
 WHOLE = WhenNew(_validate_integer_amount, first=True)
 """Validator for a field that holds an amount in the currency's smallest unit, as ISO 4217 defines it.
 
-If the model also has a `currency` field, a plan or an input file may give both as `42.00 EUR`.
+If the model also has a `currency` field, a plan or an input file may give both as `42.00 EUR`. That is refused if
+it would change the currency of another amount. On an `undoable` activity, it works on a parameter and in its fields.
 """
 
 _WHOLE_AT_STRIPE = WhenNew(partial(_validate_integer_amount, at_stripe=True), first=True)

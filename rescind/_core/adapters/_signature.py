@@ -15,6 +15,7 @@ from types import SimpleNamespace
 from typing import Annotated, Any, cast
 
 from pydantic import (
+    BaseModel,
     GetCoreSchemaHandler,
     GetJsonSchemaHandler,
     JsonValue,
@@ -31,6 +32,7 @@ from temporalio import activity, workflow
 from temporalio.api.common.v1 import Payload
 from temporalio.converter import PayloadConverter, value_to_type
 
+from rescind._core.adapters._declared_types import to_checkable_type
 from rescind._core.contract._activity_checks import read_signature
 from rescind._core.contract._errors import ToolRefused
 from rescind._core.contract._models import Request, Result
@@ -107,15 +109,23 @@ def get_payload_converter() -> PayloadConverter:
     return activity.payload_converter() if activity.in_activity() else PayloadConverter.default
 
 
-class _DecodableAs:
-    """Annotates a field whose JSON value must be convertible to `hint`, an activity's parameter or return type."""
+def has_worker_converter() -> bool:
+    """Return whether `get_payload_converter` knows the application's converter."""
+    return workflow.in_workflow() or activity.in_activity()
 
-    def __init__(self, hint: Any) -> None:
-        self.hint = hint
-        self._adapter: TypeAdapter[Any] | None = None
+
+class _DecodableAs:
+    """Annotates a field whose JSON value must be convertible to `hint`, an activity's parameter or return type.
+
+    `declared` is the same type with its `Annotated` rules, which no converter sees.
+    """
+
+    def __init__(self, hint: Any, declared: Any = Any) -> None:
+        self.hint, self.declared = hint, declared
+        self.adapter: TypeAdapter[Any] | None = None
         # Only the application's converter may know the type.
         with suppress(Exception), warnings.catch_warnings(action="ignore"):
-            self._adapter = TypeAdapter(hint)
+            self.adapter = TypeAdapter(hint)
 
     def __get_pydantic_core_schema__(self, _: Any, __: GetCoreSchemaHandler) -> CoreSchema:
         """Reject plan arguments that the activity could not decode."""
@@ -138,8 +148,8 @@ class _DecodableAs:
             return value
         # Any one check suffices, and only Pydantic's does not walk the value in Python.
         with suppress(Exception):
-            if self._adapter:
-                self._adapter.validate_json(to_json(value))
+            if self.adapter:
+                self.adapter.validate_json(to_json(value))
                 return value
         with suppress(Exception):
             value_to_type(self.hint, value)
@@ -191,6 +201,7 @@ class AdaptedSignature:
         target = _get_call_target(function)
         hints = typing.get_type_hints(getattr(target, "func", target))
         self._annotations = typing.get_type_hints(getattr(target, "func", target), include_extras=True)
+        self._declared_types = getattr(target, "rescind_declared_types", self._annotations)
         declared = list(inspect.signature(target).parameters.values())
         if declared and not inspect.ismethod(target) and declared[0].name == "self":
             del declared[0]
@@ -228,7 +239,9 @@ class AdaptedSignature:
         return create_model(f"{name}_result", __base__=base, __doc__=f"The result of {name}.", value=value)
 
     def _annotate(self, name: str, kind: Any) -> Any:
-        return Annotated[Any, _DecodableAs(kind), DeclaredAs(self._annotations.get(name))]
+        is_variadic = name in self.parameters and self.parameters[name].is_variadic
+        declared = kind if is_variadic else self._declared_types.get(name, kind)
+        return Annotated[Any, _DecodableAs(kind, declared), DeclaredAs(self._annotations.get(name))]
 
     def encode_arguments(self, args: Sequence[Any], converter: PayloadConverter) -> dict[str, Any] | None:
         """Return the request fields of a call, or None if it has too many arguments."""
@@ -333,7 +346,31 @@ def is_wrapped_result(model: type[Result]) -> bool:
 
 def get_wrapped_type(model: type[Result]) -> Any:
     """Return the activity's return type, given the model that wraps its values."""
-    return next(item.hint for item in model.model_fields["value"].metadata if isinstance(item, _DecodableAs))
+    return get_field_types(model)["value"].hint
+
+
+def get_field_types(model: type[BaseModel]) -> dict[str, _DecodableAs]:
+    """Return the types of the fields that hold an activity's values as JSON."""
+    return {
+        name: item
+        for name, field in model.model_fields.items()
+        for item in field.metadata
+        if isinstance(item, _DecodableAs)
+    }
+
+
+@functools.lru_cache(maxsize=256)
+def build_declared_model(model: type[BaseModel]) -> type[BaseModel] | None:
+    """Return an activity's request model with the parameters' `Annotated` rules, or None for any other model."""
+    fields: dict[str, Any] = {
+        name: (
+            Annotated[Any, _DecodableAs(to_checkable_type(kind.declared))],
+            model.model_fields[name].default,
+        )
+        for name, kind in get_field_types(model).items()
+    }
+    with warnings.catch_warnings(action="ignore", category=UserWarning):  # for names such as `schema`
+        return create_model(model.__name__, **fields) if fields else None
 
 
 def _is_serialized_result(value: object) -> bool:

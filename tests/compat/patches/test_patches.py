@@ -59,6 +59,10 @@ async def test_history_that_ended_a_long_task_with_a_timer_replays() -> None:
     await replay("rescind-ends-quick-task-with-step", FOLDER / "before")
 
 
+async def test_history_that_cut_off_a_fraction_replays() -> None:
+    await replay("rescind-checks-activity-arguments", FOLDER / "before")
+
+
 async def test_settled_step_replays_without_its_lookup(monkeypatch: pytest.MonkeyPatch) -> None:
     scenario = find_scenario_module("rescind-settles-by-one-name")
     monkeypatch.delitem(UNDOABLE_ACTIVITIES, "lose_parcel")
