@@ -3,6 +3,7 @@
 import re
 from collections.abc import Mapping
 from datetime import timedelta
+from typing import Annotated
 
 from pydantic import Field, JsonValue
 from temporalio import activity
@@ -10,6 +11,7 @@ from temporalio import activity
 from activities.settings import settings
 from rescind import Call, Repeat, Request, Result, Risk, Tool, escape_control_characters
 from rescind.evidence.http import proves
+from rescind.parsing._aliases import AliasFrom
 from rescind.tools.webhook._client import Webhook, identify_webhook_host
 
 LONGEST = 40_000
@@ -21,7 +23,7 @@ _TRUNCATED_ENTITY_PATTERN = re.compile(r"&[a-z]{0,3}$")
 class Notify(Request):
     """Post a message to the chat webhook configured under the alias `webhook`. Markup in the text is interpreted."""
 
-    webhook: str
+    webhook: Annotated[str, AliasFrom(lambda: settings().chat_webhooks)]
     text: str = Field(min_length=1, max_length=LONGEST)
 
 

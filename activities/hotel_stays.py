@@ -15,7 +15,10 @@ BLIND_SUPPLIER = BookingClient("the hotel supplier without idempotency keys", "h
 
 
 class BookRoom(Request):
-    """Book hotel rooms. `arrival` is a date such as 2026-11-30. The flexible rate has no cancellation fee."""
+    """Book hotel rooms. `arrival` is a date such as 2026-11-30. The flexible rate has no cancellation fee.
+
+    Prefer `hotels.book`, unless the goal asks for the supplier without lookups.
+    """
 
     hotel: Annotated[str, Field(min_length=1, max_length=200)]
     guest: Annotated[str, Field(min_length=1, max_length=200)]

@@ -4,13 +4,14 @@ import functools
 import json
 import os
 from collections.abc import Callable, Mapping
-from typing import Annotated, Any, TypeVar, cast
+from typing import Annotated, Any, TypeAlias, TypeVar, cast
 
 from pydantic import BaseModel, ConfigDict, Field, SecretStr, ValidationError
 from pydantic_core import ErrorDetails
 
 from rescind.evidence import Refused
 from rescind.parsing import Unreadable, explain_validation_error, parse_document
+from rescind.parsing._aliases import AliasFrom
 
 T = TypeVar("T")
 SettingsT = TypeVar("SettingsT", bound="ToolSettings")
@@ -70,10 +71,9 @@ class ToolSettings(BaseModel):
 
     def database(self, alias: str) -> str:
         """Return the database's connection string. Raise `Refused` if the alias is unknown."""
-        if "databases" not in self.model_fields_set and any(map(os.environ.get, _LIBPQ_TARGET_VARIABLES)):
-            # libpq completes an empty connection string from its variables.
-            return get_configured_entry("database", "RESCIND_DATABASES", {"default": ""}, alias)
-        return get_configured_entry("database", "RESCIND_DATABASES", self.databases, alias).get_secret_value()
+        return get_configured_entry(
+            "database", "RESCIND_DATABASES", _list_databases(self), alias
+        ).get_secret_value()
 
     def git_remote(self, alias: str) -> str:
         """Return the git remote's URL or path. Raise `Refused` if the alias is unknown."""
@@ -100,6 +100,17 @@ class ToolSettings(BaseModel):
 def settings() -> ToolSettings:
     """Return the tools' settings for the current environment."""
     return load_settings(ToolSettings)
+
+
+def _list_databases(configured: ToolSettings) -> Mapping[str, SecretStr]:
+    if "databases" not in configured.model_fields_set and any(map(os.environ.get, _LIBPQ_TARGET_VARIABLES)):
+        return {"default": SecretStr("")}  # libpq completes an empty connection string from its variables
+    return configured.databases
+
+
+DatabaseAlias: TypeAlias = Annotated[str, AliasFrom(lambda: _list_databases(settings()))]
+FolderAlias: TypeAlias = Annotated[str, AliasFrom(lambda: settings().file_roots)]
+WebhookAlias: TypeAlias = Annotated[str, AliasFrom(lambda: settings().webhooks)]
 
 
 def load_settings(model: type[SettingsT]) -> SettingsT:

@@ -58,6 +58,8 @@ _CLEANUP_RESERVE_SECONDS = 12.0
 class DeployContainer(Request):
     """Run a service from a local image. No ports are published, as they would clash with the previous revision.
 
+    The worker needs a Docker engine. If `ecs.deploy` is offered too, use that unless the goal names this engine.
+
     Attributes:
         service: Service name. At most one revision stays running.
         image: An image already on the engine. It is never pulled.

@@ -10,8 +10,10 @@ from rescind import Request
 class DeployService(Request):
     """Deploy an image as an ECS service. An existing service keeps all settings not specified here.
 
+    Prefer this to `container.deploy`, unless the goal names Docker as the place to run the service.
+
     Attributes:
-        cluster: An existing cluster.
+        cluster: An existing cluster. Use `default`, AWS's default cluster, unless another is named.
         service: Name of the service and of its task definition family.
         image: Container image.
         command: Command to run. If empty, the current command or the image's default is used.

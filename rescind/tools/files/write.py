@@ -26,6 +26,7 @@ from rescind import (
     time_left,
 )
 from rescind.evidence import Conflict, NothingHappened
+from rescind.tools._settings import FolderAlias
 from rescind.tools._system_names import identify_host
 from rescind.tools.files._safe_file import FileLocation, FileSnapshot, identify_folder, open_file_location
 
@@ -51,7 +52,7 @@ class WriteFile(Request):
         text: The complete content, written as UTF-8.
     """
 
-    folder: str
+    folder: FolderAlias
     path: Annotated[str, Field(min_length=1, max_length=1_000), AfterValidator(_validate_relative_path)]
     text: Annotated[str, Field(max_length=200_000)]
 

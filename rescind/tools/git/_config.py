@@ -5,9 +5,11 @@ import re
 import subprocess
 from contextlib import suppress
 from pathlib import Path
+from typing import Annotated, TypeAlias
 from urllib.parse import unquote
 
 from rescind.evidence import Refused
+from rescind.parsing._aliases import AliasFrom
 from rescind.tools._settings import get_configured_entry, settings
 from rescind.tools._system_names import format_address, identify_directory
 from rescind.tools.git._process import find_git_executable
@@ -54,10 +56,17 @@ def _has_configured_remotes() -> bool:
     return "git_remotes" in settings().model_fields_set
 
 
+def _list_remotes() -> list[str]:
+    return list(settings().git_remotes) if _has_configured_remotes() else _query_git("remote").splitlines()
+
+
+RemoteAlias: TypeAlias = Annotated[str, AliasFrom(_list_remotes)]
+
+
 def _resolve_url(alias: str) -> str:
     if _has_configured_remotes():
         return settings().git_remote(alias)
-    names = {name: name for name in _query_git("remote").splitlines()}
+    names = {name: name for name in _list_remotes()}
     name = get_configured_entry("git remote", "RESCIND_GIT_REMOTES", names, alias)
     url = _query_git("remote", "get-url", "--push", "--", name)
     if _is_local_path(url):

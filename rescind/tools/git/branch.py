@@ -22,7 +22,7 @@ from rescind import (
     remembered,
 )
 from rescind.evidence import Conflict, Refused, Unproven
-from rescind.tools.git._config import identify_remote
+from rescind.tools.git._config import RemoteAlias, identify_remote
 from rescind.tools.git._remote import (
     GitRemote,
     RefUpdate,
@@ -58,7 +58,7 @@ class CreateBranch(Request):
         from_ref: Branch, tag or full ref name to start from.
     """
 
-    remote: str
+    remote: RemoteAlias
     branch: RefName
     from_ref: RefName = "main"
 

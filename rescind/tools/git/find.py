@@ -8,6 +8,7 @@ from temporalio import activity
 
 from rescind import Call, Request, Result, Tool
 from rescind.evidence import Refused
+from rescind.tools.git._config import RemoteAlias
 from rescind.tools.git._remote import open_git_remote, treat_errors_as_no_effect
 from rescind.tools.git.branch import RefName
 
@@ -15,7 +16,7 @@ from rescind.tools.git.branch import RefName
 class FindBranch(Request):
     """Read a branch from the remote configured under the alias `remote`."""
 
-    remote: str
+    remote: RemoteAlias
     branch: RefName
 
 

@@ -7,6 +7,7 @@ from temporalio import workflow
 
 from rescind import Request, Restoration, Result, WhenNew
 from rescind._core.contract._models import NEW, FrozenModel
+from rescind.tools._settings import DatabaseAlias
 from rescind.tools.postgres._footprint import Footprints, RowClaims
 from rescind.tools.postgres._introspection import TableDefinition
 from rescind.tools.postgres._logical_schema import SchemaChange
@@ -19,7 +20,7 @@ def _validate_new_up(up: str) -> None:
 
 
 class Migrate(Request):
-    """Run an SQL migration.
+    """Run an SQL migration. To only add a column or rename a table, prefer the tool for that if it is offered.
 
     Attributes:
         database: Alias of a database configured on the worker.
@@ -31,7 +32,7 @@ class Migrate(Request):
         difference: What differs or remains after `down`, unless `restores` is `exact`.
     """
 
-    database: str
+    database: DatabaseAlias
     name: str = Field(min_length=1)
     up: Annotated[str, Field(min_length=1), WhenNew(_validate_new_up)]
     down: str = Field(default="", validate_default=True)

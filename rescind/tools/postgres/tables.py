@@ -10,6 +10,7 @@ from temporalio import activity
 from rescind import Absent, Applied, Call, Receipt, Request, Restoration, Result, Risk, Tool, Unknown
 from rescind.evidence import Conflict, Refused
 from rescind.evidence.postgres import proves
+from rescind.tools._settings import DatabaseAlias
 from rescind.tools.postgres._identity import identify_database
 from rescind.tools.postgres._introspection import (
     find_relation,
@@ -60,7 +61,7 @@ _RELATIVE_TIME_LITERALS = frozenset(
 class RenameTable(Request):
     """Rename a table in the database configured under the alias `database`."""
 
-    database: str
+    database: DatabaseAlias
     table: Name
     to: Name
     schema_name: Name = "public"
@@ -162,7 +163,7 @@ RENAME_TABLE = Tool(
 class AddColumn(Request):
     """Add a column to a table. The default must be a literal value, not an expression."""
 
-    database: str
+    database: DatabaseAlias
     table: Name
     column: Name
     type: Annotated[str, Field(pattern=TYPE, examples=["varchar(80)"])]

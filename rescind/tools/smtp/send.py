@@ -32,8 +32,8 @@ class SendEmail(Request):
         to: Recipient address.
         subject: Subject line.
         text: Message body.
-        on_undo: `correct` sends a follow-up correction. `leave` makes the step irreversible and counts as its approval:
-            if a later step fails, an operator is notified that the email was not undone.
+        on_undo: `correct` sends a follow-up correction. `leave` makes the step irreversible: if a later step fails,
+            an operator is notified that the email was not undone. It needs approval if a model chooses it.
         correction: Body of the correction. The default states that the original email no longer applies.
     """
 

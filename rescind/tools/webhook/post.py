@@ -8,12 +8,12 @@ from temporalio import activity
 
 from rescind import Call, Repeat, Request, Result, Risk, Tool
 from rescind.evidence.http import proves
-from rescind.tools._settings import settings
+from rescind.tools._settings import WebhookAlias, settings
 from rescind.tools.webhook._client import Webhook, identify_webhook_host
 
 
 class PostEvent(Request):
-    """Post an event to a webhook.
+    """Post an event to a webhook. It is for programs, and not for a message that people read.
 
     Attributes:
         webhook: Alias of a webhook configured on the worker.
@@ -21,7 +21,7 @@ class PostEvent(Request):
         data: Event payload.
     """
 
-    webhook: str
+    webhook: WebhookAlias
     event: Annotated[
         str, Field(pattern=r"^[a-z][a-z0-9_]*(\.[a-z0-9_]+)*$", max_length=100, examples=["order.shipped"])
     ]
