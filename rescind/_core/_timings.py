@@ -114,6 +114,10 @@ class Timings:
     """How long an alert about calls without an undo waits for more, while their block or its undo is running."""
     undo_restart_delay: timedelta = timedelta(seconds=10)
 
+    # Models
+    busy_model_seconds: float = 270
+    """How long a busy model's failure starts another wait. The last one ends before the saga counts as stalled."""
+
     # Alerts
     all_clear_grace_seconds: float = 10
     """How long an all-clear can hold back its saga's next alert."""

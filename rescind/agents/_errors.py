@@ -29,9 +29,9 @@ def make_given_up(reason: object) -> GivenUp:
     return GivenUp(truncate_error(escape_control_characters(str(reason or "it gave no reason"))))
 
 
-def make_unsuccessful_reply(reply: str) -> GivenUp:
+def make_unsuccessful_reply(reply: str, reason: str = "") -> GivenUp:
     """Return the error for a model that answered the user without reporting success."""
-    error = make_given_up(reply)
+    error = make_given_up(reason or reply)
     error._reply = reply  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (not part of the public class)
     return error
 

@@ -13,6 +13,7 @@ from rescind.agents._errors import agent_config_error
 from rescind.agents._function_tools import get_wrapped_function
 from rescind.agents._payloads import Function
 from rescind.plans._catalogue_entry import CatalogueEntry, entry_of, is_irreversible
+from rescind.plans._model_schemas import to_portable_schema
 from rescind.plans._tool_export import function_name, openai_tools
 
 
@@ -129,7 +130,9 @@ def build_function_definitions(tools: Iterable[AnyTool], *, chat: bool = False) 
 
 
 def _define_function(name: str, tool: AnyTool) -> Function:
-    (definition,) = openai_tools([describe_tool(tool).model_copy(update={"name": name})])
+    entry = describe_tool(tool)
+    request = to_portable_schema(entry.request)
+    (definition,) = openai_tools([entry.model_copy(update={"name": name, "request": request})])
     function = definition["function"]
     return Function(
         name=name,

@@ -35,6 +35,7 @@ from rescind.agents._rich_output import unpack_output
 from rescind.agents._state import Limits, begin_tool_function, find_tool_functions_with, mark_agent_run
 from rescind.agents._tool_calls import AgentCalls, track_framework_tool
 from rescind.plans._call_arguments import replace_maps
+from rescind.plans._model_schemas import to_portable_schema
 from rescind.saga import Saga
 
 _MODEL_NODE_KEY = "rescind_model_node"
@@ -65,7 +66,7 @@ def _describe_function(function: Function, schema_key: str) -> dict[str, Any]:
     return {
         "name": function.name,
         "description": function.description,
-        schema_key: replace_maps(function.parameters),
+        schema_key: to_portable_schema(replace_maps(function.parameters)),
     }
 
 

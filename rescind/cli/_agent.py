@@ -149,7 +149,7 @@ def agent_command(
         allowed = [tool for tool in catalogue if tool.name in request.tools]
         check_result = plans.check(plan, allowed)
         previews = plans.preview(check_result, allowed, pre_approved=request.pre_approved, grade_of=grade_of)
-        _print_proposed_plan(check_result, plan, previews)
+        _print_proposed_plan(plan, previews, [*check_result.warnings, *proposed.warnings])
         if not dry_run:
             _announce_approvals(previews, options)
         with _exit_on_ctrl_c():
@@ -211,14 +211,14 @@ def _exit_on_ctrl_c() -> Generator[None]:
 
 
 def _print_proposed_plan(
-    check_result: plans.Checked, plan: plans.Plan, steps: Sequence[plans.StepPreview]
+    plan: plans.Plan, steps: Sequence[plans.StepPreview], warnings: Sequence[plans.Problem]
 ) -> None:
     """Print the full plan before its preview, which truncates arguments that the user needs to review."""
     console = Console()
     console.print(Text("Proposed plan:", "bold"))
     console.print(Text(escape_control_characters(_format_plan_json(plan))), soft_wrap=True)
     console.print(Text("\nPreview:\n", "bold"))
-    console.print(render_plan_preview(plan, steps, check_result.warnings))
+    console.print(render_plan_preview(plan, steps, warnings))
 
 
 def _announce_approvals(steps: Sequence[plans.StepPreview], options: _AgentOptions) -> None:

@@ -11,6 +11,7 @@ from rescind import Saga
 from rescind.history import UndoChangesInput, UndoChangesResult, undo_changes
 from rescind.parsing import validate_new_input
 from rescind.plans._activity_calls import check_call_arguments
+from rescind.plans._permanent_steps import run_model_step
 from rescind.saga import get_worker_catalogue
 
 CHANGE_WORKFLOW = "rescind.McpChange"
@@ -46,7 +47,7 @@ class ChangeWorkflow:
             tool.request_type, check_call_arguments(tool.request_type, params.request)
         )
         async with Saga(approved=[tool.name] if params.is_pre_approved else []) as saga:
-            result = await saga.step(tool, request)
+            result = await run_model_step(saga, tool, request)
             await saga.commit(final=True)
         stored: dict[str, JsonValue] = result.model_dump(mode="json")
         return stored

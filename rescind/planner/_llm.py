@@ -7,25 +7,36 @@ retries. The base URL comes only from the environment, so workflow input cannot 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, Generator
+from contextlib import asynccontextmanager, contextmanager
 from datetime import timedelta
 from typing import Any
 
 from pydantic import JsonValue
-from pydantic_ai import Agent, StructuredDict, ToolOutput
-from pydantic_ai.exceptions import ModelAPIError, ModelHTTPError, UnexpectedModelBehavior, UserError
-from pydantic_ai.models import Model, infer_model
-from temporalio.exceptions import ApplicationError
+from pydantic_ai import Agent, CachePoint, ModelSettings, StructuredDict, ToolOutput, capture_run_messages
+from pydantic_ai.exceptions import (
+    ModelAPIError,
+    ModelConnectionError,
+    ModelHTTPError,
+    ModelQuotaExceededError,
+    ModelRateLimitError,
+    ModelUnavailableError,
+    UnexpectedModelBehavior,
+    UserError,
+)
+from pydantic_ai.models import DEFAULT_HTTP_TIMEOUT, Model, infer_model
+from temporalio.exceptions import ApplicationError, ApplicationErrorCategory
 
 from rescind._core.contract._errors import RescindError, truncate_text
 from rescind._core.protocol._payloads import is_permanent_status
 from rescind.parsing import Unreadable, parse_document
 from rescind.planner._constants import MODEL_FAILED, MODEL_NOT_READY
+from rescind.plans._model_retries import MAX_DELAY, ProviderBusyError
 from rescind.plans._redaction import redact_secrets_in_text
 
 _MAX_ERROR_CHARS = 300
-_MAX_RETRY_AFTER_SECONDS = 30.0
+_MAX_PROSE_CHARS = 2_000
+_BUSY_STATUSES = frozenset({408, 429, 502, 503, 504, 524, 529})
 _CONFIG_ERROR_STATUSES = frozenset({401, 403, 404})
 
 
@@ -60,41 +71,73 @@ async def open_model_client(name: str, timeout_seconds: float) -> AsyncGenerator
         async with asyncio.timeout(timeout_seconds), model as client:
             yield client
     except NotReady as error:
-        raise ApplicationError(str(error), type=MODEL_NOT_READY, non_retryable=True) from None
+        raise _make_not_ready_error(str(error)) from None
     except TimeoutError:
         message = f"{name} did not respond within {timeout_seconds:g} seconds"
-        raise _model_failed_error(message, retryable=False) from None
+        raise make_model_error(message, retryable=False, is_busy=True) from None
     except ModelHTTPError as error:
         raise _classify_http_error(name, error) from None
     except ModelAPIError as error:
         message = f"The request to {name} failed: {_redact_and_shorten(error)}"
-        raise _model_failed_error(message, retryable=True) from None
+        raise make_model_error(message, is_busy=_is_busy(error)) from None
     except UnexpectedModelBehavior as error:
         raise InvalidModelResponseError(_redact_and_shorten(error.__cause__ or error)) from None
     except UserError as error:
-        raise ApplicationError(_redact_and_shorten(error), type=MODEL_NOT_READY, non_retryable=True) from None
+        raise _make_not_ready_error(_redact_and_shorten(error)) from None
+
+
+def build_model_settings(timeout_seconds: float, *, is_conversation: bool) -> ModelSettings:
+    """Turn on prompt caching, and keep the client's own timeout from ending a longer wait."""
+    settings = ModelSettings(cache={"messages": is_conversation})
+    if timeout_seconds > DEFAULT_HTTP_TIMEOUT:
+        settings["timeout"] = timeout_seconds + 1
+    return settings
 
 
 async def request_draft(
-    model: str, *, instructions: str, prompt: str, schema: dict[str, Any], timeout_seconds: float
+    model: str,
+    *,
+    instructions: str,
+    prompt: str,
+    schema: dict[str, Any],
+    timeout_seconds: float,
+    prefix: str = "",
 ) -> dict[str, JsonValue]:
-    """Return the model's unvalidated draft, which may not match `schema`. See `open_model_client` for errors."""
+    """Return the model's unvalidated draft, which may not match `schema`. See `open_model_client` for errors.
+
+    This sends exactly one request, because the workflow asks for corrections. `prefix` is the beginning of the user
+    message that other requests share.
+    """
+    output = ToolOutput(
+        StructuredDict(schema), name="propose_plan", description="Propose the plan.", strict=False
+    )
+    settings = build_model_settings(timeout_seconds, is_conversation=False)
     async with open_model_client(model, timeout_seconds) as client:
-        return await _send_plan_request(client, instructions, prompt, schema)
-
-
-async def _send_plan_request(
-    model: Model, instructions: str, prompt: str, schema: dict[str, Any]
-) -> dict[str, JsonValue]:
-    """Send exactly one request. The workflow, not pydantic-ai, asks for corrections."""
-    plan_type = StructuredDict(schema)
-    output = ToolOutput(plan_type, name="propose_plan", description="Propose the plan.", strict=False)
-    agent = Agent(model, output_type=output, instructions=instructions, retries=0)
-    result = await agent.run(prompt)
+        agent = Agent(client, output_type=output, instructions=instructions, retries=0)
+        # Some OpenAI-compatible servers accept only a plain string.
+        needs_marker = prefix and client.profile.get("supports_cache")
+        with _quote_prose():
+            result = await agent.run(
+                [prefix, CachePoint(), prompt] if needs_marker else prefix + prompt, model_settings=settings
+            )
     for call in result.response.tool_calls:
         if isinstance(call.args, str):
             _reject_duplicate_keys(call.args)
     return dict(result.output)
+
+
+@contextmanager
+def _quote_prose() -> Generator[None]:
+    """Report an answer without a tool call in the model's own words, which are often a question."""
+    with capture_run_messages() as messages:
+        try:
+            yield
+        except UnexpectedModelBehavior:
+            for message in messages:
+                if message.kind == "response" and message.text and not message.tool_calls:
+                    words = _redact_and_shorten(message.text, _MAX_PROSE_CHARS)
+                    raise InvalidModelResponseError(f'the model wrote "{words}"') from None
+            raise
 
 
 def _reject_duplicate_keys(arguments: str) -> None:
@@ -122,21 +165,47 @@ def _classify_http_error(model: str, error: ModelHTTPError) -> ApplicationError:
     code = error.status_code
     if code in _CONFIG_ERROR_STATUSES:
         reason = "unknown model or URL" if code == 404 else "the API key was rejected"
+        if code == 403 and error.body:  # a valid key may lack access to the model or the region
+            reason += f" or lacks access ({_redact_and_shorten(error.body)})"
         message = f"{model} returned HTTP {code}: {reason}. Check the model name, API key and base URL"
-        return ApplicationError(message, type=MODEL_NOT_READY, non_retryable=True)
+        return _make_not_ready_error(message)
     wait = (error.headers or {}).get("retry-after", "")
-    return _model_failed_error(
+    return make_model_error(
         f"{model} returned HTTP {code}: {_redact_and_shorten(error.body or 'no body')}",
         retryable=not is_permanent_status(code),
-        wait=min(float(wait), _MAX_RETRY_AFTER_SECONDS) if wait.isdecimal() else None,
+        is_busy=_is_busy(error),
+        delay=timedelta(seconds=min(float(wait), MAX_DELAY.total_seconds())) if wait.isdecimal() else None,
     )
 
 
-def _model_failed_error(message: str, *, retryable: bool, wait: float | None = None) -> ApplicationError:
-    delay = None if wait is None else timedelta(seconds=wait)
-    return ApplicationError(message, type=MODEL_FAILED, non_retryable=not retryable, next_retry_delay=delay)
+def _is_busy(error: ModelAPIError) -> bool:
+    if isinstance(error, ModelQuotaExceededError):  # OpenAI reports an empty account as HTTP 429
+        return False
+    has_busy_status = isinstance(error, ModelHTTPError) and error.status_code in _BUSY_STATUSES
+    return has_busy_status or isinstance(
+        error, ModelRateLimitError | ModelUnavailableError | ModelConnectionError
+    )
 
 
-def _redact_and_shorten(error: object) -> str:
+def make_model_error(
+    message: str, *, retryable: bool = True, is_busy: bool = False, delay: timedelta | None = None
+) -> ApplicationError:
+    """Return the error of a failed request. It is benign, because the worker would log a traceback to the terminal."""
+    return (ProviderBusyError if is_busy else ApplicationError)(
+        message,
+        type=MODEL_FAILED,
+        non_retryable=not retryable,
+        next_retry_delay=delay,
+        category=ApplicationErrorCategory.BENIGN,
+    )
+
+
+def _make_not_ready_error(message: str) -> ApplicationError:
+    return ApplicationError(
+        message, type=MODEL_NOT_READY, non_retryable=True, category=ApplicationErrorCategory.BENIGN
+    )
+
+
+def _redact_and_shorten(error: object, limit: int = _MAX_ERROR_CHARS) -> str:
     """Reduce an error to one short line without secrets, because it is stored in the workflow history."""
-    return truncate_text(redact_secrets_in_text(" ".join(str(error).split())), _MAX_ERROR_CHARS)
+    return truncate_text(redact_secrets_in_text(" ".join(str(error).split())), limit)

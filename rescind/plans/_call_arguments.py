@@ -8,6 +8,7 @@ from typing import Any
 from pydantic import JsonValue
 
 from rescind.parsing._schema_walker import Schema, get_leaf_schemas
+from rescind.plans._model_schemas import list_json_types
 
 
 def convert_arguments(value: JsonValue, schemas: Iterable[Schema], definitions: Schema) -> JsonValue:
@@ -63,6 +64,10 @@ def replace_maps(schema: Schema) -> dict[str, Any]:
         return {"type": "array", "items": entry} | {key: child[key] for key in child.keys() & {"description"}}
 
     replaced = dict(schema)
+    if (
+        schema.get("anyOf") == list_json_types()
+    ):  # a list of entries is also a value, and could not be restored
+        return replaced
     for keyword in schema.keys() & {"properties", "$defs"}:
         replaced[keyword] = {name: replace(child) for name, child in schema[keyword].items()}
     for keyword in schema.keys() & {"anyOf", "oneOf"}:

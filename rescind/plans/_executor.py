@@ -24,6 +24,7 @@ from rescind.plans._expressions import (
     unwrap_literals,
 )
 from rescind.plans._payloads import (
+    PROPOSED_BY_MEMO,
     ExecutedStep,
     FailedStep,
     PlanProgress,
@@ -32,6 +33,7 @@ from rescind.plans._payloads import (
     truncate_error,
     truncate_results,
 )
+from rescind.plans._permanent_steps import run_model_step
 from rescind.plans._plan import Arguments, Plan, PlanOptions, Step
 
 
@@ -145,7 +147,11 @@ class PlanExecutor:
         if step.timeout is not None:
             tool = tool.model_copy(update={"timeout": timedelta(seconds=step.timeout)})
         try:
-            result: BaseModel = await self._saga.step(tool, request, name=step.id)
+            # The `agent` command of an earlier release sets only the memo.
+            if step.by_model or PROPOSED_BY_MEMO in workflow.info().raw_memo:
+                result = await run_model_step(self._saga, tool, request, step.id)
+            else:
+                result = await self._saga.step(tool, request, name=step.id)
         except ActivityError as error:
             if is_cancelled_exception(error):
                 raise

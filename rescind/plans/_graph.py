@@ -16,9 +16,9 @@ from pydantic import JsonValue
 from pydantic_core import to_json
 
 from rescind._core.contract._tool import AnyTool
-from rescind.approvals import approvals_for
 from rescind.plans._catalogue_entry import is_irreversible
 from rescind.plans._parse import ParsedPlan
+from rescind.plans._permanent_steps import count_step_approvers
 from rescind.plans._plan import Arguments, Problem, ProblemCode, Step, ValuePath, make_problem
 
 _MAX_STEPS_IN_MESSAGE = 5
@@ -198,9 +198,9 @@ class _GraphValidator:
 
     def check_approvals(self, pre_approved: Collection[str] | None) -> Iterator[Problem]:
         """Report steps that require approval but are not pre-approved."""
-        for path, alternatives in zip(self.paths, self.alternatives, strict=True):
+        for step, path, alternatives in zip(self.steps, self.paths, self.alternatives, strict=True):
             for subpath, tool, arguments in alternatives:
-                needs_approval = approvals_for(tool, arguments) > 0
+                needs_approval = count_step_approvers(step, tool, arguments) > 0
                 if pre_approved is not None and needs_approval and tool.name not in pre_approved:
                     reason = "permanently destroys data" if tool.loses(arguments) else "cannot be undone"
                     message = f"{tool.name} {reason} and is not approved"

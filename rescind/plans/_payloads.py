@@ -87,6 +87,12 @@ class PlanProgress(FrozenModel):
     waits_for_approval: bool = False
 
 
+def list_unfinished_steps(progress: PlanProgress) -> list[Step]:
+    """Return the accepted steps that have had no effect: those that were skipped, failed or never began."""
+    skipped = (item.step for item in progress.executed if item.skipped)
+    return [*skipped, *(item.step for item in progress.failed), *progress.not_begun]
+
+
 class Question(FrozenModel):
     """The input of one model request.
 
@@ -111,12 +117,14 @@ class PlanDraftResult(FrozenModel):
         declined: The model's reason for proposing no plan. Untrusted and only displayed.
         draft: The rejected draft, if it is small enough to send back.
         problems: The first validation errors.
+        warnings: See `Proposal`.
     """
 
     plan: Plan | None = None
     declined: str | None = None
     draft: JsonValue = None
     problems: list[Problem] = Field(default=[])
+    warnings: list[Problem] = Field(default=[])
 
 
 class Proposal(FrozenModel):
@@ -127,12 +135,14 @@ class Proposal(FrozenModel):
         declined: The model's reason for proposing no plan.
         problems: Validation errors in the last draft.
         answers: Number of model responses used.
+        warnings: The decimals that were read as integers, which `check` can no longer find in the plan.
     """
 
     plan: Plan | None = None
     declined: str | None = None
     problems: list[Problem] = Field(default=[])
     answers: int
+    warnings: list[Problem] = Field(default=[])
 
 
 EXECUTE_PLAN_WORKFLOW = "rescind.ExecutePlan"

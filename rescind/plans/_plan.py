@@ -1,4 +1,4 @@
-"""The plan data model. Class docstrings become part of the JSON Schema that models receive."""
+"""The plan data model."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from enum import StrEnum
 from typing import Annotated, Literal, TypeAlias
 
-from pydantic import Field, JsonValue
+from pydantic import Field, JsonValue, SerializerFunctionWrapHandler, model_serializer
 
 from rescind._core.contract._models import FrozenModel
 
@@ -68,6 +68,8 @@ class Step(_StrictModel):
         timeout: Timeout for one attempt, in seconds. Overrides the tool's timeout.
         on_failure: Fallbacks to try in order if the step fails with no effect. If all of them fail, or the step
             may have taken effect, the whole plan is undone.
+        by_model: Set by the planner if a model chose arguments that may match the tool's `stands_if`. The step then
+            needs approval for such a request.
     """
 
     id: StepId
@@ -76,6 +78,12 @@ class Step(_StrictModel):
     needs: list[StepId] = Field(default=[], max_length=MAX_STEPS)
     timeout: float | None = Field(default=None, gt=0, le=MAX_STEP_TIMEOUT_SECONDS)
     on_failure: list[Alternative] = Field(default=[], max_length=MAX_ALTERNATIVES)
+    by_model: bool = False
+
+    @model_serializer(mode="wrap")
+    def _omit_new_default(self, serialize: SerializerFunctionWrapHandler):  # type: ignore[no-untyped-def]  # noqa: ANN202  (a type would replace the JSON Schema)
+        """Workers of earlier releases reject unknown fields, and a replan's approval is bound to its steps."""
+        return {name: value for name, value in serialize(self).items() if name != "by_model" or value}
 
     @property
     def can_be_skipped(self) -> bool:

@@ -15,12 +15,13 @@ from rescind._core.contract._models import CertifiedGrade, FrozenModel
 from rescind._core.contract._sensitive import find_sensitive_names, mask_fields
 from rescind._core.contract._tool import AnyTool, get_activity_names
 from rescind._core.protocol._formatting import escape_control_characters
-from rescind.approvals import approvals_for
 from rescind.plans._catalogue_entry import GradeOf, ToolClass, class_of, is_irreversible, unverified
 from rescind.plans._expressions import get_dependencies
 from rescind.plans._graph import from_bitset, to_bitset
 from rescind.plans._payloads import PlanProgress
+from rescind.plans._permanent_steps import count_step_approvers
 from rescind.plans._plan import Arguments, Retry, Skip, Step
+from rescind.plans._repeats import reject_repeats
 from rescind.plans._validate import Checked, check
 
 _CAN_LEAVE_RESIDUE = (
@@ -209,7 +210,7 @@ class _PreviewBuilder:
             undo=get_activity_names(tool).get("compensate") if self._can_undo(step.id) else None,
             grade=self._grade_of(tool.name) if self._can_undo(step.id) else None,
             undo_within=tool.undo_within,
-            approvals=approvals_for(tool, step.arguments),
+            approvals=count_step_approvers(step, tool, step.arguments),
             pre_approved=tool.name in self._pre_approved,
             is_checked=tool.check is not None,
             otherwise=[_format_fallback(fallback, sensitive) for fallback in step.on_failure],
@@ -267,7 +268,11 @@ def validate_replan(
     """Validate a replan's steps against the original plan's options and finished steps."""
     data: JsonValue = {**progress.frame.model_dump(mode="json"), "steps": steps}
     done = [executed.step for executed in progress.executed]
-    return check(data, tools, pre_approved=None if progress.waits_for_approval else pre_approved, done=done)
+    tools = list(tools)
+    checked = check(
+        data, tools, pre_approved=None if progress.waits_for_approval else pre_approved, done=done
+    )
+    return reject_repeats(checked, progress, tools)
 
 
 def format_replan(

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from temporalio import workflow
-from temporalio.common import RetryPolicy
 from temporalio.exceptions import (
     ActivityError,
     TimeoutError,  # noqa: A004  (Temporal's own)
@@ -27,6 +26,7 @@ from rescind._core.saga._scheduling import start_internal_activity
 from rescind.approvals import is_denied
 from rescind.plans import _payloads
 from rescind.plans._executor import PlanExecutor
+from rescind.plans._model_retries import PLAN_ATTEMPTS, choose_retry_policy
 from rescind.plans._plan import Problem, Step
 from rescind.plans._redaction import has_redaction_marker
 from rescind.plans._replan_tool import REPLAN_TOOL, ReplanRequest
@@ -35,16 +35,12 @@ SCHEDULE_TO_START_TIMEOUT = timedelta(seconds=20)
 """The worker that has the API key polls continuously, so a longer wait means that it has exited."""
 
 
-_MODEL_RETRY_POLICY = RetryPolicy(initial_interval=timedelta(seconds=1), maximum_attempts=3)
-"""Covers only brief outages and rate limits, because a user is waiting."""
-
-
 _TIMEOUT_MARGIN_SECONDS = 10.0
 """Added to the model timeout for loading the client and validating the response."""
 
 
 async def request_proposal(
-    request: _payloads.Question, *, name: str = "answer", queue: str | None = None
+    request: _payloads.Question, *, name: str = "answer", queue: str | None = None, saga: Saga | None = None
 ) -> _payloads.Proposal:
     """Request a plan from the model, sending validation errors back for correction.
 
@@ -52,21 +48,24 @@ async def request_proposal(
         request: The first request.
         name: Prefix of the activity IDs.
         queue: Task queue of the worker that has the API key. Defaults to the workflow's.
+        saga: The saga that a failed request would roll back.
 
     Raises:
         ActivityError: The request failed, was cancelled, or was not picked up by a worker.
     """
     response = _payloads.PlanDraftResult()
     for number in range(1, _payloads.ANSWERS + 1):
-        response = await _run_model_activity(request, f"{name}-{number}", number, queue)
+        response = await _run_model_activity(request, f"{name}-{number}", number, queue, saga)
         if response.plan or response.declined:
-            return _payloads.Proposal(plan=response.plan, declined=response.declined, answers=number)
+            return _payloads.Proposal(
+                plan=response.plan, declined=response.declined, answers=number, warnings=response.warnings
+            )
         request = request.model_copy(update={"last": response.draft, "problems": response.problems})
     return _payloads.Proposal(problems=response.problems, answers=_payloads.ANSWERS)
 
 
 async def _run_model_activity(
-    request: _payloads.Question, activity_id: str, number: int, queue: str | None
+    request: _payloads.Question, activity_id: str, number: int, queue: str | None, saga: Saga | None
 ) -> _payloads.PlanDraftResult:
     timeout = timedelta(seconds=request.ask.patience + _TIMEOUT_MARGIN_SECONDS)
     subject = "a plan" if request.stand is None else "a new plan"
@@ -80,7 +79,7 @@ async def _run_model_activity(
         start_to_close_timeout=timeout,
         schedule_to_start_timeout=SCHEDULE_TO_START_TIMEOUT if queue else None,
         heartbeat_timeout=choose_heartbeat_timeout(timeout),
-        retry_policy=_MODEL_RETRY_POLICY,
+        retry_policy=choose_retry_policy(PLAN_ATTEMPTS, saga),
     )
     return response
 
@@ -145,7 +144,7 @@ class Replanner:
             )
             request = _payloads.Question(ask=options.ask, stand=redacted)
             name = f"go-on-{self._replan_count}/answer"
-            proposal = await request_proposal(request, name=name, queue=options.task_queue)
+            proposal = await request_proposal(request, name=name, queue=options.task_queue, saga=self._saga)
             if proposal.plan is None:
                 return _make_empty_replan(_explain_missing_plan(proposal))
             params = _payloads.ValidateReplanInput(plan=proposal.plan, stand=progress, ask=options.ask)
@@ -166,7 +165,8 @@ class Replanner:
         # The digest covers the unredacted text, which a redacted copy cannot provide.
         recorded = None if has_redaction_marker(redacted.failed[0].error) else redacted.failed[0].error
         step_ids = ", ".join(step.id for step in steps)
-        return _ReplannedSteps(step_ids, steps, validation.stages, validation.dry_run, recorded)
+        notes = "".join(escape_control_characters(f"\nNote: {warning}") for warning in proposal.warnings)
+        return _ReplannedSteps(step_ids, steps, validation.stages, validation.dry_run + notes, recorded)
 
     async def _record_and_approve(
         self, replan: _ReplannedSteps, failures: Mapping[str, StepFailed], *, needs_approval: bool

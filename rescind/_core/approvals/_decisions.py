@@ -55,6 +55,11 @@ def approvals_for(tool: AnyTool, request: object = None) -> int:
     """Return the number of approvers that a step with this tool and request needs."""
     if tool.read_only or (tool.is_reversible and not tool.loses(request)):
         return 0
+    return count_approvers(tool)
+
+
+def count_approvers(tool: AnyTool) -> int:
+    """Return the number of approvers that an irreversible call of this tool needs."""
     return 2 if tool.risk is Risk.CRITICAL else 1
 
 

@@ -222,8 +222,8 @@ class Tool(
             the compensation is skipped. Declare it only if the compensation makes a single write.
         undo_if_unsure: If a call's outcome is unknown and no lookup finds its effect, run the compensation. It must
             be harmless if nothing happened, and accept a result with default field values.
-        stands_if: A `(field, value)` pair that marks a request's effect as permanent. Such a request counts as approved
-            and is not undone. If the saga fails, an operator is notified immediately.
+        stands_if: A `(field, value)` pair that marks a request's effect as permanent. Such a request is not undone.
+            If the saga fails, an operator is notified immediately. It counts as approved, unless a model chose it.
         loses_if: A `(field, value)` pair that marks a request as destroying something that the undo cannot restore.
             Such a request needs approval unless the tool is pre-approved. The undo restores the rest.
         quick: Calls finish within seconds, and run as local activities under `RescindPlugin(quick_steps=True)`.

@@ -12,15 +12,17 @@ import functools
 import inspect
 import re
 from collections.abc import Awaitable, Callable, Generator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar
 from weakref import WeakKeyDictionary, ref
 
+from pydantic import BaseModel
 from temporalio import workflow
 
 from rescind._core.contract._errors import SagaRefused
+from rescind._core.contract._serialization import dump_request
 from rescind._core.contract._tool import AnyTool
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.protocol._states import RecordState
@@ -119,6 +121,7 @@ class ModelCall:
         earlier_tasks: For a function's call to `AgentCalls`, its task and the ancestors that made such a call first.
         is_in_new_task: Whether a task that the function has started makes it, which may call a deferred tool at once.
         is_skipped: Whether it was not run because another call of the response failed.
+        is_permanent: Whether the model chose a request that matches `stands_if`, which makes the call irreversible.
     """
 
     response: ModelResponse
@@ -129,6 +132,7 @@ class ModelCall:
     earlier_tasks: frozenset[object] = frozenset()
     is_in_new_task: bool = False
     is_skipped: bool = False
+    is_permanent: bool = False
 
     @classmethod
     def from_adapter(cls, context: SagaContext, *, knows_response: bool) -> ModelCall:
@@ -177,6 +181,13 @@ class ModelCall:
                 f"{format_tool_name(name)} was not run, because the outcome of {steps[0]} is unknown. Make no further "
                 "changes: the saga cannot commit, and an operator will check that step"
             )
+
+    def note_request(self, context: SagaContext, tool: AnyTool, request: object) -> None:
+        """Set `is_permanent`. A request that the application's tool function builds is workflow code."""
+        if tool.stands_if and self.kind != "function" and isinstance(request, BaseModel):
+            with suppress(ValueError):  # the step is rejected as not serializable
+                stands = tool.stands(request) or tool.stands(dump_request(request))
+                self.is_permanent = stands and Patch.APPROVE_PERMANENT_CALLS.is_active_for(context.key)
 
     async def run(self, step: Awaitable[Any]) -> Any:
         """Run a step as this call, although its task's stack does not show the framework."""
@@ -239,7 +250,7 @@ class ModelCall:
         """Raise `SagaRefused` unless the call may become a step. No approver has been asked yet."""
         if self.kind and not self.is_in_new_task:
             context.extension.reject_if_deferred(tool.name)
-        if not tool.is_reversible and Patch.SKIP_AFTER_FAILED_CALL.is_active():
+        if self.is_permanent or (not tool.is_reversible and Patch.SKIP_AFTER_FAILED_CALL.is_active()):
             if self.kind:  # an adapter has waited for them before it took its turn
                 await self.wait_for_delegations()
             await self.require_other_calls(context, tool)
@@ -248,9 +259,7 @@ class ModelCall:
     async def require_other_calls(self, context: SagaContext, tool: AnyTool) -> None:
         """Wait for the response's reversible calls, and raise `SagaRefused` if one has failed."""
         # A condition is checked once no task can run, so the calls that come later in the response have begun by then.
-        await workflow.wait_condition(
-            lambda: not any(self._is_unseen(each) and not each.is_detached for each in self.response.running)
-        )
+        await workflow.wait_condition(lambda: not any(map(self._must_await, self.response.running)))
         self.reject_in_doubt(context, tool.name)
         failures = self.response.failed.items()
         if failed := [name for call, (name, at) in failures if at >= self.requests and self._is_unseen(call)]:
@@ -264,6 +273,14 @@ class ModelCall:
     def is_detached(self) -> bool:
         """Whether its task has outlived its function. It may await the payment whose link another call sends."""
         return self.is_in_new_task and self.function is not None and self.function.ended_at is not None
+
+    def _must_await(self, other: ModelCall) -> bool:
+        """Permanent calls are among the running ones, and must not wait for themselves or each other."""
+        return (
+            self._is_unseen(other)
+            and not other.is_detached
+            and not (self.is_permanent and other.is_permanent)
+        )
 
     def _is_unseen(self, other: ModelCall) -> bool:
         """One tool function may find a hotel sold out, book another and send the confirmation."""

@@ -63,6 +63,11 @@ async def test_history_that_cut_off_a_fraction_replays() -> None:
     await replay("rescind-checks-activity-arguments", FOLDER / "before")
 
 
+@pytest.mark.parametrize("patch", ["rescind-approves-permanent-calls", "rescind-asks-for-outcome"])
+async def test_history_from_before_a_guard_on_models_replays(patch: str) -> None:
+    await replay(patch, FOLDER / "before")
+
+
 async def test_settled_step_replays_without_its_lookup(monkeypatch: pytest.MonkeyPatch) -> None:
     scenario = find_scenario_module("rescind-settles-by-one-name")
     monkeypatch.delitem(UNDOABLE_ACTIVITIES, "lose_parcel")

@@ -333,3 +333,14 @@ def test_ctrl_c_between_steps_exits_130_and_saga_is_undone(
     assert (process.returncode, "will be undone in 30 seconds" in shown) == (130, True), shown
     watched = program.run("watch", workflow_id)
     assert (watched.code, "undone: all applied steps" in watched.out) == (1, True), watched
+
+
+def test_steps_output_has_the_rejected_calls_and_the_models_question(
+    program: Program, model: Scripted, workflow_id: str
+) -> None:
+    invalid = calls(("toy-make_thing", {"world": "toy", "name": 7}))
+    model.answers = [invalid, Words("Which name?\x1b[2K"), Words("Please say."), Words("Please say.")]
+    undone = run(program, model, "--steps", "--workflow-id", workflow_id)
+    assert (undone.code, undone.out.count("Please say.")) == (1, 1), undone
+    assert "toy-make_thing: Invalid arguments" in undone.out
+    assert r"Which name?\u001b[2K" in undone.out

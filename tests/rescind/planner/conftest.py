@@ -9,8 +9,6 @@ import pytest
 
 from embedded.scripted_model import Scripted, scripted_model
 
-pytestmark = pytest.mark.release
-
 
 @pytest.fixture(scope="session")
 def one_model() -> Iterator[Scripted]:

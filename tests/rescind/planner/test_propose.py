@@ -32,6 +32,8 @@ from tests.rescind.sagas import eventually
 from tests.rescind.toy_world import MAKE_THING, TOOLS, WORLDS
 from tests.support.app import ConnectApp
 
+pytestmark = pytest.mark.release
+
 Propose = Callable[..., Awaitable[Proposal]]
 
 ALLOWED = ["toy.make_thing", "toy.count_things"]

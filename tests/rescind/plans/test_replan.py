@@ -390,3 +390,12 @@ async def test_no_event_more_on_the_way_to_success(agent: Agent, plans: Plans, m
     events = await plans.sagas.events(handle)
     assert events.count("activity_task_scheduled") == 2
     assert model.asked == []
+
+
+async def test_replan_outlasts_a_rate_limit_and_repeats_no_finished_write(
+    agent: Agent, plans: Plans, model: Scripted
+) -> None:
+    repeat = {"steps": [plans.named("again", "a"), plans.make("d")]}
+    model.answers = [*[Http(429, wait="1")] * 4, repeat, {"steps": [plans.make("d")]}]
+    done = await agent.done(*await failing(plans))
+    assert (list(done.steps), dict(plans.world.makes)) == (["a", "d"], {"a": 1, "d": 1})

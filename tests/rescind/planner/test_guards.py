@@ -1,0 +1,104 @@
+"""A model's plan neither repeats a finished write nor approves its own permanent step."""
+
+import pytest
+
+from activities.catalogue import TOOLS
+from rescind.planner import PlanRequest, Question
+from rescind.planner._draft_activity import validate_draft
+from rescind.plans import Plan, check, preview
+from rescind.plans._payloads import PlanProgress
+
+ASK = PlanRequest(goal="Do it", model="a:b", tools=[tool.name for tool in TOOLS])
+
+
+def flight(name, **changes):
+    arguments = {"flight": "LH123", "day": "2099-01-10", "passenger": "Ada"}
+    return {"id": name, "tool": "flights.book", "arguments": arguments | changes}
+
+
+def email(**changes):
+    arguments = {"to": "ada@example.com", "subject": "Booked", "text": "See you."}
+    return {"id": "mail", "tool": "email.send", "arguments": arguments | changes}
+
+
+def replan(steps, pending=(), done=None, *, skipped=False, waits=True):
+    executed = {"step": done or flight("done"), "skipped": skipped, "result": {"flight": "LH123"}}
+    progress = PlanProgress(
+        frame={}, executed=[executed], failed=[], not_begun=[*pending], waits_for_approval=waits
+    )
+    return validate_draft({"steps": steps}, Question(ask=ASK, stand=progress), TOOLS)
+
+
+FALLBACK = {"on_failure": [{"action": "retry", "arguments": flight("a")["arguments"]}]}
+
+
+@pytest.mark.parametrize(
+    ("steps", "pending", "places"),
+    [
+        ([flight("done")], [], ["/steps/0"]),
+        ([flight("a")], [], ["/steps/0"]),
+        ([flight("a", seats=1, rate="standard")], [], ["/steps/0"]),
+        ([flight("a", day="10 Jan 2099")], [], ["/steps/0"]),
+        ([flight("a", flight={"$ref": "done.flight"})], [], ["/steps/0"]),
+        ([flight("a", passenger={"$join": ["A", "da"]})], [], ["/steps/0"]),
+        ([flight("a", flight="LH9") | FALLBACK], [], ["/steps/0/on_failure/0"]),
+        ([flight("a", passenger="Bob")], [], []),
+        ([flight("a")], [flight("second")], []),
+        ([flight("a"), flight("b") | {"needs": ["a"]}], [flight("second")], ["/steps/1"]),
+    ],
+)
+def test_replan_repeats_a_finished_write_only_as_often_as_the_accepted_plan(steps, pending, places):
+    result = replan(steps, pending)
+    assert [(each.fault, each.place) for each in result.problems] == [
+        ("same_step", place) for place in places
+    ]
+    assert (result.plan is None) == bool(places)
+
+
+def test_replan_may_repeat_a_read_or_a_skipped_write():
+    read = {"id": "done", "tool": "crm.find", "arguments": {"order": "1"}}
+    assert replan([read | {"id": "again"}], done=read).plan
+    assert replan([flight("again")], skipped=True).plan
+
+
+def test_changed_step_with_a_finished_id_is_not_just_told_to_take_another():
+    (problem,) = replan([flight("done", passenger="Ada L.")]).problems
+    assert "leave it out" in problem.remedy
+
+
+@pytest.mark.parametrize(
+    ("step", "approvals"),
+    [
+        (email(), 0),
+        (email(on_undo="correct"), 0),
+        (email(on_undo="leave"), 1),
+        (email(on_undo="leave") | {"by_model": False}, 1),
+        (email(on_undo={"$literal": "leave"}), 1),
+        (email(on_undo={"$join": ["lea", "ve"]}), 1),
+    ],
+)
+def test_permanent_step_needs_approval_in_a_models_plan_but_not_in_a_file(step, approvals):
+    stored = validate_draft({"steps": [step]}, Question(ask=ASK), TOOLS).plan.model_dump_json()
+    assert preview(check(Plan.model_validate_json(stored), TOOLS), TOOLS)[0].approvals == approvals
+    assert ("by_model" in stored) == bool(approvals)  # workers of 0.8.0 reject the field
+    assert preview(check({"steps": [step]}, TOOLS), TOOLS)[0].approvals == 0
+
+
+def test_permanent_fallback_is_the_models_too():
+    step = email() | {"on_failure": [{"action": "retry", "arguments": email(on_undo="leave")["arguments"]}]}
+    assert replan([step]).plan.steps[0].by_model
+
+
+def test_replan_keeps_only_the_approval_of_a_step_that_a_person_wrote():
+    step = email(on_undo="leave")
+    assert not replan([step], [step], waits=False).plan.steps[0].by_model
+    assert replan([step], [step | {"by_model": True}]).plan.steps[0].by_model
+    assert replan([email(on_undo="leave", to="eve@example.com")], [step]).plan.steps[0].by_model
+    assert [each.fault for each in replan([step], waits=False).problems] == ["not_approved"]
+
+
+def test_models_decimal_keeps_its_warning_after_it_is_respelled():
+    arguments = {"cluster": "default", "service": "shop", "image": "shop:1", "memory": 1200.0}
+    draft = {"steps": [{"id": "a", "tool": "ecs.deploy", "arguments": arguments}]}
+    warnings = validate_draft(draft, Question(ask=ASK), TOOLS).warnings
+    assert [each.place for each in warnings] == ["/steps/0/arguments/memory"]

@@ -1,0 +1,56 @@
+"""The built-in loop commits no half of a task, and gives up no finished step for a busy provider."""
+
+import pytest
+
+from embedded.scripted_model import Http, Words, calls
+from rescind.agents import RunAgent, RunAgentInput
+from rescind.planner import planner_activities
+from tests.rescind.namespaces import define_task_queue
+from tests.rescind.toy_world import TOOLS
+
+task_queue = define_task_queue(workflows=[RunAgent], activities=planner_activities(TOOLS))
+
+GOAL = RunAgentInput(goal="make it", model="openai-chat:scripted", tools=["toy.make_thing"])
+
+
+def make(world, name):
+    return calls(("toy-make_thing", {"world": world.name, "name": name}))
+
+
+def finish(**more):
+    return calls(("finish", {"summary": "That is all.", **more}))
+
+
+@pytest.mark.parametrize("failing", ["sold_out", ["invalid"]])
+async def test_finish_without_success_after_a_failed_call_is_asked_again(model, sagas, world, failing):
+    world.plan["make sold_out"] = ["refuse"]
+    model.answers = [
+        make(world, "a"),
+        make(world, failing),
+        Words("Hm."),
+        finish(),
+        finish(),
+        finish(success=False),
+    ]
+    await sagas.failure(await sagas.start(RunAgent.run, GOAL))
+    assert (world.things, model.answers) == ({}, [])
+
+
+@pytest.mark.parametrize("is_corrected", [True, False])
+async def test_finish_commits_after_a_correction_or_with_success(model, sagas, world, is_corrected):
+    good, bad = make(world, "a"), make(world, ["invalid"])
+    model.answers = [bad, good, finish()] if is_corrected else [good, bad, finish(success=True)]
+    await (await sagas.start(RunAgent.run, GOAL)).result()
+    assert list(world.things) == ["a"]
+
+
+async def test_only_a_request_after_a_step_gets_the_long_retries(model, sagas, world):
+    model.answers = [make(world, "a"), Http(429), finish()]
+    await (handle := await sagas.start(RunAgent.run, GOAL)).result()
+    scheduled = [
+        event.activity_task_scheduled_event_attributes async for event in handle.fetch_history_events()
+    ]
+    limits = [
+        each.retry_policy.maximum_attempts for each in scheduled if each.activity_id.startswith("think")
+    ]
+    assert (limits, list(world.things)) == ([5, 30], ["a"])
