@@ -26,6 +26,7 @@ from tests.compat.discovery import ROOT
 from tests.compat.released.workers import create_environment
 from tests.docs.conftest import project
 from tests.docs.pages import replace_text, run_pytest, run_python
+from tests.docs.test_database_samples import CHECK_TENANTS
 from tests.docs.test_existing_application_page import CONFTEST, assert_passes
 from tests.docs.test_scenarios import assert_scenarios_pass
 from tests.docs.test_webhooks_page import assert_responses
@@ -76,7 +77,7 @@ def own_environment(server: Server, tmp_path: Path) -> Iterator[dict[str, str]]:
         yield environment
 
 
-@pytest.mark.parametrize("program", ["readme_0_5", "readme_0_6", "readme_0_7"])
+@pytest.mark.parametrize("program", ["readme_0_5", "readme_0_6", "readme_0_7", "readme_0_8"])
 def test_first_saga_refunds_its_charge(program: str, own_environment: dict[str, str], tmp_path: Path) -> None:
     shutil.copytree(PROGRAMS / program, tmp_path, dirs_exist_ok=True)
     assert run_python(tmp_path, own_environment, "order.py") == (tmp_path / "printed.txt").read_text()
@@ -102,14 +103,27 @@ def test_sales_subscriptions_and_payouts_keep_their_balances(tmp_path: Path) -> 
     assert_scenarios_pass("pivot", tmp_path)
 
 
-def test_ticket_is_sold_or_refunded(own_environment: dict[str, str], tmp_path: Path) -> None:
-    shutil.copytree(PROGRAMS / "tickets_0_7", tmp_path, dirs_exist_ok=True)
+@pytest.mark.parametrize("program", ["tickets_0_7", "tickets_0_8"])
+def test_ticket_is_sold_or_refunded(program: str, own_environment: dict[str, str], tmp_path: Path) -> None:
+    shutil.copytree(PROGRAMS / program, tmp_path, dirs_exist_ok=True)
     sell = partial(run_python, tmp_path, own_environment, "sell.py")
     with kill_on_exit(
         subprocess.Popen([sys.executable, "ticket_worker.py"], cwd=tmp_path, env=own_environment)
     ):
         assert sell("51", "opera").startswith("ticket ")
         assert sell("52", "final") == "undone: the final is sold out\n"
+
+
+@pytest.mark.timeout(600)
+def test_tenant_keeps_its_name_until_its_database_is_dropped(tmp_path: Path) -> None:
+    """Each compensation gets one attempt, which saves two minutes of retries."""
+    code = (PROGRAMS / "tenants_0_8/tenants.py").read_text().replace("import Saga,", "import Retries, Saga,")
+    (tmp_path / "tenants.py").write_text(
+        code.replace("idempotent=True,", "idempotent=True, undo_retries=Retries(maximum_attempts=1),")
+    )
+    (tmp_path / "test_tenants.py").write_text(CHECK_TENANTS)
+    result = run_pytest(tmp_path, "test_tenants.py", **server_binary_variables())
+    assert result.returncode == 0, result.stdout + result.stderr
 
 
 @pytest.mark.parametrize("program", ["webhooks_0_6", "webhooks_0_7"])
@@ -179,7 +193,7 @@ def test_generated_project_commits_rolls_back_and_undoes(
 
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize(
-    "program", ["init", "init_0_4", "init_0_5", "init_0_7", "tutorial_0_4", "tickets_0_7"]
+    "program", ["init", "init_0_4", "init_0_5", "init_0_7", "tutorial_0_4", "tickets_0_7", "tickets_0_8"]
 )
 def test_released_program_passes_its_own_tests(program: str, tmp_path: Path) -> None:
     """The long test of 0.3.0, which injects every fault as that of 0.4.0 does, runs only with `RESCIND_SOAK`."""
