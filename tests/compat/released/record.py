@@ -25,6 +25,7 @@ from tests.compat.released.inventory import snapshot_api
 from tests.compat.released.record_application import record_application
 from tests.compat.released.samples import dump_database, write_compressed
 from tests.compat.released.samples.mcp_folder import record_mcp_folder
+from tests.compat.released.samples.record_alerts import record_alerts
 from tests.compat.released.samples.record_auction import AuctionSession
 from tests.compat.released.samples.record_examples import record_examples
 from tests.compat.released.samples.record_ferry import FerrySession
@@ -113,6 +114,7 @@ def record_release(folder: Path) -> None:
         "pantry_ledger.sql.gz": record_pantry,
         "ferry_ledger.sql.gz": FerrySession.record,
         "auction_ledger.sql.gz": AuctionSession.record,
+        "alert_webhook.json": record_alerts,
     }
     for name, record in samples.items():
         if not (folder / name).exists():

@@ -14,12 +14,13 @@ the current code.
 | `auction_*` | The same for `auction.py`, which uses what 0.7.0 added |
 | `example_ledger.sql.gz`, `former-ports.json` | The examples' ledger with its before-images, and the stack's ports |
 | `*_views.json.gz` | What the release itself read from each ledger |
+| `alert_webhook.json` | Alerts as histories store them, each with the JSON that a webhook received |
 | `migration.json` | By PostgreSQL version: a database dump with a migration's marker, and the step's receipt |
 | `mcp_folder.zip` | The per-user backend's folder, with its ledger as an SQL dump |
 | `mcp_histories.json.gz` | That backend's runs of `rescind.McpInspect` |
 
 Release 0.3.0 has no workshop, views, example ledger or MCP histories. The pantry begins with 0.5.0, the ferry with
-0.6.0, and the auction with 0.7.0.
+0.6.0, the auction with 0.7.0, and the alerts with 0.8.0.
 """
 
 import base64
