@@ -90,8 +90,9 @@ async def test_decisions_print_the_same_json_fields(release: str, server: Server
         session = PantrySession(server, uuid.uuid4().hex, address)
         await session.run_decisions()
     released = load_snapshot(f"{release}/pantry_commands.json")
-    # Those releases disputed every manual undo of a database step, because its marker stays.
-    resolve = released["resolve disputed add_label#1 --note removed --who anna"]
-    resolve["exit code"] = 0
-    resolve["fields"][".disagreement: NoneType"] = resolve["fields"].pop(".disagreement: str")
+    if release in ("0.5.0", "0.6.0", "0.7.0"):
+        # Those releases disputed every manual undo of a database step, because its marker stays.
+        resolve = released["resolve disputed add_label#1 --note removed --who anna"]
+        resolve["exit code"] = 0
+        resolve["fields"][".disagreement: NoneType"] = resolve["fields"].pop(".disagreement: str")
     assert find_breaks(released, session.commands) == []
