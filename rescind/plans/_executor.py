@@ -14,6 +14,7 @@ from temporalio.exceptions import ActivityError, is_cancelled_exception
 
 from rescind._core.contract._errors import StepFailed, get_cause_message
 from rescind._core.contract._sensitive import find_secrets, find_sensitive_names, mask_fields
+from rescind._core.contract._sentences import PLAN_ARGUMENTS_REJECTED
 from rescind._core.contract._tool import AnyTool, Catalogue
 from rescind._core.saga._saga import Saga, get_saga_context
 from rescind.plans._activity_calls import check_resolved_arguments
@@ -181,8 +182,7 @@ class PlanExecutor:
             request: BaseModel = tool.request_type.model_validate_json(to_json(data))
             check_resolved_arguments(tool.request_type, data, unwrap_literals(arguments))
         except (UnresolvedReferenceError, ValidationError) as error:
-            # Do not reword: this becomes `ReplanRequest.error`, which would then need another approval.
-            message = f"{step.id} was not begun, since {tool.name} does not take its arguments: {error}"
+            message = PLAN_ARGUMENTS_REJECTED.format(step=step.id, tool=tool.name, error=error)
             masked = str(mask_fields(message, (), self._find_secrets()))
             raise StepFailed(masked, step=step.id, absent=True) from None
         return request
