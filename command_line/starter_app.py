@@ -1,7 +1,9 @@
 """Builds the starter's command line: the operator commands, and a command for each workflow."""
 
 import asyncio
+import os
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from functools import partial, wraps
 from pathlib import Path
 from typing import Any, NoReturn, ParamSpec, TypeAlias, TypeVar
@@ -11,12 +13,14 @@ from pydantic import BaseModel
 from rich.console import Console
 from temporalio.client import Client, WorkflowHandle
 
+from command_line._model_settings import restore_model_settings
 from command_line._old_names import add_starter_names
 from command_line.connection import COMMAND, connect_to_server, find_local_services, get_ledger_dsn
 from command_line.workflow_options import WorkflowOptions
 from rescind import Tool
 from rescind.cli import ExitCode, agent_command, create_operator_app, mcp_command, plan_command, tools_command
 from rescind.cli._start import start_and_follow
+from rescind.evidence import Refused
 from rescind.plans import load_grade_lookup
 
 InputT = TypeVar("InputT", bound=BaseModel)
@@ -42,7 +46,7 @@ def create_app() -> typer.Typer:
     grade_of = load_grade_lookup(CONFORMANCE_REPORTS)
     tools_command(app, _load_tools, grade_of=grade_of)
     plan_command(app, connect_to_server, _load_tools, command=COMMAND, grade_of=grade_of)
-    agent_command(app, connect_to_server, _load_tools, command=COMMAND, grade_of=grade_of)
+    agent_command(app, connect_to_server, _load_tools_for_agent, command=COMMAND, grade_of=grade_of)
     mcp_command(app, _load_tools_for_worker, command=COMMAND)
     return app
 
@@ -95,4 +99,16 @@ def _load_tools_for_worker() -> Iterable[Tool[Any, Any]]:
 
     find_local_services()
     ignore_personal_accounts()
+    return _load_tools()
+
+
+def _load_tools_for_agent() -> Iterable[Tool[Any, Any]]:
+    """Return the tools with the worker's aliases. `agent` only describes them, to a model of the user's."""
+    from activities.settings import ignore_personal_accounts  # noqa: PLC0415  (slow import)
+
+    shell = dict(os.environ)
+    if find_local_services():  # cached, so a later connection does not isolate the process again
+        restore_model_settings(shell)
+    with suppress(Refused):  # an invalid tool setting must not stop a command that runs no tools
+        ignore_personal_accounts()
     return _load_tools()
