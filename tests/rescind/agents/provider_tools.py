@@ -2,18 +2,21 @@
 
 from pydantic_ai import Agent
 from pydantic_ai.durable_exec.temporal import TemporalDurability
+from pydantic_ai.models import infer_model
 
 from activities.catalogue import CATALOGUE
 from rescind.agents import AgentOutcome
 from tests.rescind.agents import driver
+from tests.rescind.agents.providers import MODELS
 
 TOOLS = [*CATALOGUE, *driver.TOOLS]
-MODELS = {
-    "openai": "openai:gpt-5.2",
-    "anthropic": "anthropic:claude-sonnet-5-5",
-    "gemini": "google:gemini-3.1-pro-preview",
-}
+# A name would be resolved in the sandbox, where boto3 cannot create its client.
 AGENTS = {
-    provider: Agent(model, name=provider, output_type=AgentOutcome, capabilities=[TemporalDurability()])
+    provider: Agent(
+        infer_model(model) if provider == "bedrock" else model,
+        name=provider,
+        output_type=AgentOutcome,
+        capabilities=[TemporalDurability()],
+    )
     for provider, model in MODELS.items()
 }

@@ -26,16 +26,15 @@ from tests.rescind.agents.provider_tools import MODELS, TOOLS
 from tests.rescind.agents.provider_workflows import ThreeTurns
 from tests.system.model.remote_state import FarWorlds
 
+_CHAT_MODELS = {"openai": ChatOpenAI, "anthropic": ChatAnthropic, "gemini": ChatGoogleGenerativeAI}
+
 
 class ModelNode:
     """Queries one provider."""
 
     def __init__(self, provider: str) -> None:
-        client = {"openai": ChatOpenAI, "anthropic": ChatAnthropic, "gemini": ChatGoogleGenerativeAI}[
-            provider
-        ]
         url = {"base_url": os.environ["GOOGLE_GEMINI_BASE_URL"]} if provider == "gemini" else {}
-        model = client(model=MODELS[provider].partition(":")[2], **url)
+        model = _CHAT_MODELS[provider](model=MODELS[provider].partition(":")[2], **url)
         self._model = model.bind_tools([*functions(TOOLS, chat=True), add_note, AgentOutcome])
 
     async def run(self, state: MessagesState) -> dict:
@@ -55,7 +54,7 @@ def _build_graph(provider: str) -> StateGraph:
 
 async def work(queue: str) -> None:
     toy_world.WORLDS = FarWorlds(os.environ["RESCIND_MODEL_WORLDS"])
-    graphs = LangGraphPlugin(graphs={provider: _build_graph(provider) for provider in MODELS})
+    graphs = LangGraphPlugin(graphs={provider: _build_graph(provider) for provider in _CHAT_MODELS})
     workers = []
     for name, plugins in {
         "openai-agents": [OpenAIAgentsPlugin()],

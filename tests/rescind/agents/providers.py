@@ -1,8 +1,10 @@
-"""A loopback endpoint for the OpenAI, Anthropic and Gemini clients that rejects what their documentation forbids."""
+"""A loopback endpoint for the OpenAI, Anthropic, Gemini and Bedrock clients that rejects what their APIs forbid."""
 
 import json
 import re
+import struct
 import threading
+import zlib
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -14,6 +16,13 @@ from jsonschema import Draft202012Validator
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_-]{0,63}")
 _SIGNATURE = "c2lnbmF0dXJl"
 _OUTCOME_FUNCTIONS = {"final_result", "AgentOutcome", "finish"}
+
+MODELS = {
+    "openai": "openai:gpt-5.2",
+    "anthropic": "anthropic:claude-sonnet-5-5",
+    "gemini": "google:gemini-3.1-pro-preview",
+    "bedrock": "bedrock:us.anthropic.claude-sonnet-4-5-20250929-v1:0",
+}
 
 OUTCOME = "the structured result"
 """In a script, stands for a call to whichever function reports success."""
@@ -27,17 +36,25 @@ class Endpoint:
     script: list[Any] = field(default_factory=list)
     offered: list[list[str]] = field(default_factory=list)
     violations: list[str] = field(default_factory=list)
+    requests: list[dict[str, Any]] = field(default_factory=list)
+    authorization: str = ""
 
     def environment(self) -> dict[str, str]:
         keys = dict.fromkeys(["OPENAI_API_KEY", "ANTHROPIC_API_KEY", "GOOGLE_API_KEY"], "none")
         urls = dict.fromkeys(["ANTHROPIC_BASE_URL", "GOOGLE_GEMINI_BASE_URL"], self.url)
-        return keys | urls | {"OPENAI_BASE_URL": f"{self.url}/v1", "OPENAI_AGENTS_DISABLE_TRACING": "1"}
+        aws = dict.fromkeys(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"], "none") | {
+            "AWS_ENDPOINT_URL_BEDROCK_RUNTIME": self.url,
+            "AWS_DEFAULT_REGION": "us-east-1",
+            "AWS_EC2_METADATA_DISABLED": "true",
+        }
+        return keys | urls | aws | {"OPENAI_BASE_URL": f"{self.url}/v1", "OPENAI_AGENTS_DISABLE_TRACING": "1"}
 
     def respond(self, path: str, request: dict[str, Any]) -> tuple[int, Any]:
         check, build = next(api for marker, api in _APIS.items() if marker in path)
         tools = _list_tools(request)
         names = [tool["name"] for tool in tools]
         self.offered.append(names)
+        self.requests.append(request)
         problems = [*_check_tools(tools), *check(request, tools)]
         self.violations += problems
         item = 400 if problems or not self.script else self.script.pop(0)
@@ -54,6 +71,9 @@ class Endpoint:
 
 
 def _list_tools(request: dict[str, Any]) -> list[dict[str, Any]]:
+    if "toolConfig" in request and "tools" not in request:  # Bedrock; Gemini has both
+        specs = (tool["toolSpec"] for tool in request["toolConfig"]["tools"] if "cachePoint" not in tool)
+        return [spec | {"input_schema": spec["inputSchema"]["json"]} for spec in specs]
     groups = (tool.get("functionDeclarations") or [tool.get("function", tool)] for tool in request["tools"])
     return [tool for group in groups for tool in group]
 
@@ -163,6 +183,23 @@ def _check_gemini(request: dict[str, Any], tools: list[dict[str, Any]]) -> Itera
     yield from _check_pairs(events)
 
 
+def _check_bedrock(request: dict[str, Any], tools: list[dict[str, Any]]) -> Iterator[str]:
+    """The roles alternate, and the rules of the hosted model, here Anthropic's, apply too."""
+
+    def convert(block: dict[str, Any]) -> dict[str, Any]:
+        ((key, value),) = block.items()
+        kind = {"toolUse": "tool_use", "toolResult": "tool_result"}.get(key)
+        return {"type": kind, "id": value["toolUseId"]} if kind else {"type": key, **block}
+
+    messages = []
+    for number, message in enumerate(request["messages"]):
+        if message["role"] != ("user", "assistant")[number % 2]:
+            yield "the roles do not alternate"
+        blocks = [convert(block) for block in message["content"] if "cachePoint" not in block]
+        messages.append(message | {"content": blocks})
+    yield from _check_anthropic({"messages": messages}, tools)
+
+
 def _build_chat(text: str | None, calls: list[Any]) -> dict[str, Any]:
     functions = [
         {"id": i, "type": "function", "function": {"name": n, "arguments": json.dumps(a)}}
@@ -236,11 +273,47 @@ def _build_gemini(text: str | None, calls: list[Any]) -> dict[str, Any]:
     return {"candidates": [{"content": {"role": "model", "parts": parts}, "finishReason": "STOP"}]}
 
 
+def _build_bedrock(text: str | None, calls: list[Any]) -> dict[str, Any]:
+    content = [{"toolUse": {"toolUseId": i, "name": n, "input": a}} for i, n, a in calls]
+    return {
+        "output": {"message": {"role": "assistant", "content": content or [{"text": text}]}},
+        "stopReason": "tool_use" if calls else "end_turn",
+        "usage": {"inputTokens": 1, "outputTokens": 1, "totalTokens": 2},
+        "metrics": {"latencyMs": 1},
+    }
+
+
+def _stream_bedrock(response: dict[str, Any]) -> Iterator[bytes]:
+    yield _encode_aws_event("messageStart", role="assistant")
+    for index, block in enumerate(response["output"]["message"]["content"]):
+        delta = block
+        if call := block.get("toolUse"):
+            delta = {"toolUse": {"input": json.dumps(call.pop("input"))}}
+            yield _encode_aws_event("contentBlockStart", contentBlockIndex=index, start=block)
+        yield _encode_aws_event("contentBlockDelta", contentBlockIndex=index, delta=delta)
+        yield _encode_aws_event("contentBlockStop", contentBlockIndex=index)
+    yield _encode_aws_event("messageStop", stopReason=response["stopReason"])
+    yield _encode_aws_event("metadata", usage=response["usage"])
+
+
+def _encode_aws_event(kind: str, **fields: Any) -> bytes:
+    """Encode a frame of an AWS event stream: two lengths, a checksum, string headers, the payload and a checksum."""
+    headers = b"".join(
+        bytes([len(name)]) + name + struct.pack(">BH", 7, len(value)) + value
+        for name, value in ((b":message-type", b"event"), (b":event-type", kind.encode()))
+    )
+    content = headers + json.dumps(fields).encode()
+    lengths = struct.pack(">II", 16 + len(content), len(headers))
+    frame = lengths + zlib.crc32(lengths).to_bytes(4) + content
+    return frame + zlib.crc32(frame).to_bytes(4)
+
+
 _APIS = {
     "/chat/completions": (_check_openai, _build_chat),
     "/responses": (_check_openai, _build_response),
     "/messages": (_check_anthropic, _build_anthropic),
     ":generateContent": (_check_gemini, _build_gemini),
+    "/converse": (_check_bedrock, _build_bedrock),
 }
 
 
@@ -252,10 +325,15 @@ def serve_endpoint() -> Generator[Endpoint]:
         def do_POST(self) -> None:
             request = json.loads(self.rfile.read(int(self.headers["content-length"])))
             status, response = endpoint.respond(self.path, request)
-            is_stream = status == 200 and request.get("stream")
-            body = (_stream_anthropic(response) if is_stream else json.dumps(response)).encode()
+            endpoint.authorization = self.headers.get("authorization", "")
+            if status == 200 and request.get("stream"):
+                content_type, body = "text/event-stream", _stream_anthropic(response).encode()
+            elif status == 200 and self.path.endswith("/converse-stream"):
+                content_type, body = "application/vnd.amazon.eventstream", b"".join(_stream_bedrock(response))
+            else:
+                content_type, body = "application/json", json.dumps(response).encode()
             self.send_response(status)
-            self.send_header("content-type", "text/event-stream" if is_stream else "application/json")
+            self.send_header("content-type", content_type)
             self.send_header("content-length", str(len(body)))
             self.end_headers()
             self.wfile.write(body)

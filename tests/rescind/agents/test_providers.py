@@ -26,6 +26,8 @@ CASES = [
         for name in ("pydantic-ai", "langgraph", "loop")
         for provider in ("openai", "anthropic", "gemini")
     ),
+    ("pydantic-ai", "bedrock"),
+    ("loop", "bedrock"),
     ("openai-agents", "openai"),
 ]
 
