@@ -31,7 +31,7 @@ __all__ = ["python", "wheel"]
 PAGE = "docs/agent-activities.md"
 
 IMPORTS = {
-    "openai": "from temporalio.openai_agents import OpenAIAgentsPlugin",
+    "openai": "from temporalio.openai_agents import OpenAIAgentsPlugin\nfrom model_params import MODEL_PARAMS",
     "strands": "from strands.models.openai import OpenAIModel\nfrom temporalio.strands_agents import StrandsPlugin",
 }
 
@@ -178,6 +178,17 @@ async def test_strands_sends_no_receipt_with_a_call_that_fails(
         assert (await get_outcome(handle), len(model.heard())) == ("SagaUndone", 2)
 
 
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("framework", IMPORTS)
+async def test_turn_limit_rolls_back(framework, project, stack_environment, request) -> None:
+    interpreter = request.getfixturevalue("strands_python" if framework == "strands" else "python")
+    client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"])
+    edit = ("OPTIONS = {", "MAX_TURNS = 1\nOPTIONS = {")
+    with serve_agent(framework, interpreter, project, stack_environment, edit) as model:
+        assert await get_outcome(await order(client, project, model, "chair")) == "SagaUndone"
+    assert (len(model.asked), run_python(project, stack_environment, "shop.py")) == (1, "")
+
+
 FAULTY_HOOK = """
         def hook(event):
             if goal == "bug" and len(agent.messages) > 1:
@@ -195,6 +206,7 @@ async def test_strands_model_failure_rolls_back_but_a_bug_pauses(
     imports = "from strands.hooks import BeforeModelCallEvent\nfrom temporalio.common import RetryPolicy\n"
     edits = [
         ("OPTIONS = {", imports + 'OPTIONS = {"retry_policy": RetryPolicy(maximum_attempts=2), '),
+        ("**MODEL_OPTIONS", "**OPTIONS"),
         ("        async with Saga()", FAULTY_HOOK),
     ]
     cut_off = {"index": 0, "finish_reason": "length", "message": {"role": "assistant", "content": "I"}}

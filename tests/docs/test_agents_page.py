@@ -3,10 +3,13 @@
 import os
 import re
 import shlex
+import subprocess
+import sys
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from temporalio.client import Client
 
 from embedded.scripted_model import Http, calls, scripted_model
 from tests.compat.separate_project.test_separate_project import environment_with
@@ -14,6 +17,7 @@ from tests.docs.pages import replace_text, run_python, text, write_files, write_
 from tests.docs.test_quick_start_page import is_shown, read_transcript
 from tests.install.conftest import wheel
 from tests.install.environments import run_command
+from tests.rescind.agents.providers import MODELS, OUTCOME, Endpoint, serve_endpoint
 from tests.rescind.agents.scenarios import report_outcome
 from tests.support.forked import kill_on_exit, read_until, start
 from tests.support.polling import wait_until
@@ -26,8 +30,8 @@ PAGE = "docs/agents.md"
 FRAMEWORKS = {
     "assistant.py": ("", "PydanticAIPlugin()"),
     "with_openai_agents.py": (
-        "from temporalio.openai_agents import OpenAIAgentsPlugin",
-        "OpenAIAgentsPlugin()",
+        "from temporalio.openai_agents import OpenAIAgentsPlugin\nfrom model_params import MODEL_PARAMS",
+        re.findall(r"`(OpenAIAgentsPlugin\(.*?)`", text(PAGE))[0],
     ),
     "with_langgraph.py": (
         "from temporalio.langgraph import LangGraphPlugin\nfrom order_graph import graph",
@@ -47,7 +51,23 @@ def write_agent_project(folder: Path) -> None:
 def use_real_model(project: Path) -> None:
     """Change the line that the page tells its reader to change."""
     (line,) = re.findall(r"`(MODEL = .+?)`", text(PAGE))
-    replace_text(project / "model.py", "MODEL = FunctionModel(follow_script)", line)
+    replace_text(
+        project / "model.py",
+        "MODEL = FunctionModel(follow_script)",
+        f"from pydantic_ai.models import infer_model\n{line}",
+    )
+
+
+def write_framework_project(project: Path, framework: str) -> None:
+    """Write the project with one of `FRAMEWORKS` and a real client."""
+    write_agent_project(project)
+    use_real_model(project)
+    (project / framework).replace(project / "assistant.py")
+    imports, plugin = FRAMEWORKS[framework]
+    replace_text(project / "agent_worker.py", "PydanticAIPlugin()", plugin)
+    replace_text(project / "agent_worker.py", "from assistant", f"{imports}\nfrom assistant")
+    for name in ("agent_worker.py", "ask.py"):  # a killed worker's polls must not take the next test's tasks
+        replace_text(project / name, '"assistant"', repr(str(project)))
 
 
 @pytest.fixture(scope="module")
@@ -100,14 +120,7 @@ def test_agent_sample_commits_on_success_and_rolls_back_on_failure(
     framework: str, python: Path, project: Path, stack_environment: dict[str, str]
 ) -> None:
     """The first run survives a misspelled tool name and commits. A reported failure and a provider error roll back."""
-    write_agent_project(project)
-    use_real_model(project)
-    (project / framework).replace(project / "assistant.py")
-    imports, plugin = FRAMEWORKS[framework]
-    replace_text(project / "agent_worker.py", "PydanticAIPlugin()", plugin)
-    replace_text(project / "agent_worker.py", "from assistant", f"{imports}\nfrom assistant")
-    for name in ("agent_worker.py", "ask.py"):  # a killed worker's polls must not take the next test's tasks
-        replace_text(project / name, '"assistant"', repr(framework))
+    write_framework_project(project, framework)
     with scripted_model() as model:
         model.answers = [
             calls(("activity_reserve", {"order": "1", "item": "chair"})),
@@ -137,6 +150,78 @@ def test_agent_sample_commits_on_success_and_rolls_back_on_failure(
     assert "400" in printed[2]
     assert run_python(project, stack_environment, "shop.py") == "order 1 (chair): reservation-1\n"
     assert model.heard() == ['{"value":"reservation-3"}']
+
+
+def reserve_chairs(count: int, project: Path, stack_environment: dict[str, str]) -> Endpoint:
+    """Run the project's agent for one turn per chair, and require that it commits them all."""
+    with serve_endpoint() as endpoint:
+        turns = ([("activity-reserve", {"order": str(order), "item": "chair"})] for order in range(count))
+        endpoint.script = [*turns, OUTCOME]
+        # On a busy machine, a framework's imports can pass for a deadlock.
+        environment = stack_environment | endpoint.environment() | {"TEMPORAL_DEBUG": "1"}
+        with kill_on_exit(
+            subprocess.Popen([sys.executable, "agent_worker.py"], cwd=project, env=environment)
+        ):
+            assert run_python(project, stack_environment, "ask.py", project.name, "Chairs") == "done\n"
+    assert run_python(project, stack_environment, "shop.py").count("chair") == count
+    assert endpoint.violations == []
+    return endpoint
+
+
+@pytest.mark.release
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(("framework", "turns"), list(zip(FRAMEWORKS, (51, 11, 26), strict=True)))
+async def test_long_task_commits_and_gives_the_model_minutes_and_a_deadline(
+    framework: str, turns: int, project: Path, stack_environment: dict[str, str]
+) -> None:
+    """Each task is just too long for its framework's usual limit."""
+    write_framework_project(project, framework)
+    reserve_chairs(turns, project, stack_environment)
+    client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"])
+    history = await client.get_workflow_handle(project.name).fetch_history()
+    scheduled = (event.activity_task_scheduled_event_attributes for event in history.events)
+    assert {
+        (each.start_to_close_timeout.seconds, each.schedule_to_close_timeout.seconds)
+        for each in scheduled
+        if "model" in each.activity_type.name
+    } == {(600, 1800)}
+
+
+@pytest.mark.release
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("provider", ["anthropic", "gemini", "bedrock"])
+def test_pydantic_ai_commits_with_another_provider(provider: str, project: Path, stack_environment) -> None:
+    write_framework_project(project, "assistant.py")
+    replace_text(project / "model.py", "openai:gpt-5.2", MODELS[provider])
+    reserve_chairs(1, project, stack_environment)
+
+
+@pytest.mark.release
+@pytest.mark.timeout(900)
+def test_openai_agents_commits_with_chat_completions(project: Path, stack_environment) -> None:
+    write_framework_project(project, "with_openai_agents.py")
+    (argument,) = re.findall(r"`(model_provider=.+?)`", text(PAGE))
+    replace_text(project / "agent_worker.py", "model_params=", f"{argument}, model_params=")
+    replace_text(
+        project / "agent_worker.py", "from toolbox", "from agents import OpenAIProvider\nfrom toolbox"
+    )
+    assert "messages" in reserve_chairs(1, project, stack_environment).requests[0]
+
+
+@pytest.mark.release
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("provider", ["anthropic", "gemini"])
+def test_langgraph_asks_another_provider_for_its_outcome(
+    provider: str, project: Path, stack_environment
+) -> None:
+    write_framework_project(project, "with_langgraph.py")
+    prefix, _, model = MODELS[provider].partition(":")
+    ((client, module),) = re.findall(rf"`(Chat{prefix.title()}\w*)`\sfrom\s`(\w+)`", text(PAGE))
+    replace_text(
+        project / "order_graph.py", "langchain_openai import ChatOpenAI", f"{module} import {client}"
+    )
+    replace_text(project / "order_graph.py", 'ChatOpenAI(model="gpt-5.2")', f"{client}(model={model!r})")
+    assert "calling AgentOutcome" in str(reserve_chairs(1, project, stack_environment).requests[-1])
 
 
 @pytest.mark.release
