@@ -10,10 +10,14 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from datetime import date, timedelta
+from itertools import pairwise
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from demo._environment_plan import build_plan
 from embedded import isolated
 from embedded.scripted_model import calls, scripted_model
 from tests.docs.pages import ROOT, text
@@ -33,11 +37,13 @@ EXIT_CODES = {
 }
 WAITING = ("demo agent red", "provision --name blue", "provision --name teal", "demo graph violet")
 BRANCH = {"remote": "app", "from_ref": "main"}
+(OWN_MODEL,) = re.findall(r"(?ms)^## [^\n]*your own model.*?(?=^## )", text("docs/example.md"))
 
 
 def read_page(page: str, *, with_graph: bool) -> str:
-    """The example's LangGraph section needs packages that the image of Docker Compose lacks."""
-    return text(page) if with_graph else re.sub(r"(?ms)^## [^\n]*LangGraph.*?(?=^## )", "", text(page))
+    """Omit `OWN_MODEL`, which has its own test. LangGraph needs packages that the image of Docker Compose lacks."""
+    content = text(page).replace(OWN_MODEL, "")
+    return content if with_graph else re.sub(r"(?ms)^## [^\n]*LangGraph.*?(?=^## )", "", content)
 
 
 def list_commands(page: str, *, with_graph: bool = True) -> list[list[str]]:
@@ -164,6 +170,58 @@ def test_example_page_commands_print_documented_output_and_exit_codes(tmp_path: 
         re.findall(r"│ (flights|hotels|blind)/", world) == ["flights"] * 2 + ["hotels"] * 2
     )  # Rome and Oslo
     assert len(re.findall(r"│ ops +│ The environment red is ready\. +│", world)) == 1
+
+
+def plan_story(request: dict[str, Any]) -> dict[str, Any]:
+    """Plan one of the three goals, with the IDs, amounts and recipients that the request states."""
+
+    def find(pattern: str) -> str:
+        return re.findall(pattern, prompt)[-1]
+
+    prompt = str(request["messages"])
+    if "Set up the environment" in prompt:
+        return build_plan(find(r"Set up the environment (\w+)"), find(r"rescind-demo:\w+"))
+    if "Mark order" in prompt:
+        order, cents = {"order": find(r"Mark order (\S+)")}, int(find(r"([\d.]+) EUR for").replace(".", ""))
+        invoice = {
+            "customer": find(r"cus_\w+"),
+            "amount": cents,
+            "currency": "eur",
+            "description": "An order",
+        }
+        requests = {
+            "crm.set_status": order | {"status": "confirmed"},
+            "billing.create_invoice": order | invoice,
+        }
+    else:
+        name = find(r"Book (\w+) one seat")
+        day = str(date.fromisoformat(find(r"(?i)today\D+(\d{4}-\d\d-\d\d)")) + timedelta(days=1))
+        requests = {
+            "flights.book": {"flight": find(r"on flight (\w+)"), "day": day, "passenger": name},
+            "hotels.book": {"hotel": find(r"at the hotel (\w+)"), "guest": name, "arrival": day, "nights": 2},
+        }
+    requests["email.send"] = {"to": find(r"\w+@example\.com"), "subject": "Confirmed", "text": "Thank you."}
+    steps = [
+        {"id": tool.partition(".")[0], "tool": tool, "arguments": given} for tool, given in requests.items()
+    ]
+    for earlier, step in pairwise(steps):
+        step["needs"] = [earlier["id"]]
+    return {"steps": steps}
+
+
+@pytest.mark.release
+def test_stories_for_own_model_print_documented_output_and_leave_only_the_trip(tmp_path: Path) -> None:
+    with make_up(tmp_path) as environment, scripted_model() as model:
+        model.answers = [plan_story] * 3
+        lines = re.findall(r"(?m)^\$ python (.*)", OWN_MODEL)
+        results = [run(shlex.split(line), environment | model.environment(), timeout=300) for line in lines]
+        world = run(["-m", "embedded", "world"], environment | {"COLUMNS": "200"}).out
+    printed = "".join(result.out + result.err for result in results)
+    assert [result.code for result in results] == [1, 0, 1, 0, 0], printed
+    check_documented_output(OWN_MODEL, printed)
+    assert set(re.findall(r"(\w+)#1 failed", printed)) == {"deploy", "email"}
+    assert re.findall(r"│ (flights|hotels|blind)/", world) == ["flights", "hotels"]
+    assert not re.search(r"│ (\S*env.amber|\S*amber_settings|confirmed) +│", world)
 
 
 @pytest.mark.release
