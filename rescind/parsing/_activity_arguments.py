@@ -5,7 +5,6 @@ The request accepts whatever a converter can decode, because it also holds workf
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import is_dataclass
@@ -94,9 +93,23 @@ def _find_cut_arguments(model: type[BaseModel], value: Any) -> Iterator[ErrorDet
     """Ask the converter, which only a worker knows. Temporal's reads 2.5 as 2 for `int | float`, unlike Pydantic's."""
     for name, kind in get_field_types(model).items() if has_worker_converter() else ():
         with suppress(Exception):
-            if re.search(rb"[0-9](\.[0-9]|e-)", to_json(value[name])):  # decoding a large value is slow
+            if _may_be_cut(model, value[name], (name,)):  # decoding a large value is slow
                 decoded = decode_value(value[name], kind.hint, get_payload_converter())
                 yield from _find_cut_fractions(value[name], decoded, (name,))
+
+
+def _may_be_cut(model: type[BaseModel], value: JsonValue, path: ValuePath) -> bool:
+    """Return whether there is a fraction anywhere but in a plain `float` field."""
+    match value:
+        case dict():
+            return any(_may_be_cut(model, item, (*path, key)) for key, item in value.items())
+        case list():
+            return any(_may_be_cut(model, item, (*path, index)) for index, item in enumerate(value))
+        case float() if not value.is_integer():
+            types = {str(schema.get("type")) for schema in find_schemas_at(model, path)}
+            return "integer" in types or "number" not in types
+        case _:
+            return False
 
 
 def _find_cut_fractions(given: JsonValue, decoded: Any, path: ValuePath) -> Iterator[ErrorDetails]:

@@ -19,7 +19,7 @@ _BOOLEANS = {"true": True, "yes": True, "on": True, "false": False, "no": False,
 _NUMBER = re.compile(r"[-+]?(0?[0-9]|[1-9][0-9]{1,14})(\.(?![0-9]{3}$)[0-9]+)?")
 """Excludes 010, which may be octal, and 1.000, which may be a thousand."""
 
-_MONEY_NAME = re.compile(
+MONEY_NAME = re.compile(
     r"(\b|_|(?=[A-Z]))(?i:amount|balance|budget|cent|charge|cost|credit|debit|deposit|discount|fare|fee|minor|money"
     r"|paid|pay|pence|price|refund|rent|salary|subtotal|sum|tax|tip|total|value)"
 )
@@ -68,7 +68,7 @@ def respell_scalar(
         return float(text)
     if is_number and "integer" in types:
         number, is_decimal = Decimal(text), isinstance(value, float) or "." in text
-        may_be_money = _MONEY_NAME.search(name) or (
+        may_be_money = MONEY_NAME.search(name) or (
             (has_currency or ".00" in text) and not has_small_maximum(schemas)
         )
         takes_no_decimal = may_be_money or any(schema.get("strict") for schema in schemas)

@@ -16,7 +16,13 @@ from rescind._core.contract._models import NEW
 from rescind.parsing import _spellings
 from rescind.parsing._activity_arguments import find_suspect_arguments, list_declared_errors, locate_error
 from rescind.parsing._document import Document
-from rescind.parsing._error_messages import TYPED_KEY, find_field_names, find_schemas_at, format_input_value
+from rescind.parsing._error_messages import (
+    TYPED_KEY,
+    explain_validation_error,
+    find_field_names,
+    find_schemas_at,
+    format_input_value,
+)
 from rescind.parsing._source_map import ValuePath
 from rescind.parsing._validate_input import ModelT, validate_new_input
 
@@ -165,6 +171,14 @@ class TypedInput:
             self._originals.setdefault(path, value)
 
 
+def explain_refused_arguments(model: type[BaseModel], value: JsonValue) -> str:
+    """Describe the values that an activity would misread, or return an empty string. The core calls this by name."""
+    return "; ".join(
+        explain_validation_error(model, error).about(".".join(map(str, error["loc"])))
+        for error in TypedInput().find_refused_arguments(model, value)[:10]
+    )
+
+
 def add_model_errors(
     model: type[BaseModel], value: JsonValue, errors: list[ErrorDetails]
 ) -> list[ErrorDetails]:
@@ -200,6 +214,7 @@ def _fill_currency(
     Raises:
         ValueError: Another amount relies on the field's default, as in `amount: 4200, fee: 1.00 USD`.
     """
+    root, location = _isolate(model, root, location)
     field = (*location, "currency")
     schemas = find_schemas_at(model, field)
     is_default = any(str(schema.get("default")).lower() == code for schema in schemas)
@@ -216,24 +231,49 @@ def _fill_currency(
         parent["currency"] = code.upper()
 
 
+def _isolate(
+    model: type[BaseModel], value: Any, location: ValuePath, depth: int = 0
+) -> tuple[Any, ValuePath]:
+    """Return the input without the other items of its lists and maps, and the new location of the same object.
+
+    Each amount's currency needs a validation, which would otherwise read all lines of an invoice once for each line.
+    """
+    if depth == len(location):
+        return value, location
+    name, outer = location[depth], location[:depth]
+    if isinstance(value, list) and isinstance(name, int):
+        item, location = _isolate(model, value[name], location, depth + 1)
+        if any("prefixItems" in schema for schema in find_schemas_at(model, outer)):
+            return [*value[:name], item, *value[name + 1 :]], location
+        return [item], (*outer, 0, *location[depth + 1 :])
+    if isinstance(value, dict) and name in value:
+        item, location = _isolate(model, value[name], location, depth + 1)
+        kept = (key for key in sorted(find_field_names(model, outer)) if key in value)
+        return {key: [] if type(value[key]) is list else value[key] for key in kept} | {name: item}, location
+    return _isolate(model, value, location, depth + 1)  # the label of a union's member
+
+
 def _find_bare_amount(
     model: type[BaseModel], root: JsonValue, parent: Any, location: ValuePath
 ) -> str | None:
     """Return the name of an amount in or below `parent` that has no currency of its own, and is not zero.
 
-    An amount is the field `amount`, or one that declares `WHOLE`. Only a validator knows the latter, so each number and
-    reference is replaced with a fraction, which that validator rejects.
+    An amount has a name that ends in a word for money, or declares `WHOLE`. Only a validator knows the latter, so each
+    number and reference is replaced with a fraction, which that validator rejects.
     """
+    named: list[str] = []
 
     def probe(value: Any, path: ValuePath) -> Any:
         if isinstance(value, list):
             return [probe(item, (*path, index)) for index, item in enumerate(cast("list[object]", value))]
         if not isinstance(value, dict) or "$ref" in value or "$literal" in value:
-            return (
-                _PROBE
-                if value and (isinstance(value, dict) or str(value).lstrip("-").isdigit())
-                else cast("Any", value)
-            )
+            if not value or not (
+                isinstance(value, dict) or str(value).lstrip("-").replace(".", "", 1).isdigit()
+            ):
+                return cast("Any", value)
+            if _spellings.MONEY_NAME.fullmatch(str(path[-1]).rpartition("_")[2].removesuffix("s")):
+                named.append(".".join(map(str, path[len(location) :])))
+            return _PROBE
         fields = {
             key: each
             for schema in find_schemas_at(model, path)
@@ -254,7 +294,7 @@ def _find_bare_amount(
         for error in list_declared_errors(model, _copy_tree(root, (parent, probed)), context=NEW)
         if _is_amount_error(error) and error["input"] == _PROBE
     )
-    return "amount" if probed.get("amount") == _PROBE else next(names, None)
+    return named[0] if named else next(names, None)
 
 
 def _copy_tree(value: JsonValue, swap: tuple[JsonValue, JsonValue] = (None, None)) -> JsonValue:

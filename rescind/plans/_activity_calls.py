@@ -13,18 +13,21 @@ from pydantic_core import ErrorDetails, InitErrorDetails
 from temporalio import workflow
 
 from rescind._core.saga._patches import Patch
+from rescind.parsing import Document
 from rescind.parsing._activity_arguments import locate_error
 from rescind.parsing._typed_input import TypedInput
 from rescind.plans._plan import Arguments
 
 
-def check_call_arguments(model: type[BaseModel], arguments: Arguments) -> Arguments:
+def check_call_arguments(model: type[BaseModel], arguments: Arguments, text: str = "") -> Arguments:
     """Return a model's arguments, with an amount such as `42.00 EUR` converted. Those of a `Tool` are not checked.
+
+    `text` is their JSON as the model wrote it, if that is known. Only the text tells 42.00 from 42.0.
 
     Raises:
         pydantic.ValidationError: The activity would misread a value, or a `WhenNew` rule rejects one.
     """
-    typed = TypedInput()
+    typed = TypedInput(Document(arguments, text, is_json=True) if text else None)
     if typed.find_refused_arguments(model, arguments) and _is_patched():
         arguments = cast("Arguments", typed.normalize(model, arguments, ()))
         if errors := typed.find_refused_arguments(model, arguments):

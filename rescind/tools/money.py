@@ -50,6 +50,8 @@ _AMOUNT_WITH_CURRENCY_PATTERN = re.compile(r"([0-9]+)(?:\.([0-9]+))? ?([A-Za-z]{
 def with_currency(given: Any) -> Any:
     """Return the input with an `amount` such as `42.00 EUR` split into Stripe's `amount` and `currency` fields.
 
+    It sets the currency of the whole input, so use it only on a model with one amount.
+
     Raises:
         ValueError: The amount has the wrong number of decimals, or conflicts with the `currency` field.
     """

@@ -1,4 +1,4 @@
-"""The core's only link to the optional layers: every worker serves their activities, and imports them on first use."""
+"""The worker's link to the optional layers: every worker serves their activities, and imports them on first use."""
 
 from __future__ import annotations
 

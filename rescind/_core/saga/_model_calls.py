@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import importlib
 import inspect
 import re
 from collections.abc import Awaitable, Callable, Generator
@@ -120,7 +121,7 @@ class ModelCall:
         function: That function, if an adapter has reported it.
         earlier_tasks: For a function's call to `AgentCalls`, its task and the ancestors that made such a call first.
         is_in_new_task: Whether a task that the function has started makes it, which may call a deferred tool at once.
-        is_skipped: Whether it was not run because another call of the response failed.
+        is_skipped: Whether it was not run because of its arguments, or because another call of the response failed.
         is_permanent: Whether the model chose a request that matches `stands_if`, which makes the call irreversible.
     """
 
@@ -188,6 +189,20 @@ class ModelCall:
             with suppress(ValueError):  # the step is rejected as not serializable
                 stands = tool.stands(request) or tool.stands(dump_request(request))
                 self.is_permanent = stands and Patch.APPROVE_PERMANENT_CALLS.is_active_for(context.key)
+
+    def require_valid_arguments(self, context: SagaContext, tool: AnyTool, request: BaseModel) -> None:
+        """Raise `SagaRefused` for a value from `activity_as_tool` that the activity would misread, such as 149.99."""
+        if self.kind not in ("needs_text", "shows_errors"):
+            return
+        parsing = importlib.import_module(
+            "rescind.parsing._typed_input"
+        )  # a layer that other workers never load
+        problems = ""
+        with suppress(ValueError):  # as above
+            problems = parsing.explain_refused_arguments(tool.request_type, dump_request(request))
+        if problems and Patch.CHECKS_ACTIVITY_ARGUMENTS.is_active_for(context.key):
+            self.is_skipped = True
+            raise SagaRefused(f"Invalid arguments; nothing was done: {problems}")
 
     async def run(self, step: Awaitable[Any]) -> Any:
         """Run a step as this call, although its task's stack does not show the framework."""

@@ -181,7 +181,7 @@ def test_running_plan_keeps_an_accepted_value_unless_it_is_a_fraction() -> None:
 @pytest.mark.parametrize(
     ("hint", "typed", "standard", "warnings"),
     [
-        (int, "2.0", 2, []),
+        (int, "9.0", 9, ["9.0 is read as 9"]),
         (int, "1200.0", 1200, ["1200.0 is read as 1200"]),
         (Annotated[int, Field(le=30)], "14.00", 14, []),
         (
@@ -210,6 +210,22 @@ def test_function_tool_keeps_the_rules_of_its_parameters(hint: Any) -> None:
         check_call_arguments(tool.request_type, {"it": 2.0})
 
 
+def test_models_two_decimal_places_are_refused_as_in_a_file() -> None:
+    assert check_call_arguments(define_request(int), {"it": 42.0}, '{"it": 42.0}') == {"it": 42.0}
+    with pytest.raises(ValidationError):
+        check_call_arguments(define_request(int), {"it": 42.0}, '{"it": 42.00}')
+
+
+def test_validations_of_amounts_grow_linearly_with_their_number() -> None:
+    seen = []
+    model = create_model(
+        "Batch", lines=list[Annotated[Invoice, BeforeValidator(lambda line: seen.append(1) or line)]]
+    )
+    batch = TypedInput().validate(model, {"lines": [{"net": "1.00 USD"}] * 100})
+    assert {(line.net, line.currency) for line in batch.lines} == {(100, "usd")}
+    assert len(seen) < 1_500
+
+
 def test_bare_parameters_take_an_amount_with_its_currency() -> None:
     async def pay(net: Cents, fee: Cents = 0, currency: str = "EUR") -> None: ...
 
@@ -236,6 +252,8 @@ def test_bare_parameters_take_an_amount_with_its_currency() -> None:
         ({"net": (Cents, 200)}, {}, None),
         ({"parts": list[Cents]}, {"parts": [200]}, None),
         ({"amount": int}, {"amount": 200}, None),
+        ({"price": float}, {"price": 42.5}, None),
+        ({"lines": list[Stay]}, {"lines": [{"amount": 200}]}, None),
     ],
 )
 def test_amount_sets_only_its_own_currency(fields: Any, given: Any, currency: str | None) -> None:

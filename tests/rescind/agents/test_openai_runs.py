@@ -15,6 +15,7 @@ from embedded.scripted_model import Http, Scripted, calls
 from rescind import RescindPlugin, Risk, Saga, undoable
 from rescind.agents import AgentCalls, AgentOutcome, Limits
 from rescind.agents.openai_agents import saga_tools
+from rescind.tools.money import Currency
 from tests.rescind import toy_world as toy
 from tests.rescind.agents.scenarios import ASKED, DONE, make, report_outcome
 from tests.rescind.namespaces import define_task_queue
@@ -45,6 +46,13 @@ async def text_guest(world: str, name: str) -> None:
     toy.WORLDS[world].make(name, "sent")
 
 
+@activity.defn
+async def tip_porter(world: str, currency: Currency) -> None:
+    """Pay a tip."""
+    toy.WORLDS[world].make(currency, "paid")
+
+
+TIP = undoable(tip_porter, undo=None, risk=Risk.HIGH)
 HOLD = undoable(hold_cabin, undo=free_cabin, failed_if=lambda result: result == "error")
 TEXT = undoable(text_guest, undo=None, risk=Risk.HIGH)
 TOOLS = [toy.MAKE_THING, toy.TELL_WORLD]
@@ -63,7 +71,7 @@ class Delegate:
 
     @workflow.run
     async def run(self, defers_text: bool) -> None:
-        async with Saga(approved=[toy.TELL_WORLD, TEXT]) as saga:
+        async with Saga(approved=[toy.TELL_WORLD, TEXT, TIP]) as saga:
             limits = Limits(defer=[toy.TELL_WORLD, *[TEXT] * defers_text])
             own = saga_tools(saga, TOOLS, limits=limits)
             helper = Agent(name="helper", model="scripted", tools=own, output_type=AgentOutcome)
@@ -86,7 +94,7 @@ class Delegate:
                 make_or_apologize,
                 *saga_tools(saga, [TEXT])[:1],
                 helper.as_tool("ask", "Delegate.", max_turns=2),
-                *(activity_as_tool(each, **OPTIONS) for each in (hold_cabin, text_guest)),
+                *(activity_as_tool(each, **OPTIONS) for each in (hold_cabin, text_guest, tip_porter)),
                 hold_any,
                 *own,
             ]
@@ -99,7 +107,7 @@ async def client(stack_environment: dict[str, str], ledger_dsn: str, one_model: 
     ASKED.base_url = one_model.url
     plugins = [
         OpenAIAgentsPlugin(model_provider=OpenAIProvider(openai_client=ASKED)),
-        RescindPlugin([*TOOLS, HOLD, TEXT], ledger=ledger_dsn, sweeping=None),
+        RescindPlugin([*TOOLS, HOLD, TEXT, TIP], ledger=ledger_dsn, sweeping=None),
     ]
     return await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=plugins)
 
@@ -176,3 +184,14 @@ async def test_messages_beside_a_delegation_depend_on_its_outcome(
         assert made == ["room", "activity-text_guest", "later", "queued"]
     else:
         assert set(made) - {"later"} == {"room"}
+
+
+async def test_activity_as_tool_returns_a_refused_argument_to_the_model(
+    model: Scripted, world: World, sagas: Sagas
+) -> None:
+    model.answers = [
+        *(calls(("tip_porter", {"world": world.name, "currency": each})) for each in ("xyz", "eur")),
+        DONE,
+    ]
+    await (await sagas.start(Delegate.run, False)).result()
+    assert (list(world.things), "Invalid arguments" in model.heard(1)[0]) == (["eur"], True)

@@ -175,7 +175,11 @@ def test_single_dependency_and_fallback_need_no_list() -> None:
     retry = "{action: retry, arguments: {nights: %s}}"
     typed = check_step(CAR, "", f"needs: status, on_failure: {retry % 2.0}", "parallel: 2.0")
     clean = check_step(CAR, "", f"needs: [status], on_failure: [{retry % 2}]", "parallel: 2")
-    assert (typed.problems, typed.model_dump_json()) == ([], clean.model_dump_json())
+    assert (typed.problems, typed.model_copy(update={"warnings": []}).model_dump_json()) == (
+        [],
+        clean.model_dump_json(),
+    )
+    assert [each.place for each in typed.warnings] == ["/steps/1/on_failure/0/arguments/nights"]
 
 
 def test_expressions_beside_a_converted_value_are_kept() -> None:
