@@ -1,11 +1,12 @@
-"""A model chooses a permanent request, or finishes without `success` after a rejected call."""
+"""A model chooses a permanent request, makes a read that fails, or finishes without `success` after a rejected call."""
 
 from temporalio import activity, workflow
 
 with workflow.unsafe.imports_passed_through():
-    from rescind import Saga, undoable
+    from rescind import Call, Request, Result, Saga, Tool, undoable
     from rescind.agents import AgentCalls, RunAgentInput, run_agent_loop
     from rescind.agents._payloads import MODEL_TURN_ACTIVITY, ModelToolCall, ModelTurnInput, ModelTurnResult
+    from rescind.evidence import Refused
 
 
 @activity.defn
@@ -30,7 +31,17 @@ async def answer_as_scripted(params: ModelTurnInput) -> ModelTurnResult:
     )
 
 
-TOOLS = [undoable(write_label, undo=erase_label, idempotent=True, stands_if=("ink", "permanent"))]
+class Label(Request):
+    """The label to read."""
+
+
+@activity.defn
+async def read_label(_: Call[Label]) -> Result:
+    raise Refused("there is no label")
+
+
+READ_LABEL = Tool(name="label.read", description="Read the label.", forward=read_label, read_only=True)
+TOOLS = [undoable(write_label, undo=erase_label, idempotent=True, stands_if=("ink", "permanent")), READ_LABEL]
 ACTIVITIES = [answer_as_scripted]
 
 
@@ -57,7 +68,19 @@ class FinishWithoutSuccess:
             await saga.commit()
 
 
+@workflow.defn
+class ReadMissingLabel:
+    """The model gets the error. Release 0.8.0 failed the workflow."""
+
+    @workflow.run
+    async def run(self, _patch: str) -> None:
+        async with Saga() as saga:
+            await AgentCalls(saga, TOOLS).call_or_error_text("label-read", {})
+            await saga.commit()
+
+
 SCENARIOS = {
+    "rescind-shows-failed-reads": ReadMissingLabel,
     "rescind-approves-permanent-calls": WritePermanentLabel,
     "rescind-asks-for-outcome": FinishWithoutSuccess,
 }

@@ -63,7 +63,9 @@ async def test_history_that_cut_off_a_fraction_replays() -> None:
     await replay("rescind-checks-activity-arguments", FOLDER / "before")
 
 
-@pytest.mark.parametrize("patch", ["rescind-approves-permanent-calls", "rescind-asks-for-outcome"])
+@pytest.mark.parametrize(
+    "patch", ["rescind-approves-permanent-calls", "rescind-asks-for-outcome", "rescind-shows-failed-reads"]
+)
 async def test_history_from_before_a_guard_on_models_replays(patch: str) -> None:
     await replay(patch, FOLDER / "before")
 

@@ -6,8 +6,11 @@ from embedded.scripted_model import Http, Words, calls
 from rescind.agents import RunAgent, RunAgentInput
 from rescind.planner import planner_activities
 from tests.rescind.namespaces import define_task_queue
+from tests.rescind.plans.conftest import FIND_NAMED
 from tests.rescind.toy_world import TOOLS
+from tests.support.app import define_client
 
+client = define_client([*TOOLS, FIND_NAMED], scope="module")
 task_queue = define_task_queue(workflows=[RunAgent], activities=planner_activities(TOOLS))
 
 GOAL = RunAgentInput(goal="make it", model="openai-chat:scripted", tools=["toy.make_thing"])
@@ -54,3 +57,16 @@ async def test_only_a_request_after_a_step_gets_the_long_retries(model, sagas, w
         each.retry_policy.maximum_attempts for each in scheduled if each.activity_id.startswith("think")
     ]
     assert (limits, list(world.things)) == ([5, 30], ["a"])
+
+
+async def test_failed_read_reaches_the_model_and_stops_only_its_responses_irreversible_call(
+    model, sagas, world
+):
+    world.plan["look b"] = ["refuse"]
+    check, tell = (
+        (f"toy-{name}", {"world": world.name, "name": "b"}) for name in ("find_named", "tell_world")
+    )
+    model.answers = [make(world, "a"), calls(check, tell), make(world, "c"), finish()]
+    more = {"tools": [*GOAL.tools, FIND_NAMED.name, "toy.tell_world"], "pre_approved": ["toy.tell_world"]}
+    await (await sagas.start(RunAgent.run, GOAL.model_copy(update=more))).result()
+    assert (list(world.things), "nobody may look" in model.heard(2)[0]) == (["a", "c"], True)
