@@ -248,8 +248,10 @@ def _isolate(
         return [item], (*outer, 0, *location[depth + 1 :])
     if isinstance(value, dict) and name in value:
         item, location = _isolate(model, value[name], location, depth + 1)
-        kept = (key for key in sorted(find_field_names(model, outer)) if key in value)
-        return {key: [] if type(value[key]) is list else value[key] for key in kept} | {name: item}, location
+        fields = cast("dict[str | int, Any]", value)
+        names = (key for key in sorted(find_field_names(model, outer)) if key in fields)
+        kept: dict[str | int, Any] = {key: [] if type(fields[key]) is list else fields[key] for key in names}
+        return kept | {name: item}, location
     return _isolate(model, value, location, depth + 1)  # the label of a union's member
 
 

@@ -63,7 +63,7 @@ MAX_DRAFT_STEPS = 50
 """An approver could not review a plan that exceeds these two limits."""
 
 MAX_DRAFT_PROBLEMS = 20
-_MAX_DECLINE_REASON_CHARS = 500
+_MAX_DECLINE_REASON_CHARS = 2_000
 
 
 def validate_draft(
@@ -78,11 +78,12 @@ def validate_draft(
     problems = list(_check_extra_fields(draft))
     checked = _validate_draft_steps(draft.get("steps"), params, allowed)
     respellings = [each for each in checked.warnings if each.fault is ProblemCode.WRONG_TYPE]
-    if checked.plan and not checked.problems:  # a marked step may need an approval that the replan cannot get
-        marked = mark_model_steps(
-            checked.plan, allowed, list_unfinished_steps(params.stand) if params.stand else ()
-        )
-        if marked.steps != checked.plan.steps:
+    if checked.plan and not checked.problems:
+        # A pre-approved step needs no mark, which a worker of 0.8.0 would reject.
+        unapproved = (tool for tool in allowed if tool.name not in params.ask.pre_approved)
+        pending = list_unfinished_steps(params.stand) if params.stand else ()
+        marked = mark_model_steps(checked.plan, unapproved, pending)
+        if marked.steps != checked.plan.steps:  # a replan may be unable to get the approval
             checked = _validate_draft_steps(marked.model_dump(mode="json")["steps"], params, allowed)
     problems += checked.problems
     if problems or checked.plan is None:

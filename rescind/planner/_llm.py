@@ -123,7 +123,10 @@ async def request_draft(
     for call in result.response.tool_calls:
         if isinstance(call.args, str):
             _reject_duplicate_keys(call.args)
-    return dict(result.output)
+    draft: dict[str, JsonValue] = dict(result.output)
+    if draft.get("steps") == [] and not draft.get("declined") and (words := result.response.text):
+        draft["declined"] = _redact_and_shorten(words, _MAX_PROSE_CHARS)
+    return draft
 
 
 @contextmanager

@@ -25,7 +25,9 @@ TURN_ATTEMPTS = 5
 
 MAX_DELAY = timedelta(seconds=30)
 
-_LONG_ATTEMPTS = 30
+_LONG_ATTEMPTS = 15
+"""These also take about five minutes on a model worker of 0.8.0, which does not end them earlier."""
+
 _LAST_ATTEMPTS = 10
 """These always wait `MAX_DELAY`, so that a short `Retry-After` does not use up the attempts before the time."""
 

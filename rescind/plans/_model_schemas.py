@@ -13,7 +13,7 @@ from pydantic_core import to_json
 from rescind.parsing._schema_walker import Schema
 
 _PORTABLE_KEYWORDS = frozenset(
-    {"type", "description", "enum", "const", "$ref", "required", "default", "minimum", "maximum"}
+    {"type", "description", "enum", "const", "$ref", "default", "minimum", "maximum"}
 )
 _TYPE_KEYWORDS = frozenset({"type", "enum", "const", "$ref", "anyOf", "allOf", "properties"})
 
@@ -38,16 +38,9 @@ _HINTS = {
 def to_portable_schema(schema: Schema | bool) -> dict[str, Any]:  # noqa: FBT001  (`true` is a schema)
     """Return a schema that has only the structure and the numeric ranges, and describes other limits in words."""
     schema = {} if isinstance(schema, bool) else schema
-    portable: dict[str, Any] = {}
-    for keyword, value in schema.items():
-        if keyword in ("properties", "$defs"):
-            portable[keyword] = {name: to_portable_schema(child) for name, child in value.items()}
-        elif keyword in ("anyOf", "oneOf", "allOf", "prefixItems"):
-            portable["anyOf" if keyword == "oneOf" else keyword] = [*map(to_portable_schema, value)]
-        elif keyword in ("items", "additionalProperties"):
-            portable[keyword] = value if isinstance(value, bool) else to_portable_schema(value)
-        elif keyword in _PORTABLE_KEYWORDS:
-            portable[keyword] = value
+    portable = _copy_structure(schema)
+    if required := _list_required(schema):
+        portable["required"] = required
     if values := [*schema.get("patternProperties", {}).values()]:
         portable["additionalProperties"] = True if values[1:] else to_portable_schema(values[0])
     if "prefixItems" in portable:  # OpenAI and Gemini require `items` of every array
@@ -57,6 +50,28 @@ def to_portable_schema(schema: Schema | bool) -> dict[str, Any]:  # noqa: FBT001
     if hints := _list_hints({keyword: schema[keyword] for keyword in schema.keys() - portable.keys()}):
         portable["description"] = f"{schema.get('description', '')} ({', '.join(hints)})".lstrip()
     return portable
+
+
+def _copy_structure(schema: Schema) -> dict[str, Any]:
+    portable: dict[str, Any] = {}
+    for keyword, value in schema.items():
+        if keyword in ("properties", "$defs"):
+            portable[keyword] = {name: to_portable_schema(child) for name, child in value.items()}
+        elif keyword in ("anyOf", "oneOf", "allOf", "prefixItems"):
+            portable["anyOf" if keyword == "oneOf" else keyword] = [*map(to_portable_schema, value)]
+        elif keyword in ("items", "additionalProperties"):
+            portable[keyword] = value if isinstance(value, bool) else to_portable_schema(value)
+        elif keyword in _PORTABLE_KEYWORDS and not (keyword == "default" and "const" in schema):
+            portable[keyword] = value
+    return portable
+
+
+def _list_required(schema: Schema) -> list[str]:
+    """Include each constant, because a union rejects a member that omits its tag, even if the tag has a default."""
+    constants = (
+        name for name, field in schema.get("properties", {}).items() if field is not True and "const" in field
+    )
+    return list(dict.fromkeys([*schema.get("required", ()), *constants]))
 
 
 def list_json_types() -> list[dict[str, Any]]:
@@ -76,6 +91,9 @@ def _list_hints(schema: Schema) -> list[str]:
         for keyword, hint in _HINTS.items()
         if schema.get(keyword, False) is not False and (keyword, schema[keyword]) != ("minLength", 1)
     ]
+    if keys := schema.get("propertyNames"):
+        hints.append(f"with the keys {_format_type(keys)}")
+    hints += [f"with keys matching {pattern}" for pattern in schema.get("patternProperties", ())]
     return hints + [f"such as {_format_value(example)}" for example in [*schema.get("examples", ())][:1]]
 
 
@@ -87,7 +105,7 @@ def summarize_request(schema: Schema) -> Any:
         "description": " ".join(schema.get("description", "").split()),
         "type": "properties" not in schema and _format_type(schema),
         "properties": {
-            name: _summarize_field(field, is_required=name in schema.get("required", ()))
+            name: _summarize_field(field, is_required=name in _list_required(schema))
             for name, field in schema.get("properties", {}).items()
         },
         "types": {name: summarize_request(child) for name, child in schema.get("$defs", {}).items()},

@@ -17,7 +17,10 @@ from rescind.plans._plan import Arguments, Plan, Step
 
 
 def mark_model_steps(plan: Plan, tools: Iterable[AnyTool], pending: Sequence[Step] = ()) -> Plan:
-    """Set `by_model` on the steps that may be permanent, unless a replan only copies a person's `pending` call."""
+    """Set `by_model` on the steps that may make a permanent call to `tools`.
+
+    A replan's step is not marked if it only copies a person's `pending` call.
+    """
     by_name = {tool.name: tool for tool in tools}
     written = [
         (name, arguments) for step in pending if not step.by_model for _, name, arguments in step.tries()
@@ -25,7 +28,7 @@ def mark_model_steps(plan: Plan, tools: Iterable[AnyTool], pending: Sequence[Ste
 
     def mark(step: Step) -> Step:
         by_model = any(
-            _may_stand(by_name[name], arguments) and (name, arguments) not in written
+            name in by_name and _may_stand(by_name[name], arguments) and (name, arguments) not in written
             for _, name, arguments in step.tries()
         )
         return step.model_copy(update={"by_model": by_model})

@@ -7,15 +7,22 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from graphlib import CycleError, TopologicalSorter
 
-from pydantic import JsonValue
+from pydantic import BaseModel, JsonValue
 from pydantic_core import to_json
 
+from rescind._core.adapters._signature import build_declared_model, get_field_types
 from rescind._core.contract._serialization import dump_request
 from rescind._core.contract._tool import AnyTool
-from rescind.plans._expressions import InvalidExpressionError, UnresolvedReferenceError, resolve_expressions
+from rescind.plans._expressions import (
+    InvalidExpressionError,
+    UnresolvedReferenceError,
+    get_dependencies,
+    resolve_expressions,
+)
 from rescind.plans._payloads import PlanProgress, list_unfinished_steps
 from rescind.plans._plan import Problem, ProblemCode, Step, ValuePath, make_problem
 from rescind.plans._validate import Checked
@@ -26,19 +33,16 @@ _TAKEN_ID_REMEDY = "If that step is done, leave it out. Use a new ID only for di
 
 def reject_repeats(checked: Checked, progress: PlanProgress, tools: Iterable[AnyTool]) -> Checked:
     """Add a problem for each repeat beyond those that the accepted plan still had to make."""
-    writes = {tool.name: tool for tool in tools if not tool.read_only}
-    done = [item for item in progress.executed if not item.skipped]
-    results = {item.step.id: item.result for item in done}
-    finished = {call: item.step.id for item in done for call in _list_writes(item.step, writes, results)}
+    finished = _FinishedCalls(progress, tools)
     allowed = Counter(
-        call for step in list_unfinished_steps(progress) for call in _list_writes(step, writes, results)
+        call for writes in finished.list_writes(list_unfinished_steps(progress)) for call in writes
     )
     problems: list[Problem] = []
-    for index, step in enumerate(checked.plan.steps if checked.plan else ()):
-        for call, subpath in _list_writes(step, writes, results).items():
+    for index, writes in enumerate(finished.list_writes(checked.plan.steps if checked.plan else ())):
+        for call, subpath in writes.items():
             allowed[call] -= 1
-            if call in finished and allowed[call] < 0:
-                message = f"this call is already done, by the step {finished[call]}"
+            if call in finished.steps and allowed[call] < 0:
+                message = f"this call is already done, by the step {finished.steps[call]}"
                 path = ("steps", index, *subpath)
                 problems.append(make_problem(ProblemCode.SAME_STEP, path, message, _REPEAT_REMEDY))
     repeated_ids = {f"{problem.place}/id" for problem in problems}
@@ -50,20 +54,62 @@ def reject_repeats(checked: Checked, progress: PlanProgress, tools: Iterable[Any
     return checked.model_copy(update={"problems": problems, "stages": []}) if problems else checked
 
 
-def _list_writes(
-    step: Step, writes: Mapping[str, AnyTool], results: Mapping[str, JsonValue]
-) -> dict[str, ValuePath]:
-    """Return the place of each write of a step and its fallbacks, by a text that is equal for equal requests."""
-    return {
-        json.dumps([name, _normalize(writes[name], arguments, results)], sort_keys=True): subpath
-        for subpath, name, arguments in step.tries()
-        if name in writes
-    }
+class _FinishedCalls:
+    """Identifies each call by a text that is equal for equal requests. `steps` has the finished steps' IDs by it."""
+
+    def __init__(self, progress: PlanProgress, tools: Iterable[AnyTool]) -> None:
+        self._tools = {tool.name: tool for tool in tools}
+        done = [item for item in progress.executed if not item.skipped]
+        self._results = {item.step.id: item.result for item in done}
+        self.steps = {
+            self._identify(item.step.tool, item.step.arguments, self._results): item.step.id for item in done
+        }
+
+    def list_writes(self, steps: Sequence[Step]) -> list[dict[str, ValuePath]]:
+        """Return the place of each write of each step and its fallbacks.
+
+        A read that repeats a finished one is given that one's result, so that the write after it can be compared.
+        """
+        results = dict(self._results)
+        reads = {step.id: step for step in steps if self._is_read(step.tool)}
+        with suppress(CycleError):  # `check` has reported it
+            for name in TopologicalSorter(
+                {name: get_dependencies(step) for name, step in reads.items()}
+            ).static_order():
+                step = reads.get(name)
+                if step and (earlier := self.steps.get(self._identify(step.tool, step.arguments, results))):
+                    results[name] = self._results[earlier]
+        return [
+            {
+                self._identify(tool, arguments, results): path
+                for path, tool, arguments in step.tries()
+                if not self._is_read(tool)
+            }
+            for step in steps
+        ]
+
+    def _is_read(self, tool: str) -> bool:
+        return tool in self._tools and self._tools[tool].read_only
+
+    def _identify(self, tool: str, arguments: JsonValue, results: Mapping[str, JsonValue]) -> str:
+        """Resolve references and fill in defaults, as far as possible, so that `seats: 1` does not hide a repeat."""
+        with suppress(InvalidExpressionError, UnresolvedReferenceError, ValueError, KeyError):
+            arguments = resolve_expressions(arguments, results)
+            first, second = (_normalize(self._tools[tool].request_type, arguments) for _ in range(2))
+            if first == second:  # a random default would make every call look new
+                arguments = first
+        return json.dumps([tool, arguments], sort_keys=True)
 
 
-def _normalize(tool: AnyTool, arguments: JsonValue, results: Mapping[str, JsonValue]) -> JsonValue:
-    """Resolve references and fill in defaults, as far as possible, so that `seats: 1` does not hide a repeat."""
-    with suppress(InvalidExpressionError, UnresolvedReferenceError, ValueError):
-        resolved = resolve_expressions(arguments, results)
-        return dump_request(tool.request_type.model_validate_json(to_json(resolved)))
-    return arguments
+def _normalize(model: type[BaseModel], arguments: JsonValue) -> JsonValue:
+    request = model.model_validate_json(to_json(arguments))
+    if not (declared := build_declared_model(model)):
+        return dump_request(request)
+    values = dict(request)  # an activity's request holds plain JSON, without nested defaults
+    for name, kind in get_field_types(declared).items():
+        with suppress(ValueError):
+            if kind.adapter:
+                values[name] = kind.adapter.dump_python(
+                    kind.adapter.validate_json(to_json(values[name])), mode="json"
+                )
+    return values

@@ -1,8 +1,13 @@
 """A model's plan neither repeats a finished write nor approves its own permanent step."""
 
+from dataclasses import make_dataclass
+
 import pytest
+from temporalio import activity
 
 from activities.catalogue import TOOLS
+from rescind import undoable
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.planner import PlanRequest, Question
 from rescind.planner._draft_activity import validate_draft
 from rescind.plans import Plan, check, preview
@@ -21,12 +26,12 @@ def email(**changes):
     return {"id": "mail", "tool": "email.send", "arguments": arguments | changes}
 
 
-def replan(steps, pending=(), done=None, *, skipped=False, waits=True):
+def replan(steps, pending=(), done=None, *, skipped=False, waits=True, tools=TOOLS):
     executed = {"step": done or flight("done"), "skipped": skipped, "result": {"flight": "LH123"}}
     progress = PlanProgress(
         frame={}, executed=[executed], failed=[], not_begun=[*pending], waits_for_approval=waits
     )
-    return validate_draft({"steps": steps}, Question(ask=ASK, stand=progress), TOOLS)
+    return validate_draft({"steps": steps}, Question(ask=ASK, stand=progress), tools)
 
 
 FALLBACK = {"on_failure": [{"action": "retry", "arguments": flight("a")["arguments"]}]}
@@ -61,6 +66,35 @@ def test_replan_may_repeat_a_read_or_a_skipped_write():
     assert replan([flight("again")], skipped=True).plan
 
 
+def test_repeated_read_does_not_hide_the_repeat_of_its_write():
+    def read_and_write(name):
+        read = {"id": name, "tool": "crm.find", "arguments": {"order": "1"}}
+        return [email(to={"$ref": f"{name}.email"}) | {"id": f"{name}-mail"}, read]
+
+    executed = [{"step": step, "result": {"email": "ada@example.com"}} for step in read_and_write("first")]
+    question = Question(ask=ASK, stand=PlanProgress(frame={}, executed=executed, failed=[], not_begun=[]))
+    (problem,) = validate_draft({"steps": read_and_write("second")}, question, TOOLS).problems
+    assert (problem.fault, problem.place) == ("same_step", "/steps/0")
+
+
+@pytest.mark.parametrize(
+    ("given", "is_repeat"),
+    [({}, True), ({"seats": 1}, True), ({"bag": {"kilos": 20.0, "count": 1}}, True), ({"seats": 2}, False)],
+)
+def test_activitys_defaults_do_not_hide_a_repeat(given, is_repeat):
+    async def act(
+        bag: make_dataclass("Bag", [("kilos", float), ("count", int, 1)]), seats: int = 1
+    ) -> None: ...
+
+    async def undo() -> None: ...
+
+    tool = undoable(activity.defn(name="check_in_bag")(act), undo=activity.defn(name="return_bag")(undo))
+    del UNDOABLE_ACTIVITIES["check_in_bag"]
+    done = {"id": "done", "tool": tool.name, "arguments": {"bag": {"kilos": 20}}}
+    result = replan([done | {"id": "again", "arguments": done["arguments"] | given}], done=done, tools=[tool])
+    assert [each.fault for each in result.problems] == ["same_step"] * is_repeat
+
+
 def test_changed_step_with_a_finished_id_is_not_just_told_to_take_another():
     (problem,) = replan([flight("done", passenger="Ada L.")]).problems
     assert "leave it out" in problem.remedy
@@ -82,6 +116,14 @@ def test_permanent_step_needs_approval_in_a_models_plan_but_not_in_a_file(step, 
     assert preview(check(Plan.model_validate_json(stored), TOOLS), TOOLS)[0].approvals == approvals
     assert ("by_model" in stored) == bool(approvals)  # workers of 0.8.0 reject the field
     assert preview(check({"steps": [step]}, TOOLS), TOOLS)[0].approvals == 0
+
+
+def test_pre_approved_permanent_step_stays_readable_for_earlier_workers():
+    question = Question(ask=ASK.model_copy(update={"pre_approved": ["email.send"]}))
+    assert (
+        "by_model"
+        not in validate_draft({"steps": [email(on_undo="leave")]}, question, TOOLS).plan.model_dump_json()
+    )
 
 
 def test_permanent_fallback_is_the_models_too():

@@ -33,7 +33,7 @@ async def test_finish_without_success_after_a_failed_call_is_asked_again(model, 
         Words("Hm."),
         finish(),
         finish(),
-        finish(success=False),
+        finish(),
     ]
     await sagas.failure(await sagas.start(RunAgent.run, GOAL))
     assert (world.things, model.answers) == ({}, [])
@@ -56,7 +56,7 @@ async def test_only_a_request_after_a_step_gets_the_long_retries(model, sagas, w
     limits = [
         each.retry_policy.maximum_attempts for each in scheduled if each.activity_id.startswith("think")
     ]
-    assert (limits, list(world.things)) == ([5, 30], ["a"])
+    assert (limits, list(world.things)) == ([5, 15], ["a"])
 
 
 async def test_failed_read_reaches_the_model_and_stops_only_its_responses_irreversible_call(

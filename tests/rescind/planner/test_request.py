@@ -11,7 +11,7 @@ from pydantic import BaseModel, Field, TypeAdapter
 from temporalio.testing import ActivityEnvironment
 
 from activities.catalogue import TOOLS
-from embedded.scripted_model import Words
+from embedded.scripted_model import Http, Words, _build_completion, _build_tool_call
 from rescind.agents._functions import build_function_definitions
 from rescind.agents._payloads import ConversationTurn, ModelTurnInput, ToolCallResult
 from rescind.parsing._aliases import find_aliases
@@ -94,6 +94,12 @@ async def test_question_in_prose_is_quoted(model):
     assert words in problem.message
 
 
+async def test_question_beside_an_empty_plan_is_its_reason(model):
+    message = {"content": "Which day?", "tool_calls": [_build_tool_call("1", "propose_plan", {"steps": []})]}
+    model.answers = [Http(200, _build_completion(message, "tool_calls").body.decode())]
+    assert (await ActivityEnvironment().run(draft_plan, ask())).declined == "Which day?"
+
+
 def test_client_timeout_does_not_shorten_a_long_patience():
     assert build_model_settings(3_600, is_conversation=True)["timeout"] > 3_600
 
@@ -129,7 +135,7 @@ def test_plan_schema_and_every_function_are_portable():
 class Card(BaseModel):
     """Has a field with a keyword's name."""
 
-    kind: Literal["card"]
+    kind: Literal["card"] = "card"
     pattern: int = Field(default=5, gt=0, description="In cents.")
 
 
@@ -146,6 +152,7 @@ class Voucher(BaseModel):
         (Annotated[list[int], Field(max_length=1_000)], [1], "1000 items"),
         (dict[Annotated[str, Field(pattern="^a")], date], {"a": "2030-01-01"}, "date"),
         (dict[str, Any], {"a": "text", "b": [1, {"c": [[2]]}], "d": None}, ""),
+        (dict[Literal["adult", "child"], int], {"adult": 1}, "child"),
         (tuple[int, str], [1, "a"], ""),
         (set[int], [1], "no duplicates"),
         (Annotated[Card | Voucher, Field(discriminator="kind")], {"kind": "card", "pattern": 1}, "above 0"),
@@ -158,6 +165,11 @@ def test_models_schema_accepts_the_value_and_describes_its_limit(hint, value, li
     jsonschema.validate(value, portable)
     assert limit in str(portable)
     assert limit in str(summarize_request(original))
+
+
+def test_tag_with_a_default_is_required():
+    assert to_portable_schema(Card.model_json_schema())["required"] == ["kind"]
+    assert summarize_request(Card.model_json_schema())["properties"]["kind"] == "'card'"
 
 
 def test_untyped_object_is_not_offered_as_a_list_of_entries():
