@@ -147,7 +147,8 @@ def build_response_schema(tools: Iterable[str]) -> dict[str, Any]:
     call = {"tool": {"type": "string"}, "arguments": {"type": "object", "additionalProperties": True}}
     action = {"type": "string", "enum": ["retry", "substitute", "skip"]}
     step = {
-        "id": {"type": "string"},
+        # Small models number their steps otherwise. llama.cpp compiles a pattern that has no escapes.
+        "id": {"type": "string", "pattern": "^[A-Za-z][A-Za-z0-9_-]*$"},
         **call,
         "tool": {"type": "string", "enum": sorted(tools)},
         "needs": {"type": "array", "items": {"type": "string"}},

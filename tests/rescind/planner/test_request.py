@@ -127,7 +127,9 @@ def require_portable(schema):
 
 
 def test_plan_schema_and_every_function_are_portable():
-    require_portable(build_response_schema(NAMES))
+    schema = build_response_schema(NAMES)
+    assert "\\" not in schema["properties"]["steps"]["items"]["properties"]["id"].pop("pattern")
+    require_portable(schema)
     for function in build_function_definitions(TOOLS, chat=True):
         require_portable(function.parameters)
 
