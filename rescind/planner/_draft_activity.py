@@ -79,8 +79,8 @@ def validate_draft(
     checked = _validate_draft_steps(draft.get("steps"), params, allowed)
     respellings = [each for each in checked.warnings if each.fault is ProblemCode.WRONG_TYPE]
     if checked.plan and not checked.problems:
-        # A pre-approved step needs no mark, which a worker of 0.8.0 would reject.
-        unapproved = (tool for tool in allowed if tool.name not in params.ask.pre_approved)
+        # A replan's pre-approved step needs no mark, which a worker of 0.8.0 would reject. A plan may be run later.
+        unapproved = (tool for tool in allowed if not (params.stand and tool.name in params.ask.pre_approved))
         pending = list_unfinished_steps(params.stand) if params.stand else ()
         marked = mark_model_steps(checked.plan, unapproved, pending)
         if marked.steps != checked.plan.steps:  # a replan may be unable to get the approval

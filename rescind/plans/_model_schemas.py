@@ -69,7 +69,9 @@ def _copy_structure(schema: Schema) -> dict[str, Any]:
 def _list_required(schema: Schema) -> list[str]:
     """Include each constant, because a union rejects a member that omits its tag, even if the tag has a default."""
     constants = (
-        name for name, field in schema.get("properties", {}).items() if field is not True and "const" in field
+        name
+        for name, field in schema.get("properties", {}).items()
+        if not isinstance(field, bool) and "const" in field
     )
     return list(dict.fromkeys([*schema.get("required", ()), *constants]))
 

@@ -196,10 +196,18 @@ class ExecutePlanInput(FrozenModel, extra="forbid"):
 
     @model_serializer(mode="wrap")
     def _omit_new_default(self, serialize: SerializerFunctionWrapHandler) -> dict[str, Any]:
-        """Workers of earlier releases reject an input with unknown fields."""
+        """Workers of earlier releases reject an input with unknown fields. A pre-approved step needs no `by_model`."""
         fields: dict[str, Any] = serialize(self)
         if not self.parallel_undo:
             fields.pop("parallel_undo", None)
+        approved = {
+            step.id
+            for step in self.plan.steps
+            if all(tool in self.pre_approved for _, tool, _ in step.tries())
+        }
+        for step in fields.get("plan", {}).get("steps", ()):
+            if step.get("id") in approved:
+                step.pop("by_model", None)
         return fields
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from graphlib import CycleError, TopologicalSorter
 
@@ -15,8 +15,10 @@ from pydantic import BaseModel, JsonValue
 from pydantic_core import to_json
 
 from rescind._core.adapters._signature import build_declared_model, get_field_types
+from rescind._core.contract._sensitive import MASK
 from rescind._core.contract._serialization import dump_request
 from rescind._core.contract._tool import AnyTool
+from rescind.parsing._string_checks import iter_strings
 from rescind.plans._expressions import (
     InvalidExpressionError,
     UnresolvedReferenceError,
@@ -27,7 +29,13 @@ from rescind.plans._payloads import PlanProgress, list_unfinished_steps
 from rescind.plans._plan import Problem, ProblemCode, Step, ValuePath, make_problem
 from rescind.plans._validate import Checked
 
-_REPEAT_REMEDY = "Leave it out, and refer to the finished step instead. If the goal needs it again, decline"
+_REPEAT_REMEDY = (
+    "Leave it out, and refer to the finished step instead. If the goal needs it again, for example because a repeated "
+    "read now returns something else, decline"
+)
+_MASK_REMEDY = (
+    "If this step is done, leave it out. Otherwise take the value from the goal or a reference, or decline"
+)
 _TAKEN_ID_REMEDY = "If that step is done, leave it out. Use a new ID only for different work"
 
 
@@ -37,8 +45,9 @@ def reject_repeats(checked: Checked, progress: PlanProgress, tools: Iterable[Any
     allowed = Counter(
         call for writes in finished.list_writes(list_unfinished_steps(progress)) for call in writes
     )
-    problems: list[Problem] = []
-    for index, writes in enumerate(finished.list_writes(checked.plan.steps if checked.plan else ())):
+    steps = checked.plan.steps if checked.plan else []
+    problems = list(_check_masks(steps)) if progress.sensitive else []
+    for index, writes in enumerate(finished.list_writes(steps)):
         for call, subpath in writes.items():
             allowed[call] -= 1
             if call in finished.steps and allowed[call] < 0:
@@ -52,6 +61,15 @@ def reject_repeats(checked: Checked, progress: PlanProgress, tools: Iterable[Any
         elif problem.place not in repeated_ids:
             problems.append(problem.model_copy(update={"remedy": _TAKEN_ID_REMEDY}))
     return checked.model_copy(update={"problems": problems, "stages": []}) if problems else checked
+
+
+def _check_masks(steps: Sequence[Step]) -> Iterator[Problem]:
+    """A model that copies a step also copies the mask of its sensitive argument, which makes a repeat look new."""
+    for index, step in enumerate(steps):
+        for subpath, _, arguments in step.tries():
+            for path, text in iter_strings(arguments, ("steps", index, *subpath, "arguments")):
+                if text == MASK:
+                    yield make_problem(ProblemCode.UNFILLED, path, f"{MASK} only hides a value", _MASK_REMEDY)
 
 
 class _FinishedCalls:

@@ -1,5 +1,6 @@
 """A model's plan neither repeats a finished write nor approves its own permanent step."""
 
+import json
 from dataclasses import make_dataclass
 
 import pytest
@@ -10,7 +11,8 @@ from rescind import undoable
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.planner import PlanRequest, Question
 from rescind.planner._draft_activity import validate_draft
-from rescind.plans import Plan, check, preview
+from rescind.planner._prompts import build_user_prompt
+from rescind.plans import ExecutePlanInput, Plan, check, preview
 from rescind.plans._payloads import PlanProgress
 
 ASK = PlanRequest(goal="Do it", model="a:b", tools=[tool.name for tool in TOOLS])
@@ -95,6 +97,15 @@ def test_activitys_defaults_do_not_hide_a_repeat(given, is_repeat):
     assert [each.fault for each in result.problems] == ["same_step"] * is_repeat
 
 
+def test_copy_of_a_finished_step_with_its_mask_is_rejected():
+    executed = [{"step": flight("done")}]
+    progress = PlanProgress(frame={}, executed=executed, failed=[], not_begun=[], sensitive=["passenger"])
+    question = Question(ask=ASK, stand=progress)
+    (seen,) = json.loads("".join(build_user_prompt(question, [])))["so_far"]["done"]
+    (problem,) = validate_draft({"steps": [flight("again", **seen["arguments"])]}, question, TOOLS).problems
+    assert problem.place == "/steps/0/arguments/passenger"
+
+
 def test_changed_step_with_a_finished_id_is_not_just_told_to_take_another():
     (problem,) = replan([flight("done", passenger="Ada L.")]).problems
     assert "leave it out" in problem.remedy
@@ -118,12 +129,11 @@ def test_permanent_step_needs_approval_in_a_models_plan_but_not_in_a_file(step, 
     assert preview(check({"steps": [step]}, TOOLS), TOOLS)[0].approvals == 0
 
 
-def test_pre_approved_permanent_step_stays_readable_for_earlier_workers():
+def test_only_a_run_that_pre_approves_a_step_drops_its_mark_for_earlier_workers():
     question = Question(ask=ASK.model_copy(update={"pre_approved": ["email.send"]}))
-    assert (
-        "by_model"
-        not in validate_draft({"steps": [email(on_undo="leave")]}, question, TOOLS).plan.model_dump_json()
-    )
+    plan = validate_draft({"steps": [email(on_undo="leave")]}, question, TOOLS).plan
+    assert "by_model" not in ExecutePlanInput(plan=plan, pre_approved=["email.send"]).model_dump_json()
+    assert "by_model" in ExecutePlanInput(plan=plan, pre_approved=["chat.notify"]).model_dump_json()
 
 
 def test_permanent_fallback_is_the_models_too():
