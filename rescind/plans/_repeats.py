@@ -6,6 +6,7 @@ A model often returns the whole plan again. Told only that an ID is taken, it re
 from __future__ import annotations
 
 import json
+import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -68,7 +69,9 @@ def _check_masks(steps: Sequence[Step]) -> Iterator[Problem]:
     for index, step in enumerate(steps):
         for subpath, _, arguments in step.tries():
             for path, text in iter_strings(arguments, ("steps", index, *subpath, "arguments")):
-                if text == MASK:
+                if MASK in re.findall(
+                    f"{MASK[0]}+", text
+                ):  # a longer run is ordinary text, as in a card number
                     yield make_problem(ProblemCode.UNFILLED, path, f"{MASK} only hides a value", _MASK_REMEDY)
 
 

@@ -104,6 +104,8 @@ def test_copy_of_a_finished_step_with_its_mask_is_rejected():
     (seen,) = json.loads("".join(build_user_prompt(question, [])))["so_far"]["done"]
     (problem,) = validate_draft({"steps": [flight("again", **seen["arguments"])]}, question, TOOLS).problems
     assert problem.place == "/steps/0/arguments/passenger"
+    assert validate_draft({"steps": [email(text="Booked for •••")]}, question, TOOLS).problems
+    assert validate_draft({"steps": [email(text="Paid with •••• 4242")]}, question, TOOLS).plan
 
 
 def test_changed_step_with_a_finished_id_is_not_just_told_to_take_another():
