@@ -69,9 +69,8 @@ def _check_masks(steps: Sequence[Step]) -> Iterator[Problem]:
     for index, step in enumerate(steps):
         for subpath, _, arguments in step.tries():
             for path, text in iter_strings(arguments, ("steps", index, *subpath, "arguments")):
-                if MASK in re.findall(
-                    f"{MASK[0]}+", text
-                ):  # a longer run is ordinary text, as in a card number
+                # A longer run is ordinary text, as in a card number.
+                if MASK in re.findall(f"{MASK[0]}+", text):
                     yield make_problem(ProblemCode.UNFILLED, path, f"{MASK} only hides a value", _MASK_REMEDY)
 
 

@@ -194,9 +194,8 @@ class ModelCall:
         """Raise `SagaRefused` for a value from `activity_as_tool` that the activity would misread, such as 149.99."""
         if self.kind not in ("needs_text", "shows_errors"):
             return
-        parsing = importlib.import_module(
-            "rescind.parsing._typed_input"
-        )  # a layer that other workers never load
+        # Workers without agents never load this layer.
+        parsing = importlib.import_module("rescind.parsing._typed_input")
         problems = ""
         with suppress(ValueError):  # as above
             problems = parsing.explain_refused_arguments(tool.request_type, dump_request(request))
