@@ -25,12 +25,15 @@ from temporalio.worker import (
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters import _declaration
+from rescind._core.adapters._detection import list_returned_ids, may_call_idempotency_key
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
+from rescind._core.adapters._step_kind import get_step_kind, is_remote_tool
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._tool import AnyTool, ToolOptions
 from rescind._core.ledger._values import resource_scope
 from rescind._core.plugin import _housekeeping, _plugin
 from rescind._core.worker._application_calls import WrapperInterceptor
+from rescind._core.worker._lookup import identify_effect
 from rescind._temporal_compat import get_activity_name
 from rescind.evidence import Evidence, Refused
 from rescind.evidence._classification import MockEvidence
@@ -130,6 +133,41 @@ def _build_tool(name: str, bound: Mapping[str, Callable[..., Any]]) -> AnyTool:
     return replace(declared, options=cast("ToolOptions", options)).build_tool(bound)
 
 
+def _find_mocked_declaration(tool_name: str) -> Any:
+    """Return a step's declaration if a test has replaced its activity, and otherwise None."""
+    local = next(
+        (each.declared for each in UNDOABLE_ACTIVITIES.values() if each.tool.name == tool_name), None
+    )
+    declared = local or REMOTE_DECLARATIONS.get(tool_name)
+    is_registered = declared and declared.name in _REGISTERED
+    return declared if is_registered and (not local or local.is_replaced_in(_REGISTERED)) else None
+
+
+def _names_key(tool: AnyTool, declared: Any) -> bool:
+    return not is_remote_tool(tool.name) and may_call_idempotency_key(declared.do)
+
+
+def _has_meaningless_id(tool: AnyTool, request: Any, result: Any, declared: Any) -> bool:
+    """Return whether a mock's ID does not show that two calls share an effect, as when each charge returns `pay_123`.
+
+    A mock that keeps state computes its IDs, so a test can still show that two sagas share a customer.
+    """
+    if tool.effect_id:
+        if identify_effect(tool, request, result) == identify_effect(tool, request, tool.result_type()):
+            return False  # the arguments name the effect
+    elif _names_key(tool, declared):
+        return True
+    constants = _list_constants(_REGISTERED[declared.name])
+    call = get_step_kind(tool).describe_call(request, result)
+    returned: list[object] = [
+        declared.decode_result(result.value),
+        *(list_returned_ids(call) if call else ()),
+    ]
+    return any(
+        type(each) is type(value) and each == value for each in constants for value in returned if value
+    )
+
+
 def _list_constants(function: Callable[..., Any]) -> list[object]:
     """Return the values that a function's code has or names, and the `return_value` of each `Mock` among them."""
     if not inspect.isfunction(code := inspect.unwrap(getattr(function, "__func__", function))):
@@ -156,19 +194,13 @@ class _TestInterceptor(Interceptor):
 class _TestActivityInbound(WrapperInterceptor):
     can_be_late = False
 
-    def find_mock(self, tool_name: str, /) -> tuple[Any, list[object]] | None:
+    def narrow_id_scope(self, tool: AnyTool, request: Any, result: Any, /) -> str | None:
         """See base class."""
-        local = next(
-            (each.declared for each in UNDOABLE_ACTIVITIES.values() if each.tool.name == tool_name), None
-        )
-        declared = local or REMOTE_DECLARATIONS.get(tool_name)
-        if (
-            not declared
-            or declared.name not in _REGISTERED
-            or (local and not local.is_replaced_in(_REGISTERED))
-        ):
-            return None
-        return declared, _list_constants(_REGISTERED[declared.name])
+        declared = _find_mocked_declaration(tool.name)
+        if not declared or not _has_meaningless_id(tool, request, result, declared):
+            return ""
+        # A get-or-create does return one ID for equal arguments.
+        return request.model_dump_json() if tool.effect_id and not _names_key(tool, declared) else None
 
     async def intercept(self, call: ExecuteActivityInput) -> Any:
         # Two tests on one server whose fakes both return "payment-1" must not share that payment, or its lock.

@@ -23,6 +23,7 @@ from temporalio.worker import ActivityInboundInterceptor, ActivityOutboundInterc
 
 from rescind._core.adapters._activity_context import AttemptContext, override_info
 from rescind._core.adapters._signature import AnyFunction, get_function_name, is_async
+from rescind._core.contract._tool import AnyTool
 from rescind._core.worker._attempt import get_activity_state
 from rescind._core.worker._failures import TooLate, sanitize_error_messages
 from rescind._core.worker._threads import held_thread
@@ -50,9 +51,9 @@ class WrapperInterceptor(ActivityInboundInterceptor):
     can_be_late = True
     """False for an interceptor that injects the faults, and so knows that no request arrives late."""
 
-    def find_mock(self, _tool_name: str, /) -> tuple[Any, list[object]] | None:
-        """Return a step's declaration and its mock's constants, if a test has replaced its activity."""
-        return None
+    def narrow_id_scope(self, _tool: AnyTool, _request: Any, _result: Any, /) -> str | None:
+        """Return what calls must share besides an ID to have the same effect, or None if their IDs show nothing."""
+        return ""
 
     def init(self, outbound: ActivityOutboundInterceptor) -> None:
         """Join the activity's list of such interceptors."""

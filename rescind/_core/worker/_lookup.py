@@ -21,8 +21,6 @@ from rescind._core.adapters._application_calls import call_application, get_asyn
 from rescind._core.adapters._detection import (
     ID_PREFIX,
     detect_shared_effect,
-    list_returned_ids,
-    may_call_idempotency_key,
 )
 from rescind._core.adapters._lookup import (
     EMPTY_RESULT,
@@ -31,7 +29,7 @@ from rescind._core.adapters._lookup import (
     Observation,
     parse_baseline,
 )
-from rescind._core.adapters._step_kind import get_step_kind, is_remote_tool, states_sharing
+from rescind._core.adapters._step_kind import get_step_kind, states_sharing
 from rescind._core.contract._models import Absent, Applied, Call, Unknown, record_reads
 from rescind._core.contract._sentences import FAILED_WITH_PREFIX, LOOKUP_FAILED_PREFIX
 from rescind._core.contract._tool import AnyTool
@@ -424,44 +422,17 @@ def compute_fingerprint(
     Raises:
         Exception: The error of the tool's `effect_id`.
     """
-    scope, interceptors = resource_scope.get(), get_activity_state().wrapper_interceptors
-    mock = next((found for each in interceptors if (found := each.find_mock(tool.name))), None)
-    if mock and _has_meaningless_id(tool, request, result, *mock):
-        if not tool.effect_id or _names_key(tool, mock[0]):
+    scope = resource_scope.get()
+    for interceptor in get_activity_state().wrapper_interceptors:
+        if (narrower := interceptor.narrow_id_scope(tool, request, result)) is None:
             return None
-        scope += request.model_dump_json()  # a get-or-create does return one ID for equal arguments
+        scope += narrower
     if tool.effect_id:
         effect_id = _hash_effect_id(tool, request, result)
         return effect_id and DECLARED_ID_PREFIX + hash_text(json.dumps([scope, tool.name, system, effect_id]))
     if get_step_kind(tool).is_transactional:
         return _fingerprint_row(tool, request, result)
     return detect_fingerprint(tool, request, result) if is_keyless else None
-
-
-def _names_key(tool: AnyTool, declared: Any) -> bool:
-    return not is_remote_tool(tool.name) and may_call_idempotency_key(declared.do)
-
-
-def _has_meaningless_id(
-    tool: AnyTool, request: Any, result: Any, declared: Any, constants: list[object]
-) -> bool:
-    """Return whether a mock's ID does not show that two calls share an effect, as when each charge returns `pay_123`.
-
-    A mock that keeps state computes its IDs, so a test can still show that two sagas share a customer.
-    """
-    if tool.effect_id:
-        if identify_effect(tool, request, result) == identify_effect(tool, request, tool.result_type()):
-            return False  # the arguments name the effect
-    elif _names_key(tool, declared):
-        return True
-    call = get_step_kind(tool).describe_call(request, result)
-    returned: list[object] = [
-        declared.decode_result(result.value),
-        *(list_returned_ids(call) if call else ()),
-    ]
-    return any(
-        type(each) is type(value) and each == value for each in constants for value in returned if value
-    )
 
 
 def _fingerprint_row(tool: AnyTool, request: Any, result: Any) -> str | None:
