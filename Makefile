@@ -40,9 +40,9 @@ help:
 	@echo "make world          list the state of the fake services: branches, buckets, tables, containers, messages"
 	@echo "make test           test the main paths of the ledger and the engine, recent histories and the example workflows"
 	@echo "make test-ci        run the tests that CI adds to these"
-	@echo "make release-check  run or continue all other tests; AREA=rescind/recovery selects a folder below tests/"
+	@echo "make release-check  run or continue the release check; AREA=rescind/recovery selects a folder below tests/"
 	@echo "make test-all       run test-ci and release-check together"
-	@echo "make soak           run every test at full size, and download the servers into an empty cache"
+	@echo "make soak           run every test at full size, with the growth tests and the tests of the oracles"
 	@echo "make mutants        plant one-line faults in the engine, and check that make test finds each"
 	@echo "make check          check formatting, lint and types"
 	@echo "make docs           build the manual with the API and CLI reference into build/docs"
@@ -70,14 +70,14 @@ test: test-servers
 test-ci: test-servers
 	@$(PYTEST) --tier ci $(IN_AREA)
 
-# Like mutants, this omits what has passed on the same source. Delete build/passed to start over.
+# Like mutants, this omits what has passed on the same source. Delete build/passed to start over on a new seed.
 release-check: test-servers
 	@$(PYTEST) -p tests.support.passed --tier release $(IN_AREA)
 
 test-all: test-servers
 	@$(PYTEST) --tier ci --tier release $(IN_AREA)
 
-# The full sizes saturate the machine, so they run one at a time.
+# This runs all four tiers. The full sizes saturate the machine, so they run one at a time.
 soak: PROCESSES = 0
 soak: test-servers
 	@RESCIND_SOAK=1 $(PYTEST) --timeout=3600 tests/$(AREA)

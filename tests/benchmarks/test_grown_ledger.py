@@ -8,6 +8,7 @@ from benchmarks.grown_ledger import count_tree
 MAX_RATIO = 1.5
 
 
+@pytest.mark.soak
 @pytest.mark.timeout(3600)  # the ledger grows to over 4 GB
 def test_no_operation_grows_with_the_ledger():
     counts = count_tree(CHECKOUT)

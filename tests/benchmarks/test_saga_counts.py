@@ -54,6 +54,7 @@ def test_no_count_has_risen():
     assert list(find_rises(count_tree(CHECKOUT, titles), load_limits(titles, read_versions()))) == []
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("servers")
 @pytest.mark.parametrize("changed", [{}, {"python": "another"}], ids=["these_versions", "other_versions"])
 def test_one_more_walk_of_the_argument_is_a_rise(tmp_path, changed):
@@ -66,6 +67,7 @@ def test_one_more_walk_of_the_argument_is_a_rise(tmp_path, changed):
     assert [(title, measure) for title, measure, _, _ in rises] == [(LARGE, "Bytecodes")]
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("servers")
 @pytest.mark.skipif(
     not has_valgrind(), reason="valgrind is not installed, so no SQL instructions are counted"

@@ -17,7 +17,7 @@ def test_fault_changes_one_line_and_names_an_existing_test(mutant):
     assert f"def {test.partition('[')[0]}" in (ROOT / file).read_text()
 
 
-@pytest.mark.release
+@pytest.mark.soak
 @pytest.mark.timeout(3600)
 def test_fast_tier_finds_every_fault():
     assert subprocess.run([sys.executable, "-m", "tests.mutants"], cwd=ROOT, check=False).returncode == 0

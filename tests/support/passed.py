@@ -1,13 +1,20 @@
 """Records passed tests in `build/passed/`, so that `pytest -p tests.support.passed` continues an interrupted run.
 
 The source is every file that git does not ignore, except the tests and the manual. A change to it discards all records.
+Unless `RESCIND_SEED` is set, each new set of records gets a new seed, which a continued run keeps.
+
+A test with the marker `control` does not depend on the source. Its pass is recorded in `tests/controls.json`, which is
+committed, and holds until the folder of its trial or a released archive changes.
 """
 
 import hashlib
+import json
 import os
+import random
 import re
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterable
 from functools import cache
 from importlib.metadata import version
@@ -39,21 +46,47 @@ class PassedTests:
             if name.startswith("RESCIND_") and name not in _IRRELEVANT_VARIABLES
         ]
         self._find_used, self._hash_inputs = cache(self._find_used), cache(self._hash_inputs)
+        self._controls = root / "tests/controls.json"
         self._path = root / "build/passed" / self.state
         self._path.parent.mkdir(parents=True, exist_ok=True)
-        for other in set(self._path.parent.iterdir()) - {self._path}:
+        for other in set(self._path.parent.iterdir()) - {self._path, self._path.with_suffix(".seed")}:
             other.unlink(missing_ok=True)
 
     def read(self) -> set[str]:
         """Return the IDs of the tests whose last record is a pass with the current inputs."""
         text = self._path.read_text() if self._path.exists() else ""
         last = dict(re.findall(r"^(.+) (\w+)$", text, re.MULTILINE))
-        return {test for test, inputs in last.items() if inputs == self._hash_inputs(test.partition("::")[0])}
+        tests = {
+            test for test, inputs in last.items() if inputs == self._hash_inputs(test.partition("::")[0])
+        }
+        return tests | {
+            test for test, inputs in self._read_controls().items() if inputs == self._hash_trial(test)
+        }
+
+    def choose_seed(self) -> str:
+        """Return the seed of these records, so that a failure cannot be avoided by running the command again."""
+        path = self._path.with_suffix(".seed")
+        if not path.exists():
+            path.write_text(str(random.SystemRandom().randrange(1, 10**8)))
+        return path.read_text()
 
     def record(self, test: str, *, has_passed: bool = True) -> None:
         """Write the outcome at once, on a new line even if a killed run left half of one."""
         with self._path.open("a") as file:
             file.write(f"\n{test} {self._hash_inputs(test.partition('::')[0]) if has_passed else 'failed'}")
+
+    def record_control(self, test: str) -> None:
+        """Write the pass of a control."""
+        controls = self._read_controls() | {test: self._hash_trial(test)}
+        self._controls.write_text(json.dumps(controls, indent=2, sort_keys=True) + "\n")
+
+    def _read_controls(self) -> dict[str, str]:
+        return json.loads(self._controls.read_text()) if self._controls.exists() else {}
+
+    def _hash_trial(self, test: str) -> str:
+        """Hash the released code, and the suite below `tests/system` that has the control's programs and judge."""
+        prefixes = ("/".join(test.split("/")[:3]) + "/", "tests/compat/released/rescind-")
+        return _hash(value for name, value in self._hashes.items() if name.startswith(prefixes))
 
     def _hash_inputs(self, test_file: str) -> str:
         """Hash the settings, the file, the helpers and data in its folder, its fixtures, and whatever these use."""
@@ -87,6 +120,11 @@ class _Recorder:
         self.earlier = self.records.read()
         self.passed: set[str] = set()
         self.omitted = 0
+        self.seconds = Counter[str]()
+        self.seed = os.environ["RESCIND_SEED"] = os.environ.get("RESCIND_SEED") or self.records.choose_seed()
+
+    def pytest_report_header(self) -> str:
+        return f"RESCIND_SEED={self.seed}"
 
     def pytest_configure_node(self, node) -> None:
         node.workerinput["passed_earlier"] = self.earlier
@@ -95,6 +133,7 @@ class _Recorder:
         self.omitted = getattr(node, "workeroutput", {}).get("omitted", self.omitted)
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        self.seconds["/".join(PurePath(report.fspath).parent.parts[1:3])] += report.duration
         if report.when == "call" and report.passed:
             self.passed.add(report.nodeid)
         elif report.when == "teardown" and report.failed:
@@ -103,13 +142,18 @@ class _Recorder:
                 if test.startswith(f"{report.fspath}::"):
                     self.records.record(test, has_passed=False)
         elif report.when == "teardown" and report.nodeid in self.passed:
-            self.records.record(report.nodeid)
+            record = self.records.record_control if "control" in report.keywords else self.records.record
+            record(report.nodeid)
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         if self.omitted and session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
             session.exitstatus = pytest.ExitCode.OK
 
     def pytest_terminal_summary(self, terminalreporter, config: pytest.Config) -> None:
+        terminalreporter.section("minutes by area, summed over the processes")
+        for area, seconds in self.seconds.most_common():
+            terminalreporter.line(f"{seconds / 60:6.1f} {area}")
+        terminalreporter.line(f"To draw the same scenarios on other source, set RESCIND_SEED={self.seed}.")
         terminalreporter.line(
             f"{self.omitted} passed earlier on source state {self.records.state} and did not run again. "
             "Delete build/passed to start over."

@@ -1,6 +1,6 @@
-"""Selects tests by tier: `pytest --tier fast`, `--tier ci` or `--tier release`. Without the option, every tier runs.
+"""Selects tests by tier: `pytest --tier fast`, `ci`, `release` or `soak`. Without the option, every tier runs.
 
-A test is in the fast tier unless it has the marker `ci` or `release`. A marker can be put on a parameter, a test, a
+A test is in the fast tier unless it has the marker of a later one. A marker can be put on a parameter, a test, a
 module, or a folder as the `pytestmark` of its `conftest.py`. If several apply, the later tier wins.
 """
 
@@ -12,9 +12,22 @@ from pathlib import Path
 
 import pytest
 
-TIERS = ("fast", "ci", "release")
-_LONG_FILES = ("tests/system/model/test_random_scenarios.py",)
-_MODULE_MARKER = re.compile(r"^pytestmark = [\[\s]*pytest\.mark\.(ci|release)\b", re.MULTILINE)
+TIERS = ("fast", "ci", "release", "soak")
+_MODEL = "tests/system/model/test_random_scenarios.py"
+_LONGEST_TRIALS = (
+    "tests/system/applications/deploys/test_deploys.py",
+    "tests/system/model/cuts/test_cuts.py",
+    "tests/system/applications/test_trial.py",
+    "tests/system/conversations/test_conversations.py",
+    "tests/system/chaos/test_chaos.py",
+    "tests/system/model/pivots/test_random_series.py",
+    "tests/system/pivot/test_transfers.py",
+    "tests/system/database/test_transfers.py",
+    "tests/system/operations/test_restore_drill.py",
+    "tests/system/operations/test_incident.py",
+    "tests/system/providers/test_provider_matrix.py",
+)
+_MODULE_MARKER = re.compile(r"^pytestmark = [\[\s]*pytest\.mark\.(ci|release|soak)\b", re.MULTILINE)
 
 
 def get_tier(node: pytest.Item) -> str:
@@ -59,6 +72,20 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     config.hook.pytest_deselected(items=[item for item in items if get_tier(item) not in tiers])
     items[:] = [item for item in items if get_tier(item) in tiers]
     if hasattr(config, "workerinput"):
-        # xdist would start with the files that have most tests, so a trial of one long test would run last and alone.
-        sizes = Counter(item.path for item in items)
-        items.sort(key=lambda item: (not item.nodeid.startswith(_LONG_FILES), -sizes[item.path], item.path))
+        items[:] = _sort_for_processes(items, (_MODEL, *_LONGEST_TRIALS) if "release" in tiers else (_MODEL,))
+
+
+def _sort_for_processes(items: list[pytest.Item], first_files: tuple[str, ...]) -> list[pytest.Item]:
+    """Start with these files, and then with those that have most tests.
+
+    xdist itself goes only by the number of tests, so a trial of one long test would run last and alone.
+    """
+    ranks, sizes = {name: rank for rank, name in enumerate(first_files)}, Counter(item.path for item in items)
+    return sorted(
+        items,
+        key=lambda item: (
+            ranks.get(item.nodeid.partition("::")[0], len(ranks)),
+            -sizes[item.path],
+            item.path,
+        ),
+    )

@@ -1,6 +1,5 @@
-"""Each fuzzer notices when a rule is taken out of the ledger. `RESCIND_SOAK=1` tries every rule, not only two."""
+"""Each fuzzer notices when a rule is taken out of the ledger."""
 
-import os
 from collections.abc import Awaitable, Callable
 from functools import partial
 
@@ -14,7 +13,7 @@ from tests.rescind.ledger.fuzz.gates import fuzz_gates
 from tests.rescind.ledger.fuzz.locks import fuzz_locks
 from tests.rescind.ledger.postgres import Server
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200)]
 
 Rule = tuple[str, str, str]
 """A file, the text of a rule in it, and the text that replaces the rule."""
@@ -123,7 +122,7 @@ CASES = [
         (partial(fuzz_locks, locks=True), LOCK_RULES),
         (partial(fuzz_gates, stop_at_first=True), APPROVAL_RULES),
     )
-    for name, rule in [*rules.items()][: None if os.environ.get("RESCIND_SOAK") else 2]
+    for name, rule in rules.items()
 ]
 
 

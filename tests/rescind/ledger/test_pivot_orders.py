@@ -161,7 +161,7 @@ def test_pending_bill_is_called_again_only_if_it_has_no_effect(orders_connection
 @pytest.mark.parametrize(
     "fault",
     [
-        pytest.param(fault, id=name, marks=() if fault.model in (AROUND, PAST) else pytest.mark.release)
+        pytest.param(fault, id=name, marks=() if fault.model in (AROUND, PAST) else pytest.mark.soak)
         for name, fault in FAULTS.items()
     ],
 )

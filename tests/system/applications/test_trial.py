@@ -64,7 +64,8 @@ def draw_sample(cases: list[Case]) -> list[Case]:
 async def comparisons(request, servers, tmp_path_factory) -> list[Comparison]:
     programs = os.environ.get("RESCIND_TRIAL_PROGRAMS", "").split() or list_programs()
     folder = tmp_path_factory.mktemp("applications")
-    found = await run_trial(servers, folder, programs, LAST_RELEASE, request.param)
+    compares_all = request.param is draw_sample or bool(os.environ.get("RESCIND_SOAK"))
+    found = await run_trial(servers, folder, programs, LAST_RELEASE, request.param, compares_all=compares_all)
     print(f"\n{format_table(found, LAST_RELEASE)}\nRuns and logs: {folder}")  # noqa: T201 - shown by `pytest -s`
     return found
 
@@ -147,6 +148,7 @@ def test_alert_names_a_declaration_where_the_hand_written_saga_is_right(
 
 
 @pytest.mark.release
+@pytest.mark.control
 async def test_trial_finds_the_faults_of_0_6(servers, tmp_path) -> None:
     """This control shows that the trial can fail."""
     known = set(FAULTS_OF_0_6.values())

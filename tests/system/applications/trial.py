@@ -158,14 +158,25 @@ async def wait_for_alerts(client: Client, has_alerted: Callable[[str], bool]) ->
     await until(has_sent_all, within=STALL_SECONDS)
 
 
+def _is_flawless(run: Run) -> bool:
+    """Return whether a run ended as its story does, with the right books and without an alert."""
+    story = load_program(run.case.program).stories[run.case.story]
+    return run.has_right_books and run.has_completed == story.completes and not run.alerts
+
+
 async def run_trial(
     servers: dict[str, str],
     folder: Path,
     programs: Sequence[str],
     release: str,
     choose: Callable[[list[Case]], Iterable[Case]],
+    *,
+    compares_all: bool = True,
 ) -> list[Comparison]:
-    """Run every story without a fault, and then the chosen cases. `folder` receives the logs and every run."""
+    """Run every story without a fault, and then the chosen cases. `folder` receives the logs and every run.
+
+    Without `compares_all`, a case runs by hand and on the release only if they could do better than the current code.
+    """
     stories = [Case(name, story) for name in programs for story in load_program(name).stories]
     archive = FOLDER / f"rescind-{release}.zip"
     setups = [(ROOT, ""), *itertools.product((archive, ROOT), get_args(Declarations))]
@@ -182,7 +193,16 @@ async def run_trial(
         chosen = set(choose(sorted({case for _, case in pairs})))
         random.Random(1).shuffle(pairs)
         pairs.sort(key=lambda pair: "POST" not in pair[1].request)  # the longest waits follow writes
-        await trial.run_cases((system, case) for system, case in pairs if case in chosen)
+        pairs = [(system, case) for system, case in pairs if case in chosen]
+        if not compares_all:
+            current = [systems[ROOT, each] for each in get_args(Declarations)]
+            await trial.run_cases((system, case) for system, case in pairs if system in current)
+            await asyncio.gather(*map(trial.collect_alerts, current))
+            flawed = {
+                case for system in current for case, run in system.runs.items() if not _is_flawless(run)
+            }
+            pairs = [(system, case) for system, case in pairs if system not in current and case in flawed]
+        await trial.run_cases(pairs)
         await asyncio.gather(*(trial.collect_alerts(each) for each in systems.values() if each.has_rescind))
 
     comparisons = []

@@ -95,6 +95,7 @@ if IS_SOAK:  # not a skip, which CI counts as a failure
         assert Verdict.HUNG not in map(judge, evidence)
 
 
+@pytest.mark.soak
 async def test_trial_finds_a_planted_fault_at_each_provider(tmp_path: Path) -> None:
     """Rescind sees none of these faults and reports ordinary endings, so only the providers' records reveal them."""
     endings = ["fail", "ship", "ship", "ship", "ship"]
@@ -127,6 +128,7 @@ async def test_trial_finds_a_planted_fault_at_each_provider(tmp_path: Path) -> N
         ]
 
 
+@pytest.mark.control
 async def test_hand_written_saga_survives_lost_responses_but_not_a_termination(tmp_path: Path) -> None:
     lost = Fault(loses="response")
     cases = [

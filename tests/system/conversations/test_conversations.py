@@ -15,7 +15,7 @@ from tests.system.conversations.scripts import Call, Conversation, Script, draw_
 from tests.system.conversations.trial import MIN_CONVERSATIONS_FOR_KILL, run_trial
 
 SEED = int(os.environ.get("RESCIND_SEED") or 1)
-SIZE = int(os.environ.get("RESCIND_CONVERSATIONS") or 1000)
+SIZE = int(os.environ.get("RESCIND_CONVERSATIONS") or (1000 if os.environ.get("RESCIND_SOAK") else 300))
 SAMPLE_SIZE = 15
 CONTROL_SIZE = 100
 
@@ -103,6 +103,7 @@ def test_email_was_deferred_and_a_worker_was_killed(found: list[Evidence]) -> No
 
 
 @pytest.mark.release
+@pytest.mark.control
 async def test_trial_finds_the_faults_of_0_6(servers, tmp_path) -> None:
     """This control shows that the trial can fail, in the smallest cases and in drawn ones."""
     # In a streamed graph, 0.6.0 retries a model's permanent error forever.

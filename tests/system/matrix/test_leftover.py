@@ -51,6 +51,7 @@ LEFT: dict[Step, Callable[[Places, Cell], None]] = {
 }
 
 
+@pytest.mark.soak
 async def test_one_leftover_is_seen(stack_environment: dict[str, str], tmp_path: Path) -> None:
     """An undone saga beside which one thing was left is judged a false clean, whatever the thing is."""
     refused = [Cell(Step.BRANCH, Trouble.REFUSED, run=f"left{step}") for step in LEFT]

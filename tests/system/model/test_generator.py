@@ -130,7 +130,7 @@ def long_run() -> list[Scenario]:
     return draw_run(DEFAULT_SEED, SOAK_SAGAS)
 
 
-@pytest.mark.release
+@pytest.mark.soak
 @pytest.mark.parametrize("has_operator", [False, True])
 def test_long_run_draws_every_pair(has_operator: bool, long_run: list[Scenario]) -> None:
     """Any two values of the independent dimensions occur together."""

@@ -1,9 +1,7 @@
 """No declaration does harm silently, and a recommended one does none.
 
-A seeded sample runs by default, and every cell with `RESCIND_SOAK=1`. Only the cells that `-k` selects are run.
+CI runs a fixed sample of the cells, and the release check the others. Only the cells that `-k` selects are run.
 """
-
-import os
 
 import pytest
 
@@ -12,9 +10,11 @@ from tests.system.providers.runner import Run, run_cells
 
 pytestmark = pytest.mark.timeout(1800)
 
-CELLS = (
-    list_cells() if os.environ.get("RESCIND_SOAK") else draw_sample(int(os.environ.get("RESCIND_SEED") or 1))
-)
+SAMPLE = draw_sample(1)
+CELLS = [
+    *SAMPLE,
+    *(pytest.param(cell, marks=pytest.mark.release) for cell in list_cells() if cell not in SAMPLE),
+]
 
 
 @pytest.fixture(scope="module")

@@ -133,7 +133,9 @@ async def test_whole_trial_with_old_histories_has_only_the_known_limits(deploy) 
 
 
 @pytest.mark.release
-async def test_whole_trial_as_a_control_finds_the_faults_of_0_7(deploy) -> None:
-    runs = await deploy(select_cells(), RELEASE_0_7, RELEASE_0_7)
-    assert select_verdicts(FAULTS_OF_0_7).items() <= find_departures(runs).items()
+@pytest.mark.control
+async def test_trial_finds_the_faults_of_0_7(deploy) -> None:
+    cells = [cell for cell in CELLS if cell.name in FAULTS_OF_0_7 or cell.row == NO_EDIT]
+    runs = await deploy(cells, RELEASE_0_7, RELEASE_0_7)
+    assert FAULTS_OF_0_7.items() <= find_departures(runs).items()
     assert find_departures([run for run in runs if run.cell.row == NO_EDIT]) == {}

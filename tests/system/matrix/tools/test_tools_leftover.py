@@ -124,6 +124,7 @@ LEFT: dict[Subject, Callable[[FakeProviders, Case], Awaitable[None]]] = {
 name, as an object's is."""
 
 
+@pytest.mark.soak
 async def test_one_leftover_is_seen(stack_environment: dict[str, str], tmp_path: Path) -> None:
     """A saga that was clean is judged a false clean once one thing of it stands, whatever the thing is."""
     cells = [
@@ -147,6 +148,7 @@ async def test_one_leftover_is_seen(stack_environment: dict[str, str], tmp_path:
     assert all(verdict.problems for verdict in spoilt.verdicts)
 
 
+@pytest.mark.soak
 async def test_duplicate_booking_is_detected_even_if_both_were_cancelled(
     stack_environment: dict[str, str], tmp_path: Path
 ) -> None:

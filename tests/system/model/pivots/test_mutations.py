@@ -16,7 +16,7 @@ from tests.system.model.driver import Driver
 from tests.system.model.oracle import Rule
 from tests.system.model.scenarios import NEVER_CONFIRMED, Ending, Group, Program, SagaProgram, Scenario, Step
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(900)]
 
 _REPLACE = """
 set search_path = rescind;
