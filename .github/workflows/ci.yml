@@ -3,6 +3,7 @@ name: CI
 on:
   push:
     branches: [main]
+    tags: ["*"]
   pull_request:
 
 permissions:
@@ -46,3 +47,18 @@ jobs:
         with:
           name: test-results
           path: build/test-results
+
+  # Only this job uses the third-party images and Compose's network. The tests substitute local programs for them.
+  compose:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: docker compose build
+      - run: docker compose up --wait --wait-timeout 600
+      - run: docker compose exec -T worker sh -c "$(cat .ci/stories)"
+        timeout-minutes: 10
+      - if: ${{ failure() }}
+        run: docker compose ps --all && docker compose logs --no-color

@@ -11,9 +11,32 @@ permissions:
   contents: read
 
 jobs:
-  release-check:
+  # The list comes from the files, so a new folder of tests cannot be forgotten.
+  list-areas:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      areas: ${{ steps.list.outputs.areas }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: list
+        shell: bash
+        run: |
+          areas=$(git ls-files 'tests/*/test_*.py' | sed -E 's#^tests/(((rescind|system)/)?[^/]+).*#\1#' |
+            jq --raw-input --null-input --compact-output '[inputs] | unique')
+          echo "areas=$areas" >>"$GITHUB_OUTPUT"
+
+  # The weekly run has the full sizes. Both scripts draw a new seed, and print it.
+  check:
+    needs: list-areas
     runs-on: ubuntu-24.04
     timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        area: ${{ fromJSON(needs.list-areas.outputs.areas) }}
     steps:
       - uses: actions/checkout@v5
         with:
@@ -22,17 +45,18 @@ jobs:
       # The tests start their own Docker engines, and refuse to do so beside another.
       - run: sudo systemctl stop docker.socket docker && sudo ip link delete docker0
       # The Docker and file ownership tests need root, and a skipped test fails the run.
-      - run: sudo .ci/run
-      - if: ${{ !cancelled() }}
-        run: sudo .ci/release-check
+      - run: sudo ".ci/$SCRIPT" "AREA=$AREA"
+        env:
+          SCRIPT: ${{ github.event_name == 'schedule' && 'soak' || 'release-check' }}
+          AREA: ${{ matrix.area }}
       - if: ${{ !cancelled() }}
         uses: actions/upload-artifact@v4
         with:
-          name: test-results
+          name: test-results-${{ strategy.job-index }}
           path: build/test-results
 
-  # Rescind reads private names of temporalio, the agent frameworks and the providers' clients. Users may install later
-  # releases of them, while every other job runs the versions in constraints.txt.
+  # Rescind reads private names of temporalio, the agent frameworks, Apprise and the providers' clients. Users may
+  # install later releases of them, while every other job runs the versions in constraints.txt.
   newest-dependencies:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
@@ -49,14 +73,21 @@ jobs:
       # One command resolves them together, within the bounds of Rescind's extras and of Temporal's integrations.
       - run: >-
           .venv/bin/python -m pip install --upgrade
-          --editable '.[aws,http,langgraph,openai-agents,pydantic-ai,sqlalchemy,stripe]'
+          --editable '.[apprise,aws,docker,http,langgraph,openai-agents,pydantic-ai,sqlalchemy,stripe]'
           temporalio temporalio-langgraph temporalio-openai-agents
           langchain langchain-core langgraph langgraph-prebuilt openai-agents 'pydantic-ai-slim[anthropic,google,openai]'
-          boto3 botocore s3transfer httpx stripe SQLAlchemy
+          apprise boto3 botocore s3transfer docker httpx stripe SQLAlchemy
       - run: .venv/bin/python -m pip list
       - run: make --keep-going test test-ci
-      # Most tests of the frameworks are release checks.
+      # Most tests of the frameworks and of the alert channels are release checks.
       - if: ${{ !cancelled() }}
         run: make release-check AREA=rescind/agents
       - if: ${{ !cancelled() }}
+        run: make release-check AREA=rescind/reconciliation
+      - if: ${{ !cancelled() }}
         run: .venv/bin/python -m pytest tests/docs/test_agent_activities_page.py -k strands
+      # The tests of Docker's client start an engine of their own, as root.
+      - if: ${{ !cancelled() }}
+        run: |
+          sudo systemctl stop docker.socket docker && sudo ip link delete docker0
+          sudo .ci/release-check AREA=rescind/tools/test_container.py

@@ -238,6 +238,14 @@ def test_walkthrough_prints_documented_output_and_changes_the_systems(deployment
     assert {"agent-red", "provision-teal", "trip-rome"} <= set(re.findall(r">([\w-]+)</a>", page))
 
 
+async def test_stories_of_the_hosted_job_leave_only_the_trip(deployment: Deployment) -> None:
+    deployment.runner.execute("worker", "sh", "-c", (ROOT / ".ci/stories").read_text())
+    assert deployment.list_environment("pink") == []
+    async with connect_fake_providers(deployment.environment) as providers:
+        assert (await providers.order("O-1002"))["status"] == "pending"
+        assert len(await providers.list_active_bookings("hotels", "Lin")) == 1
+
+
 @pytest.mark.parametrize("mail_fails", [False, True], ids=["commit", "rollback"])
 async def test_trip_commits_or_is_undone_when_email_is_rejected(
     deployment: Deployment, mail_fails: bool

@@ -84,6 +84,31 @@ def test_another_seed_runs_the_test_again(project, monkeypatch):
     assert not PassedTests(project).read()
 
 
+def test_seed_is_kept_until_the_source_changes(project):
+    seed = PassedTests(project).choose_seed()
+    assert PassedTests(project).choose_seed() == seed
+    (project / "engine.py").write_text("# changed")
+    assert PassedTests(project).choose_seed() != seed
+
+
+@pytest.mark.parametrize(
+    ("changed", "runs_again"),
+    [
+        ("engine.py", False),
+        ("tests/system/other/judge.py", False),
+        ("tests/system/trial/judge.py", True),
+        ("tests/system/trial/programs/order.py", True),
+        ("tests/compat/released/rescind-0.6.0.zip", True),
+    ],
+)
+def test_control_runs_again_only_if_its_trial_or_the_released_code_changes(project, changed, runs_again):
+    control = "tests/system/trial/test_trial.py::test_control"
+    PassedTests(project).record_control(control)
+    (project / changed).parent.mkdir(parents=True, exist_ok=True)
+    (project / changed).write_text("# changed")
+    assert (control not in PassedTests(project).read()) is runs_again
+
+
 def test_killed_run_continues_with_the_tests_that_did_not_pass(project):
     (project / "tests/two/test_c.py").write_text(INTERRUPTED)
     (project / "passed.py").write_text(Path(passed.__file__).read_text())
