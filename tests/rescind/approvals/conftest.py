@@ -12,6 +12,7 @@ from rescind._core.contract._errors import get_cause_message
 from rescind._core.protocol._report import PendingApproval
 from rescind.saga import QUERY
 from tests.rescind.approvals.gated_workflows import AskDeafly, AskPeople
+from tests.rescind.approvals.workflow_run import run  # noqa: F401  (a fixture)
 from tests.rescind.sagas import Handle, Sagas
 from tests.support.app import define_worker
 

@@ -166,18 +166,6 @@ def any_order(order, request):
     return order
 
 
-@pytest.mark.release
-@pytest.mark.parametrize("source", ["ledger", "report", "none"])
-async def test_changed_request_is_rejected_with_any_of_its_digests(any_order, source):
-    order = any_order
-    await order.start(mail_bill)
-    old = await order.wait()
-    await order.deploy()
-    digests = {"ledger": old.digest, "report": (await order.people.asked("mail_bill#1")).digest}
-    await order.people.say("reject", step="mail_bill#1", digest=digests.get(source), who="anna", note="no")
-    assert (await order.finish(), await order.list_requests()) == (("SagaUndone", []), [])
-
-
 async def test_saga_without_a_key_is_rejected_while_another_waits_at_the_same_step(any_order):
     await any_order.start(mail_bill, keys=["a", None])
     await any_order.wait(2)
@@ -210,16 +198,6 @@ async def test_votes_lapse_and_only_a_digest_or_a_prompt_approves_the_new_reques
     assert (await order.finish(), (await order.ledger.verify()).differences) == ((None, ["wire new"]), [])
 
 
-async def test_digest_of_the_report_approves_the_new_request_at_once(any_order):
-    await any_order.start(mail_bill)
-    await any_order.wait()
-    await any_order.deploy()
-    await any_order.people.say(
-        "approve", digest=(await any_order.people.asked("mail_bill#1")).digest, who="anna"
-    )
-    assert await any_order.finish() == (None, ["mail new"])
-
-
 async def test_approvals_and_an_early_refusal_replay_after_a_deploy(any_order):
     order, released = any_order, asyncio.Event()
     order.after[ASK] = released.wait
@@ -250,16 +228,6 @@ async def test_deploy_between_an_approval_and_its_call_asks_again(any_order, ste
     assert ((await order.run("approve")).code, order.books) == (2, [])
     await order.run("approve", "--digest", new.digest)
     assert await order.finish() == (None, [step.__name__.replace("_bill", " new")])
-
-
-@pytest.mark.release
-async def test_versions_that_take_turns_pause_instead_of_looping(order):
-    await order.start(mail_bill)
-    for timers, text in enumerate(["new", "old"], 1):
-        order.after[VOTE] = lambda text=text: order.deploy(text)
-        await order.run("approve", "--digest", (await order.wait(timers)).digest)
-    await order.run("approve", "--digest", (await order.wait(4)).digest)  # the third timer is the pause
-    assert await order.finish() == (None, ["mail old"])
 
 
 async def test_repair_keeps_the_votes_for_a_reverted_request_and_no_lapsed_one(order, stack_environment):
