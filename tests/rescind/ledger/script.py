@@ -32,7 +32,9 @@ import pytest
 
 from rescind import Restoration
 from rescind._core.failover._ledger_calls import ActivityAttempt, RestoredStep
+from rescind._core.failover._step_timeline import StepChanges, restore_facts
 from rescind._core.ledger._client import CallAddress
+from rescind._core.ledger._connection import call_function
 from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._operator_calls import LookupFinding
 from rescind._core.ledger._report import build_report_from_ledger
@@ -288,6 +290,13 @@ class Script:
         assert isinstance(await self.begin(**options), Go)
         await self._call("finish", "applied", result=1, fingerprint=fingerprint)
 
+    async def list_namesakes(self) -> list[str]:
+        """Return the sagas whose effects a worker compares with the step's."""
+        steps = await self.ledger._call_for_value(
+            list[tuple[str, str]], "list_namesakes", self._get_address().key
+        )
+        return [saga for saga, _ in steps]
+
     async def undo(self, outcome: str = "undone", **options: Any) -> Any:
         """Make a whole undo attempt."""
         assert isinstance(await self._call("undo_begin"), UndoGo)
@@ -308,11 +317,21 @@ class Script:
         """Make the check with which a saga with a generated key begins."""
         return await ForwardSagas(self.ledger).find_unfinished_sibling(self._get_address().saga)
 
-    async def record_resume(self, run: str) -> bool:
+    async def list_forward_steps(self) -> dict[str, Any]:
+        """Return the steps that `resume` reads by name, and all `names` in order."""
+        steps = await ForwardSagas(self.ledger).list_steps(self._get_address().saga)
+        return {"names": [each.step for each in steps]} | {each.step: each for each in steps}
+
+    async def find_later_saga(self, *children: str) -> str | None:
+        """Return a saga that a reset would disturb, if it starts the workflows of these sagas again."""
+        workflows = [self.namespace + name for name in children]
+        return await ForwardSagas(self.ledger).find_later_saga(self._get_address().saga, workflows) or None
+
+    async def record_resume(self, run: str, awaited: Any = ()) -> bool:
         """Record the decision to reset a run."""
         saga = self._get_address().saga
         return await ForwardSagas(self.ledger).record_resume(
-            saga, run, 4, [], who=Identity(name="anna"), note=None
+            saga, run, 4, awaited, who=Identity(name="anna"), note=None
         )
 
     async def stop_after_run(self, run: str) -> bool:
@@ -422,6 +441,28 @@ class Script:
         """Restore an attempt from the memory of its worker."""
         step = RestoredStep(tool="tool", origin={}, attempt=attempt, in_flight=HOUR)
         return await self.ledger.restore_attempt(self._get_address(), step, before)
+
+    async def restore_facts(self, *, is_assumed: bool = False, **facts: Any) -> bool:
+        """Restore facts of the step."""
+        at = self._get_address()
+        return await restore_facts(self.ledger, at.saga, [at.key], facts, is_assumed=is_assumed)
+
+    async def restore_escalation(self, *, is_hold: bool = False) -> None:
+        """Prepare the step for the repeat of a decision."""
+        at = self._get_address()
+        await call_function(self.ledger, bool, "restore_escalation", at.saga, at.key, [*at.seq], is_hold)
+
+    async def hand_over(self, *expected: str) -> str | None:
+        """Leave the step to an operator, unless it is in an expected state. Its history ends with the event `last`."""
+        at = self._get_address()
+        args = (at.saga, at.key, [*at.seq], [*expected], "why", "last")
+        return await call_function(self.ledger, str | None, "hand_over", *args)
+
+    async def list_step_changes(self) -> list[str]:
+        """Return the step's journal as a repair reads it: each decision ID and each new state."""
+        at = self._get_address()
+        changes = await call_function(self.ledger, dict[str, StepChanges], "list_step_changes", [at.saga])
+        return [":".join(filter(None, change)) for change in changes[at.key]]
 
     async def complete_effect(self) -> None:
         """Add the settings of a tool whose provider may act two hours late."""

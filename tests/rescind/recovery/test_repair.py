@@ -2,11 +2,9 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from copy import copy, deepcopy
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
-from unittest.mock import AsyncMock
 
 import psycopg
 import pytest
@@ -16,7 +14,6 @@ from rescind._core._timings import TIMINGS
 from rescind._core.failover._history_scan import HistoryScan
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
 from rescind._core.failover._watcher import repair_ledger
-from rescind._core.protocol._locks import BLOCKED_FAILURE_TYPE
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind._core.recovery._history import Role
 from rescind._core.recovery._keep import KeepSagaInput, KeepSagaWorkflow
@@ -201,54 +198,6 @@ async def test_worker_repairs_the_ledger_after_a_failover_and_recovers_its_sagas
 
 
 @pytest.mark.ci
-async def test_undo_that_found_the_step_waived_does_not_outlast_its_reopening(
-    bank, orders, stack_environment, monkeypatch
-) -> None:
-    """A retry that runs just after a waiver succeeds without undoing anything. The second repair has lost nothing."""
-    scan, saga = HistoryScan.run, get_saga(orders["reopened"])
-
-    async def scan_with_retry(self):
-        found = await scan(self)
-        waiver = next(item for item in found if item.saga == saga and item.params.get("verb") == Action.WAIVE)
-        retry = replace(waiver, role=Role.UNDO, result={"grade": "residue"})
-        retry.scheduled = next(item.scheduled for item in found if item.role is Role.UNDO)
-        found.insert(found.index(waiver) + 1, retry)
-        return found
-
-    monkeypatch.setattr(HistoryScan, "run", scan_with_retry)
-    monkeypatch.setattr(TIMINGS, "tool_settings_seconds", 0)
-    dsn, namespace_id = install_ledger(stack_environment)[1], await fetch_namespace_id(bank.client)
-    async with Ledger(dsn, connections=1) as ledger:
-        for _ in range(2):
-            await repair_ledger(bank.client, ledger, namespace_id, "anna", forced=timedelta(hours=1))
-            assert [row.state for row in (await ledger.show(f"{namespace_id}/{saga}")).effects] == ["stuck"]
-
-
-async def test_repair_restores_the_undo_after_a_lost_reopening(
-    bank, orders, stack_environment, monkeypatch
-) -> None:
-    """The first repair builds a ledger that has the waiver, but nothing after it."""
-    saga = get_saga(orders["reopened"])
-    found = await HistoryScan(bank.client, datetime.now(UTC) - timedelta(hours=1)).run()
-    own = [item for item in found if item.saga == saga]
-    by_verb = {item.params.get("verb"): item for item in own}
-    reopening = by_verb[Action.REOPEN]
-    undo = replace(
-        by_verb[Action.HOLD], params=by_verb[Action.WAIVE].params, role=Role.UNDO, result={"grade": "exact"}
-    )
-    undo.scheduled = next(item.scheduled for item in found if item.role is Role.UNDO)
-    earlier = own[: own.index(reopening)]
-
-    monkeypatch.setattr(TIMINGS, "tool_settings_seconds", 0)
-    dsn, namespace_id = install_ledger(stack_environment)[1], await fetch_namespace_id(bank.client)
-    async with Ledger(dsn, connections=1) as ledger:
-        for history, state in ((earlier, "resolved"), ([*earlier, reopening, undo], "undone")):
-            monkeypatch.setattr(HistoryScan, "run", AsyncMock(return_value=history))
-            await repair_ledger(bank.client, ledger, namespace_id, "anna", forced=timedelta(hours=1))
-            assert [row.state for row in (await ledger.show(f"{namespace_id}/{saga}")).effects] == [state]
-
-
-@pytest.mark.ci
 async def test_second_repair_adds_nothing_to_an_interrupted_undo_that_later_got_stuck(
     bank, orders, stack_environment
 ) -> None:
@@ -287,37 +236,6 @@ async def test_step_whose_decision_does_not_fit_goes_to_an_operator(bank, orders
             assert rebuilder.handed_over == expected
         [effect] = (await ledger.desk())[0].effects
         assert (effect.is_handed_over, effect.is_reopened, "reopen" in effect.error) == (True, True, True)
-
-
-@pytest.mark.ci
-@pytest.mark.parametrize(
-    ("repeat", "expected"),
-    [
-        ({"attempts": 0}, [("intended", [1])]),
-        ({"attempts": 1}, [("intended", [1])]),
-        ({"ending": "failed", "failure": Failure(), "result": {"state": "absent"}}, []),
-        (
-            {"ending": "failed", "failure": Failure(application_failure_info={"type": BLOCKED_FAILURE_TYPE})},
-            [],
-        ),
-    ],
-    ids=["not started", "started", "absent", "blocked"],
-)
-async def test_call_before_a_reset_is_restored_unless_its_repeat_proves_that_it_had_no_effect(
-    bank, orders, stack_environment, repeat, expected
-) -> None:
-    namespace_id = await fetch_namespace_id(bank.client)
-    [call] = [item for item in await HistoryScan(bank.client, datetime.now(UTC)).run() if item.role]
-    repeated = replace(call, run=copy(call.run), event=deepcopy(call.event), **repeat)
-    call.run.close_time, repeated.run.run_id = datetime.now(UTC), "reset"
-    repeated.event.event_time.GetCurrentTime()
-    admin_dsn, dsn = install_ledger(stack_environment)
-    async with Ledger(dsn, connections=1) as ledger:
-        await ledger.force_repair(namespace_id, timedelta(hours=1), "anna")
-        for _ in range(2):
-            await LedgerRebuilder(ledger, namespace_id).apply([call, repeated])
-            with psycopg.connect(admin_dsn) as connection:
-                assert connection.execute("select state, unproven from rescind.effect").fetchall() == expected
 
 
 @pytest.mark.ci

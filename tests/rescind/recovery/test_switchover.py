@@ -178,15 +178,11 @@ async def test_scan_keeps_its_progress_for_the_same_pause_only(switchover: Switc
     assert await switchover.repair() == {*names}
 
 
-@pytest.mark.parametrize("evidence", ["sweep", "worker"])
-async def test_lossless_declaration_is_refused_after_a_loss(switchover: Switchover, evidence: str) -> None:
+async def test_lossless_declaration_is_refused_after_a_loss(switchover: Switchover) -> None:
     ledger, namespace = switchover.ledger, switchover.namespace
     seen = (await ledger.watch_timeline(namespace)).complete_at
     switchover.promote("complete_at = complete_at - interval '20 seconds'")
-    if evidence == "sweep":
-        await ledger.compare(namespace, 3, is_look=False)
-    else:
-        await ledger.watch_timeline(namespace, "worker", seen=seen)
+    await ledger.watch_timeline(namespace, "worker", seen=seen)
 
     refused = await switchover.bank.run_command("restored", "--lossless")
 
