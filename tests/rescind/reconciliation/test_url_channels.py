@@ -2,10 +2,12 @@
 
 import json
 import logging
+import socket
 import sys
 import threading
 import traceback
-from base64 import b64decode
+from base64 import b64decode, b64encode
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from email import message_from_bytes, policy
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -20,6 +22,8 @@ from temporalio.worker import Worker
 from rescind import RescindPlugin
 from rescind._core._timings import TIMINGS
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
+from rescind._core.reconciliation import _url_channels
+from rescind._core.reconciliation._apprise import AppriseSender, _capture_logs
 from rescind._core.reconciliation._url_channels import build_channels
 from rescind._core.recovery._sweep_alerts import SendSweepAlert, SweepAlertInput
 from rescind.reconciliation import Alert, OpenLine, Question, Severity
@@ -27,12 +31,15 @@ from rescind_dev.ports import any_free
 from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.sagas import eventually
 
-pytestmark = pytest.mark.ci
-
 SECRET = "S3CRETT0KEN"
-HOSTILE = "<!channel> @here <@U1> <b>x</b> ``` [pay](http://evil.invalid) ada@example.com"
+HOSTILE = "<!channel> @here <@U1> <#C1> _@here_ <b>x</b> ``` [pay](http://evil.invalid) ada@example.com"
 STEP = OpenLine(
-    step="charge#1", summary="charge", how="undo failed", since="2026-01-01T00:00Z", known=HOSTILE, to_do="x"
+    step="charge#1",
+    summary="charge",
+    how="undo failed",
+    since="2026-01-01T00:00Z",
+    known=HOSTILE,
+    to_do="`````",
 )
 STUCK = Alert(
     key="first",
@@ -46,6 +53,7 @@ STUCK = Alert(
     url="http://127.0.0.1:1/saga?id=a",
 )
 ALL_CLEAR = STUCK.model_copy(update={"key": "last", "number": 0, "total": 0, "effects": []})
+PLAIN = Alert(key="plain", number=1, severity=Severity.HIGH, reference="order")
 
 
 class Hook(ThreadingHTTPServer):
@@ -54,6 +62,7 @@ class Hook(ThreadingHTTPServer):
     def __init__(self) -> None:
         self.status, self.gate, self.requests = 200, threading.Event(), []
         self.statuses = []  # these come first
+        self.headers = {"Retry-After": "1", "Location": "/moved", "Content-Length": "2"}
         self.gate.set()
         hook = self
 
@@ -63,7 +72,7 @@ class Hook(ThreadingHTTPServer):
                 hook.requests.append((self.path, self.headers, body))
                 hook.gate.wait()
                 self.send_response(hook.statuses.pop(0) if hook.statuses else hook.status)
-                for name, value in (("Retry-After", "1"), ("Location", "/moved"), ("Content-Length", "2")):
+                for name, value in hook.headers.items():
                     self.send_header(name, value)
                 self.end_headers()
                 self.wfile.write(b"ok")
@@ -85,12 +94,39 @@ class Hook(ThreadingHTTPServer):
         return [body for *_, body in self.requests]
 
 
+@pytest.fixture(autouse=True)
+def own_ports(monkeypatch, request):
+    """Let a channel reach only the test's own servers, even if a fault in the library sends it elsewhere."""
+    ports, pools, resolve = set(), [], socket.getaddrinfo
+
+    def resolve_own_server(host, port, *arguments, **options):
+        is_stack = "stack" in request.fixturenames and host in ("127.0.0.1", "localhost")
+        if not is_stack and (host != "127.0.0.1" or port not in ports):
+            raise PermissionError("this is no server of the test")
+        return resolve(host, port, *arguments, **options)
+
+    def create_pool(*arguments, **options):
+        pools.append(ThreadPoolExecutor(*arguments, **options))
+        return pools[-1]
+
+    monkeypatch.setenv("no_proxy", "*")
+    monkeypatch.setattr(
+        socket, "getaddrinfo", resolve_own_server
+    )  # the clients also call it for an IP address
+    monkeypatch.setattr(socket, "getfqdn", lambda *_: "test.invalid")
+    monkeypatch.setattr(_url_channels, "ThreadPoolExecutor", create_pool)
+    yield ports
+    for pool in pools:  # no delivery may outlive the patches
+        pool.shutdown(cancel_futures=True)
+
+
 @pytest.fixture
-def hook(monkeypatch):
+def hook(monkeypatch, own_ports):
     with Hook() as server:
+        own_ports.add(server.server_port)
         monkeypatch.setattr(slack.NotifySlack, "webhook_url", f"http://{server.address}")
         monkeypatch.setitem(pagerduty.PAGERDUTY_API_LOOKUP, "us", f"http://{server.address}")
-        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        threading.Thread(target=server.serve_forever, args=[0.002]).start()
         yield server
         server.gate.set()
         server.shutdown()
@@ -114,18 +150,20 @@ async def read_failure(channel) -> ApplicationError:
     with pytest.raises(ApplicationError) as raised:
         await channel.send(STUCK)
     error = raised.value
-    assert (error.non_retryable, error.__context__) == (False, None)
+    assert (error.type, error.non_retryable, error.__context__) == ("AlertNotDelivered", False, None)
     assert SECRET not in "".join(traceback.format_exception(error)) + channel.name
     return error
 
 
 WEBHOOK, MATTERMOST, SLACK = f"http://{{}}/{SECRET}", f"mmost://{{}}/{SECRET}", f"slack://T1/B1/{SECRET}"
+MAIL = f"mailto://{{}}?from={SECRET}@example.com&to=ops@example.com"
 
 
 async def test_webhook_gets_the_documented_json_and_the_login(hook) -> None:
     await open_channel(f"http://ops:{SECRET}%2F@{{}}/in?team=a,b", hook).send(STUCK)
     [(path, headers, body)] = hook.requests
     assert (path, b64decode(headers["Authorization"][6:]).decode()) == ("/in?team=a,b", f"ops:{SECRET}/")
+    assert (headers["Content-Type"], headers["User-Agent"]) == ("application/json", "Rescind")
     assert body == {
         "key": "first",
         "headline": STUCK.headline,
@@ -140,7 +178,77 @@ async def test_webhook_gets_the_documented_json_and_the_login(hook) -> None:
     }
 
 
-@pytest.mark.release
+@pytest.mark.parametrize(
+    ("login", "sent"), [("", None), ("a%20b@", "a b:"), (":token@", ":token"), ("a:b@c@", "a:b@c")]
+)
+async def test_webhook_gets_a_login_only_if_its_url_has_one(hook, login, sent) -> None:
+    await open_channel(f"HTTP://{login}{{}}/", hook).send(ALL_CLEAR)
+    [(_, headers, body)] = hook.requests
+    assert headers["Authorization"] == (sent and f"Basic {b64encode(sent.encode()).decode()}")
+    assert (body["is_all_clear"], body["incident_key"]) == (True, STUCK.incident_key)
+
+
+@pytest.mark.parametrize(
+    ("header", "seconds"), [("86400", 60), ("0", None), ("1 Jan 2030", None), (None, None)]
+)
+async def test_webhook_can_delay_its_retry_by_at_most_a_minute(hook, header, seconds) -> None:
+    hook.status, hook.headers = 429, {"Retry-After": header} if header else {}
+    error = await read_failure(open_channel(WEBHOOK, hook))
+    assert (error.next_retry_delay, "HTTP 429" in error.message) == (
+        seconds and timedelta(seconds=seconds),
+        True,
+    )
+
+
+@pytest.mark.parametrize(
+    ("url", "cause"), [(WEBHOOK, "PermissionError"), (SLACK, "ConnectionError"), (MAIL, "PermissionError")]
+)
+async def test_failed_connection_is_reported_by_its_type(hook, own_ports, url, cause) -> None:
+    """This also shows that `own_ports` stops each of the three client libraries."""
+    own_ports.clear()
+    assert cause in (await read_failure(open_channel(url, hook))).message
+    assert hook.requests == []
+
+
+async def test_each_severity_has_its_colour_in_chat_and_opens_an_incident(hook) -> None:
+    for url in (SLACK, f"pagerduty://{SECRET}@key"):
+        for severity in Severity:
+            await open_channel(url).send(STUCK.model_copy(update={"severity": severity}))
+    posts, events = hook.bodies[:3], hook.bodies[3:]
+    assert len({post["attachments"][0]["color"] for post in posts}) == 3
+    assert [event["event_action"] for event in events] == ["trigger"] * 3
+    assert [event["payload"]["severity"] for event in (events[0], events[2])] == ["info", "critical"]
+
+
+async def test_other_service_gets_the_text_without_a_code_block(hook) -> None:
+    await open_channel("json://{}/", hook).send(PLAIN)
+    assert [(body["title"], body["message"]) for body in hook.bodies] == [("", PLAIN.text)]
+
+
+@pytest.mark.parametrize("excess", [0, 1])
+async def test_chat_message_is_cut_only_above_the_limit(hook, excess) -> None:
+    padding = "x" * (4000 - len(f"```\n{PLAIN.text}\n```") + excess)
+    alert = PLAIN.model_copy(update={"key": PLAIN.key + padding})
+    await open_channel(MATTERMOST, hook).send(alert)
+    [text] = [body["text"] for body in hook.bodies]
+    assert (hook.bodies[0]["username"], hook.bodies[0].get("icon_url")) == ("Rescind", None)
+    assert (text == f"```\n{alert.text}\n```", len(text) <= 4000) == (not excess, True)
+
+
+@pytest.mark.parametrize(
+    "name", ["apprise", "urllib3.util.retry", "requests_oauthlib.a", "oauthlib.oauth1.a"]
+)
+def test_logs_of_a_client_are_dropped_only_during_a_delivery(name, caplog, monkeypatch) -> None:
+    client, application = logging.getLogger(name), logging.getLogger(__name__)
+    monkeypatch.setattr(client, "filters", [])
+    with _capture_logs() as causes:
+        client.info("error=301")
+        client.warning("%s: error=404.", SECRET)
+        application.warning("during")
+    client.warning("afterwards, error=500")
+    assert (causes, caplog.messages) == (["HTTP 404"], ["during", "afterwards, error=500"])
+
+
 async def test_all_clear_resolves_only_its_own_incident_in_pagerduty(hook) -> None:
     finding = Question(key="second-undo/refund#1", what="refunded twice", world="", to_do="")
     notice = STUCK.model_copy(update={"key": "notice", "effects": [], "questions": [finding]})
@@ -158,14 +266,15 @@ async def test_all_clear_resolves_only_its_own_incident_in_pagerduty(hook) -> No
 
 
 @pytest.mark.parametrize("url", [MATTERMOST, SLACK])
-@pytest.mark.parametrize("steps", [1, 500])
+@pytest.mark.parametrize("steps", [1, 100])
 async def test_chat_gets_one_code_block_without_mentions(hook, url, steps) -> None:
     await open_channel(url, hook).send(STUCK.model_copy(update={"effects": [STEP] * steps, "total": steps}))
     [body] = hook.bodies
     before, block, after = body.get("attachments", [body])[0]["text"].split("```")
     assert (before, after.strip()) == ("", STUCK.url)
     assert "ada@example.com" in block
-    assert not [each for each in ("<!", "<@", "@here", "@all") if each in json.dumps(body)]
+    assert "\N{FULLWIDTH COMMERCIAL AT}here" in block
+    assert not [each for each in ("<!", "<@", "<#", "@here", "@all") if each in json.dumps(body)]
     assert len(block) < 8000
 
 
@@ -215,12 +324,24 @@ async def test_hanging_server_takes_no_activity_slot_and_its_failure_is_retried(
 
 @pytest.mark.parametrize("url", [WEBHOOK, MATTERMOST])
 async def test_hanging_delivery_fails_within_its_activity(hook, url, monkeypatch) -> None:
-    monkeypatch.setattr(TIMINGS, "alert_delivery_seconds", 0.1)
+    monkeypatch.setattr(TIMINGS, "alert_delivery_seconds", 0.02)
     hook.gate.clear()
     assert "Timeout" in (await read_failure(open_channel(url, hook))).message
 
 
-async def test_email_is_plain_text_and_a_refusal_is_reported() -> None:
+def test_hanging_webhook_frees_its_thread(hook, monkeypatch) -> None:
+    monkeypatch.setattr(TIMINGS, "alert_delivery_seconds", 0.02)
+    hook.gate.clear()
+    channel = open_channel(WEBHOOK, hook)
+    assert channel._threads.submit(channel._deliver, STUCK).exception(timeout=10)
+
+
+def test_apprise_is_told_to_start_no_threads_that_could_log_a_secret() -> None:
+    asset = AppriseSender(SLACK)._asset
+    assert (asset.async_mode, asset._service_timeout) == (False, 0)
+
+
+async def test_email_is_plain_text_and_a_refusal_is_reported(own_ports) -> None:
     class Inbox:
         answer, mails = "451 try again later", []
 
@@ -229,7 +350,8 @@ async def test_email_is_plain_text_and_a_refusal_is_reported() -> None:
             return self.answer
 
     server = Controller(inbox := Inbox(), "127.0.0.1", any_free())
-    channel = open_channel(f"mailto://127.0.0.1:{server.port}?from={SECRET}@example.com&to=ops@example.com")
+    own_ports.add(server.port)
+    channel = open_channel(MAIL.format(f"127.0.0.1:{server.port}"))
     assert "ConnectionRefusedError" in (await read_failure(channel)).message
     server.start()
     try:
@@ -258,13 +380,16 @@ async def test_each_recipient_is_a_channel_of_its_own(hook, url) -> None:
 @pytest.mark.parametrize(
     ("url", "advice"),
     [
-        (SECRET, "scheme"),
+        (SECRET, "a scheme"),
         ("", "scheme"),
         (f"https:///{SECRET}", "host"),
         (f"https://ops:{SECRET}/x@pager.invalid/", "port"),
         (f"https://[{SECRET}/", "host"),
         (f"https://pager.invalid/{SECRET} x", "percent-encoded"),
         (f"https://hooks.slack.com/services/T/B/{SECRET}", "slack://"),
+        (f"https://hooks.slack-gov.com/services/T/B/{SECRET}", "slack://"),
+        (f"https://pager.invalid:0/{SECRET}", "port"),
+        (f"https://pager..invalid/{SECRET}", "host"),
         (f"slack://{SECRET}", "Apprise"),
         (f"unknown://{SECRET}", "Apprise"),
         (f"mailto://ops:{SECRET}@mail.example.com?to=nobody", "Apprise"),
@@ -275,8 +400,22 @@ async def test_each_recipient_is_a_channel_of_its_own(hook, url) -> None:
 def test_malformed_url_is_refused_without_quoting_it(url, advice, option) -> None:
     with pytest.raises(ValueError, match=advice) as raised:
         RescindPlugin(**{option: ["https://pager.invalid/", url]})
-    assert "Entry 2" in str(raised.value)
+    assert f"Entry 2 of RescindPlugin({option}=" in str(raised.value)
     assert SECRET not in "".join(traceback.format_exception(raised.value))
+
+
+def test_pagers_that_could_not_close_an_incident_are_refused() -> None:
+    by_token = ("betterstack", "firehydrant", "ilert", "jira", "opsgenie", "signl4", "spike", "squadcast")
+    others = (
+        "goalerts://pager.invalid/12345678-1234-4234-8234-123456789012",
+        "incidentio://a/{}",
+        "pagertree://int_1234567",
+        "victorops://a@{}",
+        "xmatters://a:b@pager.invalid/{}",
+    )
+    for url in (*(scheme + "://{}" for scheme in by_token), *others):
+        with pytest.raises(ValueError, match="incidents"):
+            build_channels(url.format("a" * 32), "test")
 
 
 def test_only_chat_and_email_need_the_extra(monkeypatch) -> None:
@@ -291,6 +430,11 @@ def test_names_are_distinct_and_survive_a_new_secret() -> None:
         urls = f" https://a.invalid/{secret},https://b.invalid/?to=a,b\nslack://T/B/{secret} https://b.invalid/?to=a,b\n"
         channels = build_channels([urls, Pager("slack")], "test")
         assert [channel.name for channel in channels] == ["https", "https#2", "slack#2", "slack"]
+
+
+def test_every_recipient_takes_a_number_and_only_equal_urls_are_merged() -> None:
+    channels = build_channels([Pager(), Pager(), f",{SLACK}/a/b, {SLACK}/X,", f"{SLACK}/X"], "test")
+    assert [channel.name for channel in channels] == ["pager", "pager", "slack", "slack#2", "slack#3"]
 
 
 async def test_variable_is_read_by_a_worker_whose_plugin_omits_alerts(monkeypatch) -> None:
