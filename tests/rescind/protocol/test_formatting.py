@@ -15,10 +15,12 @@ from rescind._core.contract._default_fields import find_default_fields
 from rescind._core.protocol._formatting import (
     escape_control_characters,
     escape_markdown,
+    format_approver_count,
     format_hashed_summary,
     format_result,
     format_step_summary,
     format_timeline_label,
+    format_untracked_calls,
     table_row,
 )
 from rescind._core.protocol._payloads import build_undo_spec
@@ -91,6 +93,9 @@ SECRET = "DE89370400440532013000" * 3
         ({"iban": {"number": SECRET}}, "iban=•••"),
         ({"by_account": {SECRET: 5}, "iban": SECRET}, "by_account.•••=5 iban=•••"),
         ({"file": {"rescind.payload": "c2VjcmV0"}}, "file=(binary)"),
+        ({"file": {"rescind.payload": "c2VjcmV0"}, "cents": 5}, "file=(binary) cents=5"),
+        ({"iban": None, "to": "a\nb", "text": f"a{' ' * 50}b"}, "to=a b text=a b"),
+        ({"text": "a\n" * 50}, f"text={'a ' * 19}a…"),
     ],
 )
 def test_summary_flattens_truncates_and_masks(request_: JsonValue, expected: str) -> None:
@@ -180,3 +185,50 @@ def test_summary_omits_default_values_unless_they_are_sensitive() -> None:
         "activity.ship", request, ["is_gift"], omit=list(find_default_fields(Ship, request))
     )
     assert summary == "ship to.city=Bonn weight=2 is_gift=•••"
+
+
+def test_step_whose_request_is_unknown_is_summarized_by_its_tool() -> None:
+    assert format_step_summary("t", None) == format_hashed_summary("t", None) == "t"
+
+
+def test_default_below_a_field_that_is_not_set_is_ignored() -> None:
+    assert format_step_summary("t", {"to": None, "cents": 5}, omit=["to.country"]) == "t cents=5"
+
+
+UNREAD = {"a": dict.fromkeys(map(str, range(201))), "b": {"cents": 5}}
+SIZES = {
+    "eight long values": (dict.fromkeys("abcdefgh", "x" * 41), 8, False),
+    "nine long values": (dict.fromkeys("abcdefghi", "x" * 41), 8, True),
+    "nine lists": ({name: [1] for name in "abcdefghi"}, 8, True),
+    "nine short values": (dict.fromkeys("abcdefghi", "x"), 9, False),
+    "nine amounts and nested text": ({**dict.fromkeys("abcdefghi", 1), "to": {"city": "Bonn"}}, 9, True),
+    "an object that is too large to read": (UNREAD, 1, True),
+    "too many objects to read": (
+        {name: dict.fromkeys(map(str, range(200))) for name in "abcdefghijk"},
+        0,
+        True,
+    ),
+}
+
+
+@pytest.mark.parametrize(("request_", "shown_values", "is_cut"), SIZES.values(), ids=SIZES)
+def test_summary_ends_in_an_ellipsis_if_it_leaves_something_out(request_, shown_values, is_cut) -> None:
+    summary = format_step_summary("t", request_)
+    assert (summary.count("="), summary.endswith(" …")) == (shown_values, is_cut)
+
+
+def test_result_ends_in_an_ellipsis_if_it_leaves_out_more_than_empty_text() -> None:
+    assert format_result({"id": 7, "memo": ""}, [], []) == "id=7"
+    assert format_result(UNREAD, [], []) == "b.cents=5 …"
+    assert format_result({f"n{number}": 1 for number in range(21)}, [], []).endswith(" n19=1 …")
+
+
+@pytest.mark.parametrize(
+    ("calls", "end"), [("ab", "a, b"), ("abcdefghij", "i, j"), ("abcdefghijk", "j and 1 more")]
+)
+def test_undeclared_calls_are_named_or_counted(calls: str, end: str) -> None:
+    assert format_untracked_calls(list(calls)).endswith(end)
+
+
+def test_number_of_approvers_is_shown() -> None:
+    assert [format_approver_count(number) for number in (1, 2)] == ["1 approver", "2 different approvers"]
