@@ -103,3 +103,8 @@ def test_every_input_gets_the_action_of_the_first_matching_row():
             assert decide(declared, facts) is action, (number, declared, facts)
             used[number] += 1
     assert used.keys() == CONDITIONS.keys()
+
+
+def test_nothing_is_declared_or_known_unless_the_caller_says_so():
+    facts = Facts(stage=Stage.UNDO_DUE, finding=Finding.NOTHING)
+    assert True not in (*dataclasses.astuple(Declared()), *dataclasses.astuple(facts))

@@ -6,35 +6,69 @@ import pytest
 
 from rescind import Grade, Restoration
 from rescind._core.adapters._lookup import Baseline
+from rescind._core.contract._sentences import UNREPEATED_MARK
 from rescind._core.protocol._evidence import Action, Declared, Finding
 from rescind._core.protocol._payloads import ReturnedCompensation, StepFacts, UnknownCompensation
-from rescind._core.protocol._undo_rules import UndoFacts, decide_undo, grade_undo, is_blind_repeat
+from rescind._core.protocol._undo_rules import (
+    UndoFacts,
+    compute_repeat_wait,
+    decide_undo,
+    grade_undo,
+    has_overruled_lookup,
+    has_refuted_guess,
+    is_blind_repeat,
+    is_unguarded_repeat,
+    is_unrepeated,
+)
 
 WORDS = {
-    "finds": {"finding": Finding.OWN_EFFECT, "identity": "own"},
+    "finds": {"finding": Finding.OWN_EFFECT, "identity": "own", "now": Baseline(lookup="found")},
     "finds_another": {"finding": Finding.OWN_EFFECT, "identity": "other"},
     "finds_earlier": {
         "finding": Finding.OWN_EFFECT,
         "attributed": Finding.EARLIER_EFFECT,
         "is_unchanged": True,
     },
+    "finds_part": {"finding": Finding.PARTIAL_EFFECT, "identity": "own"},
+    "finds_unidentified": {"finding": Finding.OWN_EFFECT},
+    "finds_zero": {"finding": Finding.OWN_EFFECT, "now": Baseline(lookup="empty")},  # it was None before
+    "answers_false": {"finding": Finding.INCONCLUSIVE, "now": Baseline(lookup="empty"), "reason": "empty"},
+    "misses_earlier": {"finding": Finding.NOTHING, "attributed": Finding.EARLIER_EFFECT},
+    "misses_blindly": {"finding": Finding.INCONCLUSIVE, "is_blind": True},
     "misses": {"finding": Finding.NOTHING},
     "fails": {"finding": Finding.FAILED},
     "cannot_tell": {"finding": Finding.INCONCLUSIVE},
-    "no_lookup": {"finding": Finding.NO_LOOKUP, "is_adapted": False},
+    "no_lookup": {"finding": Finding.NO_LOOKUP, "is_adapted": False, "has_lookup": False},
+    "tool": {"is_adapted": False},
+    "new_lookup": {"had_lookup": False},
+    "by_key": {"now": Baseline(lookup="absent", is_keyed=True, checksum="guessed")},
+    "by_arguments": {"now": Baseline(lookup="absent", is_keyed=False, checksum="guessed")},
+    "by_new_code": {"now": Baseline(lookup="absent", is_keyed=False, checksum="new")},
     "baseline": {"before": Baseline(lookup="absent")},
+    "existed": {"before": Baseline(lookup="found", digest="earlier")},
+    "failed_baseline": {"before": Baseline(lookup="unavailable")},
+    "keyed": {"is_idempotent": True, "sends_key": True, "names_key": True},
+    "names_no_key": {"names_key": False},
     "lost": {"unknown_undo": UnknownCompensation(seconds_ago=10)},
+    "just_lost": {"unknown_undo": UnknownCompensation()},
+    "lost_with_key": {"unknown_undo": UnknownCompensation(names_key=True, has_read_key=True)},
+    "lost_before_key": {"unknown_undo": UnknownCompensation(names_key=True)},
+    "lost_with_helpers_key": {"unknown_undo": UnknownCompensation(names_key=False, has_read_key=True)},
+    "lost_without_key": {"unknown_undo": UnknownCompensation(names_key=False)},
+    "lost_in_two_versions": {"unknown_undo": UnknownCompensation(names_key=True, was_changed=True)},
+    "ending_delay": {"repeat_delay": 10.5},
     "short_delay": {"repeat_delay": 5},
     "long_delay": {"repeat_delay": 30},
     "slow_undo": {"undo_delay": 30},
     "retried": {"extra_attempts": 1},
     "rejected": {"rejection": "Declined"},
+    "overlap": {"overlapping_call": "refund"},
 }
 """Any other word is the grade that the compensation returned, or a flag that is set."""
 
 
 def build_facts(words: str) -> UndoFacts:
-    given = {"is_adapted": True, "own_identity": "own"}
+    given = {"has_lookup": True, "is_adapted": True, "own_identity": "own"}
     for word in words.split():
         given |= WORDS.get(word, {word: True})
     for grade in Grade:
@@ -44,10 +78,13 @@ def build_facts(words: str) -> UndoFacts:
                 restoration=Restoration(grade=grade, detail="returned"),
                 was_seen=given.get("was_seen", False),
                 may_be_repeated=given.pop("may_be_repeated", False),
+                was_blind=given.pop("was_blind", False),
+                was_found_without_key=given.pop("was_found_without_key", False),
                 at=datetime.now(UTC),
             )
     stored = StepFacts(**{name: given.pop(name) for name in StepFacts.model_fields.keys() & given.keys()})
     declared = Declared(**{name: given.pop(name) for name in given.keys() & Declared.__slots__})
+    given["lacks_baseline"] = stored.lacks_baseline
     return UndoFacts(stored=stored, declared=declared, **{"attributed": given["finding"]} | given)
 
 
@@ -85,6 +122,107 @@ def build_facts(words: str) -> UndoFacts:
         ("finds_another exact retried has_effect_id", Action.COMPENSATE),
         ("finds_another exact baseline has_effect_id", Action.UNDONE),
         ("no_lookup exact may_have_duplicate", Action.ESCALATE),
+        # Another saga's work is not removed.
+        ("finds has_conflict", Action.ESCALATE),
+        ("finds lacks_baseline", Action.ESCALATE),
+        ("finds lacks_baseline is_confirmed", Action.COMPENSATE),
+        ("finds_earlier is_confirmed", Action.COMPENSATE),
+        ("misses_earlier", Action.NO_EFFECT),
+        ("misses_earlier states_delay", Action.NO_EFFECT),
+        # Another saga has undone what the baseline shows, so a lookup that lags may hide a new effect.
+        ("misses_earlier is_baseline_stale", Action.NO_EFFECT),
+        ("misses_earlier is_baseline_stale states_delay", Action.ESCALATE),
+        ("finds is_baseline_stale", Action.COMPENSATE),
+        ("finds_earlier is_baseline_stale lacks_baseline", Action.ESCALATE),
+        # The workflow's own call runs as written.
+        ("misses is_authoritative is_explicit", Action.COMPENSATE),
+        ("fails is_authoritative is_explicit", Action.COMPENSATE),
+        ("finds overlap is_explicit", Action.COMPENSATE),
+        # After a call that may have undone some of the step, only the lookup or an operator decides.
+        ("finds overlap", Action.ESCALATE),
+        ("finds overlap is_repeat_requested", Action.COMPENSATE),
+        ("misses overlap", Action.UNDONE),
+        # A lookup that lags must have seen the effect, unless the author or the provider confirms it.
+        ("misses overlap states_delay", Action.ESCALATE),
+        ("misses overlap states_delay was_seen", Action.UNDONE),
+        ("misses overlap states_delay is_transactional", Action.UNDONE),
+        ("misses overlap states_delay tool", Action.UNDONE),
+        ("misses is_authoritative states_delay", Action.UNDONE),
+        ("misses rejected states_delay", Action.UNDONE),
+        ("finds rejected", Action.COMPENSATE),
+        ("misses is_authoritative is_system_unknown", Action.COMPENSATE),
+        # Only `undoes_remainder` finishes an interrupted compensation against an authoritative lookup.
+        ("misses is_authoritative lost undoes_remainder", Action.COMPENSATE),
+        ("misses is_authoritative undoes_remainder", Action.UNDONE),
+        ("misses is_authoritative lost keyed", Action.UNDONE),
+        # An operator may have undone the step, unless its own compensation removed what the lookup sees.
+        ("misses was_with_operator", Action.UNDONE),
+        ("misses was_with_operator tool", Action.COMPENSATE),
+        ("misses was_escalated keyed", Action.UNDONE),
+        ("misses was_escalated may_be_half_undone", Action.UNDONE),
+        ("misses was_escalated may_be_half_undone undoes_remainder", Action.COMPENSATE),
+        ("misses was_escalated undo_if_unsure", Action.COMPENSATE),
+        # A refund that may have worked is not repeated once the lookup stops showing the payment.
+        ("misses lost was_seen undo_if_unsure", Action.UNDONE),
+        ("answers_false lost was_seen", Action.UNDONE),
+        ("finds_zero lost was_seen", Action.UNDONE),
+        ("finds_earlier lost was_seen", Action.UNDONE),
+        ("misses_blindly lost was_seen", Action.UNDONE),
+        ("cannot_tell lost was_seen", Action.COMPENSATE),
+        ("finds lost was_seen ending_delay", Action.WAIT),
+        ("finds just_lost was_seen", Action.COMPENSATE),
+        # A key makes the repeat harmless only if no deploy has added or removed it.
+        ("misses was_seen lost_with_key keyed", Action.COMPENSATE),
+        ("misses was_seen lost_before_key keyed", Action.COMPENSATE),
+        ("misses was_seen lost_with_helpers_key keyed", Action.COMPENSATE),
+        ("misses was_seen lost keyed", Action.COMPENSATE),
+        ("misses was_seen lost_without_key keyed", Action.UNDONE),
+        ("misses was_seen lost_in_two_versions keyed", Action.UNDONE),
+        ("misses was_seen lost_with_key keyed names_no_key", Action.UNDONE),
+        # Only an operator can tell a manual refund from a lookup that cannot see the payment.
+        ("misses_blindly may_be_right was_escalated", Action.ESCALATE),
+        ("misses_blindly may_be_right", Action.COMPENSATE),
+        ("misses_blindly was_escalated", Action.COMPENSATE),
+        ("misses_blindly may_be_right was_escalated is_explicit", Action.COMPENSATE),
+        ("misses_blindly may_be_right was_escalated is_confirmed", Action.COMPENSATE),
+        ("misses_blindly may_be_right was_escalated is_repeat_requested", Action.COMPENSATE),
+        ("misses_blindly may_be_right was_escalated undo_if_unsure", Action.COMPENSATE),
+        ("misses_blindly may_be_right was_escalated undoes_remainder", Action.COMPENSATE),
+        # An operator's repeat runs unless it could remove a new effect.
+        ("misses baseline is_repeat_requested", Action.COMPENSATE),
+        ("finds_earlier existed is_repeat_requested", Action.COMPENSATE),
+        ("finds is_repeat_requested", Action.COMPENSATE),
+        ("finds baseline is_repeat_requested", Action.ESCALATE),
+        ("finds baseline", Action.COMPENSATE),
+        ("fails is_repeat_requested", Action.RETRY),
+        # Without a lookup, the undo of an idempotent call waits for a late copy of its request.
+        ("no_lookup may_land states_delay is_idempotent", Action.WAIT),
+        ("no_lookup states_delay is_idempotent", Action.COMPENSATE),
+        ("no_lookup may_land is_idempotent", Action.COMPENSATE),
+        ("no_lookup may_land states_delay", Action.COMPENSATE),
+        ("no_lookup may_land states_delay is_idempotent is_explicit", Action.COMPENSATE),
+        ("finds may_land states_delay is_idempotent", Action.COMPENSATE),
+        # After the compensation has returned, only its verification is repeated.
+        ("fails exact is_authoritative", Action.VERIFY_LATER),
+        ("finds_part exact", Action.VERIFY_LATER),
+        ("misses exact may_land", Action.WAIT),
+        ("finds_zero exact", Action.UNDONE),
+        ("finds_zero exact may_have_duplicate", Action.ESCALATE),
+        ("misses exact baseline may_have_duplicate", Action.UNDONE),
+        # A different result by key is a second effect only if another attempt can have made one.
+        ("finds_another exact retried may_have_duplicate", Action.COMPENSATE),
+        ("finds_another exact retried tool", Action.COMPENSATE),
+        ("finds_another exact retried", Action.VERIFY_LATER),
+        ("finds_another exact has_effect_id", Action.VERIFY_LATER),
+        ("finds_another exact retried has_effect_id is_idempotent", Action.VERIFY_LATER),
+        ("finds exact retried has_effect_id", Action.VERIFY_LATER),
+        ("finds_unidentified exact retried has_effect_id", Action.VERIFY_LATER),
+        # What a lookup finds by arguments may be somebody else's.
+        ("finds exact baseline may_have_duplicate", Action.ESCALATE),
+        ("finds_earlier exact existed", Action.UNDONE),
+        ("finds exact baseline has_effect_id", Action.VERIFY_LATER),
+        ("finds_another exact baseline", Action.VERIFY_LATER),
+        ("finds_another exact baseline has_effect_id is_early_retry", Action.ESCALATE),
     ],
 )
 def test_facts_decide_the_next_action(words: str, action: Action) -> None:
@@ -102,6 +240,14 @@ def test_facts_decide_the_next_action(words: str, action: Action) -> None:
         ("finds lost was_seen slow_undo", True),
         ("finds_another lost was_seen baseline", True),
         ("finds_another lost was_seen retried", True),
+        ("finds_another lost was_seen", False),
+        ("finds lost was_seen baseline", False),
+        ("finds_unidentified lost was_seen baseline", False),
+        ("finds_part lost was_seen", False),
+        ("finds just_lost was_seen", False),
+        ("finds lost was_seen long_delay", True),
+        ("finds_zero lost was_seen", True),
+        ("finds_earlier lost was_seen", True),
     ],
 )
 def test_repeat_is_blind_unless_the_lookup_shows_that_the_earlier_call_failed(
@@ -132,7 +278,148 @@ def test_repeat_is_blind_unless_the_lookup_shows_that_the_earlier_call_failed(
         ("misses was_seen may_be_half_undone", Grade.UNVERIFIED),
         ("misses was_seen lost is_authoritative", Grade.NOTHING),
         ("misses was_seen lost was_with_operator", Grade.NOTHING),
+        # Absence proves nothing if the lookup never saw the effect.
+        ("misses", Grade.UNVERIFIED),
+        ("misses is_authoritative", Grade.NOTHING),
+        ("misses is_authoritative rejected", Grade.UNVERIFIED),
+        # A compensation's own grade stands, and a marker is doubted only beside another saga's equal call.
+        ("misses residue was_seen", Grade.RESIDUE),
+        ("misses exact is_system_unknown", Grade.EXACT),
+        ("misses exact has_twin", Grade.EXACT),
+        ("misses exact is_transactional", Grade.EXACT),
+        ("misses nothing is_transactional has_twin", Grade.NOTHING),
+        # The lookup raises a grade only if it shows the state from before the call.
+        ("cannot_tell unverified was_seen", Grade.UNVERIFIED),
+        ("answers_false unverified was_seen", Grade.UNVERIFIED),
+        ("finds_zero unverified was_seen baseline", Grade.UNVERIFIED),
+        ("misses unverified was_seen baseline", Grade.EQUIVALENT),
+        ("misses unverified was_seen by_key is_unprotected", Grade.EQUIVALENT),
+        ("misses unverified was_seen failed_baseline", Grade.UNVERIFIED),
+        ("misses unverified was_seen existed", Grade.UNVERIFIED),
+        ("finds_earlier unverified was_seen existed", Grade.EQUIVALENT),
+        ("misses unverified was_seen tool", Grade.UNVERIFIED),
+        ("misses unverified was_seen tool states_verify_within has_twin", Grade.EQUIVALENT),
     ],
 )
 def test_facts_decide_the_grade(words: str, grade: Grade) -> None:
     assert grade_undo(build_facts(words)).grade is grade
+
+
+def test_grade_after_a_rejection_names_the_providers_error() -> None:
+    assert "Declined" in grade_undo(build_facts("misses was_seen rejected")).detail
+
+
+def test_effect_counts_as_replaced_only_when_an_operator_repeats_its_undo() -> None:
+    assert build_facts("finds baseline is_repeat_requested").is_replaced
+    assert not build_facts("finds baseline").is_replaced
+
+
+def test_database_step_with_a_twin_gets_only_the_advice_for_shared_rows() -> None:
+    detail = grade_undo(build_facts("misses unverified was_seen is_transactional has_twin")).detail
+    assert (detail.count("acts_on="), detail.count("effect_id=")) == (1, 1)
+
+
+def test_doubt_keeps_what_the_compensation_reported() -> None:
+    assert grade_undo(build_facts("no_lookup residue may_be_repeated")).detail.endswith("; returned")
+
+
+@pytest.mark.parametrize(
+    ("words", "seconds"),
+    [
+        ("lost", 20),
+        ("was_seen", 0),
+        ("lost keyed", 0),
+        ("lost tool", 0),
+        ("lost is_explicit", 0),
+    ],
+)
+def test_repeat_waits_for_the_rest_of_the_providers_delay(words: str, seconds: float) -> None:
+    assert compute_repeat_wait(build_facts(f"finds long_delay {words}")) == seconds
+
+
+@pytest.mark.parametrize(
+    ("words", "alerts"),
+    [
+        ("misses was_seen lost", True),
+        ("misses was_seen lost exact", False),
+        ("misses was_seen lost is_authoritative", False),
+        ("misses was_seen lost is_transactional", False),
+        ("misses was_seen lost was_with_operator", False),
+        ("misses was_seen may_be_half_undone was_with_operator", True),
+        ("misses was_seen overlap", False),
+        ("misses_blindly was_seen lost is_authoritative", True),
+        ("misses_blindly exact", False),
+        ("misses rejected", False),
+        ("misses rejected was_seen", True),
+        ("misses rejected lost", True),
+        ("misses tool may_be_half_undone", True),
+        ("misses tool may_be_half_undone lost rejected", False),
+        ("misses tool overlap", False),
+    ],
+)
+def test_compensation_that_may_have_stopped_halfway_alerts_and_is_marked(words: str, alerts: bool) -> None:
+    facts = build_facts(words)
+    assert is_unrepeated(facts) is alerts
+    assert (UNREPEATED_MARK in grade_undo(facts).detail) is alerts
+
+
+@pytest.mark.parametrize(
+    ("words", "alerts"),
+    [
+        # The compensation names its key, but did not read it.
+        ("misses lost names_key is_idempotent", True),
+        ("misses_blindly lost names_key is_idempotent", True),
+        ("answers_false lost names_key is_idempotent", True),
+        ("finds lost names_key is_idempotent", False),
+        ("misses lost names_key is_idempotent is_explicit", False),
+        ("misses names_key is_idempotent", False),
+        ("misses lost names_key", False),
+        ("misses lost is_idempotent", False),
+        ("misses lost keyed", False),
+        # A deploy has added the key, in the compensation or, together with the lookup, in a helper.
+        ("misses lost_without_key names_key", True),
+        ("misses lost_without_key keyed names_no_key new_lookup", True),
+        ("misses lost_without_key keyed names_no_key", False),
+        ("misses lost_without_key names_no_key new_lookup", False),
+        ("misses lost_without_key keyed names_no_key new_lookup undoes_remainder", False),
+        ("misses lost_with_helpers_key keyed names_no_key new_lookup", False),
+        ("misses lost keyed new_lookup", False),
+    ],
+)
+def test_repeat_that_its_key_did_not_guard_alerts(words: str, alerts: bool) -> None:
+    assert is_unguarded_repeat(build_facts(words)) is alerts
+
+
+@pytest.mark.parametrize(
+    ("words", "alerts"),
+    [
+        ("exact was_blind is_authoritative", True),
+        ("exact was_blind", False),
+        ("exact is_authoritative", False),
+        ("is_authoritative", False),
+        ("nothing was_blind is_authoritative", False),
+        ("exact was_blind is_authoritative new_lookup", False),
+        ("exact was_blind is_authoritative is_explicit", False),
+        ("exact was_blind is_authoritative undoes_remainder", False),
+    ],
+)
+def test_compensation_that_an_earlier_lookup_might_have_prevented_alerts(words: str, alerts: bool) -> None:
+    assert has_overruled_lookup(build_facts(f"misses_blindly {words}")) is alerts
+
+
+@pytest.mark.parametrize(
+    ("words", "alerts"),
+    [
+        ("misses by_arguments exact was_found_without_key", True),
+        ("misses by_key exact was_found_without_key", False),
+        ("misses by_new_code exact was_found_without_key", False),
+        ("fails exact was_found_without_key", False),
+        ("misses by_arguments exact", False),
+        ("misses by_arguments", False),
+        ("misses by_arguments nothing was_found_without_key", False),
+        ("misses by_arguments exact was_found_without_key is_explicit", False),
+        ("misses by_arguments exact was_found_without_key is_confirmed", False),
+    ],
+)
+def test_undo_without_a_baseline_alerts_if_the_lookup_never_read_its_key(words: str, alerts: bool) -> None:
+    assert has_refuted_guess(build_facts(words), "guessed") is alerts

@@ -7,13 +7,14 @@
   receive, in order and with its answer. Their options are fields of the activity's input.
 - The attempt has `returned`, will be `retried`, has `failed` permanently, or is `held` or `cancelled`. Its result also
   matches the step's state in the ledger, and the grade or the failure type. `+twice` matches the note of a repeat,
-  and `advice=` the options that the note of a step in doubt names, joined by `+` and with `:` for `=`.
+  and `advice=` the options that a failure or a step in doubt names, joined by `+` and with `:` for `=`.
 - An attempt without `->` may end in any way, unless it ends the script, in which case it must return.
 - The answer `held` stops an attempt until `release` gives the answer. Time passes only in `wait`.
 """
 
 import asyncio
 import copy
+import functools
 import re
 import time
 import uuid
@@ -37,6 +38,8 @@ from rescind._core.failover._ledger_calls import RestoredStep
 from rescind._core.failover._watcher import _describe_tool
 from rescind._core.protocol._payloads import ForwardInput, SettleInput, UndoInput
 from rescind._core.protocol._remains import read_advice
+from rescind._core.recovery._preview_activity import preview_step
+from rescind._core.recovery._preview_workflow import PreviewStepInput, StepUndoPreview
 from rescind._core.worker._attempt import LOST_BEFORE_IMAGE, start_activity_state
 from rescind._core.worker._forward import create_forward_activity
 from rescind._core.worker._ledger import AttemptMemory
@@ -199,6 +202,15 @@ class WorkerScript(Script):
         function = create_undo_activity(self.declared, self.runtime)
         return await self._start(function, self._build_input(UndoInput, fields), calls)
 
+    async def preview(self, *calls: str) -> Any:
+        """Complete the dry run of an applied step's undo, starting from the conflict that the ledger shows."""
+        other = await self._call("conflict_of")
+        step = {"step": self.step, "tool": self.declared.name, "summary": "", "state": "applied"}
+        preview = StepUndoPreview(**step, conflict=bool(other), conflict_saga=other)
+        function = functools.partial(preview_step, self.runtime.with_catalogue(Catalogue([self.declared])))
+        params = self._build_input(PreviewStepInput, {"preview": preview, "run_lookup": True})
+        return await self._start(function, params, calls)
+
     async def release(self, word: str, *calls: str) -> Any:
         """Give the attempt that was held first its answer, and list its further calls."""
         task, provider = self.held.pop(0)
@@ -269,20 +281,25 @@ def _describe_ending(task: asyncio.Task[Any]) -> dict[str, Any]:
     except ApplicationError as error:
         delay = error.next_retry_delay and error.next_retry_delay.total_seconds()
         ending = {"why": "failed" if error.non_retryable else "retried", "reason": error.type}
-        return dict(error.details[0]) | ending | {"delay": delay, "message": error.message}
+        details = {"delay": delay, "message": error.message, "advice": _list_advised_options(error.message)}
+        return dict(error.details[0]) | ending | details
+    if isinstance(result, StepUndoPreview):
+        return dict(result)
     if isinstance(result, Restoration):
         return dict(result) | {
             "why": "returned",
             "reason": result.grade,
             "twice": "twice" in str(result.detail),
         }
-    advice = "+".join(re.findall(r"\w+=(?:\w+|\[\S*\])?|evidence\.\w+", read_advice(result.why))).replace(
-        '"', ""
-    )
     value = (result.result or {}).get("value")
     return dict(result) | {
         "why": "returned",
         "note": result.why,
         "value": value,
-        "advice": advice.replace("=", ":"),
+        "advice": _list_advised_options(result.why),
     }
+
+
+def _list_advised_options(note: str | None) -> str:
+    options = re.findall(r"\w+=(?:\w+|\[\S*\])?|evidence\.\w+", read_advice(note))
+    return "+".join(options).replace('"', "").replace("=", ":")

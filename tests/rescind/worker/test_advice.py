@@ -154,15 +154,6 @@ async def test_suggested_option_ends_the_problem(
     await run(new_script(), follow(message, option, declaration, monkeypatch), solved)
 
 
-@pytest.mark.parametrize("declaration", ["-lookup", "-lookup +http"])
-@pytest.mark.parametrize("error", ["http_402", "http_409", "http_500", "wrapped_500", "model_after_404"])
-async def test_no_catch_all_is_suggested(new_script, declaration, error):
-    effect = await run(new_script(), declaration, f"forward do:{error}; settle_step")
-    assert not re.search(r"(rejected|refused)=\[", effect.error)
-    if "+http" in declaration or "500" in error:  # a classifier would change nothing
-        assert "classify_error=" not in effect.error
-
-
 async def test_worker_warning_names_the_classifier_that_ends_it(new_script, monkeypatch):
     script, declaration = new_script(), "+lookup_by_key +idempotent +rejects_http"
     await run(script, declaration, DECLINE.format("http_500"))

@@ -11,7 +11,7 @@ from temporalio.converter import PayloadConverter
 from temporalio.exceptions import ActivityError, ApplicationError, RetryState, TimeoutType
 from temporalio.worker import StartActivityInput, StartNexusOperationInput
 
-from rescind import undoable_remote
+from rescind import NON_RETRYABLE, undoable_remote
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._remote import find_remote_declaration
 from rescind._core.saga._remote_step import RemoteStep
@@ -100,6 +100,41 @@ def test_attempt_is_in_flight_unless_it_has_failed_or_run_out_of_time(
         tuple(step._bound_in_flight_time(make_error(cause), 5 * MINUTE) / MINUTE for cause in causes)
         == minutes
     )
+
+
+BY_KEY = {"lookup": "Find", "lookup_by_key": True}
+
+
+@pytest.mark.parametrize(
+    ("options", "error_type", "message", "is_decline"),
+    [
+        (BY_KEY | {"rejected": ["HTTPError"]}, "HTTPError", "HTTP Error 504", False),
+        (BY_KEY | {"refused": ["HTTPError"]}, "HTTPError", "HTTP Error 504", False),
+        (BY_KEY | {"rejected": ["HTTPError"]}, "HTTPError", "HTTP Error 402", True),
+        ({"rejected": ["HTTPError"]}, "HTTPError", "HTTP Error 504", True),
+        (BY_KEY, "Declined", "HTTP Error 504", True),
+        ({"rejected": NON_RETRYABLE}, "Failed", "HTTP Error 504", False),
+        ({"rejected": NON_RETRYABLE}, "KeyError", "id", True),
+        (BY_KEY | {"rejected": NON_RETRYABLE}, "KeyError", "id", False),
+    ],
+)
+def test_lost_response_is_a_decline_only_where_the_declaration_must_be_believed(
+    options: Any, error_type: str, message: str, is_decline: bool
+) -> None:
+    step = make_step(options)
+    step._error = make_error(error_type, RetryState.NON_RETRYABLE_FAILURE)
+    step._error.__cause__ = ApplicationError(message, type=error_type)
+    assert step._rejected_event_id == (STARTED_EVENT if is_decline else 0)
+
+
+@pytest.mark.parametrize(
+    ("status", "advised"), [(402, ("Fault", True)), (500, ("!Fault", True)), (504, None)]
+)
+def test_only_a_possible_decline_is_reported_for_advice(status: int, advised: Any) -> None:
+    step = make_step({})
+    step._error = make_error("Fault", RetryState.NON_RETRYABLE_FAILURE)
+    step._error.__cause__ = ApplicationError(f"HTTP Error {status}", type="Fault")
+    assert step._advised_error == advised
 
 
 def test_request_may_still_arrive_unless_the_only_attempt_was_answered(monkeypatch) -> None:
