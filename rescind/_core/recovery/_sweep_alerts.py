@@ -220,7 +220,7 @@ def sweep_error_finding(saga: str, reason: str) -> SweepFinding:
     """Report a saga that the sweeper failed to inspect or recover."""
     return SweepFinding(
         key=f"not-looked-at/{saga}",
-        what=f"the sweeper cannot process {saga}: {reason}",
+        what=f"the sweeper cannot process {saga}{LAST_ERROR_PREFIX}{reason}",
         world="any steps that it applied remain; other sagas are unaffected",
         to_do=f"fix the error, or run `{format_command('rescind', 'undo', saga)}`",
     )

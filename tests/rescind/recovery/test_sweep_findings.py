@@ -181,6 +181,13 @@ def test_finding_names_its_saga_its_cause_and_a_safe_action(build, facts, kind, 
     assert "card 4242" not in redact_alert(alert).text
 
 
+def test_encryption_omits_an_error_of_the_sweeper() -> None:
+    state = EMPTY.merge_findings([alerts.sweep_error_finding(SAGA, "card 4242")], is_pass_complete=True)
+    _, alert = state.take_due_alert(EMPTY, "the sweeper", Pace())
+    assert "card 4242" in alert.text
+    assert "card 4242" not in redact_alert(alert).text
+
+
 def test_finding_about_a_ledger_or_namespace_has_no_saga_to_show() -> None:
     findings = [
         alerts.missing_workflows_finding([SAGA, "other/run"], 9),
