@@ -1,11 +1,15 @@
-"""`resume` continues a saga past its pivot, judged by the provider's books."""
+"""`resume` continues a saga past its pivot, judged by the provider's books.
+
+The rules for the reset point and for refusals are tables in `reconciliation/test_reset_point.py` and
+`test_reset_plan.py`. `reconciliation/record_resets.py` records the histories of some of these tests.
+"""
 
 import asyncio
 import json
 import threading
 from collections import defaultdict
 from collections.abc import AsyncIterator
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from datetime import timedelta
 
 import pytest
@@ -18,7 +22,6 @@ from temporalio.worker import WorkerDeploymentConfig
 from temporalio.workflow import ParentClosePolicy
 
 from rescind import Risk, Saga, get_saga_report, idempotency_key, undoable, undoable_remote
-from rescind._core.protocol._saga_activities import DeclarePivotInput
 from rescind._core.protocol._system_workflows import reconciliation_id
 from rescind.ledger import Ledger, install
 from tests.rescind.adapters.steps.app import BODIES, App, RunBody, call, get_outcome, pause, retries
@@ -217,20 +220,16 @@ async def test_corrected_address_is_used_even_after_a_second_call(views):
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("checked_by", ["provider", "workflow"])
-async def test_corrected_address_is_used_even_if_an_undo_followed_its_read(views, checked_by):
+async def test_corrected_address_is_used_even_if_an_undo_followed_its_read(views):
     async def post() -> None:
         await call(book_van)
         street = await call(read_street)
         await call(cancel_van)
-        if checked_by == "workflow" and street == "wrong":
-            raise ApplicationError("no such street")
         await call(buy_postage, street)
 
     order = await start_order(views, post, error="Declined")
-    if checked_by == "provider":
-        await get_alert(views, order, "buy_postage#1")
-        await views.run("reject", order.id, "--note", "wrong address")
+    await get_alert(views, order, "buy_postage#1")
+    await views.run("reject", order.id, "--note", "wrong address")
     await wait_until_unfinished(views, order.id)
     assert any("book_van#1" in line for line in await preview(views, order))
     assert (await views.run("resume", order.id)).code == 0
@@ -248,26 +247,14 @@ async def release_van_despite_failure(saga) -> None:
         await saga.undo(van)
 
 
-async def read_street_in_optional_work(saga) -> None:
-    with suppress(ActivityError):
-        async with saga.savepoint():
-            await call(book_van)
-            street = await call(read_street)
-            await call(buy_postage, "wrong")
-    if street == "wrong":
-        raise ApplicationError("no such street")
-    await label()
-
-
 @pytest.mark.release
-@pytest.mark.parametrize("program", [release_van_despite_failure, read_street_in_optional_work])
-async def test_reset_repeats_a_repaired_call_that_an_unrelated_undo_followed(views, program):
+async def test_reset_repeats_a_repaired_call_that_an_unrelated_undo_followed(views):
     async def body() -> None:
         if not workflow.unsafe.is_replaying():
             BROKEN[workflow.info().workflow_id] = "Declined"
         async with Saga(pivot=take_payment, approved=STEPS) as saga:
             await call(take_payment, fresh())
-            await program(saga)
+            await release_van_despite_failure(saga)
             await saga.commit()
 
     order = await wait_until_unfinished(views, (await views.app.start(body)).id)
@@ -276,19 +263,16 @@ async def test_reset_repeats_a_repaired_call_that_an_unrelated_undo_followed(vie
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("undone_by", ["call", "savepoint"])
-async def test_reset_does_not_replay_the_failure_of_an_undo(views, undone_by):
+async def test_reset_does_not_replay_the_failure_of_an_undo(views):
     async def body() -> None:
         if not workflow.unsafe.is_replaying():
             BROKEN[workflow.info().workflow_id] = "DepotClosed"
         async with Saga(pivot=take_payment, approved=STEPS) as saga:
             await call(take_payment, fresh())
             with suppress(ApplicationError):
-                async with saga.savepoint() if undone_by == "savepoint" else nullcontext():
+                async with saga.savepoint():
                     await call(book_van)
                     raise ApplicationError("the van is too small")
-            if undone_by == "call":
-                await call(cancel_van)
             await label()
             await saga.commit()
 
@@ -363,14 +347,6 @@ async def pay_out_after_the_return_window() -> None:
         await call(send_letter, "refund", "")
 
 
-async def charge_within_a_deadline() -> None:
-    try:
-        await asyncio.wait_for(call(send_letter, "card", fresh()), 60)
-    except (TimeoutError, ActivityError):
-        await call(send_letter, "invoice", "")
-    await label()
-
-
 async def charge_while_the_label_waits() -> None:
     async def charge() -> None:
         await pause()
@@ -385,7 +361,6 @@ async def charge_while_the_label_waits() -> None:
     ("work", "others"),
     [
         (pay_out_after_the_return_window, []),
-        (charge_within_a_deadline, ["card"]),
         (charge_while_the_label_waits, ["card"]),
     ],
 )
@@ -405,14 +380,8 @@ async def test_reset_keeps_what_timers_and_signals_had_decided(views, work, othe
     assert (await get_outcome(order), read_books(order)) == (None, ["pay", *others, "label"])
 
 
-@pytest.mark.parametrize("case", ["notice", "other saga"])
-async def test_reset_that_is_not_safe_changes_nothing(views, case):
+async def test_reset_that_is_not_safe_changes_nothing(views):
     async def work() -> None:
-        if case == "other saga":
-            async with Saga(key="other", approved=STEPS) as other:
-                await call(send_letter, "note", "")
-                await other.commit()
-            raise ApplicationError("failed")
         try:
             await label()
         except ActivityError:
@@ -476,46 +445,27 @@ async def preview(views, order) -> list[str]:
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("is_recorded", [True, False])
-@pytest.mark.parametrize(("where", "warnings"), [("nowhere", 0), ("branch", 1), ("except", 2)])
-async def test_preview_names_writes_outside_the_block_but_no_reads(
-    views, monkeypatch, is_recorded, where, warnings
-):
+async def test_preview_names_writes_outside_the_block_but_no_reads(views):
     async def read() -> None:
-        has_paid.set()
         await call(read_street)
         await call(invoke_model_activity)
 
-    async def branch() -> None:
-        await has_paid.wait()
-        if where == "branch":
+    async def body() -> None:
+        try:
+            await expire(key="k", after=read, read_only_calls=[read_street])
+        finally:
             await call(grant_credit)
 
-    async def body() -> None:
-        nonlocal has_paid
-        has_paid = asyncio.Event()
-        try:
-            await asyncio.gather(expire(key="k", after=read, read_only_calls=[read_street]), branch())
-        finally:
-            if where == "except":
-                await call(grant_credit)
-
-    has_paid = None
-    if not is_recorded:  # as in 0.7.0
-        monkeypatch.setattr(
-            "rescind._core.saga._pivot.DeclarePivotInput",
-            lambda read_only_calls, **fields: DeclarePivotInput(**fields),
-        )
     lines = await preview(views, await wait_until_unfinished(views, (await views.app.start(body)).id))
-    assert ["grant_credit" in line for line in lines] == [True] * warnings
+    assert ["grant_credit" in line for line in lines] == [True, True]
     assert not any("read_street" in line or "invoke_model" in line for line in lines)
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("child", ["terminated", "ends unseen", "ends in time", "still runs"])
-async def test_child_from_before_the_pivot_is_an_obstacle_only_if_it_closed_unseen(views, child):
+@pytest.mark.parametrize("child", ["ends in time", "still runs"])
+async def test_child_from_before_the_pivot_gives_its_result_to_the_new_run(views, child):
     async def start_child():
-        policy = ParentClosePolicy.TERMINATE if child == "terminated" else ParentClosePolicy.ABANDON
+        policy = ParentClosePolicy.ABANDON
         started[:] = [await workflow.start_child_workflow(RunBody.run, id=name, parent_close_policy=policy)]
         return started[0]
 
@@ -530,32 +480,22 @@ async def test_child_from_before_the_pivot_is_an_obstacle_only_if_it_closed_unse
         await eventually(lambda: read_books(order))
         await papers.signal(RunBody.resume)
     order = await wait_until_unfinished(views, order.id)
-    if child == "ends unseen":
-        await papers.signal(RunBody.resume)
-        await papers.result()
-    run, result = (await order.describe()).run_id, await views.run("resume", order.id)
-    if child in ("terminated", "ends unseen"):
-        assert (result.code, (await order.describe()).run_id, read_books(order)) == (2, run, ["pay"])
-        return
+    result = await views.run("resume", order.id)
     if child == "still runs":
         await papers.signal(RunBody.resume)
     assert (result.code, await get_outcome(order), read_books(order)) == (0, None, ["pay", "label"])
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("ending", ["caught", "raised", "cancelled"])
-async def test_reset_keeps_a_savepoint_s_rollback_or_warns_of_it(views, ending):
+async def test_reset_keeps_a_savepoint_s_rollback(views):
     async def body() -> None:
         if not workflow.unsafe.is_replaying():
             BROKEN[workflow.info().workflow_id] = "Declined"
         async with Saga(pivot=take_payment, approved=STEPS, key="k") as saga:
             await call(take_payment, fresh())
-            with suppress(*[ApplicationError] * (ending == "caught")):
+            with suppress(ApplicationError):
                 async with saga.savepoint():
                     await call(book_van)
-                    if ending == "cancelled":
-                        is_waiting.set()
-                        await call(read_street, task_queue="nobody")
                     if await call(read_street) == "wrong":
                         raise ApplicationError("no such street")
                     await label()
@@ -565,19 +505,14 @@ async def test_reset_keeps_a_savepoint_s_rollback_or_warns_of_it(views, ending):
 
     is_waiting = threading.Event()  # an Update would move the reset point
     order = await views.app.start(body)
-    if ending != "raised":
-        await eventually(is_waiting.is_set)
-        await (order.terminate() if ending == "caught" else order.cancel())
-        await get_outcome(order)
-        await views.sweep()
+    await eventually(is_waiting.is_set)
+    await order.terminate()
+    await views.sweep()
     order = await wait_until_unfinished(views, order.id)
-    assert any("book_van#1" in line for line in await preview(views, order)) == (ending == "cancelled")
-    if ending != "cancelled":
-        await views.run("resume", order.id)
-        with suppress(RPCError):  # the new run may have failed already
-            await order.signal(RunBody.resume)
-    outcome = None if ending == "caught" else "UndoIncomplete"
-    assert (await get_outcome(order), read_books(order)) == (outcome, ["pay", "van", "no van"])
+    assert await preview(views, order) == []
+    await views.run("resume", order.id)
+    await order.signal(RunBody.resume)
+    assert (await get_outcome(order), read_books(order)) == (None, ["pay", "van", "no van"])
 
 
 @pytest.mark.release
