@@ -28,7 +28,7 @@ jobs:
             jq --raw-input --null-input --compact-output '[inputs] | unique')
           echo "areas=$areas" >>"$GITHUB_OUTPUT"
 
-  # The weekly run has the full sizes. Both scripts draw a new seed, and print it.
+  # The weekly run has the full sizes, and every run has the planted faults. Both scripts draw a new seed, and print it.
   check:
     needs: list-areas
     runs-on: ubuntu-24.04
@@ -47,7 +47,7 @@ jobs:
       # The Docker and file ownership tests need root, and a skipped test fails the run.
       - run: sudo ".ci/$SCRIPT" "AREA=$AREA"
         env:
-          SCRIPT: ${{ github.event_name == 'schedule' && 'soak' || 'release-check' }}
+          SCRIPT: ${{ (github.event_name == 'schedule' || matrix.area == 'mutants') && 'soak' || 'release-check' }}
           AREA: ${{ matrix.area }}
       - if: ${{ !cancelled() }}
         uses: actions/upload-artifact@v4

@@ -36,6 +36,6 @@ def test_no_wait_costs_more_than_its_limit():
     assert {title: figures[title] for title, limit in DAILY_ACTIONS.items() if figures[title] > limit} == {}
 
 
-@pytest.mark.soak
-def test_terminated_saga_is_undone_within_two_sweeps_beside_3000_waiting_ones():
-    assert measure_tree(CHECKOUT, crowd=3000)["Sweeps begun until the undo"] <= 2
+@pytest.mark.parametrize("crowd", [300, pytest.param(3000, marks=pytest.mark.soak)])
+def test_terminated_saga_is_undone_within_two_sweeps_beside_waiting_ones(crowd):
+    assert measure_tree(CHECKOUT, crowd=crowd)["Sweeps begun until the undo"] <= 2

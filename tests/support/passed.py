@@ -3,8 +3,8 @@
 The source is every file that git does not ignore, except the tests and the manual. A change to it discards all records.
 Unless `RESCIND_SEED` is set, each new set of records gets a new seed, which a continued run keeps.
 
-A test with the marker `control` does not depend on the source. Its pass is recorded in `tests/controls.json`, which is
-committed, and holds until the folder of its trial or a released archive changes.
+A test with the marker `control` does not judge the source. Its pass is recorded in `tests/controls.json`, which is
+committed, and holds until its trial, a released archive or a pinned version changes.
 """
 
 import hashlib
@@ -72,24 +72,38 @@ class PassedTests:
 
     def record(self, test: str, *, has_passed: bool = True) -> None:
         """Write the outcome at once, on a new line even if a killed run left half of one."""
+        if not has_passed and test in self._read_controls():
+            self.record_control(test, has_passed=False)
         with self._path.open("a") as file:
             file.write(f"\n{test} {self._hash_inputs(test.partition('::')[0]) if has_passed else 'failed'}")
 
-    def record_control(self, test: str) -> None:
-        """Write the pass of a control."""
-        controls = self._read_controls() | {test: self._hash_trial(test)}
+    def record_control(self, test: str, *, has_passed: bool = True) -> None:
+        """Write the outcome of a control."""
+        controls = self._read_controls() | {test: self._hash_trial(test) if has_passed else "failed"}
         self._controls.write_text(json.dumps(controls, indent=2, sort_keys=True) + "\n")
 
     def _read_controls(self) -> dict[str, str]:
         return json.loads(self._controls.read_text()) if self._controls.exists() else {}
 
     def _hash_trial(self, test: str) -> str:
-        """Hash the released code, and the suite below `tests/system` that has the control's programs and judge."""
-        prefixes = ("/".join(test.split("/")[:3]) + "/", "tests/compat/released/rescind-")
-        return _hash(value for name, value in self._hashes.items() if name.startswith(prefixes))
+        """Hash the released code, the pinned versions, a control's files in `tests/system`, and the pages they name."""
+        trial = {
+            name for name in self._list_inputs(test.partition("::")[0]) if name.startswith("tests/system/")
+        }
+        text = b"".join(map(self._files.get, trial))
+        pages = {name for name in self._manual if f'"{name}"'.encode() in text}
+        pinned = {
+            name
+            for name in self._files
+            if name.startswith(("tests/compat/released/rescind-", "constraints.txt"))
+        }
+        return _hash(map(self._hashes.get, trial | pages | pinned))
 
     def _hash_inputs(self, test_file: str) -> str:
-        """Hash the settings, the file, the helpers and data in its folder, its fixtures, and whatever these use."""
+        return _hash([*self._settings, *map(self._hashes.get, self._list_inputs(test_file))])
+
+    def _list_inputs(self, test_file: str) -> set[str]:
+        """Return the file, the helpers and data in its folder, its fixtures, and whatever these use."""
         folders = PurePath(test_file).parents
         helper = re.compile(rf"{re.escape(str(folders[0]))}/(?!(.*/)?test_\w+\.py$)")
         new = {test_file, *filter(helper.match, self._files), *(f"{each}/conftest.py" for each in folders)}
@@ -97,7 +111,7 @@ class PassedTests:
         while new := (new - inputs) & self._files.keys():
             inputs |= new
             new = set().union(*map(self._find_used, new - self._manual))
-        return _hash([*self._settings, *map(self._hashes.get, inputs)])
+        return inputs
 
     def _find_used(self, name: str) -> set[str]:
         """Return the modules below `tests/` that a file may name, and the manual if it has a path to any page."""
@@ -155,8 +169,8 @@ class _Recorder:
             terminalreporter.line(f"{seconds / 60:6.1f} {area}")
         terminalreporter.line(f"To draw the same scenarios on other source, set RESCIND_SEED={self.seed}.")
         terminalreporter.line(
-            f"{self.omitted} passed earlier on source state {self.records.state} and did not run again. "
-            "Delete build/passed to start over."
+            f"{self.omitted} passed earlier on source state {self.records.state}, or are unchanged controls. "
+            "They did not run again. Delete build/passed to start over."
         )
         if PassedTests(config.rootpath).state != self.records.state:
             terminalreporter.line("The source changed during this run, so the next one starts over.")

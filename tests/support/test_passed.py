@@ -17,6 +17,7 @@ FILES = {
     ".gitignore": "build\n__pycache__\n",
     "pytest.ini": "",
     "engine.py": "",
+    "passed.py": Path(passed.__file__).read_text(),
     "docs/page.md": "",
     "tests/conftest.py": "",
     "tests/shared/direct.py": "import tests.shared.indirect",
@@ -25,6 +26,7 @@ FILES = {
     "tests/one/test_b.py": 'PAGE = "docs/page.md"',
     "tests/two/test_c.py": "",
     "tests/two/data.json": "",
+    "tests/system/trial/judge.py": 'import tests.system.other.provider; TABLE = "docs/table.md"',
 }
 A, B, C = (f"{name}::test[a b]" for name in FILES if "/test_" in name)
 INTERRUPTED = """
@@ -46,6 +48,29 @@ def test(name):
         if name == "d":
             os.kill(os.getpid(), 9)
 """
+WITH_CONTROL = """
+import os, pathlib, pytest
+
+RAN = pathlib.Path("build/ran")
+
+def test_trial():
+    RAN.write_text(os.environ["RESCIND_SEED"])
+
+@pytest.mark.control
+def test_old_release():
+    RAN.write_text(RAN.read_text() + " control")
+"""
+
+
+def run_check(project, processes, fault=""):
+    return subprocess.run(
+        [sys.executable, "-m", "pytest", "-pxdist.plugin", "-ppassed", f"-n{processes}", "tests/two"],
+        cwd=project,
+        env=os.environ | {"FAULT": fault, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
 
 
 @pytest.fixture
@@ -96,6 +121,10 @@ def test_seed_is_kept_until_the_source_changes(project):
     [
         ("engine.py", False),
         ("tests/system/other/judge.py", False),
+        ("docs/page.md", False),
+        ("docs/table.md", True),
+        ("constraints.txt", True),
+        ("tests/system/other/provider.py", True),
         ("tests/system/trial/judge.py", True),
         ("tests/system/trial/programs/order.py", True),
         ("tests/compat/released/rescind-0.6.0.zip", True),
@@ -109,21 +138,26 @@ def test_control_runs_again_only_if_its_trial_or_the_released_code_changes(proje
     assert (control not in PassedTests(project).read()) is runs_again
 
 
+def test_second_run_on_other_source_has_a_new_printed_seed_and_omits_the_control(project, monkeypatch):
+    monkeypatch.delenv("RESCIND_SEED", raising=False)
+    (project / "tests/two/test_c.py").write_text(WITH_CONTROL)
+    first = run_check(project, processes=1)
+    seed, control = (project / "build/ran").read_text().split()
+    assert (f"RESCIND_SEED={seed}" in first.stdout, control) == (True, "control")
+
+    (project / "engine.py").write_text("# changed")
+    run_check(project, processes=1)
+    (second_seed,) = (project / "build/ran").read_text().split()
+    assert second_seed != seed
+
+
 def test_killed_run_continues_with_the_tests_that_did_not_pass(project):
     (project / "tests/two/test_c.py").write_text(INTERRUPTED)
-    (project / "passed.py").write_text(Path(passed.__file__).read_text())
     state = PassedTests(project).state
 
     def run(fault, processes, earlier):
         (project / "build/ran").write_text("")
-        result = subprocess.run(
-            [sys.executable, "-m", "pytest", "-pxdist.plugin", "-ppassed", f"-n{processes}", "tests/two"],
-            cwd=project,
-            env=os.environ | {"FAULT": fault, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
-            capture_output=True,
-            text=True,
-            check=False,
-        )
+        result = run_check(project, processes, fault)
         assert fault == "kill" or f"{earlier} passed earlier on source state {state}" in result.stdout
         return result.returncode, (project / "build/ran").read_text()
 

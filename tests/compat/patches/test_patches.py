@@ -81,7 +81,7 @@ async def test_history_that_lost_its_cancellation_by_continuing_replays() -> Non
     await replay("rescind-cancels-before-continuing", FOLDER / "before")
 
 
-@pytest.mark.soak
+@pytest.mark.release
 @pytest.mark.parametrize("patch", RECORDED)
 async def test_renaming_a_patch_fails_replay(patch: str, monkeypatch: pytest.MonkeyPatch) -> None:
     patched = workflow.patched

@@ -64,9 +64,12 @@ def draw_sample(cases: list[Case]) -> list[Case]:
 async def comparisons(request, servers, tmp_path_factory) -> list[Comparison]:
     programs = os.environ.get("RESCIND_TRIAL_PROGRAMS", "").split() or list_programs()
     folder = tmp_path_factory.mktemp("applications")
-    compares_all = request.param is draw_sample or bool(os.environ.get("RESCIND_SOAK"))
+    compares_all = request.param is draw_sample or any(
+        map(os.environ.get, ("RESCIND_SOAK", "RESCIND_TRIAL_PROGRAMS"))
+    )
     found = await run_trial(servers, folder, programs, LAST_RELEASE, request.param, compares_all=compares_all)
-    print(f"\n{format_table(found, LAST_RELEASE)}\nRuns and logs: {folder}")  # noqa: T201 - shown by `pytest -s`
+    table = format_table(found, LAST_RELEASE) if compares_all else "Only the flawed cases were compared."
+    print(f"\n{table}\nRuns and logs: {folder}")  # noqa: T201 - shown by `pytest -s`
     return found
 
 

@@ -17,6 +17,9 @@ from tests.system.model.cuts.oracle import Verdict, compare_cuts, count_decision
 from tests.system.model.cuts.recording import Recording, record
 from tests.system.model.cuts.stories import draw_stories
 
+_FIRST_SEED = int(os.environ.get("RESCIND_SEED") or 1) if os.environ.get("RESCIND_SOAK") else 1
+"""The release check keeps the seeds that are known to draw every decision."""
+
 _EXPECTED = (
     *("resolve", "waive", "confirm", "absent", "retry", "reopen", "hold", "forward hold", "disputed resolve"),
     *("unrepeated undo", "keep", "whole undo", "partial undo", "own undo", "pivot", "repairs killed"),
@@ -60,10 +63,11 @@ async def test_sample_of_cuts_is_repaired_without_harm(
 
 @pytest.mark.release
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("seed", [1, 2, 3], ids="seed{}".format)
+@pytest.mark.parametrize("seed", range(_FIRST_SEED, _FIRST_SEED + 3), ids="seed{}".format)
 async def test_cuts_of_every_decision_are_repaired_without_harm(
     seed: int, stack: Description, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The run must also have had every decision and every kind of cut."""
+    """On the fixed seeds, the run must also have had every decision and every kind of cut."""
     verdict = await _check_cuts(seed, 60, 1700, stack, tmp_path, capsys)
-    assert [name for name in _EXPECTED if not verdict.counts[name]] == []
+    if _FIRST_SEED == 1:
+        assert [name for name in _EXPECTED if not verdict.counts[name]] == []
