@@ -12,6 +12,7 @@ from tests.rescind.ledger.orders import pending_models as pending
 from tests.rescind.ledger.orders import pivot_models as models
 from tests.rescind.ledger.orders import sibling_models as siblings
 from tests.rescind.ledger.orders.pivot_search import Model, PivotSearch
+from tests.support.exemptions import count_exemptions
 
 pytestmark = [pytest.mark.ci, pytest.mark.timeout(600)]
 
@@ -95,6 +96,7 @@ FAULTS = {
 }
 
 
+@count_exemptions("ledger states")
 def _search_all_orders(connection: psycopg.Connection, model: Model) -> PivotSearch:
     search = PivotSearch(connection, model)
     search.run()

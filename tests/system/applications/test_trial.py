@@ -11,6 +11,7 @@ from temporalio.client import Client
 
 from rescind import undoable
 from tests.compat.released.workers import LEDGER_VERSIONS
+from tests.support.exemptions import count_exemptions
 from tests.system.applications.judge import Case, Comparison, format_table
 from tests.system.applications.program import list_programs, load_program
 from tests.system.applications.provider import FAULTS
@@ -94,6 +95,7 @@ def test_every_fault_was_injected(comparisons: list[Comparison]) -> None:
     )
 
 
+@count_exemptions("program runs")
 def test_no_run_hangs_or_has_wrong_books_without_an_alert(comparisons: list[Comparison]) -> None:
     assert_none(each for each in comparisons if each.judge(each.current) in ("wrong", "hangs"))
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from rescind import SagaReport
+from tests.support.exemptions import Exemption
 from tests.system.chaos.providers import Write
 from tests.system.chaos.schedule import PROVIDERS, Order
 
@@ -111,13 +112,16 @@ def _find_harm(evidence: Evidence) -> Verdict | None:
 
 
 def _has_duplicate(evidence: Evidence) -> bool:
-    """An effect may return after its undo only through a reset, or as a late copy that boto3 sent."""
+    """An effect may return after its undo only as a late copy that boto3 sent, or through a reset without a ledger."""
     applied, seen = Counter[str](), set()
     for _, provider, change in evidence.writes:
         applied[provider] += change
-        may_return = evidence.status_at_reset or provider == "label"
-        if applied[provider] not in (0, 1) or (change > 0 and provider in seen and not may_return):
+        if applied[provider] not in (0, 1):
             return True
+        if change > 0 and provider in seen and not (evidence.status_at_reset and evidence.status is None):
+            if provider != "label":
+                return True
+            Exemption.LATE_COPY.excuse(evidence.order.name)
         seen.add(provider)
     return False
 

@@ -27,6 +27,7 @@ UNDONE_REPORT = {"report": SagaReport(saga="order/run", outcome=Outcome.UNDONE)}
         ("+stock +address", "TERMINATED", "stalled", PIVOT | ALERT, Verdict.HUNG),
         ("+payment +payment -payment -payment", "FAILED", "undone", {}, Verdict.DUPLICATE),
         ("+payment -payment +payment -payment", "FAILED", "undone", {}, Verdict.DUPLICATE),
+        ("+stock -stock +stock -stock", "FAILED", "undone", {"status_at_reset": "FAILED"}, Verdict.DUPLICATE),
         ("+stock -stock -stock", "FAILED", "undone", {}, Verdict.DUPLICATE),
         (ALL, "COMPLETED", "done", {"has_lost_address": True}, Verdict.LOST_WORK),
         ("+stock +payment -payment -stock", "CANCELED", "undone", PIVOT, Verdict.WRONGFUL_UNDO),

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from rescind import SagaReport
 from rescind._core.protocol._keys import provider_key
+from tests.support.exemptions import Exemption
 from tests.system.conversations.evidence import Evidence, Response, Turn, Write
 from tests.system.conversations.scripts import IRREVERSIBLE, REVERSIBLE, Call
 
@@ -138,6 +139,8 @@ def nothing_is_refunded_twice_silently(evidence: Evidence) -> Iterator[str]:
         for step in _list_steps_undone_twice(evidence, turn):
             if not _is_alerted(evidence, turn.report, step):
                 yield f"{step} of {turn.report.saga} was reversed twice"
+            else:
+                Exemption.AGENT_REFUND.excuse(evidence.conversation.name)
 
 
 def no_step_of_a_failed_agent_is_committed(evidence: Evidence) -> Iterator[str]:

@@ -9,6 +9,7 @@ from collections import Counter
 import pytest
 
 from tests.compat.released.compare import FOLDER
+from tests.support.exemptions import count_exemptions
 from tests.system.conversations import judge
 from tests.system.conversations.evidence import Evidence
 from tests.system.conversations.scripts import Call, Conversation, Script, draw_conversation
@@ -92,6 +93,7 @@ async def found(request, servers, tmp_path_factory) -> list[Evidence]:
 
 
 @pytest.mark.parametrize("check", judge.CHECKS)
+@count_exemptions("conversations")
 def test_every_conversation_passes(found: list[Evidence], check: judge.Check) -> None:
     lines = "\n".join(f"{line}: {each.conversation}" for each in found for line in check(each))
     assert not lines, lines

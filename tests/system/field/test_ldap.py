@@ -11,6 +11,7 @@ from temporalio import activity
 
 from rescind import idempotency_key, remember_blocking, remembered, undoable
 from rescind.evidence import Conflict
+from tests.support.exemptions import count_exemptions
 from tests.system.field.proxy import FaultyProxy
 from tests.system.field.servers import PASSWORD, run_slapd
 from tests.system.field.trial import (
@@ -195,6 +196,7 @@ def test_call_with_a_lookup_by_key_is_verified_or_alerts_of_an_unanswered_undo(r
     )
 
 
+@count_exemptions("field runs")
 def test_idempotent_call_is_verified_or_alerts_of_a_late_request_or_unanswered_undo(runs: list[Run]) -> None:
     """No lookup can verify the undo of a setter that wrote the value which was already there."""
     assert_none(

@@ -13,6 +13,7 @@ from temporalio import activity
 
 from rescind import idempotency_key, remember_blocking, remembered, undoable
 from rescind.evidence import Conflict
+from tests.support.exemptions import count_exemptions
 from tests.system.field.proxy import FaultyProxy
 from tests.system.field.servers import PASSWORD, run_redis
 from tests.system.field.trial import (
@@ -231,6 +232,7 @@ def test_lookup_by_key_is_verified_or_alerts_of_an_unanswered_undo(runs: list[Ru
     )
 
 
+@count_exemptions("field runs")
 def test_idempotent_call_needs_an_operator_only_if_a_late_copy_follows_its_undo(runs: list[Run]) -> None:
     """No lookup can verify the undo of a setter that wrote the value which was already there."""
     assert_none(

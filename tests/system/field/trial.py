@@ -26,6 +26,7 @@ from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.sagas import Handle, eventually
 from tests.support.application import LEDGER_LOGIN
 from tests.support.databases import create_database
+from tests.support.exemptions import Exemption
 from tests.system.field.proxy import Fault, FaultyProxy, Injection
 from tests.system.harness import fetch_namespace_id, get_saga_id, ignore_closed_workflow, wait_for_outcome
 
@@ -104,7 +105,8 @@ class Run:
         """Whether a late request did apply the step again after its undo, and an operator was told."""
         fault = FAULTS[self.case.fault]
         is_late_call = fault.late_seconds > 0 and fault.write == 1
-        return self.verdict == "escalated" and is_late_call and not (self.has_committed or self.is_as_claimed)
+        is_reported = self.verdict == "escalated" and not (self.has_committed or self.is_as_claimed)
+        return is_late_call and is_reported and Exemption.LATE_COPY.excuse(repr(self))
 
     def __repr__(self) -> str:
         case = self.case

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from embedded.world import World, difference, snapshot
+from tests.support.exemptions import count_exemptions
 from tests.system.harness import connect
 from tests.system.matrix.cells import Cell, Trouble
 from tests.system.matrix.harness import Ended, run_cell
@@ -50,7 +51,8 @@ def judge_all(ended: Sequence[Ended], before: World, after: World) -> Judgement[
         for one in ended
         if one.cell.trouble is Trouble.NONE
     }
-    verdicts = [judge(one, changes[one.cell.name], whole[one.cell.deployment]) for one in ended]
+    with count_exemptions("matrix cells"):
+        verdicts = [judge(one, changes[one.cell.name], whole[one.cell.deployment]) for one in ended]
     return Judgement(verdicts, changes[""])
 
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from rescind import RecordState, SagaState
 from rescind.ledger import SagaView
+from tests.support.exemptions import Exemption
 from tests.system.matrix.cells import Cell, Step, Trouble
 from tests.system.matrix.harness import Ended
 
@@ -77,6 +78,8 @@ def judge(ended: Ended, changes: Sequence[str], whole: Sequence[str]) -> Verdict
     """
     view, seen = ended.view, normalised(changes, ended.cell)
     if unused_revision(ended.cell):
+        if ended.closed == "COMPLETED" and seen != whole == sorted(set(seen)):
+            Exemption.UNUSED_REVISION.excuse(ended.cell.name)
         seen = sorted(set(seen))
     world = "as before" if not seen else "as after" if seen == whole else _left(seen)
     double = _twice(ended) or len([line for line in seen if "messages / N / hook" in line]) > 1
@@ -117,6 +120,7 @@ def _problems(ended: Ended, world: str, view: SagaView | None, seen: Sequence[st
     states = [effect.state for effect in view.effects]
     match ended.closed:
         case "COMPLETED" if ended.cell.trouble is Trouble.STOPPED and RecordState.STUCK in states:
+            Exemption.LATE_WORKER.excuse(ended.cell.name)
             stuck = {TOOLS[each.tool] for each in view.effects if each.state is RecordState.STUCK}
             wanted = [
                 (world == "as after", f"it COMPLETED and the world is {world}: {seen}"),
@@ -133,6 +137,7 @@ def _problems(ended: Ended, world: str, view: SagaView | None, seen: Sequence[st
                 (set(states) == {RecordState.APPLIED}, f"it COMPLETED with effects {states}"),
             ]
         case "SagaUndone" if reopened(ended, view):
+            Exemption.LATE_WORKER.excuse(ended.cell.name)
             doubtful = {RecordState.IN_DOUBT} | CLEAN
             wanted = [
                 (

@@ -23,6 +23,7 @@ from rescind_dev.stack import DevServers
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.sagas import until
+from tests.support.exemptions import count_exemptions
 from tests.support.faults.process import Process
 from tests.support.postgres_cluster import ReplicatedLedger, run_replicated_ledger
 from tests.system.harness import fetch_namespace_id
@@ -101,7 +102,8 @@ async def run_scenarios(
         }
         deployment = _Deployment(client, own_servers, ledger, environment, logs)
         drivers = {each.name: build_driver(client, each, deployment) for each in scenarios}
-        await deployment.run(drivers, processes)
+        with count_exemptions(None if mutations else "scenarios"):
+            await deployment.run(drivers, processes)
         if inspect:
             await inspect(client, ledger)
         return list(drivers.values())
@@ -243,11 +245,6 @@ class _Deployment:
         async with self._outage_lock:
             for driver in self._running:
                 driver.provider.append_log(outage)
-                driver.has_met_database_outage |= outage in (
-                    "database crash",
-                    "database failover",
-                    "double crash",
-                )
             match outage:
                 case "deploy":
                     self._release += 1

@@ -31,6 +31,7 @@ from rescind._operator._resume import ResumePreview
 from rescind.ledger import SagaView
 from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.sagas import Handle, event_name
+from tests.support.exemptions import Exemption
 from tests.system.harness import ignore_closed_workflow
 from tests.system.model.history import fetch_attempt_result, follow_waits, histories
 from tests.system.model.oracle import (
@@ -112,7 +113,7 @@ class Driver:
         self.operator = Operator(client, self.provider)
         self.disruptions = Counter[str]()
         self.observations: dict[str, Observation] = {}
-        self.is_awaiting_recovery = self.has_met_database_outage = self._has_stalled = False
+        self.is_awaiting_recovery = self._has_stalled = False
         self.neighbour_may_start, self.neighbour_ended = asyncio.Event(), asyncio.Event()
         self._client, self._servers = client, servers
         self._first: Handle = client.get_workflow_handle(f"{scenario.name}-a{scenario.id_suffix}")
@@ -193,7 +194,6 @@ class Driver:
                     rows,
                     committed=outcome == "committed",
                     taken_over=view is not None and view.epoch > 0,
-                    lossy=self.has_met_database_outage,
                     quick=[step.name for step in saga.steps if step.can_be_quick],
                     in_savepoints=[
                         step.name for group in saga.groups if group.is_savepoint for step in group.steps
@@ -426,12 +426,13 @@ class Driver:
             or error is None
             or isinstance(error, CancelledError | TerminatedError | WorkflowTimeoutError)
             or any(work.kind in FAILING_WORK for work in self.scenario.work.values())
-            or is_original_error(self.scenario, error)
         ):
             return
         kind = getattr(error, "type", None)
         is_explained = self._was_reset and "start a new workflow" in str(error)
-        if kind not in _FAILURE_TYPES or (kind == "SagaTakenOver" and not is_explained):
+        if is_original_error(self.scenario, error):
+            Exemption.ORIGINAL_ERROR.excuse(self.scenario.name)
+        elif kind not in _FAILURE_TYPES or (kind == "SagaTakenOver" and not is_explained):
             self._contradictions.append(Violation(Rule.WRONG_OUTCOME, f"the workflow failed with {error!r}"))
 
     def _interpret_failure(self, saga: SagaProgram, error: BaseException) -> Outcome:

@@ -23,8 +23,6 @@ from tests.system.model.scenarios import find_step_names
 Told = tuple[str, dict[str, Any], Any]
 """An activity about a step: its id, what it was asked, and its answer; None for one that is only scheduled."""
 
-_NOBODY_CAN_TELL = (RecordState.IN_DOUBT, RecordState.RESOLVED)
-
 
 @dataclass
 class Histories:
@@ -64,7 +62,6 @@ class Histories:
         *,
         committed: bool,
         taken_over: bool,
-        lossy: bool = False,
         quick: Collection[str] = (),
         in_savepoints: Collection[str] = (),
     ) -> Iterator[str]:
@@ -74,8 +71,6 @@ class Histories:
             rows: All effects of the saga.
             committed: Whether the last run has completed: then exactly what it has done stands.
             taken_over: Whether others have undone it, too.
-            lossy: Whether the database was killed: it may have lost the last reports, and then nobody can tell, or a
-                person has told the result in short.
             quick: The names of the steps that can be quick. After a reset, one of them can have the key of another
                 step, without a trace in any history.
             in_savepoints: The names of the steps that the block may roll back. If an earlier run has undone one, the
@@ -93,9 +88,7 @@ class Histories:
             if row.state is RecordState.UNDONE and not taken_over and row.restoration != restored:
                 yield f"{key} is undone as {row.restoration}, and by its history as {restored}"
         for key, answer in self.applied.items():
-            found = by_key.get(key)
-            if not (lossy and found and _report_was_lost(answer, found)):
-                yield from _answered(key, answer, found)
+            yield from _answered(key, answer, by_key.get(key))
         standing = {key for key, row in by_key.items() if row.state is RecordState.APPLIED}
         if committed:
             yield from (f"{key} is committed, and its history has not done it" for key in self._alien(by_key))
@@ -110,13 +103,6 @@ class Histories:
     def _alien(self, by_key: dict[str, EffectView]) -> set[str]:
         standing = {key for key, row in by_key.items() if row.state is RecordState.APPLIED and row.changed}
         return standing - self.applied.keys()
-
-
-def _report_was_lost(answer: Any, row: EffectView) -> bool:
-    if row.result is None:
-        return row.state in _NOBODY_CAN_TELL
-    full: dict[str, Any] | None = answer["result"]
-    return full is not None and isinstance(row.result, dict) and {**full, **row.result} == full
 
 
 def _remove_version(result: Any) -> Any:

@@ -11,6 +11,7 @@ from typing import get_args
 
 from temporalio.exceptions import ActivityError, ApplicationError
 
+from tests.support.exemptions import Exemption
 from tests.system.model.provider import OUTSIDE_WRITER, Effect, Provider
 from tests.system.model.scenarios import (
     FAILING_WORK,
@@ -128,6 +129,8 @@ class _Oracle:
         yield from self._check_foreign_items()
         for step in sorted(self._kept - self._present):
             yield Violation(Rule.LOST_WORK, f"{step} was committed, but has no effect")
+        if (self._kept & self._present) - self._live - self._provider.no_ops.keys():
+            Exemption.REFUNDED_PAYMENT.excuse(self._scenario.name)
         for effect in self._provider.live_effects:
             if effect.is_partial and effect.call.step in self._committable:
                 yield Violation(Rule.LOST_WORK, f"{effect.call.step} was committed with part of its writes")
@@ -176,12 +179,16 @@ class _Oracle:
     def _check_reset(self, saga: SagaProgram) -> Iterator[Violation]:
         """After a reset, a sealed saga gets its stored results."""
         scenario, outcome = self._scenario, self._observations[saga.name].outcome
-        is_repeatable = (
-            saga.is_repeatable and scenario.first.sagas == [saga] and scenario.interruption in (None, "reset")
-        )
+        can_fail = not saga.can_commit or any(work.kind in FAILING_WORK for work in saga.later_work)
+        if can_fail or scenario.interruption not in (None, "reset"):
+            return
         is_sealed = saga.name in self._provider.sealed_before_reset - self._provider.operator_undos.keys()
-        if is_sealed and is_repeatable and outcome != "committed":
+        if not is_sealed or outcome == "committed":
+            return
+        if saga.is_repeatable and scenario.first.sagas == [saga]:
             yield Violation(Rule.WRONGFUL_UNDO, f"{saga.name} was sealed, but is {outcome} after a reset")
+        else:
+            Exemption.RESET_DIVERGES.excuse(scenario.name)
 
     def _check_compensations(self) -> Iterator[Violation]:
         """Without a lookup a second refund cannot be avoided, and the driver checks that the report notes it."""
@@ -190,6 +197,8 @@ class _Oracle:
         for effect in self._provider.effects:
             if effect.refunds > 1 and self._scenario.steps[effect.call.step].has_lookup:
                 yield Violation(Rule.UNDONE_TWICE, f"{effect.call.step} was refunded {effect.refunds} times")
+            elif effect.refunds > 1:
+                Exemption.BLIND_REFUND.excuse(self._scenario.name)
 
     def _check_notices(self, saga: SagaProgram) -> Iterator[Violation]:
         """A saga gets a notice if it commits on an undone effect, or if others roll it back past a call."""
@@ -216,6 +225,8 @@ class _Oracle:
         additions = sum(set() < earlier < later for earlier, later in itertools.pairwise(named))
         if len(notices) - additions > is_allowed:
             yield Violation(Rule.WRONG_ALERT, f"{saga.name} got {len(notices)} notices")
+        elif len(notices) > is_allowed:
+            Exemption.SECOND_NOTICE.excuse(self._scenario.name)
         if READ_ONLY_CALL in text:
             yield Violation(Rule.WRONG_ALERT, f"the notice for {saga.name} names a read-only call")
 
@@ -267,25 +278,22 @@ class _Oracle:
     def _check_undo_order(self, saga: SagaProgram) -> Iterator[Violation]:
         """A step is undone before those of earlier groups, unless it is escalated or a reset has stranded it."""
         scenario = self._scenario
-        if (
-            self._provider.alerts
-            or self._provider.had_stuck_step
-            or self._provider.repaired
-            or scenario.interruption == "reset"
-            or scenario.late_reset
-        ):
+        if self._provider.alerts or self._provider.had_stuck_step or self._provider.repaired:
             return
         programs = filter(None, (scenario.first, scenario.second))
         if saga.parallel_undo and any(each.shape == "plan" and saga in each.sagas for each in programs):
             return  # the steps of the plan do not refer to each other, so they ran concurrently
-        # The workflow does not wait for a step that timed out, so later ones may be undone concurrently with it.
-        groups = {
-            step.name: n for n, group in enumerate(saga.groups) for step in group.steps if not step.timeout
-        }
+        was_reset = scenario.interruption == "reset" or scenario.late_reset
+        groups = {step.name: n for n, group in enumerate(saga.groups) for step in group.steps}
         undone = [each for each in self._get_effects(saga) if each.removed_at and each.call.step in groups]
         for first, later in itertools.permutations(undone, 2):
             is_dependent = groups[first.call.step] < groups[later.call.step]
-            if is_dependent and later.applied_at < (first.removed_at or 0) < (later.removed_at or 0):
+            if not (is_dependent and later.applied_at < (first.removed_at or 0) < (later.removed_at or 0)):
+                continue
+            # The workflow does not wait for a step that timed out, so later ones may be undone concurrently with it.
+            if was_reset or any(scenario.steps[each.call.step].timeout for each in (first, later)):
+                Exemption.UNDO_ORDER.excuse(scenario.name)
+            else:
                 yield Violation(Rule.WRONG_ORDER, f"{first.call.step} was undone before {later.call.step}")
 
     def _check_foreign_items(self) -> Iterator[Violation]:
@@ -356,22 +364,33 @@ class _Oracle:
         """The record has the value of the last write that was not undone. A committed no-op counts as a write."""
         provider, steps = self._provider, self._scenario.steps
         live = [effect for effect in provider.live_effects if effect.call.value]
-        writes = [(each.applied_at, each.call.value) for each in live if not self._may_be_overwritten(each)]
+        writes = [(each.applied_at, each.call.value) for each in live]
         writes += [
             (at, steps[step].value) for step, at in provider.no_ops.items() if step in self._kept - self._live
         ]
-        last, expected = max(writes, default=(0, "initial"))
-        if provider.record not in (expected, *(each.call.value for each in live if each.applied_at > last)):
+        _, expected = max(writes, default=(0, "initial"))
+        if provider.record == expected:
+            return
+        overwritten = {each.applied_at for each in live if self._was_overwritten(each)}
+        last = max((write for write in writes if write[0] not in overwritten), default=(0, "initial"))
+        if provider.record in (value for at, value in (last, *writes) if at >= last[0]):
+            Exemption.OVERWRITTEN.excuse(self._scenario.name)
+        else:
             yield Violation(Rule.LOST_WORK, f"the record is {provider.record} instead of {expected}")
 
-    def _may_be_overwritten(self, write: Effect) -> bool:
-        """Overlapping writes that are both rolled back are undone by the order of their reads, not of their arrival."""
+    def _was_overwritten(self, write: Effect) -> bool:
+        """Return whether the write awaits its undo, and the undo of another saga's overlapping call has replaced it.
+
+        The ledger orders such calls by their first before-images. The provider cannot see in which order those arrive.
+        """
         provider, step = self._provider, write.call.step
         if step in self._committable or step in provider.waived or not provider.is_alerted(step):
             return False
         read_at = provider.first_reads.get(step, math.inf)
+        values = {each.call.value for each in provider.live_effects if each.applied_at >= write.applied_at}
         return any(
             read_at < other.applied_at < write.applied_at < (other.removed_at or 0)
+            and other.undo_replaced in values
             for other in provider.effects
             if other.call.value and other.call.step.rpartition("-")[0] != step.rpartition("-")[0]
         )

@@ -55,13 +55,15 @@ class Effect:
     """An item or a write. Times are positions in the provider's log, except `created` and those of a lookup's lag.
 
     `refunds` counts the compensations that a provider without keys has carried out for it. It is pending while
-    `pending_reads` are left, and `confirmed_at` is 0 if it has never been pending.
+    `pending_reads` are left, and `confirmed_at` is 0 if it has never been pending. `undo_replaced` is the record's
+    value before its undo, if that undo changed it.
     """
 
     call: ProviderCall
     applied_at: int
     removed_at: int | None = None
     removed_by_release: int = 0
+    undo_replaced: str | None = None
     refunds: int = 0
     is_partial: bool = False
     pending_reads: int = 0
@@ -399,6 +401,7 @@ class Provider:
         position = self.append_log(f"removed {call.step} {call.value} in {call.store} as {call.key}")
         if effect := self._find(call):
             effect.removed_at, effect.removed_by_release = position, call.release
+            effect.undo_replaced = call.expected if call.value != call.expected else None
             effect.listed_until = time.time() + LATE_SECONDS if kind in ("lagging reads", "slow undo") else 0
         return "ok"
 

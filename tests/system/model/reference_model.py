@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from rescind import RecordState, SagaState
 from rescind._core.ledger._report import build_report_from_ledger
 from rescind.ledger import EffectView, JournalLine, SagaView
+from tests.support.exemptions import Exemption
 from tests.system.model.oracle import Rule, Violation, list_passed_calls
 from tests.system.model.provider import Provider
 from tests.system.model.scenarios import Outcome, SagaProgram, find_step_names
@@ -88,16 +89,21 @@ def check_unrepeated_undos(
             yield Violation(
                 Rule.LEDGER_DISAGREES, f"{row.key} has {alerts} alerts, and is listed: {row.is_unrepeated}"
             )
+        elif is_answered:
+            Exemption.ANSWERED_ALERT.excuse(provider.scenario.name)
 
 
 def find_unlisted_calls(provider: Provider, saga: SagaProgram, view: SagaView) -> Iterator[str]:
     """Yield a message for each call that a rollback passed and its report omits. A reset makes a run forget calls."""
     scenario = provider.scenario
     was_reset = scenario.interruption == "reset" or scenario.late_reset
-    if view.state is SagaState.CLOSED and not was_reset and saga.name not in provider.operator_undos:
+    if view.state is SagaState.CLOSED and saga.name not in provider.operator_undos:
         listed = " ".join(build_report_from_ledger(view).beside)
         for name in sorted(name for name in list_passed_calls(provider, saga) if name not in listed):
-            yield f"the report does not list the call {name}"
+            if was_reset:
+                Exemption.RESET_FORGETS_CALL.excuse(scenario.name)
+            else:
+                yield f"the report does not list the call {name}"
 
 
 def compare_rows(

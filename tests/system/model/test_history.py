@@ -83,21 +83,19 @@ def test_row_with_other_request_result_or_restoration_is_named() -> None:
 
 
 @pytest.mark.parametrize(
-    ("result", "lossy", "agrees"),
+    ("result", "agrees"),
     [
-        ({"name": "s0"}, True, True),
-        ({"name": "s0"}, False, False),
-        ({"name": "s1"}, True, False),
-        ({"name": "s0", "note": "", "more": 1}, True, False),
+        ({"name": "s0", "note": ""}, True),
+        ({"name": "s0"}, False),
+        ({"name": "s1"}, False),
+        ({"name": "s0", "note": "", "more": 1}, False),
     ],
 )
-def test_shortened_result_agrees_only_after_a_database_outage(
-    result: JsonValue, lossy: bool, agrees: bool
-) -> None:
-    """Where a report may be lost, a person may have told the result in short, but not another one."""
+def test_ledger_must_have_the_whole_result(result: JsonValue, agrees: bool) -> None:
+    """A step returns only once its result is durable, so not even an outage can lose it."""
     found = Histories()
     long: JsonValue = {"name": "s0", "note": ""}
     for each in (ASKED, ("make_thing#1", ORDER, {"state": "applied", "result": long, "changed": True})):
         found.add(each)
     on_record = replace(row(RecordState.APPLIED), key=KEY, request=REQUEST, result=result)
-    assert (not list(found.wrong([on_record], committed=True, taken_over=False, lossy=lossy))) == agrees
+    assert (not list(found.wrong([on_record], committed=True, taken_over=False))) == agrees

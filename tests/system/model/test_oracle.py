@@ -6,6 +6,7 @@ import pytest
 from temporalio.exceptions import ApplicationError
 
 from rescind.reconciliation import Alert, Question, Severity
+from tests.support.exemptions import Exemption, count_exemptions
 from tests.system.model.oracle import Observation, Rule, find_violations, is_original_error
 from tests.system.model.provider import LATE_SECONDS, OUTSIDE_WRITER, Effect, Provider, ProviderCall
 from tests.system.model.scenarios import (
@@ -349,19 +350,44 @@ async def test_held_request_takes_effect_only_within_the_declared_delay(
     assert (len(provider.effects), provider.has_late_calls) == (effects, False)
 
 
-@pytest.mark.parametrize("change", [None, "committed", "waived", "no alert", "no overlap"])
-async def test_undo_may_overwrite_only_an_overlapping_write_that_is_stuck(change):
-    first, second = (_build_program(name, Step(name=f"{name}-0", kind="set", value="y")) for name in "ab")
+_OVERLAP = "read b-0 y, apply a-0 y, apply b-0 y"
+_OVERWRITE = f"{_OVERLAP}, remove a-0 initial"
+
+
+@pytest.mark.parametrize(
+    ("calls", "state", "expected"),
+    [
+        (_OVERWRITE, "stuck", {Exemption.OVERWRITTEN}),
+        (
+            "read b-0 y, apply a-0 y, apply a-1 x, read b-0 y, apply b-0 y, remove a-1 y, remove a-0 initial",
+            "stuck",
+            {Exemption.OVERWRITTEN},
+        ),
+        (f"{_OVERLAP}, remove a-0 y", "stuck", set()),
+        (_OVERWRITE, "committed", {Rule.LOST_WORK}),
+        (_OVERWRITE, "waived", {Rule.LOST_WORK}),
+        (_OVERWRITE, "no alert", {Rule.STALL}),
+        ("apply a-0 y, read b-0 y, apply b-0 y, remove a-0 initial", "stuck", {Rule.LOST_WORK}),
+        (f"{_OVERLAP}, remove a-0 x", "stuck", {Rule.LOST_WORK}),
+        # The calls a-0 and b-0 overlap, but it is the undo of an earlier or a later call that removes the value.
+        (f"apply a-1 x, {_OVERLAP}, remove a-0 y, remove a-1 initial", "stuck", {Rule.LOST_WORK}),
+        (f"{_OVERLAP}, apply a-1 x, remove a-1 z, remove a-0 initial", "stuck", {Rule.LOST_WORK}),
+    ],
+)
+async def test_undo_may_overwrite_only_an_overlapping_write_that_is_stuck(calls, state, expected):
+    """Each call has the form `ACTION STEP VALUE`, and `state` is that of b-0."""
+    steps = [Step(name=name, kind="set", value="y") for name in ("a-0", "a-1", "b-0")]
+    first, second = _build_program("a", *steps[:2]), _build_program("b", steps[2])
     provider = Provider(Scenario(name="n1", first=first, second=second))
     provider.effects.append(Effect(ProviderCall(action="apply", step=OUTSIDE_WRITER, value="initial"), 0))
-    calls = [("read", "b-0", "y"), ("apply", "a-0", "y")][:: -1 if change == "no overlap" else 1]
-    for action, step, value in [*calls, ("apply", "b-0", "y"), ("remove", "a-0", "initial")]:
+    for action, step, value in map(str.split, calls.split(", ")):
         await provider.handle(
             ProviderCall(action=action, step=step, key=step, value=value, expected=provider.record)
         )
-    provider.alerts["b"] = set() if change == "no alert" else {"b-0"}
-    provider.waived = {"b-0"} if change == "waived" else set()
-    outcome = "committed" if change == "committed" else "incomplete"
-    violations = find_violations(provider, {"a": Observation("undone", 9), "b": Observation(outcome, 9)})
-    expected = {None: set(), "no alert": {Rule.STALL}}.get(change, {Rule.LOST_WORK})
-    assert {each.rule for each in violations} & {Rule.LOST_WORK, Rule.STALL} == expected
+    provider.alerts["b"] = set() if state == "no alert" else {"b-0"}
+    provider.waived = {"b-0"} if state == "waived" else set()
+    outcome = "committed" if state == "committed" else "incomplete"
+    with count_exemptions(None) as excused:
+        violations = find_violations(provider, {"a": Observation("undone", 9), "b": Observation(outcome, 9)})
+    rules = {each.rule for each in violations} & {Rule.LOST_WORK, Rule.STALL}
+    assert rules | {exemption for exemption, _ in excused} == expected

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 
+from tests.support.exemptions import Exemption
 from tests.system.providers.cells import Cell
 from tests.system.providers.fakes import Entry, Party, Provider
 
@@ -105,6 +106,8 @@ def find_violations(cell: Cell, provider: Provider, claims: Mapping[Party, Claim
         else:
             is_noted = harm.kind is Kind.DUPLICATE and claim.may_be_duplicate
             is_allowed = claim.is_escalated or claim.is_unverified or is_noted
+            if is_allowed and not (harm.kind is Kind.LEFT_BEHIND and claim.is_escalated):
+                Exemption.WEAK_DECLARATION.excuse(cell.name)
         violations.update([] if is_allowed else [harm.kind])
     escalated = {party for party, claim in claims.items() if claim.is_escalated}
     if cell.declared.is_recommended and escalated - ({"own"} if may_escalate else set()):

@@ -5,6 +5,7 @@ CI runs a fixed sample of the cells, and the release check the others. Only the 
 
 import pytest
 
+from tests.support.exemptions import count_exemptions
 from tests.system.providers.cells import Cell, draw_sample, list_cells
 from tests.system.providers.runner import Run, run_cells
 
@@ -25,6 +26,7 @@ async def runs(request: pytest.FixtureRequest, stack_environment: dict[str, str]
 
 
 @pytest.mark.parametrize("cell", CELLS, ids=lambda cell: cell.name)
+@count_exemptions("provider cells")
 def test_cell_leaves_the_state_that_its_reports_claim(cell: Cell, runs: dict[Cell, Run]) -> None:
     """The judge sees only the provider and the reports."""
     if runs[cell].violations:

@@ -1,9 +1,11 @@
 """What must hold in every state and for every call. Each check yields the guarantees that are broken."""
 
 from collections.abc import Iterator
+from functools import partial
 
 from tests.rescind.ledger.orders.database import Rows
 from tests.rescind.ledger.orders.model import Answer, Event, World
+from tests.support.exemptions import Exemption
 
 DUPLICATE = "a step took effect twice, although no attempt was late"
 FALSE_CLEAN = "a step counts as absent or undone while its effect remains or can still arrive"
@@ -22,15 +24,16 @@ def check_state(world: World, rows: Rows) -> Iterator[str]:
     attempts, effects = dict(enumerate(world.attempts, 1)), world.effects
     has_late_attempt = any(attempt.is_late for attempt in world.attempts)
     # The ledger can know what a late attempt has caused only once the attempts have reported.
-    is_informed = not has_late_attempt or all(attempt.report for attempt in world.attempts)
+    is_unaware = has_late_attempt and not all(attempt.report for attempt in world.attempts)
     may_arrive = any(attempt.is_in_flight and attempt.result is None for attempt in world.attempts)
     created = sum(attempt.result == n for n, attempt in attempts.items())
-    if created > 1 and not has_late_attempt:
+    excuse = partial(Exemption.LATE_WORKER.excuse, (world, rows))
+    if created > 1 and not (has_late_attempt and excuse()):
         yield DUPLICATE
     is_cleared = rows.state in ("absent", "undone")
-    if is_informed and is_cleared and (effects or may_arrive):
+    if is_cleared and (effects or may_arrive) and not (is_unaware and excuse()):
         yield FALSE_CLEAN
-    if is_informed and rows.status == "done" and len(effects) != world.sealed_steps:
+    if rows.status == "done" and len(effects) != world.sealed_steps and not (is_unaware and excuse()):
         yield FALSE_COMMIT
     if (rows.status == "undone" and not is_cleared) or (rows.saga_state == "unwinding" and is_cleared):
         yield WRONG_STATUS

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from tests.rescind.ledger.orders.database import SAGA
 from tests.rescind.ledger.orders.pivot_calls import BILLS, DEPOSIT, WITHDRAW, Calls
 from tests.rescind.ledger.orders.pivot_search import EXPIRE, Answer, Event, Ledger, Model, build_event
+from tests.support.exemptions import Exemption
 
 WRONGFUL_ROLLBACK = "a rollback has begun without an operator, although the pivot may have an effect"
 WRONGFUL_REFUND = (
@@ -124,9 +125,13 @@ def check_transfer(world: Transfer, ledger: Ledger) -> Iterator[str]:
     is_decided = world.is_waived and (world.is_undo_requested or world.is_retry_requested)
     if world.is_refunding and world.may_be_deposited and not is_decided:
         yield WRONGFUL_REFUND
+    elif world.is_refunding and world.is_deposited and not is_decided:
+        Exemption.LATE_WORKER.excuse((world, ledger))
     is_rolling_back = ledger.state in ("unwinding", "closed") and not world.is_undo_requested
     if is_rolling_back and world.may_be_deposited and not world.is_late:
         yield WRONGFUL_ROLLBACK
+    elif is_rolling_back and world.is_deposited:
+        Exemption.LATE_WORKER.excuse((world, ledger))
     if ledger.pivot and (world.has_stopped or "in_doubt" in ledger.steps) and ledger.status == "running":
         yield SILENT_STOP
 

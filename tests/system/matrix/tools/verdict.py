@@ -7,6 +7,7 @@ from pathlib import Path
 
 from embedded.world import World, difference
 from rescind import RecordState, SagaState
+from tests.support.exemptions import Exemption, count_exemptions
 from tests.system.matrix.judgement import Judgement
 from tests.system.matrix.tools.cells import Cell
 from tests.system.matrix.tools.harness import Batch, Ended, run_cells
@@ -49,7 +50,8 @@ async def run_matrix(
     cells: Sequence[Cell], stack: dict[str, str], folder: Path, engine: Path | None
 ) -> Judgement[Verdict]:
     """Run and judge these cells."""
-    return judge_all(await run_cells(cells, stack, folder, engine))
+    with count_exemptions("matrix cells"):
+        return judge_all(await run_cells(cells, stack, folder, engine))
 
 
 def judge_all(batch: Batch) -> Judgement[Verdict]:
@@ -116,6 +118,8 @@ def _judge(ended: Ended, left: Sequence[str], had: History) -> Verdict:
     effects = had.effects(case, ended.keys)
     mails = had.mails_of(case) if case.cell.tool is Subject.EMAIL else []
     repeats = len(mails) - len({each["message_id"] for each in mails})
+    if repeats:
+        Exemption.RESENT_EMAIL.excuse(case.cell.name)
     if case.cell.tool in READS and report is not None:
         return _judge_read(ended, left)
     if report is None or len(report.steps) != 1:

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import psycopg
 
 from rescind._core.recovery._history import Role, SagaActivity
+from tests.support.exemptions import Exemption
 from tests.system.model.cuts.moments import get_key
 from tests.system.model.cuts.recording import Entry
 
@@ -91,11 +92,11 @@ class View(NamedTuple):
 
 
 class Finding(NamedTuple):
-    """A harm to a step or a saga. With a `limit`, no history could have prevented it."""
+    """A harm to a step or a saga. With a `limit`, it is excused."""
 
     harm: str
     subject: str
-    limit: str | None = None
+    limit: Exemption | None = None
 
 
 def read_view(database: psycopg.Connection[Any]) -> View:
@@ -228,7 +229,7 @@ class Comparison:
         last = max(calls, key=lambda each: each.scheduled_at or each.last_active, default=None)
         return last.role if last and last.ending in (None, "timed_out", "canceled") else None
 
-    def _find_step_limit(self, key: str, harm: str) -> str | None:
+    def _find_step_limit(self, key: str, harm: str) -> Exemption | None:
         """Look for a lost write that causes this harm, and was made after all of the step's activities had ended."""
         ends = [each.last_active for each in self._list_calls(key)]
         unseen = {
@@ -239,12 +240,10 @@ class Comparison:
             if entry.event.endswith("begin") or "state" in entry.body["effect"]  # a retry changes no state
         }
         if unseen & {"begin", "undo_begin"} and not self._find_unfinished(key):
-            return "a local activity whose workflow task had not ended"
-        return (
-            "an outcome reported after its activity had ended" if unseen & {"finish", "undo_finish"} else None
-        )
+            return Exemption.LOST_QUICK_CALL
+        return Exemption.LOST_LATE_OUTCOME if unseen & {"finish", "undo_finish"} else None
 
-    def _find_detection_limit(self, key: str) -> str | None:
+    def _find_detection_limit(self, key: str) -> Exemption | None:
         """A history shows declared conflict detection, but not the detection that a before-image turned on."""
         found = self.found.steps.get(key, StepState())
         is_lost = not found.row.get("detects_conflicts") and any(
@@ -252,9 +251,9 @@ class Comparison:
             for entry in self.lost
             if entry.event == "remember" and entry.body.get("key") == key
         )
-        return "the conflict detection that was recorded with a lost before-image" if is_lost else None
+        return Exemption.LOST_DETECTION if is_lost else None
 
-    def _find_isolation_limit(self, *sagas: str) -> str | None:
+    def _find_isolation_limit(self, *sagas: str) -> Exemption | None:
         """Locks and conflicts depend on what the steps of these sagas have recorded about their resources."""
         for key, true in self.true.steps.items():
             found = self.found.steps.get(key, StepState())
@@ -262,7 +261,7 @@ class Comparison:
                 true.row[column] and not found.row.get(column) for column in ("resources", "fingerprint")
             ):
                 if found.lacks_settings and not found.row["resources"]:
-                    return "the resources of a rebuilt step, which need its tool"
+                    return Exemption.REBUILT_RESOURCES
                 if not found.row and (limit := self._find_step_limit(key, "call forgotten")):
                     return limit
         return None

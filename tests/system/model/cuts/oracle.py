@@ -19,6 +19,7 @@ from rescind._core.failover._ledger_rebuild import LedgerRebuilder
 from rescind._core.recovery._history import Role, SagaActivity
 from rescind.ledger import Ledger
 from rescind.recovery import reconcile_restored_ledger
+from tests.support.exemptions import Exemption, count_exemptions
 from tests.support.postgres_cluster import DurablePostgres
 from tests.system.model.cuts.judge import Comparison, Finding, View, find_changed_steps, read_view
 from tests.system.model.cuts.moments import Moment, Timeline, get_key, read_timelines
@@ -28,7 +29,6 @@ Mode = Literal["forced", "killed", "restore", "lossless"]
 
 _LOSSY_MODES: list[Mode] = ["forced", "forced", "killed", "restore"]
 _CUTS_PER_VACUUM = 20
-_UNCOUNTED_ATTEMPTS = "an activity that ended while it waited, and may have had an attempt"
 _INSERTS = "".join(
     f"insert into {name} select (r::{name}).* from jsonb_array_elements_text($1 -> '{name}') as r "
     "on conflict do nothing;"
@@ -113,6 +113,7 @@ async def compare_cuts(recording: Recording, client: Client, count: int, seed: i
     with (
         DurablePostgres("fsync=off") as server,
         psycopg.connect(server.dsn(), autocommit=True, options=options) as database,
+        count_exemptions("cuts"),
     ):
         async with _MortalLedger(server.install_ledger(), connections=1, keys=recording.keys) as ledger:
             [(deletes,)] = database.execute(_DELETES).fetchall()
@@ -163,7 +164,7 @@ class _Oracle:
         if mode == "lossless":
             assumed = _find_assumed_calls(timeline, activities, found) - true.steps.keys()
             findings += [
-                each._replace(limit=_UNCOUNTED_ATTEMPTS) if each.subject in assumed else each
+                each._replace(limit=Exemption.ASSUMED_ATTEMPT) if each.subject in assumed else each
                 for each in find_changed_steps(true, found, "changed without a loss")
             ]
             findings += [Finding("handed over without a loss", key) for key in handed_over]
@@ -221,7 +222,8 @@ class _Oracle:
             f"harmful cuts, {cut.mode}": harms,
         }
         self.verdict.counts.update(name for name, is_true in facts.items() if is_true)
-        self.verdict.counts.update({f"limit: {finding.limit}" for finding in findings if finding.limit})
+        for limit in (finding.limit for finding in findings if finding.limit):
+            limit.excuse(self.verdict.counts["cuts"])
         self.verdict.counts.update(f"harm: {harm}" for harm in harms)
         size = 2 * len(cut.moment.copies) - cut.position
         for harm, finding in harms.items():

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
+from typing import Any
 
 from temporalio.api.history.v1 import HistoryEvent
 from temporalio.client import Client
@@ -9,6 +10,7 @@ from temporalio.client import Client
 from rescind import RecordState
 from rescind._core.approvals._payloads import REQUEST_APPROVAL_ACTIVITY, REQUEST_DECISION_ACTIVITY
 from rescind.ledger import SagaView
+from tests.support.exemptions import Exemption
 from tests.system.model.driver import Driver, Servers
 from tests.system.model.oracle import PENDING_RULES, Observation, Rule, Violation
 from tests.system.model.pivots.oracle import End, can_reject_retry, find_pivot_violations
@@ -38,6 +40,23 @@ def compare_steps(provider: Provider, saga: SagaProgram, view: SagaView | None) 
         yield Violation(Rule.UNDONE_TWICE, message)
 
 
+def lacks_undone_step(provider: Provider, saga: SagaProgram, view: SagaView, reset_at: int) -> bool:
+    """Return whether a run's commit was refused while it relied on a step that a savepoint undid before its reset.
+
+    The stored report has the run's own view of its steps, and its error even if the workflow has caught that.
+    """
+    report: Any = view.report
+    if not report or "was not sealed" not in str(report["error"]):
+        return False
+    groups = (group for group in saga.groups if group.kind == "alternative")
+    undone = {step.name for group in groups for step in group.steps if step not in group.fallback}
+    undone &= {each.call.step for each in provider.effects if 0 < (each.removed_at or 0) <= reset_at}
+    undone -= {each.call.step for each in provider.live_effects}
+    applied = tuple(f"/{step['step']}" for step in report["steps"] if step["state"] == "applied")
+    relied_on = [row.request for row in view.effects if row.key.endswith(applied)]
+    return not undone.isdisjoint(find_step_names(relied_on))
+
+
 class PivotDriver(Driver):
     """The operator also attends to a running workflow. Without an alert they do nothing, and the scenario stalls."""
 
@@ -48,8 +67,8 @@ class PivotDriver(Driver):
         [self._saga] = scenario.sagas
         self.operator = PivotOperator(client, self.provider, self._saga)
         self._end: End | None = None
-        self._excused_interruptions = 0
-        self._was_reset_after_rollback = self._lacks_undone_step = False
+        self._excused_interruptions = self._reset_at = 0
+        self._may_be_refused = False
 
     def judge(self) -> list[Violation]:
         """Return the current violations."""
@@ -91,8 +110,11 @@ class PivotDriver(Driver):
         self._note_disruption(f"{self._end} with a pivot")
         if self.scenario.late_reset and self._end == "committed":
             await self._reset_and_wait()
-            if self._saga.is_repeatable and self.observations[self._saga.name].outcome != "committed":
+            has_failed = self.observations[self._saga.name].outcome != "committed"
+            if has_failed and self._saga.is_repeatable:
                 self._contradict(Rule.WRONG_OUTCOME, "the saga was committed, but its reset has failed")
+            elif has_failed:
+                Exemption.RESET_DIVERGES.excuse(self.scenario.name)
         self.provider.interrupt = None
         await (self._interruption or self._cause_outage())
         self._have_all_closed = True
@@ -113,7 +135,7 @@ class PivotDriver(Driver):
             return
         if not view.pivot:
             await self.operator.decide(view)
-        elif view.has_stopped and not self._has_cause_to_stop():
+        elif view.has_stopped and not self._has_cause_to_stop(view):
             self._contradict(
                 Rule.WRONG_OUTCOME, "the saga is unfinished, although nothing has stopped its block"
             )
@@ -122,12 +144,18 @@ class PivotDriver(Driver):
             return
         await asyncio.sleep(_POLL_SECONDS)
 
-    def _has_cause_to_stop(self) -> bool:
+    def _has_cause_to_stop(self, view: SagaView) -> bool:
         """A reset must continue the saga. It does not repeat an interruption, but can repeat a failure."""
         assert self._saga.pivot
         is_interrupted = self._count_interruptions() > self._excused_interruptions
         has_failed = not self._saga.can_commit or can_reject_retry(self._saga.pivot)
-        return is_interrupted or has_failed or self.operator.has_rejected or self._lacks_undone_step
+        if is_interrupted or has_failed or self.operator.has_rejected:
+            return True
+        return (
+            self._may_be_refused
+            and lacks_undone_step(self.provider, self._saga, view, self._reset_at)
+            and Exemption.RESET_LACKS_STEP.excuse(self.scenario.name)
+        )
 
     def _count_interruptions(self) -> int:
         return self.disruptions["cancel"] + self.disruptions["terminate"]
@@ -136,11 +164,7 @@ class PivotDriver(Driver):
         async with self._interrupting:
             self._excused_interruptions, self.operator.has_rejected = self._count_interruptions(), False
             self._has_first_closed = False
-            removed = {effect.call.step for effect in self.provider.effects if effect.removed_at}
-            alternatives = (group for group in self._saga.groups if group.kind == "alternative")
-            self._was_reset_after_rollback = any(
-                step.name in removed for group in alternatives for step in group.steps
-            )
+            self._reset_at = len(self.provider.log)
             await self._reset(before=_may_stop_saga)
         self._note_disruption("reset after the pivot")
         await self._wait_until_closed()
@@ -152,8 +176,7 @@ class PivotDriver(Driver):
     def _check_failure(self, error: BaseException | None) -> None:
         """A reset does not redo what a savepoint has undone. `_check_outcome` judges any other failure."""
         # A workflow that catches its failure does not show the reason.
-        may_be_refused = "was not sealed" in str(error) or self.scenario.first.catches_failures
-        self._lacks_undone_step = self._was_reset_after_rollback and may_be_refused
+        self._may_be_refused = "was not sealed" in str(error) or self.scenario.first.catches_failures
 
     def _check_outcome(self) -> None:
         """A reset that overtakes the commit can fail although the saga stays committed."""

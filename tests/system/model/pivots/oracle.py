@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Literal, TypeAlias
 
 from rescind.reconciliation import Alert
+from tests.support.exemptions import Exemption
 from tests.system.model.oracle import Rule, Violation, check_confirmations
 from tests.system.model.provider import Effect, Provider, is_about_unfinished_saga
 from tests.system.model.scenarios import PENDING_ALERT_SECONDS, SagaProgram, Step
@@ -66,6 +67,7 @@ class _Oracle:
 
     def check(self, end: End | None) -> Iterator[Violation]:
         yield from self._check_duplicates()
+        yield from self._check_refunds()
         yield from self._check_undos()
         yield from self._check_alerts()
         yield from self._check_pending_pivot()
@@ -87,12 +89,16 @@ class _Oracle:
                 was_undone = (first.removed_at or math.inf) < second.applied_at
                 if not (was_undone and name in self._later and can_fail_in_part(step)):
                     yield Violation(Rule.DUPLICATE, f"{name} took effect twice")
-            # A lookup by key never sees manual work. Its refund is repeated as without one, and the report must say so.
-            visible = [
-                effect for effect in self._get_effects(name) if not effect.call.key.startswith("manual-")
-            ]
-            if step.has_lookup and any(effect.refunds > 1 for effect in visible):
-                yield Violation(Rule.UNDONE_TWICE, f"{name} was refunded twice")
+
+    def _check_refunds(self) -> Iterator[Violation]:
+        """A lookup by key never sees manual work. Its refund is repeated as without one, and the report must say so."""
+        for call in (effect.call for effect in self._effects if effect.refunds > 1):
+            if not self._steps[call.step].has_lookup:
+                Exemption.BLIND_REFUND.excuse(self._provider.scenario.name)
+            elif call.key.startswith("manual-"):
+                Exemption.MANUAL_REFUND.excuse(self._provider.scenario.name)
+            else:
+                yield Violation(Rule.UNDONE_TWICE, f"{call.step} was refunded twice")
 
     def _check_undos(self) -> Iterator[Violation]:
         """The pivot counts even if its request arrived after the undo, because until then it may have taken effect."""

@@ -9,10 +9,11 @@ from rescind import SagaState
 from rescind.ledger import SagaView
 from rescind.reconciliation import reconciliation_id
 from tests.rescind.sagas import Handle
+from tests.support.exemptions import Exemption
 from tests.system.harness import ignore_closed_workflow
 from tests.system.model.driver import Driver, Servers
 from tests.system.model.oracle import Observation, Rule, Violation
-from tests.system.model.pivots.driver import compare_steps
+from tests.system.model.pivots.driver import compare_steps, lacks_undone_step
 from tests.system.model.pivots.oracle import End, can_reject_retry
 from tests.system.model.pivots.series_oracle import (
     find_plain_text,
@@ -41,6 +42,8 @@ class SeriesDriver(Driver):
         self._awaited: set[str] = set()
         self._stopped_at: dict[str, float] = {}
         self._promised: set[str] = set()  # the sagas that `resume` should bring to their commit
+        self._warned_of_undo: set[str] = set()
+        self._limits: dict[str, Exemption] = {}  # why a promised saga may be unfinished again
         self._reading = asyncio.Lock()
 
     def judge(self) -> list[Violation]:
@@ -145,6 +148,10 @@ class SeriesDriver(Driver):
             operator.can_reset = self._has_first_closed and saga in self.scenario.first.sagas
             if view.has_stopped and not self._is_due(saga):
                 continue
+            if saga.name in self._warned_of_undo and lacks_undone_step(
+                self.provider, saga, view, self.provider.resumed[saga.name]
+            ):
+                self._limits[saga.name] = Exemption.RESET_LACKS_STEP
             if await operator.decide_forward(view, is_closed=view.has_stopped) and await self._resume(saga):
                 return True
         return False
@@ -176,11 +183,15 @@ class SeriesDriver(Driver):
         self._was_reset, self._has_first_closed = True, False
         self._awaited.clear()
         self._stopped_at.clear()
-        has_warned = plan.recomputed_steps and any(step.has_random_argument for step in saga.steps)
-        if scenario.interruption == "cancel":  # a savepoint's rollback then follows every usable point
-            has_warned = has_warned or any("was undone" in warning for warning in plan.warnings)
+        self._limits.pop(saga.name, None)
+        self._warned_of_undo.discard(saga.name)
+        if plan.recomputed_steps and any(step.has_random_argument for step in saga.steps):
+            self._limits[saga.name] = Exemption.RECOMPUTED_ARGUMENT
+        # After a cancellation, a savepoint's rollback follows every usable point.
+        if scenario.interruption == "cancel" and any("was undone" in warning for warning in plan.warnings):
+            self._warned_of_undo.add(saga.name)
         can_fail = any(step.undo_faults or can_reject_retry(step) for step in saga.steps)
-        if saga.can_commit and not (has_warned or can_fail):
+        if saga.can_commit and not can_fail:
             self._promised.add(saga.name)
         else:
             self._promised.discard(saga.name)
@@ -215,7 +226,10 @@ class SeriesDriver(Driver):
         if name in provider.reported_commits and end != "committed":
             self._contradict(Rule.WRONG_OUTCOME, f"the workflow has committed {name}, which is {end}")
         if name in self._promised and name in provider.finished and not self._operators[name].has_rejected:
-            self._contradict(Rule.WRONG_OUTCOME, f"{name} was resumed, but was then unfinished again")
+            if limit := self._limits.get(name):
+                limit.excuse(self.scenario.name)
+            else:
+                self._contradict(Rule.WRONG_OUTCOME, f"{name} was resumed, but was then unfinished again")
         seen = self.observations[name]
         if seen.outcome == "undone" and not (self._was_reset and end == "committed"):
             steps = {step.name for step in saga.steps} - provider.waived

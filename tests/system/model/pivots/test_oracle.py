@@ -1,11 +1,13 @@
 """The oracle for pivots rejects each kind of wrong history, and accepts the nearest correct one."""
 
 from datetime import UTC, datetime
+from unittest.mock import Mock
 
 import pytest
 
 from rescind.reconciliation import Alert, OpenLine, Question, Severity
 from tests.system.model.oracle import Rule
+from tests.system.model.pivots.driver import lacks_undone_step
 from tests.system.model.pivots.oracle import End, find_pivot_violations
 from tests.system.model.provider import Provider, ProviderCall
 from tests.system.model.scenarios import Group, Program, SagaProgram, Scenario, Step
@@ -81,3 +83,38 @@ async def test_only_a_refund_that_the_lookup_cannot_see_may_be_repeated(key: str
     for action in ("apply", "remove", "remove"):
         await provider.handle(ProviderCall(action=action, step=step.name, key=key))
     assert {violation.rule for violation in find_pivot_violations(provider, saga, "undone")} == rules
+
+
+_REFUSED = "the saga was not sealed: the applied effects in the ledger differ from those of this run"
+
+
+@pytest.mark.parametrize(
+    ("events", "relied_on", "error", "is_excused"),
+    [
+        ("apply hold, remove hold, reset", "hold", _REFUSED, True),
+        ("apply hold, remove hold, reset, apply mail", "hold", _REFUSED, True),
+        ("apply hold, remove hold, reset", "hold", "another error that the workflow caught", False),
+        ("apply hold, remove hold, reset, apply bill", "bill", _REFUSED, False),
+        ("apply hold, remove hold, reset, apply hold", "hold", _REFUSED, False),
+        ("apply bill, remove bill, reset", "bill", _REFUSED, False),
+        ("apply hold, reset, remove hold", "hold", _REFUSED, False),
+    ],
+)
+async def test_reset_may_fail_only_at_a_commit_that_relies_on_an_undone_step(
+    events: str, relied_on: str, error: str, is_excused: bool
+) -> None:
+    """`hold` is in a savepoint, `bill` is its fallback, and `mail` follows them."""
+    groups = [Group(kind="sequence", members=[_STEPS[name]]) for name in ("ship", "mail")]
+    groups.insert(1, Group(kind="alternative", members=[_STEPS["hold"]], fallback=[_STEPS["bill"]]))
+    saga = SagaProgram(name="n1-a-0", groups=groups, ending="commit", pivot=_STEPS["ship"])
+    provider = Provider(Scenario(name="n1", first=Program(shape="one saga", layout="single", sagas=[saga])))
+    reset_at = 0
+    for action, *names in map(str.split, events.split(", ")):
+        if action == "reset":
+            reset_at = len(provider.log)
+        else:
+            await provider.handle(ProviderCall(action=action, step=_STEPS[names[0]].name, key=names[0]))
+    steps = [{"step": name, "state": "applied" if name == relied_on else "undone"} for name in _STEPS]
+    rows = [Mock(key=f"n1/{name}", request={"step": step.name}) for name, step in _STEPS.items()]
+    view = Mock(report={"error": error, "steps": steps}, effects=rows)
+    assert lacks_undone_step(provider, saga, view, reset_at) == is_excused

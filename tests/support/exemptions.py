@@ -1,0 +1,93 @@
+"""The outcomes that a judge accepts only because of a documented limit, and a plugin that prints their counts."""
+
+from collections import Counter
+from collections.abc import Hashable, Iterator
+from contextlib import contextmanager
+from enum import Enum, unique
+
+import pytest
+
+_LOST_WRITES = "backup.md#what-cannot-be-recovered"
+_TOOL_LIMITS = "ready-made-tools.md#limits-to-know-first"
+
+
+@unique
+class Exemption(Enum):
+    """What is accepted, and the passage of the manual that states the limit."""
+
+    # These three hide faults of the engine. Delete each together with its fault.
+    MANUAL_REFUND = "manual work is refunded twice", "runbook.md#do-a-steps-work-manually"
+    RESET_LACKS_STEP = "a reset run lacks an undone step", "runbook.md#resume-a-stopped-workflow"
+    REBUILT_RESOURCES = "a rebuilt step lacks its resources or effect ID", _LOST_WRITES
+
+    BLIND_CALL = "a call without a key or lookup acts twice", "evidence.md#the-shortest-declaration"
+    BLIND_REFUND = "a refund without a key or lookup acts twice", "evidence.md#a-refunds-response-is-lost"
+    WEAK_DECLARATION = "a weak declaration does reported harm", "evidence.md#the-shortest-declaration"
+    REFUNDED_PAYMENT = "a saga commits on a refunded payment", "evidence.md#it-deduplicates-by-your-own-key"
+    AGENT_REFUND = "an agent's refund doubles an undo", "differences.md#own-calls-to-a-compensation"
+    LATE_COPY = "a request's late copy follows its undo", "rules.md#a-stated-provider-delay"
+    LATE_WORKER = "a worker acts after its deadline", "guarantees.md#ledger-and-providers"
+    OVERWRITTEN = "an undo overwrites an overlapping write", "guarantees.md#guarantees-and-limitations"
+    UNDO_ORDER = "a reset or a timeout changes the undo order", "long-sagas.md#large-rollbacks"
+    UNUSED_REVISION = "ECS keeps an unused revision", _TOOL_LIMITS
+    RESENT_EMAIL = "an email comes again with its Message-ID", _TOOL_LIMITS
+
+    SECOND_NOTICE = "a second notice names more calls", "rules.md#when-a-check-is-requested"
+    ANSWERED_ALERT = "an alert crosses an operator's decision", "runbook.md#an-undo-that-was-not-repeated"
+    ORIGINAL_ERROR = "a saga fails with its block's own error", "errors.md#exceptions"
+
+    RESET_DIVERGES = "a sealed saga fails after a reset", "backup.md#reset-a-workflow"
+    RESET_FORGETS_CALL = "a report omits a call after a reset", "guarantees.md#undeclared-calls"
+    RECOMPUTED_ARGUMENT = "a resumed call has a new random argument", "rules.md#resuming-and-holding"
+
+    LOST_QUICK_CALL = "a repair misses a quick step or its undo", _LOST_WRITES
+    LOST_LATE_OUTCOME = "a repair misses an outcome that was reported late", _LOST_WRITES
+    LOST_DETECTION = "conflict detection is lost with a before-image", _LOST_WRITES
+    ASSUMED_ATTEMPT = "a repair assumes an attempt of a waiting activity", _LOST_WRITES
+
+    def __init__(self, outcome: str, link: str) -> None:
+        self.outcome, self.link = outcome, link
+
+    def excuse(self, case: Hashable) -> bool:
+        """Note a case that would otherwise fail, and return True. In a condition, this call must come last."""
+        if _blocks:
+            _blocks[-1].add((self, case))
+        return True
+
+
+_blocks: list[set[tuple[Exemption, Hashable]]] = []
+_totals = Counter[tuple[str, str]]()
+
+
+@contextmanager
+def count_exemptions(unit: str | None) -> Iterator[set[tuple[Exemption, Hashable]]]:
+    """Count each case that is excused in this block once, however often it is judged. Nothing counts outside one.
+
+    `unit` says what the cases are, such as "cuts". With None, they stay out of the run's summary.
+    """
+    _blocks.append(excused := set[tuple[Exemption, Hashable]]())
+    try:
+        yield excused
+    finally:
+        _blocks.pop()
+        if unit:
+            _totals.update((exemption.name, unit) for exemption, _ in excused)
+
+
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    if hasattr(session.config, "workeroutput"):
+        session.config.workeroutput["exemptions"] = dict(_totals)
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_testnodedown(node) -> None:
+    """A crashed xdist worker has no output, and an interrupted one is reported twice."""
+    _totals.update(getattr(node, "workeroutput", {}).pop("exemptions", {}))
+
+
+def pytest_terminal_summary(terminalreporter) -> None:
+    if _totals:
+        terminalreporter.section("exemptions that applied")
+    for (name, unit), count in sorted(_totals.items()):
+        exemption = Exemption[name]
+        terminalreporter.line(f"{count:6} {unit:15} {name}: {exemption.outcome} (docs/{exemption.link})")
