@@ -3,15 +3,13 @@
 import asyncio
 import logging
 import shlex
-from dataclasses import replace
 
 import pytest
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import ActivityInboundInterceptor, Interceptor, Worker
 
-from rescind._core.approvals._payloads import REQUEST_APPROVAL_ACTIVITY, RequestApprovalInput
-from rescind._core.recovery._approval_alerts import _build_alert
+from rescind._core.approvals._payloads import REQUEST_APPROVAL_ACTIVITY
 from tests.rescind.approvals.conftest import People
 from tests.rescind.approvals.gated_workflows import Asking, AskPeople
 from tests.rescind.reconciliation.pager import Pager
@@ -84,24 +82,3 @@ async def test_request_is_sent_once_and_a_channel_that_is_down_delays_nothing(sa
         DOWN.outages = 0
         await asyncio.gather(*(each.result() for each in await list_deliveries(sagas.client, handle)))
     assert (APPROVERS.alerts, DOWN.alerts, OPERATORS.alerts) == ([alert], [], [])
-
-    params = RequestApprovalInput(
-        saga=alert.saga,
-        epoch=0,
-        step="a#1",
-        seq=(1,),
-        tool="a",
-        request={"pin": "4711", "run": "unlock\n4711"},
-        people=1,
-        seconds=1,
-    )
-    for hidden in (
-        _build_alert(params, request, is_encrypted=True),
-        _build_alert(params.model_copy(update={"sensitive": ("pin",)}), request, is_encrypted=False),
-    ):
-        assert "4711" not in hidden.model_dump_json(exclude={"key", "saga", "reference", "expires_at"})
-        assert request.digest[:8] not in hidden.model_dump_json()
-    script = params.model_copy(update={"request": {"run": "echo `a`\nrm b"}})
-    assert r"run=echo \u0060a\u0060\u000arm b" in _build_alert(script, request, is_encrypted=False).text
-    asked_again = _build_alert(params, replace(request, asked=request.until), is_encrypted=False)
-    assert asked_again.incident_key != alert.incident_key

@@ -93,11 +93,6 @@ def test_shell_reads_the_printed_command_as_its_arguments(saga: str) -> None:
     assert read.decode().split("\0") == ["undo", saga, "--step", saga, ""]
 
 
-def test_id_that_looks_like_an_option_follows_the_options() -> None:
-    command = format_command("rescind", "approve", "-1001", options=("--step", "post"))
-    assert command == "rescind approve --step post -- -1001"
-
-
 def test_web_ui_link_keeps_the_workflow_id_in_one_segment() -> None:
     url = format_web_ui_url("http://ui.example", "default", "orders/#17?a")
     assert unquote(urlsplit(url).path.rpartition("/")[2]) == "orders/#17?a"

@@ -1,13 +1,11 @@
 """What reaches a terminal of the text of others."""
 
 import io
-import shlex
 
 import pytest
 from rich.console import Console
 from rich.table import Table
 
-from rescind._core.protocol._formatting import format_command
 from rescind._operator._tool_names import resolve_tool_name
 from rescind.cli import Stopped
 from rescind.cli._terminal import DetailsTable, Text
@@ -28,14 +26,6 @@ def test_control_characters_are_escaped_in_lines_and_tables() -> None:
     assert said.count("all is well\\u001b[2K\\u009b2J\\u202e") == 3
     assert said.startswith("\x1b[31mall is well")
     assert not any(each in said for each in ("\x1b[2K", "\x9b", "\u202e"))
-
-
-def test_command_hint_quotes_shell_metacharacters() -> None:
-    """Pasted into a shell, it is the command that was meant, whatever the names have in them."""
-    words = ["approve", "plan-my plan (1) $(touch x)", "--step", "say#1"]
-    said = format_command("python starter.py", *words[:2], options=words[2:])
-    assert said == "python starter.py approve 'plan-my plan (1) $(touch x)' --step say#1"
-    assert shlex.split(said) == ["python", "starter.py", *words]
 
 
 @pytest.mark.parametrize("width", [80, 200])

@@ -297,10 +297,19 @@ class Script:
         )
         return [saga for saga, _ in steps]
 
+    async def replace_name(self, other: str) -> None:
+        """Record that the step has a generated ID, and has replaced the effect of the `other` saga's step."""
+        key = f"{self._get_id(other).partition('/')[2]}/{self.step}"
+        await self._call("record_fact", "new_name", {"lead": HOUR, "generated_ids": 1, "replaced": [key]})
+
     async def undo(self, outcome: str = "undone", **options: Any) -> Any:
         """Make a whole undo attempt."""
         assert isinstance(await self._call("undo_begin"), UndoGo)
         return await self._call("undo_finish", outcome, **options)
+
+    async def approve_under(self, policy: str, who: str = "anna") -> Any:
+        """Approve as an operator whom this policy has verified."""
+        return await self._call("decide", "approve", who=Identity(name=who, policy=policy))
 
     async def dispute(self, **options: Any) -> Any:
         """Report a manual undo that the lookup contradicts."""
@@ -402,6 +411,11 @@ class Script:
         )
         result = await self.admin.purge(older_than=timedelta(), prefix=self._get_address().saga)
         return "purged" if result.purged else "_".join(" ".join(result.kept).split())
+
+    async def forget_completion(self) -> None:
+        """Leave of a purged saga's effects only what was kept before version 10."""
+        update = "update purged_effect set completed = null, detected = null where saga = %s"
+        self.connection.execute(update, [self._get_address().saga])
 
     async def withdraw_attempt(self) -> None:
         """Withdraw the step's latest `begin` or `undo_begin`, whose response was lost."""

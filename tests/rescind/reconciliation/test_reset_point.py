@@ -36,6 +36,14 @@ TIMERS_AND_MESSAGES = {
         "... timer | *Label:failed | ^terminate; Label failed"
     ),
     "it also stays closed after an undeclared call": "... named_timer | *cheque | ^terminate",
+    "the point follows a window's end, and not only its start": (
+        "... timer(60):open read | read | -timer | *cheque | ^terminate"
+    ),
+    "it follows the last of two windows": "... timer | read | timer(60):open | -timer | *cheque | ^terminate",
+    "a window that closed after the last call has decided nothing": (
+        "... *timer(60):open | cheque | -timer | ^terminate"
+    ),
+    "a step after the window moves the point further": "... timer | read | Card | *read | ^terminate",
     "a timer after the last call starts again": "... *read | timer | ^terminate",
     "a cancelled timer has decided nothing": "... *timer(60):open | -timer:canceled | read | ^terminate",
     "the wait for an operator has decided nothing": "... *operator_timer | read | ^terminate",

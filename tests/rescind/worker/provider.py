@@ -27,10 +27,12 @@ from rescind import (
     Restoration,
     Result,
     Retries,
+    SetFields,
     Tool,
     Unknown,
     idempotency_key,
     remember,
+    require_approval,
     undoable,
 )
 from rescind._core.adapters._activity_context import AttemptContext, get_current_attempt
@@ -138,6 +140,8 @@ async def answer(function: str) -> str | None:
     if word == "remembers":  # the function stores its own before-image
         await remember(Payment())
         word = "p1"
+    if word.startswith("asks_"):  # the function requires approval for this reason
+        require_approval(word.removeprefix("asks_"))
     if word in ERRORS:
         error = ERRORS[word]()
         raise error
@@ -199,7 +203,11 @@ def to_payment(word: str | None) -> Any:
 @activity.defn
 async def pay(call: Call[Order]) -> Payment:
     assert not current_provider.get().sends_key or call.key
-    return to_payment(await answer("do"))
+    word = await answer("do")
+    if word and word.startswith("sets_"):  # it sets this field of the order, and reads no other argument
+        name = word.removeprefix("sets_")
+        await remember(SetFields(was={name: call.request.order}, left={name: "new"}))
+    return to_payment(word)
 
 
 @activity.defn

@@ -34,8 +34,10 @@ from temporalio.testing import ActivityEnvironment
 
 from rescind import Catalogue, Restoration
 from rescind._core._timings import TIMINGS
+from rescind._core.contract._sentences import APPROVAL_REASON_FIELD
 from rescind._core.failover._ledger_calls import RestoredStep
 from rescind._core.failover._watcher import _describe_tool
+from rescind._core.protocol._keys import approval_digest
 from rescind._core.protocol._payloads import ForwardInput, SettleInput, UndoInput
 from rescind._core.protocol._remains import read_advice
 from rescind._core.recovery._preview_activity import preview_step
@@ -124,6 +126,13 @@ class WorkerScript(Script):
         self.runtime.proof_verifier = SimpleNamespace(
             policy=SimpleNamespace(allows_pre_approval=lambda _: False)
         )
+
+    async def grant(self, reason: str = "") -> None:
+        """Approve the step's request, together with the tool's reason if there is one."""
+        request = ({APPROVAL_REASON_FIELD: reason} if reason else {}) | {"order": self.namespace}
+        digest = approval_digest(self.declared.name, request, self._get_address().key)
+        await self._call("ask", digest=digest)
+        await self._call("decide", "approve", digest=digest)
 
     async def disconnect(self, function: str, *, after: bool = False) -> None:
         """Lose the connection before, or `after`, each call of a SQL function."""

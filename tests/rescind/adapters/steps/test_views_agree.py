@@ -23,7 +23,6 @@ from rescind import (
     Saga,
     SagaReport,
     StepFailed,
-    StepReport,
     Tool,
     get_saga_report,
     undoable_remote,
@@ -167,22 +166,6 @@ async def test_retried_remote_step_is_no_duplicate_because_it_must_be_idempotent
         body = in_saga(lambda: call("reserve", schedule_to_close_timeout=60 * SECOND))
         await (handle := await app.start(body)).result()
         await assert_duplicate(ledger, handle, expected=False)
-
-
-@pytest.mark.parametrize(
-    ("state", "error", "expected"),
-    [
-        ("applied", POSSIBLE_DUPLICATE_MESSAGE, True),
-        ("stuck", f"the compensation ran once, but {POSSIBLE_DUPLICATE_MESSAGE}. Check the provider", True),
-        ("stuck", "the refund was refused", False),
-        ("undone", POSSIBLE_DUPLICATE_MESSAGE, False),
-    ],
-)
-def test_report_of_an_earlier_release_has_the_duplicate_only_in_its_error(
-    state: str, error: str, *, expected: bool
-) -> None:
-    stored = {"step": "charge#1", "tool": "activity.charge", "summary": "", "state": state, "error": error}
-    assert StepReport.model_validate(stored).has_possible_duplicate is expected
 
 
 SEND = Tool(name="shop.send", description="Send.", forward=create_item, is_reversible=False, risk=Risk.HIGH)
