@@ -28,16 +28,15 @@ class Exemption(Enum):
     LATE_COPY = "a request's late copy follows its undo", "rules.md#a-stated-provider-delay"
     LATE_WORKER = "a worker acts after its deadline", "guarantees.md#ledger-and-providers"
     OVERWRITTEN = "an undo overwrites an overlapping write", "guarantees.md#guarantees-and-limitations"
-    UNDO_ORDER = "a reset or a timeout changes the undo order", "long-sagas.md#large-rollbacks"
+    UNDO_ORDER = "a reset changes the undo order", "guarantees.md#guarantees-and-limitations"
     UNUSED_REVISION = "ECS keeps an unused revision", _TOOL_LIMITS
-    RESENT_EMAIL = "an email comes again with its Message-ID", _TOOL_LIMITS
+    RESENT_EMAIL = "a correction comes again with its Message-ID", _TOOL_LIMITS
 
     SECOND_NOTICE = "a second notice names more calls", "rules.md#when-a-check-is-requested"
     ANSWERED_ALERT = "an alert crosses an operator's decision", "runbook.md#an-undo-that-was-not-repeated"
     ORIGINAL_ERROR = "a saga fails with its block's own error", "errors.md#exceptions"
 
     RESET_DIVERGES = "a sealed saga fails after a reset", "backup.md#reset-a-workflow"
-    RESET_FORGETS_CALL = "a report omits a call after a reset", "guarantees.md#undeclared-calls"
     RECOMPUTED_ARGUMENT = "a resumed call has a new random argument", "rules.md#resuming-and-holding"
 
     LOST_QUICK_CALL = "a repair misses a quick step or its undo", _LOST_WRITES

@@ -23,6 +23,7 @@ from pathlib import Path, PurePath
 import pytest
 
 _IRRELEVANT_VARIABLES = ("RESCIND_DOCKER_SOCKET", "RESCIND_MCP_DIRECTORY", "RESCIND_NOTHING_SKIPPED")
+_TRIAL_FILES = ("tests/system/", "tests/support/faults/", "tests/support/exemptions.py")
 
 
 def _hash(parts: Iterable[object]) -> str:
@@ -86,10 +87,8 @@ class PassedTests:
         return json.loads(self._controls.read_text()) if self._controls.exists() else {}
 
     def _hash_trial(self, test: str) -> str:
-        """Hash the released code, the pinned versions, a control's files in `tests/system`, and the pages they name."""
-        trial = {
-            name for name in self._list_inputs(test.partition("::")[0]) if name.startswith("tests/system/")
-        }
+        """Hash the released code, the pinned versions, the files of a control's trial, and the pages that they name."""
+        trial = {name for name in self._list_inputs(test.partition("::")[0]) if name.startswith(_TRIAL_FILES)}
         text = b"".join(map(self._files.get, trial))
         pages = {name for name in self._manual if f'"{name}"'.encode() in text}
         pinned = {

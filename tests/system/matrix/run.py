@@ -26,7 +26,8 @@ async def run_matrix(
     places = places_of(cells, stack, folder, engine)
     before = snapshot(places.environment)
     ended = await run_cells(cells, places)
-    return judge_all(ended, before, snapshot(places.environment))
+    with count_exemptions("matrix cells"):
+        return judge_all(ended, before, snapshot(places.environment))
 
 
 async def run_cells(cells: Sequence[Cell], places: Places) -> list[Ended]:
@@ -51,8 +52,7 @@ def judge_all(ended: Sequence[Ended], before: World, after: World) -> Judgement[
         for one in ended
         if one.cell.trouble is Trouble.NONE
     }
-    with count_exemptions("matrix cells"):
-        verdicts = [judge(one, changes[one.cell.name], whole[one.cell.deployment]) for one in ended]
+    verdicts = [judge(one, changes[one.cell.name], whole[one.cell.deployment]) for one in ended]
     return Judgement(verdicts, changes[""])
 
 

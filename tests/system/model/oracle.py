@@ -290,8 +290,7 @@ class _Oracle:
             is_dependent = groups[first.call.step] < groups[later.call.step]
             if not (is_dependent and later.applied_at < (first.removed_at or 0) < (later.removed_at or 0)):
                 continue
-            # The workflow does not wait for a step that timed out, so later ones may be undone concurrently with it.
-            if was_reset or any(scenario.steps[each.call.step].timeout for each in (first, later)):
+            if was_reset:
                 Exemption.UNDO_ORDER.excuse(scenario.name)
             else:
                 yield Violation(Rule.WRONG_ORDER, f"{first.call.step} was undone before {later.call.step}")

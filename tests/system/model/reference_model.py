@@ -94,16 +94,11 @@ def check_unrepeated_undos(
 
 
 def find_unlisted_calls(provider: Provider, saga: SagaProgram, view: SagaView) -> Iterator[str]:
-    """Yield a message for each call that a rollback passed and its report omits. A reset makes a run forget calls."""
-    scenario = provider.scenario
-    was_reset = scenario.interruption == "reset" or scenario.late_reset
+    """Yield a message for each call that a rollback passed and its report omits."""
     if view.state is SagaState.CLOSED and saga.name not in provider.operator_undos:
         listed = " ".join(build_report_from_ledger(view).beside)
         for name in sorted(name for name in list_passed_calls(provider, saga) if name not in listed):
-            if was_reset:
-                Exemption.RESET_FORGETS_CALL.excuse(scenario.name)
-            else:
-                yield f"the report does not list the call {name}"
+            yield f"the report does not list the call {name}"
 
 
 def compare_rows(

@@ -25,7 +25,7 @@ class History:
     acted: Counter[str]
 
     def effects(self, case: Case, keys: Keys) -> int:
-        """How often the cell's call has taken effect; a mail that came twice with one Message-ID is one mail."""
+        """How often the cell's call has taken effect."""
         name = case.cell.name
         match case.cell.tool:
             case Subject.CRM:
@@ -37,9 +37,7 @@ class History:
             case Subject.INVOICE:
                 return sum(each.customer == case.given for each in self.invoices)
             case Subject.EMAIL:
-                return len(
-                    {each["message_id"] for each in self.mails_of(case) if keys.call in each["message_id"]}
-                )
+                return sum(keys.call in each["message_id"] for each in self.mails_of(case))
             case Subject.FLIGHT | Subject.ROOM | Subject.BLIND as tool:
                 whose = "passenger" if tool is Subject.FLIGHT else "guest"
                 return sum(each[whose] == name for each in self.bookings[tool])

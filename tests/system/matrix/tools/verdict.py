@@ -118,7 +118,7 @@ def _judge(ended: Ended, left: Sequence[str], had: History) -> Verdict:
     effects = had.effects(case, ended.keys)
     mails = had.mails_of(case) if case.cell.tool is Subject.EMAIL else []
     repeats = len(mails) - len({each["message_id"] for each in mails})
-    if repeats:
+    if repeats and effects == 1:
         Exemption.RESENT_EMAIL.excuse(case.cell.name)
     if case.cell.tool in READS and report is not None:
         return _judge_read(ended, left)
