@@ -334,7 +334,8 @@ def _list_warnings(run: ClosedRun, point: int) -> Iterator[str]:
             )
     if run.last_message >= point and _find_last_call(run) >= point:
         yield "later signals and Updates arrive again at once, so the workflow may take another branch than before"
-    if any(timer.is_overdue and timer.task < point < timer.end for timer in run.timers.values()):
+    # A reset discards the event at its point. If the task never started, that can be the firing of a timer.
+    if any(timer.is_overdue and timer.task < point <= timer.end for timer in run.timers.values()):
         yield "a timer that began before the pivot has expired or soon will, and may cancel the remaining work"
     if operations := _list_names(call for call in _list_unseen_work(run, point) if not call.child):
         yield f"if {', '.join(operations)} has ended since the workflow stopped, the new run never gets its result"

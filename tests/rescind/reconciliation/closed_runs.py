@@ -9,6 +9,7 @@
   activities.
 - A call completes before the next task, and a timer fires, unless a colon gives another outcome. One that is `:open`
   can end later, as in `-timer:canceled`.
+- A task with `no_worker` times out before it starts. Its reset point is the first event that arrives meanwhile.
 - `local.` makes an activity local. `k~` gives it to the saga with that key, and `~` to the one without a key.
 - After the semicolon comes what the ledger says of the steps that are not simply done.
 
@@ -132,6 +133,11 @@ class Run:
 
     def _add_task(self, task: str) -> None:
         scheduled = self._emit("workflow_task_scheduled")
+        if "no_worker" in task:
+            self._task = scheduled + 1
+            self._add_words(task.replace("no_worker", ""))
+            self._emit("workflow_task_timed_out", scheduled_event_id=scheduled)
+            return
         self._emit("workflow_task_started", scheduled_event_id=scheduled)
         if failure := re.search(r"reset\((.+)\)|bug", task):
             self._task, task = (
@@ -140,6 +146,9 @@ class Run:
             )
         else:
             self._task = self._emit("workflow_task_completed", scheduled_event_id=scheduled)
+        self._add_words(task)
+
+    def _add_words(self, task: str) -> None:
         self.marks |= {mark: self._task for mark in "*^" if mark in task}
         endings = []
         for word in re.sub(r"[*^]|(terminate|complete)$", "", task).split():

@@ -1,6 +1,5 @@
 """When `resume` refuses, what its preview says, and which run it resets. `closed_runs.py` explains the notation."""
 
-import pytest
 from temporalio.api.history.v1 import HistoryEvent
 
 from rescind._core.reconciliation._closed_run import describe_stop
@@ -10,14 +9,11 @@ from rescind._core.worker._workflow_status import (
     describe_owner_workflow,
 )
 from tests.rescind.reconciliation.closed_runs import SAGA, Records, Run
+from tests.support.cases import table
 
 WAIT = "Label:failed | Label/ask | Label/decision:open"
 OLD_PIVOT = "Pay/pivot(0.7.0) | Pay |"
 LONG_READ = "read" * 30
-
-
-def table(names: str, rows: dict):
-    return pytest.mark.parametrize(names, [*rows.values()], ids=[*rows])
 
 
 @table(
@@ -40,6 +36,10 @@ def table(names: str, rows: dict):
         ),
         "a signal could change an applied step": ("... Card:open Van:open signal terminate", "Card#1"),
         "the workflow completed after a later signal": ("... unwind | report | signal | complete", "signals"),
+        "that signal is the point itself": (
+            f"... no_worker signal | {WAIT} | Label/answer | unwind | report | complete; Label rejected",
+            "signals",
+        ),
         "a later Update began a saga that was refused": (
             "... unwind | report | update(pay) k~is_key_used | terminate",
             "Updates",
@@ -168,8 +168,9 @@ async def test_saga_that_only_the_ledger_knows_is_not_disturbed(line, children):
             [],
         ),
         "a report's silence does not make a read": ("... in_block(read) read | unwind | report |", ["read"]),
+        "it does in a run that lacks the pivot's announcement": ("Pay | in_block(read) read | report |", []),
         # 0.7.0 recorded no `read_only_calls`. Each report here lists `cheque` as its only undeclared call.
-        "in 0.7.0, it does": (
+        "in 0.7.0, it does too": (
             f"{OLD_PIVOT} in_block(read) read in_block(cheque) cheque | unwind | report |",
             ["cheque"],
         ),
@@ -229,14 +230,23 @@ async def test_preview_names_the_calls_that_are_made_again(line, calls):
             ["Van#1"],
         ),
         "an undo outside the history": ("... Van |; Van undone", ["Van#1"]),
+        "a quick step's call is not its undo": ("... local.Van |; Van undone", ["Van#1"]),
         "another saga's undo does not explain it": (
             "k~Van/undo | k~report | ... Van |; Van undone",
             ["Van#1"],
         ),
         "a signal that could change a call": ("... read:open signal terminate", ["signals"]),
+        "a signal that is the point itself": (
+            f"... no_worker signal | {WAIT} |; Label rejected",
+            ["signals"],
+        ),
         "a signal with no call to change": ("... signal terminate", []),
         "a signal before the point": ("... signal | read |", []),
         "an inherited timer that is overdue": ("timer:open | ... terminate", ["timer"]),
+        "a timer whose firing is the point itself": (
+            "timer:open | ... no_worker -timer | terminate",
+            ["timer"],
+        ),
         "an inherited timer with time left": ("timer(60):open | ... terminate", []),
         "timers that have ended or start again": ("timer | ... timer:open terminate", []),
         "an inherited Nexus operation": ("nexus:open | ... terminate", ["post/parcels/courier"]),
@@ -257,6 +267,11 @@ async def test_preview_warns_of_what_may_go_differently(line, warnings):
     {
         "the new run asks for itself": (f"... Card | {WAIT} | terminate; Label failed", [], []),
         "it inherits a wait": (f"... {WAIT} Card | terminate; Label failed", ["Label#1"], []),
+        "the reset discards the result of its request": (
+            "... Label:failed | Label/ask:open Card | no_worker -Label/ask | terminate; Label failed",
+            [],
+            [],
+        ),
         "the wait had been answered": (f"... {WAIT} | Label/answer | Card |; Label called_again", [], []),
         "a step outlived its workflow": ("... Card:open Label:open terminate; Label failed", [], ["Card#1"]),
         "its arguments were computed for its approval": (

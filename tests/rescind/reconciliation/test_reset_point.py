@@ -63,6 +63,7 @@ TIMERS_AND_MESSAGES = {
     "so does one that began with the pivot": "*^timer:open Pay/pivot | Pay | terminate",
     "a timer from before the pivot cannot be avoided": "timer:open read | ... * | ^terminate",
     "a late signal stays late": "... signal | read signal | *read | ^terminate",
+    "so does one that arrived while no worker took the task": "... no_worker signal | *read | ^terminate",
     "a late Update stays late": "... read | update(withdraw) | *read | ^terminate",
     "a decision about a step is no such message": (
         "... *read | update(approve) | update(reject) | ^terminate"
