@@ -14,10 +14,10 @@ _REQUIRED = ("required", "POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD", "KEYWORD_ON
 
 
 def list_releases(sample: str) -> list[str]:
-    """Return the versions whose folders have a file with this name."""
-    versions = sorted(path.parent.name for path in FOLDER.glob(f"*/{sample}"))
+    """Return the versions whose folders have a file with this name, oldest first."""
+    versions = [path.parent.name for path in FOLDER.glob(f"*/{sample}")]
     assert versions, f"no release has {sample}"
-    return versions
+    return sorted(versions, key=lambda version: [int(part) for part in version.split(".")])
 
 
 def load_snapshot(name: str) -> dict[str, Any]:

@@ -20,7 +20,8 @@ from rescind._core.saga._concurrency import _MAX_WORKFLOW_TASK_BYTES
 from rescind._core.saga._patches import Patch
 from rescind._core.worker._failures import permanent_error
 from tests.rescind import toy_world as toy
-from tests.rescind.approvals.workflow_run import HOUR, NOW, open_saga, run_until_blocked, status
+from tests.rescind.approvals.workflow_run import HOUR, NOW, open_saga, status
+from tests.support.polling import run_until_blocked
 
 REQUEST = {"world": "w", "name": "new", "padding": ""}
 OLD, NEW = "0" * 64, approval_digest("toy.tell_world", REQUEST, "order/first/mail#1")

@@ -36,9 +36,9 @@ from tests.rescind.approvals.workflow_run import (
     TAKEN_OVER,
     Evicted,
     open_saga,
-    run_until_blocked,
     status,
 )
+from tests.support.polling import run_until_blocked
 
 STEP = {"saga": "order/first", "epoch": 0, "step": "mail#1", "seq": (1,), "tool": "shop.mail"}
 WAITS = {"RescindWaitsFor": "approval", "RescindState": "waits for approval"}
@@ -139,7 +139,7 @@ async def test_takeover_or_cancellation_of_the_request_is_no_step_failure(run, b
     await run.end("mail#1/ask", failure)
     with pytest.raises(raised):
         wait.result()
-    assert record.state == "absent"
+    assert (record.state, approvals.requests) == ("absent", {})
 
 
 async def test_cancellation_that_the_request_activity_dropped_still_ends_the_wait(run):

@@ -1,6 +1,7 @@
 """Stands in for `temporalio.workflow`, so that a test ends each activity and timer of a step that needs approval."""
 
 import asyncio
+import sys
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
@@ -16,6 +17,7 @@ from rescind._core.saga import _state
 from rescind._core.saga._approvals import ApprovalCoordinator
 from rescind._core.saga._scheduling import make_activity_error
 from rescind._core.saga._state import SagaContext
+from tests.support.polling import run_until_blocked
 
 NOW, HOUR = datetime(2030, 1, 1, tzinfo=UTC), timedelta(hours=1)
 TAKEN_OVER = ApplicationError("taken over", type=TAKEN_OVER_FAILURE_TYPE)
@@ -38,11 +40,6 @@ def open_saga(key="", undo=None):
     approvals.register_update_handlers()
     context.records.append(context.make_record("mail", "shop.mail", "mail", request={"text": "new"}))
     return context, approvals, context.records[0]
-
-
-async def run_until_blocked():
-    for _ in range(15):
-        await asyncio.sleep(0)
 
 
 class Run:
@@ -149,8 +146,10 @@ async def run(monkeypatch):
             {each.key.name: each.value for each in new}
         ),
     }
-    for name, function in functions.items():
-        monkeypatch.setattr(workflow, name, function)
+    stand_in = SimpleNamespace(**vars(workflow) | functions)
+    for name, module in sys.modules.copy().items():
+        if name.startswith("rescind.") and vars(module).get("workflow") is workflow:
+            monkeypatch.setattr(module, "workflow", stand_in)
     monkeypatch.setattr(_state, "is_other_task_cancelled", lambda: False)
     yield run
     run.is_evicted = True

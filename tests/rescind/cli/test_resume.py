@@ -347,6 +347,14 @@ async def pay_out_after_the_return_window() -> None:
         await call(send_letter, "refund", "")
 
 
+async def charge_within_a_deadline() -> None:
+    try:
+        await asyncio.wait_for(call(send_letter, "card", fresh()), 60)
+    except (TimeoutError, ActivityError):
+        await call(send_letter, "invoice", "")
+    await label()
+
+
 async def charge_while_the_label_waits() -> None:
     async def charge() -> None:
         await pause()
@@ -361,6 +369,7 @@ async def charge_while_the_label_waits() -> None:
     ("work", "others"),
     [
         (pay_out_after_the_return_window, []),
+        (charge_within_a_deadline, ["card"]),
         (charge_while_the_label_waits, ["card"]),
     ],
 )
@@ -380,8 +389,14 @@ async def test_reset_keeps_what_timers_and_signals_had_decided(views, work, othe
     assert (await get_outcome(order), read_books(order)) == (None, ["pay", *others, "label"])
 
 
-async def test_reset_that_is_not_safe_changes_nothing(views):
+@pytest.mark.parametrize("case", ["notice", "other saga"])
+async def test_reset_that_is_not_safe_changes_nothing(views, case):
     async def work() -> None:
+        if case == "other saga":
+            async with Saga(key="other", approved=STEPS) as other:
+                await call(send_letter, "note", "")
+                await other.commit()
+            raise ApplicationError("failed")
         try:
             await label()
         except ActivityError:
@@ -462,8 +477,8 @@ async def test_preview_names_writes_outside_the_block_but_no_reads(views):
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("child", ["ends in time", "still runs"])
-async def test_child_from_before_the_pivot_gives_its_result_to_the_new_run(views, child):
+@pytest.mark.parametrize("child", ["ends unseen", "ends in time", "still runs"])
+async def test_child_from_before_the_pivot_is_an_obstacle_only_if_it_closed_unseen(views, child):
     async def start_child():
         policy = ParentClosePolicy.ABANDON
         started[:] = [await workflow.start_child_workflow(RunBody.run, id=name, parent_close_policy=policy)]
@@ -480,7 +495,13 @@ async def test_child_from_before_the_pivot_gives_its_result_to_the_new_run(views
         await eventually(lambda: read_books(order))
         await papers.signal(RunBody.resume)
     order = await wait_until_unfinished(views, order.id)
-    result = await views.run("resume", order.id)
+    if child == "ends unseen":
+        await papers.signal(RunBody.resume)
+        await papers.result()
+    run, result = (await order.describe()).run_id, await views.run("resume", order.id)
+    if child == "ends unseen":
+        assert (result.code, (await order.describe()).run_id, read_books(order)) == (2, run, ["pay"])
+        return
     if child == "still runs":
         await papers.signal(RunBody.resume)
     assert (result.code, await get_outcome(order), read_books(order)) == (0, None, ["pay", "label"])

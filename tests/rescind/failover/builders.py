@@ -9,7 +9,6 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-import pytest
 from temporalio.api.failure.v1 import Failure
 from temporalio.api.history.v1 import ActivityTaskScheduledEventAttributes, HistoryEvent
 from temporalio.converter import DataConverter
@@ -233,8 +232,3 @@ def assert_fields(found: Any, **expected: Any) -> None:
     fields = found if isinstance(found, dict) else vars(found)
     actual = {name: fields[name] for name in expected}
     assert actual == expected, f"{actual} is not {expected}"
-
-
-def table(names: str, rows: dict[str, Any]) -> pytest.MarkDecorator:
-    """Parametrize a test with named situations."""
-    return pytest.mark.parametrize(names, list(rows.values()), ids=list(rows))

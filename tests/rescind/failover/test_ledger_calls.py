@@ -28,9 +28,9 @@ from tests.rescind.failover.builders import (
     assert_fields,
     claim,
     repair,
-    table,
     with_input,
 )
+from tests.support.cases import table
 
 AT = EffectAddress(SAGA_ID, 0, KEY, (3,))
 PLACE = {"saga_id": SAGA_ID, "effect_key": KEY, "place": [3]}

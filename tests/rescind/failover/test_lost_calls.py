@@ -30,12 +30,12 @@ from tests.rescind.failover.builders import (
     make_run,
     repair,
     settle,
-    table,
     timed_out,
     undo,
     unfinished,
     with_input,
 )
+from tests.support.cases import table
 
 LOST, DECLINED = timed_out(call()), failed(call(), "absent")
 BLOCKED = failed(call(), None, BLOCKED_FAILURE_TYPE)
@@ -50,18 +50,23 @@ def after_reset(item: SagaActivity, run_id: str = "reset-run") -> SagaActivity:
 @table(
     "name, writes",
     {
-        "a rollback": ("undone", "start applied start applied start absent undone check undone check"),
+        "a rollback": (
+            "undone",
+            "start applied start applied start absent undone check check undone check check",
+        ),
         "quick steps, of which the failed one names no saga": (
             "quick",
-            "start applied start applied undone check undone check",
+            "start applied start applied undone check check undone check check",
         ),
-        "a lost response": ("in_doubt", "start applied start in_doubt undone check"),
+        "a lost response": ("in_doubt", "start applied start in_doubt undone check check"),
         "an approval": ("approved", "start applied ask approve start applied start applied"),
-        "a rejection": ("rejected", "start applied ask reject undone check"),
+        "a rejection": ("rejected", "start applied ask reject undone check check"),
         "a decision that a step had no effect": ("reconciled", "absent"),
     },
 )
 async def test_recorded_history_is_replayed_in_its_order(name, writes):
+    """Two checks follow an undo: that it has cleared the step, and that the step has a row at all."""
+
     async def list_events():
         for event in load_history(name).events:
             yield event
@@ -70,7 +75,7 @@ async def test_recorded_history_is_replayed_in_its_order(name, writes):
     run.close_time = datetime.now(UTC)
     done = await repair([item for item in run.activities if "step" in item.params])
 
-    assert done.writes.replace("check check", "check") == writes
+    assert done.writes == writes
 
 
 @table(

@@ -23,11 +23,11 @@ from tests.rescind.failover.builders import (
     make_run,
     repair,
     settle,
-    table,
     timed_out,
     unfinished,
     with_input,
 )
+from tests.support.cases import table
 
 ASKED = STEP | {"request": "old", "people": 2, "seconds": 5 * HOUR}
 

@@ -34,12 +34,12 @@ from tests.rescind.failover.builders import (
     failed,
     repair,
     settle,
-    table,
     timed_out,
     undo,
     unfinished,
     with_input,
 )
+from tests.support.cases import table
 
 STUCK = failed(undo(), "stuck", "Stuck", facts={})
 INTERRUPTED = timed_out(undo())
@@ -322,13 +322,18 @@ async def test_handover_stops_the_replay_and_marks_the_end_of_the_history():
     assert (done.rebuilder.handed_over, done.rebuilder.restored) == ({KEY: "stuck"}, {SAGA})
 
 
-async def test_handover_tells_calls_lookups_and_undos_apart():
-    histories = [[timed_out(item), CONFIRM] for item in (call(), settle("applied"), undo())]
+@table(
+    "item, name",
+    {
+        "a call": (call(), "the call"),
+        "a lookup": (settle("applied"), "a check"),
+        "an undo": (undo(), "an undo"),
+    },
+)
+async def test_handover_says_which_activity_has_an_unknown_outcome(item, name):
+    done = await repair([timed_out(item), CONFIRM], "intended", resolve=REFUSED)
 
-    assert (
-        len({(await repair(history, "intended", resolve=REFUSED)).calls[-1].why for history in histories})
-        == 3
-    )
+    assert f"{name} (outcome unknown)" in done.calls[-1].why
 
 
 async def test_handover_quotes_the_end_of_a_long_history():

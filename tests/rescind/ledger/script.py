@@ -445,10 +445,11 @@ class Script:
         """Finish the repair of the current timeline."""
         return await self._call("finish_repair", (await self._call("watch_timeline")).timeline)
 
-    async def restore_step(self, state: str, *, started: int = 0, **fields: Any) -> bool:
-        """Restore the step from a history in which Temporal has `started` so many attempts."""
-        origin = {"run_id": "run", "task_queue": "queue"} | ({"scheduled_at": SCHEDULED} if started else {})
-        step = RestoredStep(tool="tool", origin=origin, state=state, activity_attempts=started, **fields)
+    async def restore_step(self, state: str, *, started: int | None = None, **fields: Any) -> bool:
+        """Restore the step from a history in which Temporal has `started` so many attempts, or a local activity."""
+        scheduled = {} if started is None else {"scheduled_at": SCHEDULED}
+        origin = {"run_id": "run", "task_queue": "queue"} | scheduled
+        step = RestoredStep(tool="tool", origin=origin, state=state, activity_attempts=started or 0, **fields)
         return await self.ledger.restore_step(self._get_address(), step)
 
     async def restore_attempt(self, attempt: int, *before: Any) -> bool:

@@ -10,6 +10,7 @@ from rescind._core.contract._sentences import POSSIBLE_DUPLICATE_MESSAGE as TWIC
 from rescind._core.protocol import _report as reports
 from rescind._core.protocol._payloads import StepResult
 from rescind._core.protocol._report import (
+    MAX_REPORT_STEPS,
     Outcome,
     PendingApproval,
     Record,
@@ -268,6 +269,10 @@ def test_grades_are_those_of_the_undone_steps_unless_the_ledger_gave_them() -> N
 def test_saga_is_fully_undone_only_without_any_limit(limit: dict[str, Any]) -> None:
     assert report("canceled", grades=["exact", "equivalent", "nothing"]).is_fully_undone
     assert not report("undone", **limit).is_fully_undone
+
+
+def test_report_lists_as_many_steps_as_the_manual_says() -> None:
+    assert MAX_REPORT_STEPS == 30
 
 
 def test_records_and_reports_are_as_released() -> None:

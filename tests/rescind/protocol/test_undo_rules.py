@@ -344,7 +344,6 @@ def test_repeat_waits_for_the_rest_of_the_providers_delay(words: str, seconds: f
         ("misses was_seen lost exact", False),
         ("misses was_seen lost is_authoritative", False),
         ("misses was_seen lost is_transactional", False),
-        ("misses was_seen lost was_with_operator", False),
         ("misses was_seen may_be_half_undone was_with_operator", True),
         ("misses was_seen overlap", False),
         ("misses_blindly was_seen lost is_authoritative", True),

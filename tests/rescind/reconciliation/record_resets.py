@@ -21,7 +21,7 @@ _NAMES = {
     "test_reset_repeats_a_repaired_call_that_an_unrelated_undo_followed": "undo_in_finally",
     "test_reset_repeats_no_earlier_work[remote call]": "remote_call",
     "test_reset_keeps_what_timers_and_signals_had_decided[pay_out_after_the_return_window-others0]": "return_window",
-    "test_reset_that_is_not_safe_changes_nothing": "fallback_step",
+    "test_reset_that_is_not_safe_changes_nothing[notice]": "fallback_step",
     "test_preview_names_writes_outside_the_block_but_no_reads": "call_after_block",
     "test_reset_keeps_a_savepoint_s_rollback": "savepoint",
 }

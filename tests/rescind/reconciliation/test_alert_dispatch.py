@@ -18,6 +18,7 @@ from rescind._core.reconciliation._payloads import ReconciliationStatus, Unresol
 from rescind._core.saga import _patches
 from rescind._core.saga._scheduling import make_activity_error
 from rescind.reconciliation import Alert, Pace, Question, Severity
+from tests.support.polling import run_until_blocked
 
 ORDER = ReconcileInput(saga="order/run", task_queue="orders")
 UNDO = UndoSpec(compensate="refund", settle="find", start_to_close=1, first_wait=1, longest_wait=1)
@@ -49,11 +50,6 @@ def status(*steps: UnresolvedStep, **facts) -> ReconciliationStatus:
 
 
 STUCK, RESOLVED = status(step()), status()
-
-
-async def run_until_idle() -> None:
-    for _ in range(12):
-        await asyncio.sleep(0)
 
 
 class Run:
@@ -109,13 +105,13 @@ class Run:
 
     async def alert(self, number: int = 1, current: ReconciliationStatus = STUCK) -> Alert:
         self.dispatcher.start_delivery(current, number)
-        await run_until_idle()
+        await run_until_blocked()
         assert not any(task.exception() for task in self.dispatcher._deliveries if task.done())
         return self.sent[-1][1]
 
     async def start_all_clear(self, current: ReconciliationStatus = RESOLVED) -> asyncio.Task:
         task = asyncio.create_task(self.dispatcher.send_all_clear(current, lambda: self.has_news))
-        await run_until_idle()
+        await run_until_blocked()
         return task
 
     async def clear(self, current: ReconciliationStatus = RESOLVED) -> None:
@@ -134,7 +130,7 @@ async def run(monkeypatch):
     run.has_news = True
     for event in run.held.values():
         event.set()
-    await run_until_idle()
+    await run_until_blocked()
 
 
 async def test_alert_carries_the_facts_of_its_saga_and_steps(run: Run) -> None:
@@ -290,7 +286,7 @@ async def test_channel_that_still_retries_is_skipped_and_holds_up_no_other(
     await run.alert(1)
     await run.alert(2)
     run.held["chat"].set()
-    await run_until_idle()
+    await run_until_blocked()
     await run.alert(3)
     assert (run.list_numbers("chat"), run.list_numbers("pager")) == ([1, 3], numbers)
 
@@ -317,11 +313,11 @@ async def test_failing_all_clear_is_given_up_only_after_news_and_a_grace(run: Ru
     assert (all_clear.done(), run.timers, run.list_numbers("pager")) == (False, {}, [1, 0])
 
     run.has_news = True
-    await run_until_idle()
+    await run_until_blocked()
     assert not all_clear.done()
 
     run.timers[TIMINGS.all_clear_grace_seconds].set_result(None)
-    await run_until_idle()
+    await run_until_blocked()
     assert all_clear.result() is None
 
 
@@ -338,7 +334,7 @@ async def test_all_clear_that_arrives_within_the_grace_cancels_its_timer(run: Ru
     run.held["chat"], run.has_news = asyncio.Event(), True
     all_clear = await run.start_all_clear()
     run.held["chat"].set()
-    await run_until_idle()
+    await run_until_blocked()
     assert (all_clear.done(), run.timers[TIMINGS.all_clear_grace_seconds].cancelled()) == (True, True)
 
 
@@ -390,7 +386,7 @@ async def test_news_after_twenty_minutes_restarts_the_reminders(run: Run, reconc
     for minute in range(0, 80, 5):
         observe(reconciler, STUCK if minute < 20 else later)
         reconciler.alert_if_due()
-        await run_until_idle()
+        await run_until_blocked()
         sent_at.setdefault(run.list_numbers("pager")[-1], minute)
         run.time += timedelta(minutes=5)
     assert sent_at == dict(enumerate(minutes, 1))
@@ -400,7 +396,7 @@ async def test_news_after_twenty_minutes_restarts_the_reminders(run: Run, reconc
 async def test_next_run_repeats_only_an_interrupted_alert(run: Run, reconciler, held, minutes) -> None:
     run.held = dict.fromkeys(held, asyncio.Event())
     reconciler.alert_if_due()
-    await run_until_idle()
+    await run_until_blocked()
     await reconciler.cancel_pending_alerts()
     assert reconciler.progress.next_alert == run.time + timedelta(minutes=minutes)
     assert "pager" in reconciler.progress.told
@@ -409,7 +405,7 @@ async def test_next_run_repeats_only_an_interrupted_alert(run: Run, reconciler, 
 async def test_reconciliation_ends_a_pending_alert_before_its_all_clear(run: Run, reconciler) -> None:
     run.held["chat"], run.failures["chat"] = asyncio.Event(), None
     reconciler.alert_if_due()
-    await run_until_idle()
+    await run_until_blocked()
     run.held.clear()
     observe(reconciler, RESOLVED)
     await reconciler.close(lambda: False)

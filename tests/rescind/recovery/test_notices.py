@@ -12,8 +12,9 @@ from rescind._core.protocol._payloads import Notice, NoticeText
 from rescind._core.reconciliation._alerts import AlertConfig
 from rescind._core.recovery._notices import NotifyWorkflow, build_notice_alert
 from rescind.reconciliation import Pace, Severity
-from tests.rescind.approvals.workflow_run import run, run_until_blocked
+from tests.rescind.approvals.workflow_run import run
 from tests.rescind.reconciliation.pager import Pager
+from tests.support.polling import run_until_blocked
 
 __all__ = ["run"]
 

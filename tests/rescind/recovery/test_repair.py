@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from copy import copy, deepcopy
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -14,6 +15,7 @@ from rescind._core._timings import TIMINGS
 from rescind._core.failover._history_scan import HistoryScan
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
 from rescind._core.failover._watcher import repair_ledger
+from rescind._core.protocol._locks import BLOCKED_FAILURE_TYPE
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind._core.recovery._history import Role
 from rescind._core.recovery._keep import KeepSagaInput, KeepSagaWorkflow
@@ -236,6 +238,37 @@ async def test_step_whose_decision_does_not_fit_goes_to_an_operator(bank, orders
             assert rebuilder.handed_over == expected
         [effect] = (await ledger.desk())[0].effects
         assert (effect.is_handed_over, effect.is_reopened, "reopen" in effect.error) == (True, True, True)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("repeat", "expected"),
+    [
+        ({"attempts": 0}, [("intended", [1])]),
+        ({"attempts": 1}, [("intended", [1])]),
+        ({"ending": "failed", "failure": Failure(), "result": {"state": "absent"}}, []),
+        (
+            {"ending": "failed", "failure": Failure(application_failure_info={"type": BLOCKED_FAILURE_TYPE})},
+            [],
+        ),
+    ],
+    ids=["not started", "started", "absent", "blocked"],
+)
+async def test_call_before_a_reset_is_restored_unless_its_repeat_proves_that_it_had_no_effect(
+    bank, orders, stack_environment, repeat, expected
+) -> None:
+    namespace_id = await fetch_namespace_id(bank.client)
+    [call] = [item for item in await HistoryScan(bank.client, datetime.now(UTC)).run() if item.role]
+    repeated = replace(call, run=copy(call.run), event=deepcopy(call.event), **repeat)
+    call.run.close_time, repeated.run.run_id = datetime.now(UTC), "reset"
+    repeated.event.event_time.GetCurrentTime()
+    admin_dsn, dsn = install_ledger(stack_environment)
+    async with Ledger(dsn, connections=1) as ledger:
+        await ledger.force_repair(namespace_id, timedelta(hours=1), "anna")
+        for _ in range(2):
+            await LedgerRebuilder(ledger, namespace_id).apply([call, repeated])
+            with psycopg.connect(admin_dsn) as connection:
+                assert connection.execute("select state, unproven from rescind.effect").fetchall() == expected
 
 
 @pytest.mark.ci
