@@ -14,18 +14,18 @@ import pytest
 
 TIERS = ("fast", "ci", "release", "soak")
 _MODEL = "tests/system/model/test_random_scenarios.py"
+# The restore drill is long too, but its worker shares a process with its commands, and times out beside these.
 _LONGEST_TRIALS = (
-    "tests/system/applications/deploys/test_deploys.py",
     "tests/system/model/cuts/test_cuts.py",
+    "tests/system/applications/deploys/test_deploys.py",
     "tests/system/applications/test_trial.py",
-    "tests/system/conversations/test_conversations.py",
-    "tests/system/chaos/test_chaos.py",
-    "tests/system/model/pivots/test_random_series.py",
     "tests/system/pivot/test_transfers.py",
-    "tests/system/database/test_transfers.py",
-    "tests/system/operations/test_restore_drill.py",
     "tests/system/operations/test_incident.py",
+    "tests/system/conversations/test_conversations.py",
+    "tests/system/model/pivots/test_random_series.py",
+    "tests/system/chaos/test_chaos.py",
     "tests/system/providers/test_provider_matrix.py",
+    "tests/system/database/test_transfers.py",
 )
 _MODULE_MARKER = re.compile(r"^pytestmark = [\[\s]*pytest\.mark\.(ci|release|soak)\b", re.MULTILINE)
 

@@ -150,7 +150,9 @@ async def play(orders: list[Order], phase: int) -> None:
             for move in order.story.split("|")[phase].split():
                 await order.act(move)
 
-    await asyncio.gather(*map(play_one, orders))
+    async with asyncio.TaskGroup() as group:
+        for order in orders:
+            group.create_task(play_one(order))
 
 
 @pytest.mark.parametrize("loss", ["dump", "standby"])
