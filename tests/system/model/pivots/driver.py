@@ -13,7 +13,7 @@ from rescind.ledger import SagaView
 from tests.support.exemptions import Exemption
 from tests.system.model.driver import Driver, Servers
 from tests.system.model.oracle import PENDING_RULES, Observation, Rule, Violation
-from tests.system.model.pivots.oracle import End, can_reject_retry, find_pivot_violations
+from tests.system.model.pivots.oracle import End, can_fail_in_part, can_reject_retry, find_pivot_violations
 from tests.system.model.pivots.simulated_operator import PivotOperator
 from tests.system.model.provider import Provider
 from tests.system.model.reference_model import find_unnoted_repeats
@@ -55,6 +55,21 @@ def lacks_undone_step(provider: Provider, saga: SagaProgram, view: SagaView, res
     applied = tuple(f"/{step['step']}" for step in report["steps"] if step["state"] == "applied")
     relied_on = [row.request for row in view.effects if row.key.endswith(applied)]
     return not undone.isdisjoint(find_step_names(relied_on))
+
+
+def has_refused_undo(provider: Provider, view: SagaView) -> bool:
+    """Return whether an approved step cannot be called again, because the provider refuses to undo its first call.
+
+    An effect that was confirmed before the operator's decision needs neither that undo nor another call.
+    """
+    stuck = find_step_names([row.request for row in view.effects if row.state is RecordState.STUCK])
+    for name in provider.unblocked.intersection(stuck):
+        step, effect = provider.scenario.steps[name], provider.get_live_effect(name)
+        was_refused = "error" in step.undo_faults and provider.calls["remove", name]
+        was_incomplete = effect and not 0 < effect.confirmed_at <= provider.decided[name]
+        if was_refused and was_incomplete and can_fail_in_part(step):
+            return True
+    return False
 
 
 class PivotDriver(Driver):
@@ -150,6 +165,8 @@ class PivotDriver(Driver):
         is_interrupted = self._count_interruptions() > self._excused_interruptions
         has_failed = not self._saga.can_commit or can_reject_retry(self._saga.pivot)
         if is_interrupted or has_failed or self.operator.has_rejected:
+            return True
+        if has_refused_undo(self.provider, view):
             return True
         return (
             self._may_be_refused

@@ -132,7 +132,7 @@ class _Generator:
             step.faults = self._random.choices([*faults, "error"], k=self._choose(1, 1, 2))
             if step.kind in ("checked", "residue") and self._chance(0.6):
                 step.lookup_faults = self._random.choices(["unknown", "unknown", "lost response"], k=3)
-        if not is_reversible and self._chance(0.2):  # only an operator's undo meets these
+        if not is_reversible and self._chance(0.2):  # only an operator's decision leads to this undo
             step.undo_faults = [self._choose("lost response", "error")]
         return step
 

@@ -5,9 +5,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from rescind import RecordState
 from rescind.reconciliation import Alert, OpenLine, Question, Severity
 from tests.system.model.oracle import Rule
-from tests.system.model.pivots.driver import lacks_undone_step
+from tests.system.model.pivots.driver import has_refused_undo, lacks_undone_step
 from tests.system.model.pivots.oracle import End, find_pivot_violations
 from tests.system.model.provider import Provider, ProviderCall
 from tests.system.model.scenarios import Group, Program, SagaProgram, Scenario, Step
@@ -118,3 +119,33 @@ async def test_reset_may_fail_only_at_a_commit_that_relies_on_an_undone_step(
     rows = [Mock(key=f"n1/{name}", request={"step": step.name}) for name, step in _STEPS.items()]
     view = Mock(report={"error": error, "steps": steps}, effects=rows)
     assert lacks_undone_step(provider, saga, view, reset_at) == is_excused
+
+
+@pytest.mark.parametrize(
+    ("events", "fault", "state", "is_cause"),
+    [
+        ("apply approve find remove", "error", RecordState.STUCK, True),
+        ("apply approve remove", "error", RecordState.STUCK, True),
+        ("apply find approve remove", "error", RecordState.STUCK, False),
+        ("apply remove", "error", RecordState.STUCK, False),
+        ("apply approve", "error", RecordState.STUCK, False),
+        ("apply approve remove", "lost request", RecordState.STUCK, False),
+        ("apply approve remove", "error", RecordState.APPLIED, False),
+    ],
+)
+async def test_approval_may_stop_the_block_only_if_a_needed_undo_is_refused(
+    events: str, fault: str, state: RecordState, is_cause: bool
+) -> None:
+    """`find` is the last lookup that sees the effect pending. The provider then confirms it."""
+    step = _STEPS["bill"].model_copy(update={"undo_faults": [fault]})
+    groups = [Group(kind="sequence", members=[each]) for each in (_STEPS["ship"], step)]
+    saga = SagaProgram(name="n1-a-0", groups=groups, ending="commit", pivot=_STEPS["ship"])
+    provider = Provider(Scenario(name="n1", first=Program(shape="one saga", layout="single", sagas=[saga])))
+    for action in events.split():
+        if action == "approve":
+            provider.decided[step.name] = len(provider.log)
+            provider.unblocked.add(step.name)
+        else:
+            await provider.handle(ProviderCall(action=action, step=step.name, key="bill"))
+    view = Mock(effects=[Mock(request={"step": step.name}, state=state)])
+    assert has_refused_undo(provider, view) == is_cause
