@@ -130,8 +130,10 @@ _running: list[None] = []
 def _route_streams() -> Generator[None]:
     """Route the standard streams for as long as any command runs."""
     with _routing_lock:
-        for name in () if _running else _STREAMS:
-            setattr(sys, name, _RoutedStream(name))
+        # A failed test can leave a command running, and pytest replaces the streams before the next test.
+        for name in _STREAMS:
+            if not isinstance(getattr(sys, name), _RoutedStream):
+                setattr(sys, name, _RoutedStream(name))
         _running.append(None)
     try:
         yield
@@ -139,4 +141,5 @@ def _route_streams() -> Generator[None]:
         with _routing_lock:
             _running.pop()
             for name in () if _running else _STREAMS:
-                setattr(sys, name, getattr(sys, name).original)
+                if isinstance(stream := getattr(sys, name), _RoutedStream):
+                    setattr(sys, name, stream.original)
