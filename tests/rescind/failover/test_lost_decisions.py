@@ -100,7 +100,7 @@ CONFIRM = decision("confirm", "applied")
         "a refused vote": ([request(), vote("rejected", refused="not an approver")], ""),
         "a vote that failed": ([request(), timed_out(vote("rejected"))], ""),
         "a vote without its request": ([vote("rejected")], ""),
-        "a reset that asks anew": ([request(), poll("expired"), request()], ""),
+        "a reset that asks again": ([request(), poll("expired"), request()], ""),
         "a reset that finds the rejection": (
             [request(), vote("rejected"), request("rejected")],
             "ask reject ask",

@@ -221,7 +221,7 @@ async def test_preview_names_the_calls_that_are_made_again(line, calls):
             [],
         ),
         "a rejected step that keeps its input": (f"... {WAIT} Card |; Label rejected", ["Label#1"]),
-        "a rejected step that is called anew": (f"... {WAIT} |; Label rejected", []),
+        "a rejected step that is called again": (f"... {WAIT} |; Label rejected", []),
         "a failed step that keeps its input": (f"... {WAIT} Card |; Label failed", []),
         "an undo before the point": ("... Van | Van/undo |; Van undone", []),
         "an undo at the point": ("... Van | Van/undo:failed |; Van undone", ["Van#1 `keep` `undo`"]),
