@@ -48,6 +48,10 @@ class Timings:
     """How long a failing lookup is retried. Long enough to outlast a provider's restart or failover."""
     brief_lookup_retry_seconds: float = 8.0
     """The same while an operator or a test waits for the answer."""
+    own_error_retry_seconds: float = 290.0
+    """How long a call that fails after its write is retried. That ends before its saga counts as stalled."""
+    trial_baseline_seconds: float = 1.0
+    """The time for the baseline of a lookup that is expected to search by key, but may not."""
     pending_alert_delay: timedelta = timedelta(minutes=5)
     """How long a pending pivot can take to settle or be declined before an operator is told."""
     max_lookup_poll_seconds: float = 10.0

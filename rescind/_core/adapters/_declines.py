@@ -58,11 +58,14 @@ _UNSENT = re.compile(
 _SENT = re.compile(r"(Read|Write|Socket)(Error|Timeout)|Disconnected$|ProtocolError$|ConnectionClosedError")
 """The interruptions that cannot be just another form of one of those."""
 
-_SERVER_ERROR_MESSAGE = re.compile(
-    r"(?:Server error '|HTTP Error |failed with status code )(5\d\d)\b"
-    r"|\b(5\d\d)(?: Server Error: |, message=| error responses)"
+_STATUS_MESSAGE = re.compile(
+    r"(?:(?:Server|Client) error '|HTTP Error |failed with status code )([345]\d\d)\b"
+    r"|\b([45]\d\d)(?: (?:Server|Client) Error: |, message=| error responses)"
 )
-"""How httpx, requests, aiohttp, urllib, axios and urllib3 word a 5xx response, for errors without a status."""
+"""How httpx, requests, aiohttp, urllib, axios and urllib3 word a response, for errors without a status."""
+
+_AWS_DENIAL = re.compile(r"\((AccessDenied|UnauthorizedOperation|ExpiredToken|UnrecognizedClient|Throttling)")
+"""Many AWS services send these codes with a 400."""
 
 _OUTAGE_TYPE = re.compile(r"Internal|Service(Unavailable|Failure)|ServerError|BadGateway|GatewayTimeout")
 
@@ -136,13 +139,17 @@ def classify_call_error(tool: AnyTool, error: BaseException) -> Evidence | None:
     return evidence
 
 
-def needs_lookup(tool: AnyTool, error: BaseException) -> bool:
+def needs_lookup(tool: AnyTool, error: BaseException, *, is_optional: bool = False) -> bool:
     """Return whether the lookup decides about an error that only a catch-all lists.
 
     Without a lookup by key, the declaration stands: a preliminary read that times out would otherwise need an operator.
+    A lost response always needs the lookup. After any other 5xx it `is_optional`, and decides only if it can answer.
     """
-    kind = get_step_kind(tool)
-    if not (kind.lookup and kind.lookup.is_keyed and is_lost_response(error)):
+    kind, is_open = (
+        get_step_kind(tool),
+        _find_server_statuses(error) if is_optional else is_lost_response(error),
+    )
+    if not (kind.lookup and kind.lookup.is_keyed and is_open):
         return False
     evidence = run_classifier(error, proves) if (proves := kind.get_classifier(tool)) else None
     return not (evidence and evidence.nothing_happened)
@@ -157,6 +164,22 @@ def is_lost_response(error: BaseException) -> bool:
         is_interruption(error) if later == names else "TimeoutError" in later or any(map(_SENT.search, names))
     )
     return is_cut_short or not _find_server_statuses(error).isdisjoint((502, 504))
+
+
+def is_own_failure(error: BaseException) -> bool:
+    """Return whether an error shows that the activity failed, because it cannot stand for a lost response.
+
+    A redirect or an unreadable response may report a success, and a 408 is a timeout.
+    """
+    is_open = any(status == 408 or status // 100 != 4 for status in find_statuses(error))
+    is_outage = any(_OUTAGE_TYPE.search(_get_type_name(each)) for each in _iter_chain(error))
+    return not (is_open or is_outage or is_lost_response(error) or _may_be_unread_response(error))
+
+
+def is_denial(error: BaseException) -> bool:
+    """Return whether the provider has turned the caller away, which says nothing about the effect."""
+    is_aws = any(_AWS_DENIAL.search(error_message(each)) for each in _iter_chain(error))
+    return is_aws or not find_statuses(error).isdisjoint((401, 403, 429))
 
 
 def is_inconclusive(error: BaseException | None, *, has_lookup: bool) -> bool:
@@ -185,10 +208,14 @@ def is_interruption(error: BaseException | None) -> bool:
 
 
 def _find_server_statuses(error: BaseException | None) -> set[int]:
-    """Return the status of each 5xx response that led to the error."""
+    return {status for status in find_statuses(error) if status >= 500}
+
+
+def find_statuses(error: BaseException | None) -> set[int]:
+    """Return the HTTP status of each unsuccessful response that led to the error."""
     found: list[Any] = []
     for each in _iter_chain(error):
-        found += [int(match[1] or match[2]) for match in _SERVER_ERROR_MESSAGE.finditer(error_message(each))]
+        found += [int(match[1] or match[2]) for match in _STATUS_MESSAGE.finditer(error_message(each))]
         # A client's property may raise anything, and only botocore's response is a mapping.
         with suppress(Exception):
             response: Any = getattr(each, "response", None)
@@ -196,7 +223,7 @@ def _find_server_statuses(error: BaseException | None) -> set[int]:
             for name in ("status_code", "status", "http_status"):
                 found += [getattr(each, name, None), getattr(response, name, None)]
             found.append(response["ResponseMetadata"]["HTTPStatusCode"])
-    return {int(status) for status in found if status in range(500, 600)}
+    return {int(status) for status in found if status in range(300, 600)}
 
 
 def _may_be_unread_response(error: BaseException | None) -> bool:

@@ -199,6 +199,22 @@ def may_call_idempotency_key(function: Callable[..., Any]) -> bool:
     )
 
 
+def can_skip_key(function: Callable[..., Any]) -> bool:
+    """Return whether a lookup's own code can return before it reads its key, or else before its last call."""
+    function = inspect.unwrap(getattr(function, "__func__", function))
+    code = list(dis.get_instructions(function)) if inspect.isfunction(function) else []
+    calls = [each.offset for each in code if each.opname in ("CALL", "CALL_KW", "CALL_FUNCTION_EX")]
+    read = next(
+        (each.offset for each in code if each.argval == "idempotency_key" and each.opcode in dis.hasname),
+        max(calls, default=0),
+    )
+    return any(
+        each.opname in ("RETURN_VALUE", "RETURN_CONST") or (each.opcode in dis.hasjrel and each.argval > read)
+        for each in code
+        if each.offset < read
+    )
+
+
 def refers_to_idempotency_key(function: Callable[..., Any]) -> bool:
     """Return whether a function's own code names `idempotency_key`."""
     function = getattr(function, "__func__", function)

@@ -10,6 +10,9 @@ under its name. The bundled tools and the example application do not import this
 CHANGED_REASON = "the request has changed since it was approved"
 """The reason with which a worker sends a step back to its approvers. It decides whether a replay starts a timer."""
 
+NOT_OUR_UNDO_SUFFIX = ", but Rescind did not undo it"
+"""Ends the detail of an effect that disappeared while its step was stuck. An encrypted all-clear keeps only this."""
+
 UNREPEATED_MARK = "It never returned, so check that it did all of its work"
 """A repair finds this in a result, because workflows reject a `Restoration` with a new field."""
 

@@ -235,6 +235,7 @@ class Fenced:
     `errors` has, for each unproven attempt, the type of the step's own error and whether it was final, or None.
     `error` is the step's last recorded error.
     `is_pending` means that the step is partly applied past a pivot, where a later lookup can still change that.
+    `call_failures` is the fact of that name. `goes_on` means that the saga would continue if the step were found.
     """
 
     state: RecordState
@@ -251,6 +252,8 @@ class Fenced:
     errors: tuple[tuple[str, bool] | None, ...] = field(default=(), compare=False)
     is_pending: bool = False
     error: str | None = field(default=None, compare=False)
+    call_failures: StoredJson = field(default=None, compare=False)
+    goes_on: bool = field(default=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -266,6 +269,7 @@ class RecordedStep:
     unproven: tuple[int, ...]
     found: bool
     tries: int
+    call_failures: StoredJson = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -156,11 +156,11 @@ create or replace function fetch_step(saga_id text, effect_key text) returns jso
 begin
     return (
         select jsonb_build_object('state', state, 'version', version, 'request', request, 'result', result,
-            'before', before, 'unproven', unproven, 'found', effect.found,
+            'before', before, 'unproven', unproven, 'found', effect.found, 'call_failures', facts -> 'call_failures',
             'origin', origin_of(effect) || jsonb_strip_nulls(jsonb_build_object(
                 'has_key', coalesce(facts -> 'has_key', case when origin ? 'guessed_lookup' then case
                     when facts ? 'is_keyless' then 'false'::jsonb when unproven = '{}' and result is not null then 'true' end end),
-                'keyless_lookup', facts -> 'keyless_lookup',
+                'keyless_lookup', facts -> 'keyless_lookup', 'trial_baseline', facts -> 'trial_baseline',
                 'is_detected', case when before is not null and unproven = '{}' and detects_conflicts is not false
                     then facts -> 'detected' is not null or (fingerprint is not null and not is_declared_id(fingerprint))
                     end)),

@@ -49,7 +49,7 @@ $$;
 
 -- The facts that concern the compensation's calls for one effect, and not for a second or a corrected one.
 create or replace function undo_call_facts() returns text[] language sql immutable as $$
-    select '{undo,undo_names_key,was_seen,unknown_undo,may_have_returned,may_be_half_undone,is_repeat_requested}'::text[]
+    select '{undo,undo_names_key,was_seen,was_seen_last,unknown_undo,may_have_returned,may_be_half_undone,is_repeat_requested}'::text[]
 $$;
 
 -- A workflow that does not know of an operator's waiver, as after a reset, must not report the saga as undone.
@@ -204,7 +204,7 @@ begin
         become.conflict_saga := other_saga;
         become.facts := become.facts - 'is_unrepeated';  -- each attempt decides that again
         if isfinite(was.undo_landing) then  -- the previous attempt never reported, as when its worker was killed
-            become := with_unknown_undo(become, was.undo_landing, '{}');
+            become := with_facts(with_unknown_undo(become, was.undo_landing, '{}'), '{"was_seen_last": false}');
         end if;
         become.facts := become.facts - 'undo_names_key';
         if options ? 'names_key' then  -- recorded in advance, because the worker may be killed

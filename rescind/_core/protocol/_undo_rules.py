@@ -15,19 +15,18 @@ cancelled a booking, which is all that the lookup sees, and then failed to refun
 
 An error which proves that the request had no effect, and the provider's final answer, are not unknown outcomes. A
 timeout is one, even if it is wrapped as non-retryable.
+
+"Not found" does not replace a compensation that never returned, because a lookup sees one write and can forget it. Nor
+is such a compensation called once support may have done its work, so `is_unrepeated` leaves the step to an operator.
 """
 
 from dataclasses import dataclass, replace
 
 from rescind._core.adapters._lookup import Baseline
 from rescind._core.contract._models import Grade, Restoration
-from rescind._core.contract._sentences import UNREPEATED_MARK
+from rescind._core.contract._sentences import NOT_OUR_UNDO_SUFFIX, UNREPEATED_MARK
 from rescind._core.protocol._evidence import Action, Declared, Facts, Finding, Stage, decide
 from rescind._core.protocol._payloads import ReturnedCompensation, StepFacts, UnknownCompensation
-
-_UNREPEATED_NOTE = (
-    f"the lookup no longer finds the effect, so the compensation was not called again. {UNREPEATED_MARK}"
-)
 
 REPEAT_WARNING = (
     "It runs from its start, so a refund that it has already made may happen twice, and it may remove what has since "
@@ -200,6 +199,8 @@ def decide_undo(facts: UndoFacts) -> Action:
     # `undo_if_unsure` allows a refund of a payment that was never made, but not of one that is already refunded.
     declared = replace(facts.declared, undo_if_unsure=False) if _may_have_worked(facts) else facts.declared
     action = decide(declared, interpret_undo(facts))
+    if action is Action.UNDONE and declared.undoes_remainder and is_unrepeated(facts) and not facts.rejection:
+        return Action.COMPENSATE
     # No lookup would notice the late copy of a PUT, but a delete that comes after it removes it too.
     awaits_copy = facts.may_land and facts.states_delay and facts.declared.is_idempotent
     must_wait = compute_repeat_wait(facts) > 0 or (
@@ -238,20 +239,23 @@ def is_blind_repeat(facts: UndoFacts) -> bool:
 
 
 def is_unguarded_repeat(facts: UndoFacts) -> bool:
-    """Return whether a compensation that relies on its key has returned from a repeat which no key deduplicated.
+    """Return whether a compensation has returned from a repeat that its key or lookup was expected to guard.
 
-    For example, it names the key for cards, and has just refunded a voucher that the lookup no longer found.
+    For example, it names the key for cards, and has just refunded a voucher that the lookup no longer found. Or it has
+    no key, and has refunded manual work, which a lookup by key never finds.
     """
     relies_on_key = facts.is_key_changed or (facts.names_key and facts.declared.is_idempotent)
-    may_be_gone = facts.is_gone or facts.is_blind
     # The deploy that added the lookup may also have added a key, in a helper that the code's names do not show.
     unknown = facts.stored.unknown_undo
     was_keyless = unknown and unknown.names_key is False and not unknown.has_read_key
     has_new_key = (
         was_keyless and facts.sends_key and not (facts.had_lookup or facts.declared.undoes_remainder)
     )
-    is_unguarded = has_new_key or (relies_on_key and _get_unsafe_call(facts))
-    return bool(is_unguarded and may_be_gone and not facts.is_explicit)
+    is_unguarded = (has_new_key or (relies_on_key and _get_unsafe_call(facts))) and (
+        facts.is_gone or facts.is_blind
+    )
+    is_manual = facts.stored.is_confirmed and is_blind_repeat(facts) and not facts.checks_itself
+    return bool((is_unguarded or is_manual) and not facts.is_explicit)
 
 
 def has_overruled_lookup(facts: UndoFacts) -> bool:
@@ -287,7 +291,8 @@ def interpret_undo(facts: UndoFacts) -> Facts:
             is_overdue=facts.is_overdue,
         )
     # The booking was gone while its refund still failed, so its absence is no sign that an operator has refunded it.
-    is_unfinished = stored.may_be_half_undone and facts.is_repeat_harmless
+    # An operator's repeat overrides the lookup only until it is stuck again.
+    is_unfinished = stored.may_be_half_undone and facts.is_repeat_harmless and not stored.is_repeat_requested
     may_be_manual = (facts.was_escalated and not is_unfinished) or (
         stored.was_with_operator and facts.is_adapted
     )
@@ -315,7 +320,8 @@ def _trusts_absence(facts: UndoFacts) -> bool:
     # support may have refunded the payment without it.
     is_interrupted = facts.stored.unknown_undo is not None and facts.declared.undoes_remainder
     return facts.rejection is not None or (
-        facts.is_authoritative and not (facts.is_explicit or is_interrupted)
+        facts.is_authoritative
+        and not (facts.is_explicit or is_interrupted or facts.stored.is_repeat_requested)
     )
 
 
@@ -360,21 +366,25 @@ def _can_have_second(facts: UndoFacts, returned: ReturnedCompensation) -> bool:
 
 
 def is_unrepeated(facts: UndoFacts) -> bool:
-    """Return whether a step that `decide_undo` has found undone may lack part of its compensation's work."""
+    """Return whether a step whose lookup finds nothing may lack some or all of its compensation's work."""
     stored = facts.stored
-    if facts.is_blind:  # only an earlier release's lookup saw the effect, so nothing shows that it is gone
+    if stored.undo or facts.is_blind:  # a blind lookup cannot show that the effect is gone
         return not stored.undo
-    if stored.undo or facts.is_authoritative or facts.is_transactional:
-        return False
-    # A `Tool` is repeated until its attempts run out, and rejects its undo only if it has done none of the work.
-    if not facts.is_adapted:
-        return stored.may_be_half_undone and not facts.rejection
-    # The first call cancelled the booking and failed to refund it, and the second was told "already cancelled". If
-    # the first call was told so too, somebody else had removed the booking.
+    # Manual work has neither the step's key nor its marker.
+    is_hidden = stored.is_confirmed and not (stored.was_seen or stored.was_seen_last or facts.rejection)
+    if facts.is_authoritative or facts.is_transactional or is_hidden:
+        return is_hidden or stored.is_repeat_requested
+    # An unanswered call may take effect after the last lookup. A `Tool` is repeated until its attempts run out.
+    is_unknown = facts.is_adapted and stored.unknown_undo is not None
+    # Only the first call's answer counts. If that cancelled the booking and failed to refund it, the second is told
+    # "already cancelled".
     if facts.rejection:
-        return stored.was_seen or stored.unknown_undo is not None
-    # An effect that disappears while an operator holds the step is that operator's work.
-    return stored.may_be_half_undone or (stored.unknown_undo is not None and not stored.was_with_operator)
+        return is_unknown or stored.was_seen_last is False or (facts.is_adapted and stored.was_seen)
+    # An effect that has outlasted the last call, or has disappeared during a hold, was removed by somebody else.
+    is_explained = (stored.overlapping_call and not facts.declared.undoes_remainder) or (
+        facts.was_seen if stored.was_seen_last is None else stored.was_seen_last
+    )
+    return stored.may_be_half_undone or (is_unknown and not stored.was_with_operator) or not is_explained
 
 
 def grade_undo(facts: UndoFacts) -> Restoration:
@@ -413,12 +423,18 @@ def _grade_returned(facts: UndoFacts, returned: ReturnedCompensation) -> Restora
 
 def _grade_absence(facts: UndoFacts) -> Restoration:
     """Grade a step whose effect the lookup does not find, although no compensation has returned."""
-    if is_unrepeated(facts) and not facts.rejection:
-        return Restoration.unverified(_UNREPEATED_NOTE)
-    # After a rejection, an earlier attempt may have done only the part that the lookup covers.
-    if (facts.was_seen or facts.is_authoritative) and not facts.rejection:
-        return Restoration.nothing("the lookup no longer finds the effect")
-    outcome = f"was rejected with {facts.rejection}" if facts.rejection else "was not called"
+    if (facts.was_seen or facts.is_authoritative) and not (facts.rejection or is_unrepeated(facts)):
+        is_foreign = facts.stored.was_seen_last or (
+            facts.stored.was_seen_last is None and facts.was_escalated
+        )
+        return Restoration.nothing(
+            f"the lookup no longer finds the effect{NOT_OUR_UNDO_SUFFIX if is_foreign else ''}"
+        )
+    outcome = (
+        f"was rejected with {facts.rejection}"
+        if facts.rejection
+        else f"was not called{' again' if facts.was_seen else ''}"
+    )
     outcome += f". {UNREPEATED_MARK}" if is_unrepeated(facts) else ""
     return Restoration.unverified(f"the lookup does not find the effect, and the compensation {outcome}")
 

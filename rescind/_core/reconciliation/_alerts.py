@@ -13,7 +13,7 @@ from urllib.parse import quote, urlsplit
 from pydantic import Field
 
 from rescind._core.contract._models import FrozenModel, Grade
-from rescind._core.contract._sentences import LAST_ERROR_PREFIX
+from rescind._core.contract._sentences import LAST_ERROR_PREFIX, NOT_OUR_UNDO_SUFFIX
 from rescind._core.protocol._formatting import escape_control_characters, quote_text
 from rescind._core.protocol._keys import provider_key
 from rescind._core.protocol._pivot_advice import format_past_pivot
@@ -236,7 +236,11 @@ def redact_alert(alert: Alert) -> Alert:
         for each in alert.questions
     ]
     outcomes = (line.partition(": ") for line in alert.closed)
-    closed = [f"{step}: {re.split('[:;(]', message)[0].strip()}" for step, _, message in outcomes]
+    closed = [
+        f"{step}: {re.split('[:;(]', message)[0].strip()}"
+        + (NOT_OUR_UNDO_SUFFIX if NOT_OUR_UNDO_SUFFIX in message else "")
+        for step, _, message in outcomes
+    ]
     changes = {
         "error": None,
         "effects": effects,

@@ -17,7 +17,7 @@ from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import ExplicitUndoCall, ProvidedKey
-from rescind._core.adapters._declines import is_inconclusive
+from rescind._core.adapters._declines import is_denial, is_inconclusive
 from rescind._core.adapters._lookup import Baseline, parse_baseline
 from rescind._core.adapters._signature import encode_value, get_payload_converter
 from rescind._core.adapters._step_kind import TOOL_KIND, can_duplicate, get_step_kind, states_sharing
@@ -85,6 +85,18 @@ _SKIPPED_BASELINE_MESSAGE = (
     f"have existed already, so the compensation was not called. {_RESOLVE_ADVICE}, or `rescind waive` to keep the "
     "effect. To avoid this, declare lookup_by_key=False"
 )
+
+_BASELINE_DOUBTS = {
+    "appeared": (
+        "the effect appeared after an attempt whose error counts as having no effect. It may be that attempt's work or "
+        f"somebody else's, so the compensation was not called. {_RESOLVE_ADVICE}, or `rescind waive` to keep the "
+        "effect. To avoid this, raise an unclassified error for a request that follows the write"
+    ),
+    "lost": (
+        "the ledger has lost what the lookup found before the call. The effect may have existed already, so the "
+        f"compensation was not called. {_RESOLVE_ADVICE}, or `rescind waive` to keep the effect"
+    ),
+}
 
 _UNRECORDED_KEY_MESSAGE = (
     "the lookup finds nothing by key, but the call is not recorded as having sent one. The step may already have been "
@@ -283,8 +295,9 @@ class Compensation:
         self._stored = StepFacts.model_validate(admission.facts or {})
         if self._stored.is_repeat_requested:  # the ledger dropped these facts when the step counted as undone
             self._stored = self._stored.model_copy(update={"was_seen": True, "may_be_half_undone": True})
-        self._origin = parse_origin(admission.origin)
-        self._guessed_lookup = self._origin.guessed_lookup if self._origin else None
+        self._origin, fetched = parse_origin(admission.origin), get_activity_state().origin
+        was_tried = fetched and (fetched.trial_baseline or parse_baseline(calls.before))
+        self._guessed_lookup = self._origin.guessed_lookup if self._origin and not was_tried else None
         self._is_adapted = get_step_kind(self._tool).lookup is not None
         self._is_explicit = calls.params.arguments is not None
         self._rejection: str | None = None
@@ -331,6 +344,7 @@ class Compensation:
                     message = f"the compensation was not called, because {sighting.reason}"
                     raise RuntimeError(message) from sighting.error
                 case _:
+                    await self._record_last_sighting(was_seen=facts.is_found or self._stored.was_seen_last)
                     raise self._build_escalation(sighting, facts)
 
     async def _check_new_name(self, sighting: Sighting) -> None:
@@ -440,8 +454,8 @@ class Compensation:
         """Keep what the lookup has shown about the call, because it may fail or find nothing next time."""
         if facts.lacks_baseline:
             await self._calls.record_fact("lacks_baseline", value=True)
-        if sighting.proves_key and not facts.may_have_duplicate and self._origin:
-            get_activity_state().origin = self._origin.model_copy(update={"has_key": True})
+        if sighting.proves_key and not facts.may_have_duplicate and (origin := get_activity_state().origin):
+            get_activity_state().origin = origin.model_copy(update={"has_key": True})
             await self._calls.record_fact("has_key", value=True)
 
     async def _compensate_and_look_up(self, sighting: Sighting, facts: UndoFacts) -> Sighting:
@@ -458,6 +472,10 @@ class Compensation:
             if not ((is_missing or may_be_missing) and _is_rejection(self._tool, error)):
                 raise
             self._rejection = get_tool_error_type(error)
+            if (
+                isinstance(error, Refused) and not self._is_adapted
+            ):  # a `Tool` thereby answers for all of its work
+                self._stored = self._stored.model_copy(update={"was_seen_last": None})
             if (sighting := await self._look_up()).error:
                 await self._calls.wait_for_lookup(sighting.error, is_optional=True)
             if decide_undo(self._collect_facts(sighting)) not in (Action.UNDONE, Action.WAIT):
@@ -565,6 +583,10 @@ class Compensation:
         is_unknown = _has_unknown_outcome(self._tool, error)
         if is_unknown:
             await self._record_unknown_call(facts)
+        # "Expired" answers for a reservation that no lookup has seen, unless an earlier call may have released it.
+        is_answer = _is_rejection(self._tool, error) and not is_denial(error)
+        if facts.sees_effect or self._stored.was_seen_last or not is_answer:
+            await self._record_last_sighting(was_seen=False)
         if facts.is_blind or not (facts.was_seen or facts.sees_effect):
             return
         # After the escalation, a booking that this call has cancelled would pass for an operator's manual undo.
@@ -572,6 +594,7 @@ class Compensation:
         is_retried_later = is_last and not (self._is_explicit or is_non_retryable(self._tool, error))
         if is_retried_later and facts.sees_effect:
             facts = self._collect_facts(await self._calls.look_up(self._receipt.call, share=0.5))
+            await self._record_last_sighting(was_seen=facts.sees_effect)
         # The outage that failed the refund can fail the lookup too. Each fact below then leads to an alert if the
         # booking is gone later. For an activity with a key, `may_be_half_undone` would allow a repeat instead, which
         # could follow a refund by hand.
@@ -580,6 +603,11 @@ class Compensation:
             await self._calls.record_fact("may_be_half_undone", value=True)
         elif has_no_answer and not is_unknown:
             await self._record_unknown_call(facts)
+
+    async def _record_last_sighting(self, *, was_seen: bool | None) -> None:
+        if self._tool.lookup and self._stored.was_seen_last is not was_seen:
+            await self._calls.record_fact("was_seen_last", value=was_seen)
+            self._stored = self._stored.model_copy(update={"was_seen_last": was_seen})
 
     async def _record_unknown_call(self, facts: UndoFacts) -> None:
         earlier = self._stored.unknown_undo
@@ -645,6 +673,7 @@ class Compensation:
             return Conflict(format_conflict(other, self._tool) if other else _REPLACED_MESSAGE)
         if finding is Finding.UNCLEAR_OWNER:
             message = _SKIPPED_BASELINE_MESSAGE if facts.lacks_baseline else _EARLIER_EFFECT_MESSAGE
+            message = _BASELINE_DOUBTS[facts.before.doubt] if facts.before and facts.before.doubt else message
             return sighting.error or UnclearEffect(_UNRECORDED_KEY_MESSAGE if facts.may_be_right else message)
         message = (
             f"the workflow called {self._stored.overlapping_call} itself, which may have undone some or all of this "

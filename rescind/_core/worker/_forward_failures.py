@@ -8,23 +8,29 @@ import functools
 from contextlib import suppress
 from typing import NoReturn
 
+from pydantic import JsonValue
 from temporalio.exceptions import ApplicationError, RetryState, TimeoutType
 
 from rescind._core.adapters._declines import (
     OwnError,
     classify_call_error,
     describe_for_advice,
+    find_statuses,
     is_inconclusive,
+    is_interruption,
+    needs_lookup,
 )
 from rescind._core.adapters._lookup import contradict_baseline, parse_baseline
 from rescind._core.adapters._step_kind import TOOL_KIND
 from rescind._core.contract._errors import RescindError, error_if_serializable
-from rescind._core.contract._models import Repeat
+from rescind._core.contract._models import Applied, Repeat
 from rescind._core.ledger._errors import EffectFenced, LedgerError
+from rescind._core.protocol._evidence import Finding
 from rescind._core.protocol._states import RecordState
 from rescind._core.worker import _existing_activities, _failures
 from rescind._core.worker._attempt import AttemptContext, CallCancelled
 from rescind._core.worker._backoff import compute_retry_delay
+from rescind._core.worker._call_failures import SERVER_ERRORS
 from rescind._core.worker._existing_activities import timeout_error
 from rescind._core.worker._forward_state import ForwardState
 from rescind._core.worker._step_notices import report_overruled_error
@@ -69,12 +75,22 @@ async def record_failure(state: ForwardState, error: Exception, attempt: Attempt
     own = None if is_classified or _is_inconclusive(state, error) else raised
     if own and own.is_final and state.kind.rejects_non_retryable:
         evidence = REFUSED
-    if error is attempt.interceptor_error:
-        evidence = dataclasses.replace(evidence, nothing_happened=True)
+    is_listed = bool(raised) and evidence.nothing_happened and _is_listed_server_error(state, error)
+    if is_listed or error is attempt.interceptor_error:
+        evidence = dataclasses.replace(evidence, nothing_happened=error is attempt.interceptor_error)
     has_timed_out = state.has_timed_out() and not isinstance(error, _failures.TooLate)
     await wait_for_threads(attempt, state.extend_deadline, only_abandoned=evidence.nothing_happened)
+    # An error that follows the activity's return or its timeout is a lost response, whatever its type.
+    is_lost = has_timed_out or not (raised or evidence.nothing_happened)
+    facts = _add_failure(
+        state,
+        TimeoutError() if is_lost else error,
+        evidence,
+        is_listed=is_listed and not evidence.nothing_happened,
+    )
     failed = _describe_failure(state, error, evidence)
-    may_be_partial = failed.is_definite and not evidence.nothing_happened
+    if may_be_partial := failed.is_definite and not evidence.nothing_happened:
+        state.baseline = None  # no trial may let a lookup adopt a concurrent call's effect
     if is_distrusted := may_be_partial and parse_baseline(attempt.before):
         await _distrust_lookup(state, attempt)
     reason = f"{_failures.get_tool_error_type(error)}: {_failures.truncated_message(error)}"
@@ -82,7 +98,9 @@ async def record_failure(state: ForwardState, error: Exception, attempt: Attempt
     # A `Tool` that has left an error open with its classifier has no list to overrule it.
     is_kept = is_kept and not (is_classified and state.kind is TOOL_KIND)
     kept = raised and describe_for_advice(error, raised, is_classified=is_classified)
-    is_adopted = state.repeats_found_effect and not (is_distrusted or state.tool.undo_if_unsure)
+    is_adopted = state.repeats_found_effect and not (
+        is_distrusted or state.tool.undo_if_unsure or state.sighting.is_complete
+    )
     # This comes first, because the outcome may be recorded only after an outage.
     if own and may_be_partial and is_adopted:
         await report_overruled_error(state.runtime, state.params, own.type)
@@ -94,7 +112,7 @@ async def record_failure(state: ForwardState, error: Exception, attempt: Attempt
         failed.outcome,
         error=None if is_wait else reason,
         is_answered=failed.is_answered,
-        facts=kept.to_facts(state.attempt_number) if kept and is_kept else None,
+        facts=facts | kept.to_facts(state.attempt_number) if kept and is_kept else facts or None,
     )
     if isinstance(error, CallCancelled):
         raise asyncio.CancelledError
@@ -105,6 +123,39 @@ async def record_failure(state: ForwardState, error: Exception, attempt: Attempt
     if has_timed_out and not failed.is_definite:
         raise await _build_timeout_error(state, failed, finished.state)
     raise _build_call_error(state, failed, finished.state) from error_if_serializable(error)
+
+
+def _is_listed_server_error(state: ForwardState, error: Exception) -> bool:
+    is_caught = state.kind.is_caught_by_catch_all(error) and not state.kind.is_transactional
+    return is_caught and needs_lookup(state.tool, error, is_optional=True)
+
+
+def _add_failure(
+    state: ForwardState, error: Exception, evidence: Evidence, *, is_listed: bool
+) -> dict[str, JsonValue]:
+    """Add the error of an `undoable` activity with a lookup to `state.failures`, and return the facts to record."""
+    if not (state.was_called and state.kind.lookup) or state.kind.is_transactional:
+        return {}
+    earlier, statuses = state.failures, find_statuses(error)
+    has_waited = not (state.kind.is_idempotent(state.tool) or state.kind.is_idempotence_unknown)
+    # "Not found" is no proof while an unanswered request may still arrive.
+    was_absent = state.sighting.finding is Finding.NOTHING and (has_waited or earlier.own_error)
+    is_answered = statuses in SERVER_ERRORS if is_listed else statuses == {409} and has_waited
+    changes: dict[str, object] = {
+        "listed_errors": 0
+        if isinstance(state.sighting.result, Applied)
+        else earlier.listed_errors + is_listed,
+        "baseline": (earlier.baseline or state.baseline) if evidence.nothing_happened else None,
+    }
+    if is_answered and not (evidence.nothing_happened or is_interruption(error)):
+        changes["answered_attempt"] = state.attempt_number
+    state.failures = earlier.model_copy(update=changes).add(
+        error,
+        may_have_acted=not evidence.nothing_happened,
+        is_first=state.is_first_call,
+        is_repeat=not (state.is_first_call or was_absent),
+    )
+    return state.failures.to_facts()
 
 
 def _is_inconclusive(state: ForwardState, error: Exception) -> bool:
@@ -130,6 +181,9 @@ def _describe_failure(state: ForwardState, error: Exception, evidence: Evidence)
     is_answered = not state.was_called or (is_labelled and not _is_inconclusive(state, error))
     may_retry = _may_retry(state, error, evidence, is_definite=is_definite)
     delay = compute_retry_delay() if evidence.retry_after is None else evidence.retry_after
+    is_extra_retry = state.repeats_found_effect and state.counted_attempts >= state.tool.retries.tries
+    if is_extra_retry and 0 < state.own_retry_seconds < delay:  # the next attempt only adopts the effect
+        evidence = evidence.after(delay := state.own_retry_seconds)
     has_time = delay < state.seconds_left
     return _FailedCall(
         error,

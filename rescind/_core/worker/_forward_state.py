@@ -13,7 +13,7 @@ from pydantic import JsonValue
 from temporalio.exceptions import TimeoutType
 
 from rescind._core.adapters._activity_context import ProvidedKey
-from rescind._core.adapters._lookup import compute_checksum
+from rescind._core.adapters._lookup import Baseline, compute_checksum
 from rescind._core.adapters._step_kind import TOOL_KIND, get_step_kind, has_no_key_lookup
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool
 from rescind._core.ledger._client import FinishOptions
@@ -22,6 +22,7 @@ from rescind._core.ledger._results import Finished
 from rescind._core.own_undo._opposite_steps import EarlierUndo
 from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.worker import _existing_activities, _runtime
+from rescind._core.worker._call_failures import CallFailures
 from rescind._core.worker._isolation import store_before_image
 from rescind._core.worker._lookup import NO_SIGHTING
 from rescind._core.worker._step_notices import report_second_undo
@@ -45,6 +46,8 @@ class ForwardState:
         call_reads: The attributes of the `Call` that a `Tool` has read.
         guessed_lookup: The checksum of a lookup that is expected, but not declared, to search by key.
         sighting: What the lookup found before the call.
+        baseline: That result, or that of a guessed lookup's trial, if this is the first call.
+        failures: What the step's earlier errors have shown.
         is_first_call: Whether no earlier attempt can have taken effect.
         repeats_found_effect: Whether the call repeats an earlier attempt whose effect the lookup has found.
         system: The name of the system on which the step acts.
@@ -69,6 +72,8 @@ class ForwardState:
             lookup.checksum if lookup and lookup.is_keyed and not lookup.is_declared else None
         )
         self.sighting, self.is_first_call, self.repeats_found_effect = NO_SIGHTING, False, False
+        self.baseline: Baseline | None = None
+        self.failures = CallFailures()
         self.system: str | None = None
         self.step_version, self.call_ends_at = tool.version, math.inf
         self.earlier_undo: EarlierUndo | None = None
@@ -82,6 +87,11 @@ class ForwardState:
     def seconds_left(self) -> float:
         """The time until the call's Schedule-To-Close timeout."""
         return self.closes_at - time.monotonic()
+
+    @property
+    def own_retry_seconds(self) -> float:
+        """For how much longer a recurring error is retried before the step adopts what its lookup finds."""
+        return 0 if self.sighting.is_complete or self.tool.undo_if_unsure else self.failures.retry_seconds
 
     def has_timed_out(self) -> bool:
         """Return whether Temporal would have timed out the call, had it run outside a saga."""
@@ -115,7 +125,11 @@ class ForwardState:
         if outcome in (AttemptOutcome.APPLIED, AttemptOutcome.UNKNOWN):
             if self.earlier_undo:
                 await report_second_undo(self.runtime, self.params, self.earlier_undo.step)
-            options["facts"] = (options.get("facts") or {}) | self._describe_key_use(outcome) or None
+            facts = self._describe_key_use(outcome)
+            # As a before-image, this would make the ledger treat a keyed payment as a change of shared state.
+            if self.guessed_lookup and self.baseline and self.baseline.lookup in ("absent", "empty"):
+                facts["trial_baseline"] = self.baseline.lookup
+            options["facts"] = (options.get("facts") or {}) | facts or None
         options["late"] = self.tool.late_for.total_seconds()
         report = functools.partial(
             self.runtime.steps.finish, self.address, self.attempt_number, outcome, **options

@@ -9,6 +9,7 @@ A deploy can change the lookup while a step is open, so `_key_use.py` decides wh
 from __future__ import annotations
 
 import asyncio
+import copy
 import inspect
 import json
 import time
@@ -104,6 +105,11 @@ class Sighting:
         return self.key_doubt is not None and self.finding is Finding.INCONCLUSIVE
 
     @property
+    def is_complete(self) -> bool:
+        """Whether the lookup has stated with `partial=False` that the call did all of its work."""
+        return self.finding is Finding.OWN_EFFECT and "partial" in self.result.model_fields_set
+
+    @property
     def reason(self) -> str:
         """Why the lookup proves nothing."""
         return self.result.why if isinstance(self.result, Unknown) else ""
@@ -132,7 +138,7 @@ class Sighting:
             return self
         if (self.result.partial or was_partial) and before.lookup == "contradicted" and not before.digest:
             return self  # a failure does not contradict partial work, or that this has since become complete
-        if tool.effect_id and self.is_unchanged:
+        if tool.effect_id and self.is_unchanged and not before.doubt:
             return replace(self, finding=Finding.EARLIER_EFFECT, result=Absent())
         has_new_id = now and before.identity and now.identity not in (None, before.identity)
         if tool.effect_id and before.lookup == "found" and has_new_id:
@@ -150,7 +156,10 @@ class Sighting:
         """
         before, now = self.before, self.now
         if not (before and before.digest) or self.finding is Finding.OTHER_SYSTEM:
-            return self.finding
+            # An idempotent call may only have found the effect, which its lost baseline would have shown.
+            is_unclear = before and before.doubt and get_step_kind(tool).is_idempotent(tool)
+            may_exist = self.finding not in (Finding.NOTHING, Finding.OTHER_SYSTEM)
+            return Finding.UNCLEAR_OWNER if is_unclear and may_exist else self.finding
         identity = identify_effect(tool, request, result)
         earlier = before.identity or (now.identity if now and self.is_unchanged else None)
         is_separate = bool(identity and earlier and identity != earlier)
@@ -158,9 +167,10 @@ class Sighting:
             return Finding.INCONCLUSIVE if self.is_unchanged else self.finding
         if before.is_partial:  # the undo cannot tell that part from the rest
             return Finding.UNCLEAR_OWNER
+        no_op = Finding.UNCLEAR_OWNER if before.doubt else Finding.EARLIER_EFFECT
         if tool.effect_id:
             is_no_op = bool(earlier) and (self.is_unchanged or self.finding is Finding.NOTHING)
-            return Finding.EARLIER_EFFECT if is_no_op else Finding.UNCLEAR_OWNER
+            return no_op if is_no_op else Finding.UNCLEAR_OWNER
         is_idempotent = is_keyless and get_step_kind(tool).is_idempotent(tool)
         if not self.is_unchanged:
             # Such a call cannot have added a second effect, so it or somebody else has altered the first.
@@ -174,7 +184,7 @@ class Sighting:
             isinstance(self.result, Applied) and self.result.result == result
         )
         is_no_op = returned_it and is_idempotent
-        return Finding.EARLIER_EFFECT if is_no_op else Finding.UNCLEAR_OWNER
+        return no_op if is_no_op else Finding.UNCLEAR_OWNER
 
 
 NO_SIGHTING = Sighting(Finding.NO_LOOKUP, Unknown(why="the tool has no lookup"))
@@ -306,6 +316,19 @@ async def look_up_within(
         return to_failed_sighting(tool, attempt, error)
 
 
+async def try_baseline(
+    tool: AnyTool, runtime: WorkerRuntime, call: Call[Any], attempt: AttemptContext, *, limit: timedelta
+) -> Baseline | None:
+    """Run a lookup that may search by key for cards, but by order for vouchers. Return None unless it answers."""
+    lookup = copy.copy(get_step_kind(tool).lookup)  # so that this run does not change what is expected of it
+    if lookup and lookup.can_skip_key:
+        with suppress(Exception):
+            async with asyncio.timeout(limit.total_seconds()):
+                found = await runtime.call_lookup(lookup.to_observer(), call, attempt, limit=limit)
+            return _read_observation(tool, lookup, call, found, None).now
+    return None
+
+
 async def look_up_outcome(
     tool: AnyTool,
     runtime: WorkerRuntime,
@@ -396,8 +419,9 @@ def _get_baseline(attempt: AttemptContext, *, is_keyed: bool) -> Baseline | None
         return baseline
     if is_keyed:
         return None
-    is_missing = get_activity_state().origin is not None and attempt.before in (None, LOST_BEFORE_IMAGE)
-    return Baseline(lookup="unavailable") if is_missing else baseline
+    if (origin := get_activity_state().origin) is None or attempt.before not in (None, LOST_BEFORE_IMAGE):
+        return baseline
+    return Baseline(lookup=origin.trial_baseline or "unavailable", doubt="lost" if attempt.before else None)
 
 
 def identify_effect(tool: AnyTool, request: Any, result: Any) -> str | None:

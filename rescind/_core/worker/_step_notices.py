@@ -88,19 +88,21 @@ async def report_skipped_baseline(runtime: WorkerRuntime, step: StepRef) -> None
 
 
 async def report_overruled_error(runtime: WorkerRuntime, step: StepRef, error_type: str) -> None:
-    """Alert to a step that succeeds with an earlier attempt's effect, although its retry raised a final error.
+    """Alert to a step that succeeds with what its lookup found, although its activity raised an error.
 
     That is right if the error says "already exists". It is wrong if the activity holds a deposit, which is all that the
     lookup sees, and then declines the customer. Only a declaration tells these apart.
     """
     text = NoticeText(
         key=f"overruled-error/{step.step}",
-        what=f"the retry of {step.step} failed with {error_type}, but the lookup finds an earlier attempt's effect",
-        world="the step counts as successful, and its saga continues",
+        what=f"{step.step} failed with {error_type}, but its lookup finds an effect",
+        world="the step counts as successful, although its activity never returned and may have stopped halfway",
         to_do=(
-            f"if the step should have failed, run `{format_command('rescind', 'undo', step.saga)}`. To prevent this "
-            "alert, list the error in rejected= if it only refuses a repeat. Otherwise let lookup= return "
-            "Applied(partial=True) until all work is done"
+            "check with the provider that all of the step's work is done. If not, finish it manually, or run "
+            f"`{format_command('rescind', 'undo', step.saga)}`. To prevent this alert, let lookup= return "
+            "Applied(result=..., partial=True) until all writes are done, and partial=False afterwards. An idempotent "
+            "step whose compensation is harmless in any case can declare undo_if_unsure=True instead. List the error "
+            "in rejected= only if it just refuses a repeat"
         ),
     )
     await _send_or_resend(runtime, step, text)
@@ -195,8 +197,8 @@ def _describe_unrepeated_undo(step: StepRef) -> NoticeText:
     retry = format_command("rescind", "retry", step.saga, step.step)
     return NoticeText(
         key=f"unrepeated-undo/{step.step}",
-        what=f"the compensation of {step.step} never returned, and may have stopped halfway",
-        world="the lookup no longer finds the effect, so the step counts as undone but unverified",
+        what=f"the compensation of {step.step} never returned, and may have stopped halfway or not run at all",
+        world="the lookup does not find the effect, so the step counts as undone but unverified",
         to_do=format_options(
             "check with the provider that the compensation did all of its work.",
             [

@@ -57,7 +57,7 @@ from rescind._core.worker._outages import LookupFailed
 from rescind._core.worker._versions import add_version_note
 from rescind.evidence import Conflict, classify_error
 
-_CALL_FACTS = ("undo", "was_seen", "unknown_undo", "may_have_returned", "may_be_half_undone")
+_CALL_FACTS = ("undo", "was_seen", "was_seen_last", "unknown_undo", "may_have_returned", "may_be_half_undone")
 
 _KEEP_EFFECT_MESSAGE = "the request specifies that the effect is kept, so no compensation was run"
 

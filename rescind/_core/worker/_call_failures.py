@@ -1,0 +1,97 @@
+"""What the errors of an `undoable` activity's attempts mean for its lookup.
+
+A lookup sees one write, so it can replace a lost response but not an error. For example, an activity creates a schema,
+which the lookup finds, and then fails to migrate it.
+
+| The attempts that may have acted | Consequence |
+|---|---|
+| The first raised an error that cannot be a lost response | It is retried while that recurs, and adoption alerts |
+| There were several, and each got a 500 or 503 | Adoption alerts |
+| Each got a 5xx that a catch-all lists | The list is believed if the lookup cannot answer |
+| The latest got a 409, or a listed 500 or 503 | The retry does not wait for a late request, but the settling does |
+
+The ledger keeps this summary instead of every error, because retries may be unlimited.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Self
+
+from pydantic import JsonValue
+from temporalio import activity
+
+from rescind._core._timings import TIMINGS
+from rescind._core.adapters._declines import find_statuses, is_own_failure
+from rescind._core.adapters._lookup import Baseline
+from rescind._core.contract._models import Absent, FrozenModel
+from rescind._core.protocol._evidence import Finding
+from rescind._core.protocol._payloads import StepRef
+from rescind._core.worker._failures import get_tool_error_type
+from rescind._core.worker._lookup import Sighting
+from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker._step_notices import report_overruled_error
+
+SERVER_ERRORS = ({500}, {503})
+"""The server's own answers. A gateway sends the other 5xx responses when it has lost one."""
+
+
+class CallFailures(FrozenModel):
+    """The stored fact `call_failures`.
+
+    Attributes:
+        own_error: The first attempt's error, if it cannot be a lost response.
+        since: When that attempt started, by the clock of Temporal's server.
+        is_recurring: Whether the latest call raised that error again, or got a 429.
+        server_errors: How many attempts got a 500 or 503, unless one that may have acted ended in another way.
+        listed_errors: How many attempts got a 5xx response that only a catch-all lists.
+        answered_attempt: The latest attempt after whose answer a retry need not wait.
+        baseline: What the lookup found before the first call, which then seemed to have had no effect.
+    """
+
+    own_error: str | None = None
+    since: float = 0
+    is_recurring: bool = False
+    server_errors: int = 0
+    listed_errors: int = 0
+    answered_attempt: int | None = None
+    baseline: Baseline | None = None
+
+    @property
+    def retry_seconds(self) -> float:
+        """For how much longer the call keeps its own retries, although the lookup finds its effect."""
+        elapsed = activity.info().started_time.timestamp() - self.since
+        return TIMINGS.own_error_retry_seconds - elapsed if self.own_error and self.is_recurring else 0
+
+    def to_facts(self) -> dict[str, JsonValue]:
+        """Return the member of a step's facts that the ledger's `fetch_step` and `fence` read."""
+        return {"call_failures": self.model_dump(mode="json", exclude_defaults=True)}
+
+    def add(self, error: Exception, *, may_have_acted: bool, is_first: bool, is_repeat: bool) -> Self:
+        """Add a call's error. If the call `is_repeat` of an effect, the provider may have refused it for that."""
+        statuses = find_statuses(error)
+        name = " ".join([get_tool_error_type(error), *map(str, sorted(statuses))])
+        changes: dict[str, object] = {"is_recurring": name == self.own_error or 429 in statuses}
+        if may_have_acted and not is_repeat:
+            changes |= {
+                "own_error": name if is_own_failure(error) else None,
+                "since": activity.info().started_time.timestamp(),
+                "is_recurring": True,
+            }
+        if may_have_acted:
+            is_series = statuses in SERVER_ERRORS and (is_first or self.server_errors)
+            changes["server_errors"] = self.server_errors + 1 if is_series else 0
+        return self.model_copy(update=changes)
+
+    async def report_adoption(self, runtime: WorkerRuntime, step: StepRef, sighting: Sighting) -> None:
+        """Alert if the step succeeds with what its lookup found, although its errors were no lost responses."""
+        error = self.own_error or ("a 500 or 503 on every attempt" if self.server_errors > 1 else None)
+        if error and not sighting.is_complete:
+            await report_overruled_error(runtime, step, error)
+
+    def believe_catch_all(self, sighting: Sighting, unknown_attempts: int) -> Sighting:
+        """Replace a lookup that has no answer with "not found", if a catch-all lists the error of every attempt."""
+        has_no_answer = sighting.finding in (Finding.FAILED, Finding.INCONCLUSIVE) and not sighting.mismatch
+        if has_no_answer and self.listed_errors == unknown_attempts > 0:
+            return replace(sighting, finding=Finding.NOTHING, result=Absent(), error=None)
+        return sighting
