@@ -129,6 +129,7 @@ class Applied(_LookupResult, Generic[T]):
             return value.
         partial: True if the call would not have returned yet: only some of its requests took effect, or it waits for a
             confirmation that is still pending. Either a retry completes the step, or the step fails and is undone.
+            An explicit False states that all work is done, so that no alert follows if the activity raised an error.
         why: A description of the partial effect, for operators.
     """
 
