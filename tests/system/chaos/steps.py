@@ -102,6 +102,7 @@ SET_ADDRESS = Tool(
     compensate=restore_address,
     lookup=find_address,
     is_reversible=True,
+    undoes_remainder=True,
     acts_on=("customers/{customer}",),
     lock=True,
 )
