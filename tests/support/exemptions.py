@@ -15,8 +15,7 @@ _TOOL_LIMITS = "ready-made-tools.md#limits-to-know-first"
 class Exemption(Enum):
     """What is accepted, and the passage of the manual that states the limit."""
 
-    # These three hide faults of the engine. Delete each together with its fault.
-    MANUAL_REFUND = "manual work is refunded twice", "runbook.md#do-a-steps-work-manually"
+    # These hide faults of the engine. Delete each together with its fault.
     RESET_LACKS_STEP = "a reset run lacks an undone step", "runbook.md#resume-a-stopped-workflow"
     REBUILT_RESOURCES = "a rebuilt step lacks its resources or effect ID", _LOST_WRITES
 

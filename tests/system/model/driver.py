@@ -45,6 +45,7 @@ from tests.system.model.oracle import (
 from tests.system.model.provider import Provider, ProviderCall
 from tests.system.model.reference_model import (
     FINAL_STATES,
+    check_unguarded_repeats,
     check_unrepeated_undos,
     compare_outcome,
     compare_rows,
@@ -63,7 +64,7 @@ from tests.system.model.scenarios import (
     classify_failure,
 )
 from tests.system.model.simulated_operator import Operator
-from tests.system.unrepeated import wait_for_unrepeated_alerts
+from tests.system.step_notices import UNGUARDED_REPEAT, UNREPEATED_UNDO, wait_for_step_notices
 
 STALL_SECONDS = 150
 """How long a scenario may go without an entry in the provider's log."""
@@ -184,7 +185,7 @@ class Driver:
         for saga in self.scenario.sagas:
             saga_id = self._saga_ids.get(saga.name)  # a retry may never have started
             view = await self._servers.fetch_saga(saga_id) if saga_id else None
-            await self._audit_unrepeated_undos(view)
+            await self._audit_undo_alerts(view)
             state, rows = (view.state, view.effects) if view else (None, ())
             outcome = self.observations[saga.name].outcome
             found = [*compare_rows(self.provider, saga, rows, state), *compare_outcome(outcome, state)]
@@ -210,9 +211,10 @@ class Driver:
         if (await self._first.describe()).status is WorkflowExecutionStatus.RUNNING:
             self._contradictions.append(Violation(Rule.STALL, "a run that no reset reported is still open"))
 
-    async def _audit_unrepeated_undos(self, view: SagaView | None) -> None:
+    async def _audit_undo_alerts(self, view: SagaView | None) -> None:
         if view:
-            await wait_for_unrepeated_alerts(self._client, view)
+            await wait_for_step_notices(self._client, view, UNREPEATED_UNDO, UNGUARDED_REPEAT)
+            self._contradictions += check_unguarded_repeats(self.provider, view.effects)
             self._contradictions += check_unrepeated_undos(self.provider, view.effects, view.journal)
 
     def judge(self) -> list[Violation]:

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
-from typing import Annotated, Any
+from typing import Annotated, Any, get_args
 
 from pydantic import AfterValidator, BaseModel
 
@@ -18,11 +18,12 @@ from tests.system.model.scenarios import (
     KEYLESS_UNDO_PROVIDERS,
     PERMANENT_FAULTS,
     SHARING_PROVIDERS,
+    Outage,
     Scenario,
     find_step_names,
     get_scenario_name,
 )
-from tests.system.unrepeated import find_unrepeated_effect
+from tests.system.step_notices import UNGUARDED_REPEAT, UNREPEATED_UNDO, find_named_effect
 
 LATE_SECONDS = 0.7
 OUTSIDE_WRITER = "outside"
@@ -77,6 +78,11 @@ class Effect:
         """Whether the effect has all of its writes, and is not pending."""
         return not (self.is_partial or self.pending_reads)
 
+    @property
+    def is_manual(self) -> bool:
+        """Whether an operator made the effect, so that no lookup by key finds it."""
+        return self.call.key.startswith("manual-")
+
 
 def is_about_unfinished_saga(alert: Alert) -> bool:
     """Return whether the alert says that a workflow has stopped past its pivot."""
@@ -92,10 +98,12 @@ class Provider:
         first_reads: For each step, when it first read the record.
         no_ops: For each step, when it last found that the record already had its value.
         alerts: For each saga ID, the steps named in alerts since its last all-clear.
-        received: Each alert and all-clear that is not in `unrepeated`, with the length of the log at its arrival.
+        received: Each alert and all-clear outside `unrepeated` and `unguarded`, with the log's length at its arrival.
         arrivals: For each key in `received`, the clock's time at its first arrival.
         notices: For each saga ID, the alerts that need no resolving, by their keys.
         unrepeated: For each effect's key, the keys of the alerts which say that its compensation was not repeated.
+        unguarded: The same for the alerts which say that it may have run twice.
+        confirmed: The steps for which an operator has sent a `confirm`.
         answered_undos: The steps for which a compensation was told that it had succeeded.
         saga_ids: The ID of each saga that may have begun, by its name.
         step_names: The name of each step by its key, because an encrypted alert has no request.
@@ -134,6 +142,8 @@ class Provider:
     unblocked: set[str] = field(default_factory=set[str])
     notices: dict[str, dict[str, Alert]] = field(default_factory=dict[str, dict[str, Alert]])
     unrepeated: dict[str, set[str]] = field(default_factory=dict[str, set[str]])
+    unguarded: dict[str, set[str]] = field(default_factory=dict[str, set[str]])
+    confirmed: set[str] = field(default_factory=set[str])
     answered_undos: set[str] = field(default_factory=set[str])
     saga_ids: dict[str, str] = field(default_factory=dict[str, str])
     step_names: dict[str, str] = field(default_factory=dict[str, str])
@@ -182,6 +192,16 @@ class Provider:
         """Return whether an open alert names the step."""
         return any(step in steps for steps in self.alerts.values())
 
+    def is_listed_manual_work(self, step: str) -> bool:
+        """Return whether the step's effect is manual work, and an alert says that its compensation never returned."""
+        effect = self.get_live_effect(step)
+        return bool(effect and effect.is_manual) and step in map(self.step_names.get, self.unrepeated)
+
+    @property
+    def had_outage(self) -> bool:
+        """Whether a worker or a server went down while the scenario ran."""
+        return any(entry.partition(" ")[2] in get_args(Outage) for entry in self.log)
+
     def list_named_steps(self, alert: Alert) -> set[str]:
         """Return the names of the steps that an alert lists."""
         texts = [self.step_names.get(f"{alert.saga}/{line.step}", line.summary) for line in alert.effects]
@@ -200,9 +220,13 @@ class Provider:
 
     def receive_alert(self, alert: Alert) -> None:
         """Record an alert or an all-clear."""
-        if effect := find_unrepeated_effect(alert):
+        if effect := find_named_effect(alert, UNREPEATED_UNDO):
             self.unrepeated.setdefault(effect, set()).add(alert.key)
             self.append_log(f"alert: the compensation of {effect} was not repeated")
+            return
+        if effect := find_named_effect(alert, UNGUARDED_REPEAT):
+            self.unguarded.setdefault(effect, set()).add(alert.key)
+            self.append_log(f"alert: the compensation of {effect} may have run twice")
             return
         self.received.append((len(self.log), alert))
         self.arrivals.setdefault(alert.key, time.monotonic())

@@ -8,7 +8,7 @@ from rescind.ledger import EffectView, JournalLine, SagaView
 from tests.support.exemptions import Exemption
 from tests.system.model.oracle import Rule, Violation, list_passed_calls
 from tests.system.model.provider import Provider
-from tests.system.model.scenarios import Outcome, SagaProgram, find_step_names
+from tests.system.model.scenarios import KEYLESS_UNDO_PROVIDERS, Outcome, SagaProgram, Step, find_step_names
 from tests.system.model.steps import TOOLS
 
 UNRESOLVED = (RecordState.STUCK, RecordState.IN_DOUBT)
@@ -51,15 +51,35 @@ def find_unnoted_repeats(provider: Provider, rows: Sequence[EffectView]) -> Iter
                 yield f"{step} was refunded {refunds[step]} times, and is undone as {row.restoration}"
 
 
+def check_unguarded_repeats(provider: Provider, rows: Sequence[EffectView]) -> Iterator[Violation]:
+    """A second refund of manual work has one alert.
+
+    A `confirm` does not say who did the work. So that alert is allowed for any confirmed step whose undo needed another
+    attempt, unless its declaration makes a repeat harmless.
+    """
+    for name, step in provider.scenario.steps.items():
+        own = [row for row in rows if name in find_step_names(row.request)]
+        alerts = sum(len(provider.unguarded.get(row.key, ())) for row in own)
+        is_unsafe = step.kind in ("no_lookup", "threaded") or (
+            step.kind == "undoable" and step.provider in (*_UNSAFE_TO_REPEAT, *KEYLESS_UNDO_PROVIDERS)
+        )
+        is_allowed = is_unsafe and name in provider.confirmed and any(row.undo_try > 1 for row in own)
+        is_doubled = any(e.call.step == name and e.is_manual and e.refunds > 1 for e in provider.effects)
+        if own and is_doubled and not alerts:
+            yield Violation(
+                Rule.UNDONE_TWICE, f"the manual work of {name} was refunded twice without an alert"
+            )
+        elif alerts > is_allowed:
+            yield Violation(Rule.WRONG_ALERT, f"{alerts} alerts say that {name} may have been undone twice")
+
+
 def check_unrepeated_undos(
     provider: Provider, rows: Sequence[EffectView], journal: Sequence[JournalLine] = ()
 ) -> Iterator[Violation]:
     """A step that is undone although its compensation never returned has one alert, and no other step has any.
 
-    For a `Tool`, that alert is optional, and allowed only once its attempts have run out. The provider cannot see
-    that a killed worker has lost a response, so an alert is also accepted after a second attempt that was not allowed
-    to repeat the call. An automatic retry can drop the compensation just before an operator's decision arrives, which
-    then answers that alert.
+    An automatic retry can drop the compensation just before an operator's decision arrives, which then answers that
+    alert.
     """
     bodies = (line.body for line in journal if isinstance(line.body, dict))
     once_undone = {body["key"] for body in bodies if body.get("effect", {}).get("state") == "undone"}
@@ -67,18 +87,9 @@ def check_unrepeated_undos(
         alerts, is_required, is_allowed = len(provider.unrepeated.get(row.key, ())), False, False
         is_answered = bool(alerts) and row.state is RecordState.RESOLVED and row.key in once_undone
         for name in find_step_names(row.request)[:1]:
-            step = provider.scenario.steps[name]
-            if not (step.has_lookup and provider.calls["remove", name]):
-                continue
-            has_ended = row.state is RecordState.UNDONE or is_answered
-            is_dropped = has_ended and name not in provider.answered_undos
-            was_removed = any(each.call.step == name and each.removed_at for each in provider.effects)
-            if step.kind in ("undoable", "remote"):
-                is_required = is_dropped and was_removed and name not in provider.repaired
-                is_allowed = is_dropped or (row.undo_try > 1 and step.provider in _UNSAFE_TO_REPEAT)
-            else:
-                attempts = TOOLS[step.kind].undo_retries.policy().maximum_attempts
-                is_allowed = is_dropped and was_removed and row.undo_try >= attempts
+            step, has_ended = provider.scenario.steps[name], row.state is RecordState.UNDONE or is_answered
+            is_required = has_ended and _must_be_listed(provider, step)
+            is_allowed = _may_be_listed(provider, step, row.undo_try, has_ended=has_ended)
         if is_required and not alerts:
             yield Violation(Rule.UNREPORTED, f"the compensation of {row.key} was dropped without an alert")
         elif alerts > is_allowed:
@@ -91,6 +102,39 @@ def check_unrepeated_undos(
             )
         elif is_answered:
             Exemption.ANSWERED_ALERT.excuse(provider.scenario.name)
+
+
+def _was_removed(provider: Provider, step: Step) -> bool:
+    return any(each.call.step == step.name and each.removed_at for each in provider.effects)
+
+
+def _must_be_listed(provider: Provider, step: Step) -> bool:
+    """A `Tool` stays quiet after its `Refused`, or if a stale lookup saw the effect after the last attempt."""
+    is_dropped = provider.calls["remove", step.name] and step.name not in provider.answered_undos
+    is_explained = step.name in provider.repaired or (
+        step.kind in TOOLS and {"error", "rejected", "stale"} & {*step.undo_faults, *step.lookup_faults}
+    )
+    return bool(step.has_lookup and is_dropped and _was_removed(provider, step) and not is_explained)
+
+
+def _may_be_listed(provider: Provider, step: Step, attempts: int, *, has_ended: bool) -> bool:
+    """The provider cannot see that a worker has lost a response, so an answered call can count as unanswered.
+
+    That needs a further attempt which was not allowed to repeat the call. A `Tool` repeats it while it has attempts.
+    """
+    if not step.has_lookup:
+        return False
+    was_removed = _was_removed(provider, step)
+    if not provider.calls["remove", step.name]:  # an operator has removed an effect that no undo could see
+        return has_ended and was_removed and step.changes_account and step.name in provider.repaired
+    is_dropped = has_ended and step.name not in provider.answered_undos
+    if step.kind not in TOOLS:
+        return is_dropped or (attempts > 1 and step.provider in _UNSAFE_TO_REPEAT)
+    if effect := provider.get_live_effect(step.name):
+        return is_dropped and effect.is_manual
+    limit = TOOLS[step.kind].undo_retries.policy().maximum_attempts
+    may_be_lost = has_ended and provider.had_outage and attempts > limit
+    return was_removed and (may_be_lost or (is_dropped and attempts >= limit))
 
 
 def find_unlisted_calls(provider: Provider, saga: SagaProgram, view: SagaView) -> Iterator[str]:

@@ -81,6 +81,8 @@ class Operator:
             decision["note"] = "seen to"
         if action is Action.WAIVE:
             provider.waived.add(step)
+        if action is Action.CONFIRM:
+            provider.confirmed.add(step)
         if effect and action is Action.CONFIRM and declared.kind in get_args(SpecialKind):
             decision["result"] = {"address": f"1:{effect.call.key}"}
         elif effect and action is Action.CONFIRM and not declared.has_lookup:  # otherwise the lookup has it

@@ -9,7 +9,12 @@ from rescind import RecordState, SagaState
 from rescind.ledger import EffectView, JournalLine
 from tests.system.model.oracle import Rule
 from tests.system.model.provider import Provider, ProviderCall
-from tests.system.model.reference_model import check_unrepeated_undos, compare_outcome, compare_rows
+from tests.system.model.reference_model import (
+    check_unguarded_repeats,
+    check_unrepeated_undos,
+    compare_outcome,
+    compare_rows,
+)
 from tests.system.model.scenarios import Group, Outcome, Program, SagaProgram, Scenario, Step
 
 STEP = "n1-a-0-0"
@@ -141,3 +146,66 @@ async def test_operator_may_resolve_a_step_after_its_alert_only_if_it_was_undone
     resolved = replace(row(RecordState.RESOLVED), request={"step": STEP}, undo_try=3)
     line = JournalLine(1, datetime.now(UTC), "undo_finish", {"key": "k", "effect": {"state": state_before}})
     assert [each.rule for each in check_unrepeated_undos(provider, [resolved], [line])] == rules
+
+
+async def _play(step: Step, events: str, key: str = "") -> Provider:
+    """Apply the step, and then play its compensation's requests and what happens around them."""
+    saga = SagaProgram(name="n1-a-0", groups=[Group(kind="sequence", members=[step])], ending="failure")
+    provider = Provider(Scenario(name="n1", first=Program(shape="one saga", layout="single", sagas=[saga])))
+    for event in ("apply", *events.split()):
+        if event == "confirm":
+            provider.confirmed.add(STEP)
+        elif event == "resolve":
+            provider.repaired.add(STEP)
+            provider.effects[0].removed_at = provider.append_log(event)
+        elif event == "deploy":
+            provider.append_log(event)
+        else:
+            await provider.handle(ProviderCall(action=event, step=STEP, key=key))
+    return provider
+
+
+@pytest.mark.parametrize(
+    ("kind", "key", "events", "alerts", "rule"),
+    [
+        ("keyless undo", "manual-1", "confirm remove remove", 1, None),
+        ("keyless undo", "manual-1", "confirm remove remove", 0, Rule.UNDONE_TWICE),
+        ("keyless undo", "manual-1", "confirm remove remove", 2, Rule.WRONG_ALERT),
+        ("keyless undo", "manual-1", "confirm remove", 1, Rule.WRONG_ALERT),
+        ("keyless undo, no lookup", "manual-1", "confirm remove remove", 0, Rule.UNDONE_TWICE),
+        ("keyless undo, no lookup", "rsc-1", "confirm remove remove", 1, None),
+        ("keyless undo, no lookup", "rsc-1", "remove remove", 1, Rule.WRONG_ALERT),
+        ("keys", "manual-1", "confirm remove remove", 1, Rule.WRONG_ALERT),
+    ],
+)
+async def test_second_refund_of_manual_work_has_one_alert(kind, key, events, alerts, rule):
+    provider = await _play(Step(name=STEP, kind="undoable", provider=kind), events, key)
+    provider.unguarded["k"] = set(map(str, range(alerts)))
+    undone = replace(row(RecordState.UNDONE), request={"step": STEP}, undo_try=events.count("remove"))
+    assert {each.rule for each in check_unguarded_repeats(provider, [undone])} == {rule} - {None}
+
+
+_OTHER_ACCOUNT = {"kind": "undoable", "provider": "other account"}
+
+
+@pytest.mark.parametrize(
+    ("fields", "events", "attempts", "is_listed", "rule"),
+    [
+        ({"undo_faults": ["lost response"] * 3}, "remove remove remove", 4, False, Rule.UNREPORTED),
+        ({"undo_faults": ["lost response", "rejected"]}, "remove remove", 2, False, None),
+        ({"undo_faults": ["error"]}, "remove", 4, True, Rule.WRONG_ALERT),
+        ({}, "remove deploy", 4, True, None),
+        ({}, "remove deploy", 3, True, Rule.WRONG_ALERT),
+        ({}, "remove", 4, True, Rule.WRONG_ALERT),
+        (_OTHER_ACCOUNT | {"changes_account": True}, "resolve", 2, True, None),
+        (_OTHER_ACCOUNT | {"changes_account": True}, "", 2, True, Rule.WRONG_ALERT),
+        (_OTHER_ACCOUNT, "resolve", 2, True, Rule.WRONG_ALERT),
+    ],
+)
+async def test_step_is_listed_only_if_nothing_explains_its_absence(fields, events, attempts, is_listed, rule):
+    provider = await _play(Step(name=STEP, **{"kind": "checked"} | fields), events)
+    provider.unrepeated = {"k": {"0"}} if is_listed else {}
+    undone = replace(
+        row(RecordState.UNDONE), request={"step": STEP}, undo_try=attempts, is_unrepeated=is_listed
+    )
+    assert {each.rule for each in check_unrepeated_undos(provider, [undone])} == {rule} - {None}

@@ -38,6 +38,8 @@ FAULTS = {
     "lost_then_declined": Fault(("lost response", "declined"), is_transient=False),
     "reset_halfway": Fault(("reset halfway",)),
     "always_reset_halfway": Fault(("reset halfway",) * 2, is_transient=False),
+    "failed_halfway": Fault(("failed halfway",)),
+    "always_failed_halfway": Fault(("failed halfway",) * 2, is_transient=False),
     "broken_halfway": Fault(("broken halfway",), is_transient=False),
     "confirmed_late": Fault(("pending",)),
     "never_confirmed": Fault(("pending",) * 4, is_transient=False),
@@ -59,6 +61,7 @@ _SITUATIONS: dict[str, dict[Neighbour, str]] = {
         "alone": """healthy/commit healthy/cancel declined/commit lost_request/commit lost_response/terminate
             all_responses_lost/failure undo_error/failure""",
     },
+    "several writes": {"alone": "failed_halfway/commit always_failed_halfway/commit"},
     "confirms later": {
         "alone": """confirmed_late/commit confirmed_late/failure never_confirmed/commit never_confirmed/cancel
             never_confirmed/terminate lost_then_pending/commit""",
@@ -80,7 +83,7 @@ _UNTRUTHFUL = {
     # The lookup says that a call had no effect, when it only reads stale data or another account.
     "LaggingReads-by_key+not_idempotent": _UNKNOWN_EFFECT,
     "OtherAccount-by_key+idempotent": _UNKNOWN_EFFECT,
-    # The lookup returns partial work as the call's result.
+    # The lookup returns partial work as the call's result, and each error can be a lost response.
     "SeveralWrites-by_arguments+idempotent": ("always_reset_halfway",),
     # The compensation is not safe to retry: it deletes what has replaced the effect.
     "SeveralWrites-by_arguments+complete+idempotent+unsure": ("during_undo",),
@@ -97,6 +100,7 @@ def _is_in_class(declared: Declaration, name: str) -> bool:
         "any": True,
         "with a lookup": has_lookup,
         "recommended": declared.is_recommended,
+        "several writes": provider.parts > 1,
         "confirms later": provider is fakes.ConfirmsLater,
         "confusable": "by_arguments" in declared or (has_equal_effects and has_evidence),
     }[name]

@@ -15,7 +15,14 @@ from temporalio.exceptions import ApplicationError
 Party: TypeAlias = Literal["own", "neighbour", "outside"]
 Action: TypeAlias = Literal["write", "undo"]
 Mishap: TypeAlias = Literal[
-    "declined", "busy", "lost request", "lost response", "reset halfway", "broken halfway", "pending"
+    "declined",
+    "busy",
+    "lost request",
+    "lost response",
+    "reset halfway",
+    "failed halfway",
+    "broken halfway",
+    "pending",
 ]
 
 LAG_SECONDS = 2.5
@@ -49,6 +56,7 @@ class Provider:
         deduplicates: A request with a known key has no further effect.
         parts: The number of writes in one call.
         excess_undos: For each party, the compensations that took something although nothing was left to undo.
+        answered_writes: The parties whose forward call has returned.
         unanswered_undos: The parties whose compensation was carried out, but has never got a response.
         mishaps: What happens to the own saga's next requests.
         hooks: Awaited once, before or after the own saga's first request of that action.
@@ -60,6 +68,7 @@ class Provider:
     def __init__(self) -> None:
         self.entries: list[Entry] = []
         self.excess_undos = Counter[Party]()
+        self.answered_writes = set[Party]()
         self.unanswered_undos = set[Party]()
         self.account = "first"
         self.mishaps: dict[Action, list[Mishap]] = {"write": [], "undo": []}
@@ -74,7 +83,9 @@ class Provider:
 
     async def write(self, party: Party, key: str | None) -> Any:
         """Make the forward call."""
-        return await self._send("write", party, lambda parts: self.store(party, key, parts))
+        response = await self._send("write", party, lambda parts: self.store(party, key, parts))
+        self.answered_writes.add(party)
+        return response
 
     async def undo(self, party: Party, undo_key: str | None, **target: Any) -> Any:
         """Undo the effect with this `result` or `key`, or else the one that the arguments name."""
@@ -118,6 +129,8 @@ class Provider:
             if mishap == "pending":
                 self.entries[-1].is_pending = True
                 raise ApplicationError("not confirmed yet", type="Pending")
+            if mishap == "failed halfway":
+                raise ApplicationError("the quota is used up", type="Quota")
             if mishap == "broken halfway":
                 raise ApplicationError("unexpected response", type="Broken", non_retryable=True)
             if mishap:

@@ -17,6 +17,7 @@ class Claim:
         is_unverified: An undo is graded `unverified` or `residue`.
         may_be_duplicate: A step has the note that it may have taken effect twice.
         unrepeated_alerts: The number of alerts which say that its compensation was not repeated.
+        overruled_alerts: The number of alerts which say that its step counts as successful in spite of an error.
     """
 
     is_committed: bool = False
@@ -24,6 +25,7 @@ class Claim:
     is_unverified: bool = False
     may_be_duplicate: bool = False
     unrepeated_alerts: int = 0
+    overruled_alerts: int = 0
 
 
 class Kind(StrEnum):
@@ -36,7 +38,8 @@ class Kind(StrEnum):
     NEEDLESS_ESCALATION = "an operator was called needlessly"
     NEEDLESS_FAILURE = "a saga failed needlessly"
     DROPPED_UNDO = "a compensation never returned, and no operator was told"
-    WRONG_ALERT = "an alert about a compensation had no cause, or came twice"
+    DROPPED_ERROR = "a lookup replaced an error, and no operator was told"
+    WRONG_ALERT = "an alert about a step had no cause, or came twice"
     STALL = "a saga did not end"
 
 
@@ -98,14 +101,18 @@ def _is_undecidable(cell: Cell) -> bool:
 def find_violations(cell: Cell, provider: Provider, claims: Mapping[Party, Claim]) -> set[Kind]:
     """Any declaration must admit the harm that it does. A recommended one must do none."""
     may_escalate = needs_operator(cell, provider, claims)
-    violations = set(_check_unrepeated_undos(provider, claims))
+    violations = {
+        *_check_unrepeated_undos(provider, claims),
+        *_check_overruled_error(cell, provider, claims["own"]),
+    }
     for harm in find_harms(provider, claims):
         claim = claims[harm.party]
         if cell.declared.is_recommended:
             is_allowed = harm == Harm(Kind.LEFT_BEHIND, "own") and claim.is_escalated and may_escalate
         else:
             is_noted = harm.kind is Kind.DUPLICATE and claim.may_be_duplicate
-            is_allowed = claim.is_escalated or claim.is_unverified or is_noted
+            is_alerted = harm.kind is Kind.MISSING and claim.overruled_alerts > 0
+            is_allowed = claim.is_escalated or claim.is_unverified or is_noted or is_alerted
             if is_allowed and not (harm.kind is Kind.LEFT_BEHIND and claim.is_escalated):
                 Exemption.WEAK_DECLARATION.excuse(cell.name)
         violations.update([] if is_allowed else [harm.kind])
@@ -123,6 +130,14 @@ def _check_unrepeated_undos(provider: Provider, claims: Mapping[Party, Claim]) -
         expected = int(party in provider.unanswered_undos and not claim.is_escalated)
         if claim.unrepeated_alerts != expected:
             yield Kind.WRONG_ALERT if claim.unrepeated_alerts else Kind.DROPPED_UNDO
+
+
+def _check_overruled_error(cell: Cell, provider: Provider, claim: Claim) -> Iterator[Kind]:
+    """An activity that never returned commits quietly only if its first error can be a lost response."""
+    has_failed = any(each in ("failed halfway", "broken halfway", "pending") for each in cell.fault.write[:1])
+    is_adopted = claim.is_committed and "own" not in provider.answered_writes
+    if claim.overruled_alerts != int(has_failed and is_adopted and "tool" not in cell.declared):
+        yield Kind.WRONG_ALERT if claim.overruled_alerts else Kind.DROPPED_ERROR
 
 
 def _must_commit(cell: Cell) -> bool:

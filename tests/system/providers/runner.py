@@ -36,7 +36,12 @@ from tests.system.providers.declarations import (
 )
 from tests.system.providers.fakes import Party, Provider
 from tests.system.providers.judge import Claim, Kind
-from tests.system.unrepeated import find_unrepeated_effect, wait_for_unrepeated_alerts
+from tests.system.step_notices import (
+    OVERRULED_ERROR,
+    UNREPEATED_UNDO,
+    find_named_effect,
+    wait_for_step_notices,
+)
 
 _QUEUE = "providers"
 _CONCURRENT_CELLS = 40
@@ -161,10 +166,15 @@ class _Reader:
             view = await self._fetch_saga(handle)
             is_escalated = any(row.state in _UNRESOLVED for row in view.effects)
         grades = [row.restoration["grade"] for row in view.effects if isinstance(row.restoration, dict)]
-        await wait_for_unrepeated_alerts(self._client, view)
+        await wait_for_step_notices(self._client, view, UNREPEATED_UNDO, OVERRULED_ERROR)
         alerts = [alert for alert in self._channel.alerts if alert.saga == get_saga_id(handle)]
         claim = Claim(
-            unrepeated_alerts=len({alert.key for alert in alerts if find_unrepeated_effect(alert)}),
+            unrepeated_alerts=len(
+                {alert.key for alert in alerts if find_named_effect(alert, UNREPEATED_UNDO)}
+            ),
+            overruled_alerts=len(
+                {alert.key for alert in alerts if find_named_effect(alert, OVERRULED_ERROR)}
+            ),
             is_committed=outcome == "COMPLETED",
             is_escalated=is_escalated,
             is_unverified=any(grade in _UNCHECKED for grade in grades),

@@ -119,6 +119,24 @@ async def test_unknown_outcome_needs_an_operator_only_if_no_lookup_can_settle_it
     assert await _judge(cell, "", ESCALATED) == (set() if is_needed else {Kind.NEEDLESS_ESCALATION})
 
 
+@pytest.mark.parametrize(
+    ("fault", "events", "alerts", "kinds"),
+    [
+        ("always_failed_halfway", "half", 1, set()),
+        ("always_failed_halfway", "half", 0, {Kind.MISSING, Kind.DROPPED_ERROR}),
+        ("always_failed_halfway", "half", 2, {Kind.WRONG_ALERT}),
+        ("always_reset_halfway", "half", 1, {Kind.WRONG_ALERT}),
+        ("failed_halfway", "half write", 0, set()),
+        ("failed_halfway", "half write", 1, {Kind.WRONG_ALERT}),
+    ],
+)
+async def test_commit_in_spite_of_an_error_has_one_alert(
+    fault: str, events: str, alerts: int, kinds: set[Kind]
+) -> None:
+    cell = Cell(Declaration(fakes.SeveralWrites, ("by_arguments",)), "alone", fault, "commit")
+    assert await _judge(cell, events, Claim(is_committed=True, overruled_alerts=alerts)) == kinds
+
+
 def test_every_provider_has_a_bare_and_a_recommended_declaration() -> None:
     bare = {each.provider for each in DECLARATIONS if "bare" in each}
     assert len(bare) == 13

@@ -34,7 +34,8 @@ def compare_steps(provider: Provider, saga: SagaProgram, view: SagaView | None) 
     for step in (step.name for step in saga.steps):
         states = [row.state for row in (view.effects if view else ()) if step in find_step_names(row.request)]
         applied, is_live = states.count(RecordState.APPLIED), bool(provider.get_live_effect(step))
-        if applied > is_live or (is_live and not applied and RecordState.RESOLVED not in states):
+        may_remain = applied or RecordState.RESOLVED in states or provider.is_listed_manual_work(step)
+        if applied > is_live or (is_live and not may_remain):
             yield Violation(Rule.LEDGER_DISAGREES, f"{step} has the rows {states}, and is live: {is_live}")
     for message in find_unnoted_repeats(provider, view.effects if view else ()):
         yield Violation(Rule.UNDONE_TWICE, message)
@@ -101,7 +102,9 @@ class PivotDriver(Driver):
     async def audit_ledger(self) -> None:
         """Compare the ledger with the provider and with its journal."""
         view = await self._fetch_saga()
-        await self._audit_unrepeated_undos(view)
+        listed = [row for row in view.effects if row.is_unrepeated] if view else []
+        self.provider.step_names |= {row.key: name for row in listed for name in find_step_names(row.request)}
+        await self._audit_undo_alerts(view)
         if self._have_all_closed and self.operator.read_end(view) != self._end:
             self._contradict(Rule.LEDGER_DISAGREES, f"the saga was {self._end}, and has changed since")
         if self._have_all_closed:

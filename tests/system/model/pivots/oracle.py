@@ -77,8 +77,9 @@ class _Oracle:
         if end == "committed":
             yield from self._check_commit()
         for effect in self._live if end == "undone" else ():
-            if effect.call.step not in self._provider.waived:
-                yield Violation(Rule.FALSE_CLEAN, f"{effect.call.step} remains in an undone saga")
+            name = effect.call.step
+            if not (name in self._provider.waived or self._provider.is_listed_manual_work(name)):
+                yield Violation(Rule.FALSE_CLEAN, f"{name} remains in an undone saga")
         if end and list_open_alerts(self._provider, self._saga):
             yield Violation(Rule.UNREPORTED, f"{self._saga.name} is {end}, but its alert has no all-clear")
 
@@ -91,12 +92,10 @@ class _Oracle:
                     yield Violation(Rule.DUPLICATE, f"{name} took effect twice")
 
     def _check_refunds(self) -> Iterator[Violation]:
-        """A lookup by key never sees manual work. Its refund is repeated as without one, and the report must say so."""
-        for call in (effect.call for effect in self._effects if effect.refunds > 1):
+        """A lookup by key never sees manual work. `check_unguarded_repeats` requires an alert for its second refund."""
+        for call in (effect.call for effect in self._effects if effect.refunds > 1 and not effect.is_manual):
             if not self._steps[call.step].has_lookup:
                 Exemption.BLIND_REFUND.excuse(self._provider.scenario.name)
-            elif call.key.startswith("manual-"):
-                Exemption.MANUAL_REFUND.excuse(self._provider.scenario.name)
             else:
                 yield Violation(Rule.UNDONE_TWICE, f"{call.step} was refunded twice")
 

@@ -148,6 +148,7 @@ class PivotOperator(Operator):
         provider, key = self._provider, effect.call.key if effect else f"manual-{len(self._provider.log)}"
         if effect and not effect.is_complete:
             provider.complete(effect)
+        provider.confirmed.add(step.name)
         position = len(provider.log)
         result = (
             key if step.kind == "undoable" else "ok" if step.kind == "remote" else {"address": f"1:{key}"}

@@ -86,6 +86,25 @@ async def test_only_a_refund_that_the_lookup_cannot_see_may_be_repeated(key: str
     assert {violation.rule for violation in find_pivot_violations(provider, saga, "undone")} == rules
 
 
+@pytest.mark.parametrize(
+    ("key", "listed", "rules"),
+    [
+        ("manual-1", "mail", set()),
+        ("manual-1", "ship", {Rule.FALSE_CLEAN}),
+        ("rsc-1", "mail", {Rule.FALSE_CLEAN}),
+    ],
+)
+async def test_only_manual_work_that_is_listed_may_outlast_its_undo(
+    key: str, listed: str, rules: set[Rule]
+) -> None:
+    groups = [Group(kind="sequence", members=[_STEPS[name]]) for name in ("mail", "ship")]
+    saga = SagaProgram(name="n1-a-0", groups=groups, ending="failure", pivot=_STEPS["ship"])
+    scenario = Scenario(name="n1", first=Program(shape="one saga", layout="single", sagas=[saga]))
+    provider = Provider(scenario, unrepeated={"k": {"0"}}, step_names={"k": _STEPS[listed].name})
+    await provider.handle(ProviderCall(action="apply", step=_STEPS["mail"].name, key=key))
+    assert {violation.rule for violation in find_pivot_violations(provider, saga, "undone")} == rules
+
+
 _REFUSED = "the saga was not sealed: the applied effects in the ledger differ from those of this run"
 
 

@@ -1,0 +1,36 @@
+"""Recognizes and awaits the alerts that a worker sends about one step."""
+
+import asyncio
+import itertools
+
+from temporalio.client import Client
+
+from rescind._core.protocol._payloads import Notice, NoticeText
+from rescind._core.protocol._system_workflows import notice_id
+from rescind._core.worker._workflow_status import describe_workflow_or_none
+from rescind.ledger import SagaView
+from rescind.reconciliation import Alert
+from tests.system.harness import STALL_SECONDS
+
+UNREPEATED_UNDO, UNGUARDED_REPEAT, OVERRULED_ERROR = (
+    "unrepeated-undo/",
+    "unguarded-repeat/",
+    "overruled-error/",
+)
+
+
+def find_named_effect(alert: Alert, cause: str) -> str | None:
+    """Return the key of the effect that an alert with this cause names, or None for any other alert."""
+    steps = [each.key.removeprefix(cause) for each in alert.questions if each.key.startswith(cause)]
+    return f"{alert.saga}/{steps[0]}" if steps else None
+
+
+async def wait_for_step_notices(client: Client, view: SagaView, *causes: str) -> None:
+    """Wait for the delivery of those that the saga's steps have started."""
+    saga = view.id.partition("/")[2]
+    for row, cause in itertools.product(view.effects, causes):
+        text = NoticeText(key=cause + row.key.removeprefix(f"{saga}/"))
+        workflow_id = notice_id(Notice(saga=saga, cause=text))
+        can_exist = row.undo_try or cause == OVERRULED_ERROR
+        if can_exist and await describe_workflow_or_none(client, workflow_id):
+            await asyncio.wait_for(client.get_workflow_handle(workflow_id).result(), STALL_SECONDS)
