@@ -12,9 +12,15 @@ from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.worker._workflow_status import describe_owner_workflow
 from rescind._operator._bulk_run import DEFAULT_CONCURRENCY, BulkResult, BulkRun
-from rescind._operator._connection import Server
+from rescind._operator._connection import Server, find_unpolled_task_types
 from rescind._operator._errors import ExitCode, Stopped
-from rescind._operator._resume import RequestChanged, list_run_concerns, preview_resume, resume_and_watch
+from rescind._operator._resume import (
+    RequestChanged,
+    list_changed_calls,
+    list_run_concerns,
+    preview_resume,
+    resume_and_watch,
+)
 from rescind.identity import Proof, Statement
 from rescind.ledger import Ledger
 
@@ -24,7 +30,10 @@ _PAGE_SIZE = 500
 
 @dataclass(frozen=True, slots=True)
 class ResumeTarget:
-    """A step that keeps the saga with this ledger ID from going forward. `skipped_for` says why it is left alone."""
+    """A step that keeps the saga with this ledger ID from going forward.
+
+    `skipped_for` says why it is left alone, and `changed_call` has its new arguments if a deploy has changed them.
+    """
 
     saga: str
     reference: str | None
@@ -32,6 +41,7 @@ class ResumeTarget:
     since: datetime
     error: str | None
     skipped_for: str | None
+    changed_call: str | None = None
 
 
 async def list_resume_targets(
@@ -41,11 +51,17 @@ async def list_resume_targets(
     steps = await ForwardSagas(ledger).list_waiting_steps(namespace_id, tool)
     ids, slots = [*dict.fromkeys(step.saga for step in steps)], asyncio.Semaphore(DEFAULT_CONCURRENCY)
     awaited = {step.saga for step in steps if step.is_awaited}
+    changed, unpolled = dict[str, dict[str, str]](), dict[str, list[str]]()
 
     async def find_stop(saga: str) -> str | None:
         async with slots:
             owner = await describe_owner_workflow(server.client, strip_namespace(saga))
             concerns = await list_run_concerns(server, ledger, saga, owner.run, owner.pinned_version)
+            if owner.state == "running" and (queue := owner.task_queue) and not concerns:
+                if queue not in unpolled:
+                    unpolled[queue] = await find_unpolled_task_types(server.client, queue, server.ledger)
+                if "workflow" not in unpolled[queue]:  # otherwise each query would wait for its timeout
+                    changed[saga] = await list_changed_calls(server, ledger, saga)
         if owner.run and owner.run.raw_description.workflow_extended_info.cancel_requested:
             return "its workflow was cancelled"
         if owner.state == "running" and saga not in awaited:
@@ -75,13 +91,18 @@ async def list_resume_targets(
             step.since,
             step.error,
             step.concern or stops[step.saga],
+            changed.get(step.saga, {}).get(step.step),
         )
         for step in steps
     ]
 
 
 class BulkResume(BulkRun[ResumeTarget]):
-    """A saga keeps its turn until its call has ended, so the concurrency also bounds the load on the provider."""
+    """A saga keeps its turn until its call has ended, so the concurrency also bounds the load on the provider.
+
+    A changed request that its target did not show is skipped. A run without a prompt passes `announce` instead, which
+    shows each changed request just before it is sent.
+    """
 
     def __init__(
         self,
@@ -91,20 +112,25 @@ class BulkResume(BulkRun[ResumeTarget]):
         who: str,
         note: str | None,
         sign: Callable[[Statement], Awaitable[Proof | None]] | None = None,
+        announce: Callable[[ResumeTarget, str], None] | None = None,
     ) -> None:
         super().__init__()
         self._server, self._ledger, self._who, self._note, self._sign = server, ledger, who, note, sign
+        self._announce = announce
 
     async def _send(self, target: ResumeTarget, *, is_repeat: bool = False) -> BulkResult[ResumeTarget]:
         if target.skipped_for:
             return BulkResult(target, "unresolved", f"Skipped, because {target.skipped_for}.")
         preview = await preview_resume(self._server, self._ledger, target.saga, target.step)
-        if preview.refusal or preview.concerns:
+        is_unseen = preview.changed_calls and not (target.changed_call or self._announce)
+        if preview.refusal or preview.concerns or is_unseen:
             reasons = ["Skipped. Resume this saga by its name.", *preview.changed_calls, *preview.concerns]
             return BulkResult(target, "unresolved", preview.refusal or " ".join(reasons))
         if not preview.actions:
             return BulkResult(target, "cleared", "already resumed")
         [action] = preview.actions
+        if preview.changed_calls and self._announce:
+            self._announce(target, preview.changed_calls[0])
         try:
             proof = await self._sign(action.build_statement(self._note)) if self._sign else None
             goes_on, message = await resume_and_watch(

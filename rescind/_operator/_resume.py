@@ -215,11 +215,8 @@ async def _has_stopped(ledger: Ledger, saga: str) -> bool:
 
 
 async def _preview_calls(server: Server, ledger: Ledger, saga: str, only: str | None) -> ResumePreview:
-    requests = {
-        get_pending_step_name(each): each
-        for each in await ledger.gates(saga, MAX_REQUESTS_SEARCHED)
-        if each.saga == saga and each.has_failed
-    }
+    requests = await _list_failed_requests(ledger, saga)
+    changed = {} if only else await list_changed_calls(server, ledger, saga)
     preview, obstacles = ResumePreview([]), list[str]()
     for step in await ForwardSagas(ledger).list_steps(saga):
         if only not in (None, step.step):
@@ -227,8 +224,7 @@ async def _preview_calls(server: Server, ledger: Ledger, saga: str, only: str | 
         request = requests.get(step.step)
         if request and step.progress in (("failed",) if only else ("failed", "pending", "was_held")):
             preview.actions.append(ResumeAction(saga, request))
-            newer = None if only else await _fetch_newer_call(server, request)
-            call = f"arguments that have changed: {newer}" if newer else _format_arguments(request)
+            call = changed.get(step.step) or _format_arguments(request)
             preview.lines.append(f"{step.step} is called again with {call}. It failed with: {step.error}")
             if has_request_changed(request):
                 preview.changed_calls.append(preview.lines[-1])
@@ -257,6 +253,23 @@ async def _preview_calls(server: Server, ledger: Ledger, saga: str, only: str | 
         "which the workflow reads after its last applied step, `reject` the step first, and then resume."
     )
     return preview
+
+
+async def list_changed_calls(server: Server, ledger: Ledger, saga: str) -> dict[str, str]:
+    """Describe the new arguments of each failed step that a running workflow would now call differently."""
+    return {
+        step: f"arguments that have changed: {newer}" if newer else _format_arguments(request)
+        for step, request in (await _list_failed_requests(ledger, saga)).items()
+        if (newer := await _fetch_newer_call(server, request)) or has_request_changed(request)
+    }
+
+
+async def _list_failed_requests(ledger: Ledger, saga: str) -> dict[str, OpenGate]:
+    return {
+        get_pending_step_name(each): each
+        for each in await ledger.gates(saga, MAX_REQUESTS_SEARCHED)
+        if each.saga == saga and each.has_failed
+    }
 
 
 def _format_arguments(request: OpenGate) -> str:

@@ -164,6 +164,8 @@ class _ResumeCommand(BulkCommand):
             for target in targets:
                 if target.skipped_for:
                     self._say(f"Skipped: {format_target(target)}, because {target.skipped_for}.")
+                elif target.changed_call:
+                    self._say(f"{format_target(target)} is called again with {target.changed_call}.")
             if self.dry_run or not due:
                 self._say("Nothing was sent.")
                 self._print_json(
@@ -172,5 +174,14 @@ class _ResumeCommand(BulkCommand):
                 return ExitCode.NOT_CLEAN if targets and not self.dry_run else ExitCode.DONE
             await self._confirm("Work that was done manually, but not confirmed, is done again. Resume them?")
             must_sign = key or await ledger.requires_proof(namespace_id)
-            bulk = BulkResume(server, ledger, who=self.who, note=self.note, sign=sign if must_sign else None)
+            bulk = BulkResume(
+                server,
+                ledger,
+                who=self.who,
+                note=self.note,
+                sign=sign if must_sign else None,
+                announce=(lambda target, line: self._say(f"{get_short_name(target.saga)}: {line}"))
+                if self.yes
+                else None,
+            )
             return self._report(await self._run_all(bulk, targets), set())

@@ -14,6 +14,8 @@ from rescind import Risk, Saga, undoable, undoable_remote
 from rescind._core.approvals._payloads import ApprovalStatus
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
 from rescind._core.recovery._history import read_run
+from rescind._operator._bulk_resume import BulkResume, list_resume_targets
+from rescind._operator._connection import Server
 from rescind.cli._app import app as rescind
 from rescind.ledger import Ledger, install
 from tests.rescind.adapters.steps.app import App, RunBody, call, get_outcome, pause
@@ -259,6 +261,29 @@ async def test_resume_shows_and_uses_a_corrected_argument(any_order, is_bulk):
         result
     )
     assert await order.finish() == (None, ["mail old", "file new"])
+
+
+async def test_bulk_resume_shows_a_changed_request_before_it_asks(order):
+    await order.start(mail_bill, file_bill, pivot=mail_bill, approved=[mail_bill, file_bill])
+    await order.wait()
+    await order.deploy()
+    for answer, code, books in [("n", 2, ["mail old"]), ("y", 0, ["mail old", "file new"])]:
+        words = ("resume", "--tool", "file_bill")
+        result = await asyncio.to_thread(invoke, rescind, *words, stdin=f"{answer}\n", is_terminal=True)
+        assert "text=new" in result.out.partition("Resume them?")[0]
+        assert (result.code, order.books) == (code, books), result
+
+
+async def test_request_that_changes_after_the_bulk_preview_is_not_sent_unseen(order):
+    await order.start(mail_bill, file_bill, pivot=mail_bill, approved=[mail_bill, file_bill])
+    saga, server, shown = (await order.wait()).saga, Server(order.app.client, "test"), []
+    targets = await list_resume_targets(server, order.ledger, saga.partition("/")[0], "activity.file_bill")
+    targets = [each for each in targets if each.saga == saga]
+    await order.deploy()
+    for announce, outcome in [(None, "unresolved"), (lambda *_: shown.append([*order.books]), "cleared")]:
+        bulk = BulkResume(server, order.ledger, who="anna", note=None, announce=announce)
+        assert [each.outcome async for each in bulk.run(targets)] == [outcome]
+    assert (shown, order.books) == ([["mail old"]], ["mail old", "file new"])
 
 
 @pytest.mark.release

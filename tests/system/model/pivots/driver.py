@@ -41,21 +41,27 @@ def compare_steps(provider: Provider, saga: SagaProgram, view: SagaView | None) 
         yield Violation(Rule.UNDONE_TWICE, message)
 
 
-def lacks_undone_step(provider: Provider, saga: SagaProgram, view: SagaView, reset_at: int) -> bool:
-    """Return whether a run's commit was refused while it relied on a step that a savepoint undid before its reset.
+def _list_undone_alternatives(provider: Provider, saga: SagaProgram, until: int) -> set[str]:
+    """Return the steps that were undone by that position of the log, and that another run might keep."""
+    groups = (group for group in saga.groups if group.kind == "alternative")
+    undone = {step.name for group in groups for step in group.steps if step not in group.fallback}
+    undone &= {each.call.step for each in provider.effects if 0 < (each.removed_at or 0) <= until}
+    return undone - {each.call.step for each in provider.live_effects}
+
+
+def has_run_without_undone_step(provider: Provider, saga: SagaProgram, view: SagaView, reset_at: int) -> bool:
+    """Return whether a run has applied later steps while it relied on one that a savepoint undid before its reset.
 
     The stored report has the run's own view of its steps, and its error even if the workflow has caught that.
     """
     report: Any = view.report
     if not report or "was not sealed" not in str(report["error"]):
         return False
-    groups = (group for group in saga.groups if group.kind == "alternative")
-    undone = {step.name for group in groups for step in group.steps if step not in group.fallback}
-    undone &= {each.call.step for each in provider.effects if 0 < (each.removed_at or 0) <= reset_at}
-    undone -= {each.call.step for each in provider.live_effects}
     applied = tuple(f"/{step['step']}" for step in report["steps"] if step["state"] == "applied")
-    relied_on = [row.request for row in view.effects if row.key.endswith(applied)]
-    return not undone.isdisjoint(find_step_names(relied_on))
+    relied_on = find_step_names([row.request for row in view.effects if row.key.endswith(applied)])
+    later = {each.call.step for each in provider.live_effects if each.applied_at > reset_at}
+    is_lacking = not _list_undone_alternatives(provider, saga, reset_at).isdisjoint(relied_on)
+    return is_lacking and any(step.name in later for step in saga.steps)
 
 
 def has_refused_undo(provider: Provider, view: SagaView) -> bool:
@@ -83,8 +89,7 @@ class PivotDriver(Driver):
         [self._saga] = scenario.sagas
         self.operator = PivotOperator(client, self.provider, self._saga)
         self._end: End | None = None
-        self._excused_interruptions = self._reset_at = 0
-        self._may_be_refused = False
+        self._excused_interruptions = 0
 
     def judge(self) -> list[Violation]:
         """Return the current violations."""
@@ -151,6 +156,10 @@ class PivotDriver(Driver):
             self._check_outcome()
         if self._end or not view:
             return
+        # Unlike `resume`, Temporal's own reset does not warn of an undone step, so the runbook forbids it then.
+        self.operator.can_reset = not _list_undone_alternatives(
+            self.provider, self._saga, len(self.provider.log)
+        )
         if not view.pivot:
             await self.operator.decide(view)
         elif view.has_stopped and not self._has_cause_to_stop(view):
@@ -169,13 +178,7 @@ class PivotDriver(Driver):
         has_failed = not self._saga.can_commit or can_reject_retry(self._saga.pivot)
         if is_interrupted or has_failed or self.operator.has_rejected:
             return True
-        if has_refused_undo(self.provider, view):
-            return True
-        return (
-            self._may_be_refused
-            and lacks_undone_step(self.provider, self._saga, view, self._reset_at)
-            and Exemption.RESET_LACKS_STEP.excuse(self.scenario.name)
-        )
+        return has_refused_undo(self.provider, view)
 
     def _count_interruptions(self) -> int:
         return self.disruptions["cancel"] + self.disruptions["terminate"]
@@ -184,7 +187,6 @@ class PivotDriver(Driver):
         async with self._interrupting:
             self._excused_interruptions, self.operator.has_rejected = self._count_interruptions(), False
             self._has_first_closed = False
-            self._reset_at = len(self.provider.log)
             await self._reset(before=_may_stop_saga)
         self._note_disruption("reset after the pivot")
         await self._wait_until_closed()
@@ -194,9 +196,7 @@ class PivotDriver(Driver):
         self.observations[self._saga.name] = Observation(outcomes[self._saga.name], position)
 
     def _check_failure(self, error: BaseException | None) -> None:
-        """A reset does not redo what a savepoint has undone. `_check_outcome` judges any other failure."""
-        # A workflow that catches its failure does not show the reason.
-        self._may_be_refused = "was not sealed" in str(error) or self.scenario.first.catches_failures
+        """Accept any failure, because `_check_outcome` and `_has_cause_to_stop` judge it."""
 
     def _check_outcome(self) -> None:
         """A reset that overtakes the commit can fail although the saga stays committed."""

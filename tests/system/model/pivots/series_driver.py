@@ -13,7 +13,7 @@ from tests.support.exemptions import Exemption
 from tests.system.harness import ignore_closed_workflow
 from tests.system.model.driver import Driver, Servers
 from tests.system.model.oracle import Observation, Rule, Violation
-from tests.system.model.pivots.driver import compare_steps, lacks_undone_step
+from tests.system.model.pivots.driver import compare_steps, has_run_without_undone_step
 from tests.system.model.pivots.oracle import End, can_reject_retry
 from tests.system.model.pivots.series_oracle import (
     find_plain_text,
@@ -148,10 +148,13 @@ class SeriesDriver(Driver):
             operator.can_reset = self._has_first_closed and saga in self.scenario.first.sagas
             if view.has_stopped and not self._is_due(saga):
                 continue
-            if saga.name in self._warned_of_undo and lacks_undone_step(
-                self.provider, saga, view, self.provider.resumed[saga.name]
+            if (
+                saga.name in self.provider.resumed.keys() - self._warned_of_undo
+                and has_run_without_undone_step(self.provider, saga, view, self.provider.resumed[saga.name])
             ):
-                self._limits[saga.name] = Exemption.RESET_LACKS_STEP
+                self._contradict(
+                    Rule.WRONG_OUTCOME, f"{saga.name} went on without an undone step, and without a warning"
+                )
             if await operator.decide_forward(view, is_closed=view.has_stopped) and await self._resume(saga):
                 return True
         return False
@@ -184,11 +187,9 @@ class SeriesDriver(Driver):
         self._awaited.clear()
         self._stopped_at.clear()
         self._limits.pop(saga.name, None)
-        self._warned_of_undo.discard(saga.name)
         if plan.recomputed_steps and any(step.has_random_argument for step in saga.steps):
             self._limits[saga.name] = Exemption.RECOMPUTED_ARGUMENT
-        # After a cancellation, a savepoint's rollback follows every usable point.
-        if scenario.interruption == "cancel" and any("was undone" in warning for warning in plan.warnings):
+        if any("was undone" in warning for warning in plan.warnings):
             self._warned_of_undo.add(saga.name)
         can_fail = any(step.undo_faults or can_reject_retry(step) for step in saga.steps)
         if saga.can_commit and not can_fail:

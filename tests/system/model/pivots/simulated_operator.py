@@ -242,6 +242,11 @@ class ResumingOperator(PivotOperator):
         position, preview = len(self._provider.log), await self._servers.preview_resume(saga)
         self.refusal = preview.refusal
         self._provider.append_log(f"resume {self._program.name}: {preview.refusal or preview.lines}")
+        # The new run would not repeat a rollback that a cancellation caused, so the warning says to end the saga.
+        if self._provider.scenario.interruption == "cancel" and any(
+            "was undone" in each for each in preview.concerns
+        ):
+            return None
         for action in preview.actions:
             if not isinstance(action.subject, OpenGate) and await self._send(action):
                 self._provider.resumed[self._program.name], self.has_rejected = position, False

@@ -8,7 +8,7 @@ import pytest
 from rescind import RecordState
 from rescind.reconciliation import Alert, OpenLine, Question, Severity
 from tests.system.model.oracle import Rule
-from tests.system.model.pivots.driver import has_refused_undo, lacks_undone_step
+from tests.system.model.pivots.driver import has_refused_undo, has_run_without_undone_step
 from tests.system.model.pivots.oracle import End, find_pivot_violations
 from tests.system.model.provider import Provider, ProviderCall
 from tests.system.model.scenarios import Group, Program, SagaProgram, Scenario, Step
@@ -109,19 +109,25 @@ _REFUSED = "the saga was not sealed: the applied effects in the ledger differ fr
 
 
 @pytest.mark.parametrize(
-    ("events", "relied_on", "error", "is_excused"),
+    ("events", "relied_on", "error", "is_wrong"),
     [
-        ("apply hold, remove hold, reset", "hold", _REFUSED, True),
+        ("apply hold, remove hold, reset", "hold", _REFUSED, False),
+        ("apply hold, remove hold, apply mail, reset", "hold", _REFUSED, False),
         ("apply hold, remove hold, reset, apply mail", "hold", _REFUSED, True),
-        ("apply hold, remove hold, reset", "hold", "another error that the workflow caught", False),
+        (
+            "apply hold, remove hold, reset, apply mail",
+            "hold",
+            "another error that the workflow caught",
+            False,
+        ),
         ("apply hold, remove hold, reset, apply bill", "bill", _REFUSED, False),
         ("apply hold, remove hold, reset, apply hold", "hold", _REFUSED, False),
-        ("apply bill, remove bill, reset", "bill", _REFUSED, False),
-        ("apply hold, reset, remove hold", "hold", _REFUSED, False),
+        ("apply bill, remove bill, reset, apply mail", "bill", _REFUSED, False),
+        ("apply hold, reset, remove hold, apply mail", "hold", _REFUSED, False),
     ],
 )
-async def test_reset_may_fail_only_at_a_commit_that_relies_on_an_undone_step(
-    events: str, relied_on: str, error: str, is_excused: bool
+async def test_reset_is_wrong_if_a_later_step_relies_on_an_undone_one(
+    events: str, relied_on: str, error: str, is_wrong: bool
 ) -> None:
     """`hold` is in a savepoint, `bill` is its fallback, and `mail` follows them."""
     groups = [Group(kind="sequence", members=[_STEPS[name]]) for name in ("ship", "mail")]
@@ -137,7 +143,7 @@ async def test_reset_may_fail_only_at_a_commit_that_relies_on_an_undone_step(
     steps = [{"step": name, "state": "applied" if name == relied_on else "undone"} for name in _STEPS]
     rows = [Mock(key=f"n1/{name}", request={"step": step.name}) for name, step in _STEPS.items()]
     view = Mock(report={"error": error, "steps": steps}, effects=rows)
-    assert lacks_undone_step(provider, saga, view, reset_at) == is_excused
+    assert has_run_without_undone_step(provider, saga, view, reset_at) == is_wrong
 
 
 @pytest.mark.parametrize(
