@@ -15,10 +15,6 @@ _TOOL_LIMITS = "ready-made-tools.md#limits-to-know-first"
 class Exemption(Enum):
     """What is accepted, and the passage of the manual that states the limit."""
 
-    # These hide faults of the engine. Delete each together with its fault.
-    RESET_LACKS_STEP = "a reset run lacks an undone step", "runbook.md#resume-a-stopped-workflow"
-    REBUILT_RESOURCES = "a rebuilt step lacks its resources or effect ID", _LOST_WRITES
-
     BLIND_CALL = "a call without a key or lookup acts twice", "evidence.md#the-shortest-declaration"
     BLIND_REFUND = "a refund without a key or lookup acts twice", "evidence.md#a-refunds-response-is-lost"
     WEAK_DECLARATION = "a weak declaration does reported harm", "evidence.md#the-shortest-declaration"

@@ -76,7 +76,8 @@ class RestoredStep(BaseModel):
     """What a history or a worker knows of a step. Fields without a description are columns of `effect`.
 
     Attributes:
-        version: 0 if unknown.
+        version: 0 until a worker has added its tool's settings.
+        recorded_version: The version that the history shows, which the step gets together with those settings.
         attempt: The attempt's number in the ledger, or 0 if unknown.
         activity_attempts: How many attempts of the forward activity Temporal has started.
         in_flight: Seconds in which a lost attempt may still take effect.
@@ -92,6 +93,8 @@ class RestoredStep(BaseModel):
     tool: str
     origin: JsonValue
     version: int = 0
+    recorded_version: int | None = None
+    fingerprint: str | None = None
     repeat: Repeat = Repeat.NEVER
     digest: str = ""
     request: JsonValue = None
@@ -124,12 +127,24 @@ class ActivityAttempt(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class IncompleteEffect:
-    """A rebuilt effect that lacks the settings of its tool."""
+    """A rebuilt effect that lacks the settings of its tool, or an effect whose restored result may have an ID.
+
+    Attributes:
+        version: The recorded version, if there is one.
+        system: The system on which the step acted, if that is recorded.
+        has_result: Whether the row had a result. One that gets it meanwhile is listed again.
+        has_locks: Whether the step's resources and locks have survived.
+    """
 
     saga: str
     key: str
     tool: str
     request: StoredJson
+    result: StoredJson = None
+    version: int | None = None
+    system: str | None = None
+    has_result: bool = False
+    has_locks: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from datetime import UTC, datetime
+from typing import Any
 
 from pydantic import JsonValue
 
@@ -26,7 +27,13 @@ from rescind._core.ledger._results import EffectAddress, StepIsolation
 from rescind._core.ledger._values import JsonDocument, truncate_message
 from rescind._core.protocol._keys import get_application_queue, make_effect_key
 from rescind._core.protocol._locks import BLOCKED_FAILURE_TYPE
-from rescind._core.protocol._payloads import UNKNOWN_TOOL_UNDO_SPEC, FailedUndo, StepOrigin, UsedResources
+from rescind._core.protocol._payloads import (
+    RESULT_VERSION_KEY,
+    UNKNOWN_TOOL_UNDO_SPEC,
+    FailedUndo,
+    StepOrigin,
+    UsedResources,
+)
 from rescind._core.protocol._saga_activities import (
     CANCELLED_OUT,
     RECORD_EXPLICIT_UNDO_ACTIVITY,
@@ -380,6 +387,7 @@ def _start_step(activity: SagaActivity) -> RestoredStep:
         tool=activity.params.get("tool", ""),
         origin=origin.model_dump(mode="json") | {"sensitive": activity.params.get("sensitive") or []},
         request=request,
+        recorded_version=activity.params.get("version") or None,
         labels=activity.params.get("labels"),
         activity_attempts=0 if _was_blocked(activity) else activity.attempts,
         in_flight=max(0, timeout - seconds_since(activity.last_active)),
@@ -396,6 +404,11 @@ def _fold_calls(calls: Sequence[SagaActivity]) -> RestoredStep | None:
         match state := activity.reported_state:
             case RecordState.APPLIED if not failure:
                 step.state, step.result, step.changed = state, result["result"], result["changed"]
+                recorded: dict[str, Any] = result.get("recorded") or {}
+                step.recorded_version = recorded.get("version", step.recorded_version)
+                step.fingerprint = recorded.get("fingerprint", step.fingerprint)
+                if "result_version" in recorded and isinstance(step.result, dict):
+                    step.result = step.result | {RESULT_VERSION_KEY: recorded["result_version"]}
                 step.was_pending |= bool(result.get("is_pending"))
                 # For example, a shipment that was made only in part. A reset must not take it for a success.
                 step.has_failed = step.result is None and bool(

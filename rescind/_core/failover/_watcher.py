@@ -6,7 +6,8 @@ open or have closed since shortly before the last surviving write. If it dies, a
 histories that had nothing to restore. The pause is 30 seconds longer if no running worker has the tool of a restored
 step.
 
-Restored steps get the tool version and argument defaults of the running release, and the journal event `repair`.
+Restored steps get the tool version that their history records, the argument defaults of the running release, and the
+journal event `repair`.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ from temporalio.client import Client
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._step_kind import can_duplicate, choose_repeat
-from rescind._core.contract._tool import AnyTool
+from rescind._core.contract._tool import AnyTool, Catalogue
 from rescind._core.failover._history_scan import HistoryScan
-from rescind._core.failover._ledger_calls import REPAIR_EPOCH
+from rescind._core.failover._ledger_calls import REPAIR_EPOCH, IncompleteEffect
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
 from rescind._core.failover._restore_check import check_for_restore
 from rescind._core.ledger._client import Ledger
@@ -36,9 +37,11 @@ from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUES
 from rescind._core.recovery._task_queues import confirm_task_queues, record_task_queue
 from rescind._core.worker._isolation import build_step_isolation
-from rescind._core.worker._ledger import AttemptMemory
+from rescind._core.worker._ledger import AttemptMemory, WorkerLedger
+from rescind._core.worker._lookup import compute_fingerprint
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._start_recovery import request_recovery
+from rescind._core.worker._tool_values import LOST_VERSION, StoredStep, read_receipt
 from rescind._core.worker._wakeups import keep_waking
 
 _LOG = logging.getLogger(__name__)
@@ -282,7 +285,7 @@ class FailoverWatcher(AttemptMemory):
             if status.has_due_waiters and not (status.is_paused or ledger.hold):
                 self._has_due_waiters.set()
             if status.has_incomplete:
-                await self._complete_effects(task_queue)
+                await complete_effects(ledger, namespace_id, self._runtime.catalogue, task_queue)
         except LedgerUnavailable:
             return TIMINGS.failover_paused_poll_seconds
         except Exception:  # noqa: BLE001  (no failure here may end the watch)
@@ -312,16 +315,40 @@ class FailoverWatcher(AttemptMemory):
                 self._is_backing_off = False
             self._is_repairer.clear()
 
-    async def _complete_effects(self, task_queue: str) -> None:
-        """Add what only a worker with the tool knows to the effects that were rebuilt."""
-        ledger, catalogue = self._runtime.ledger, self._runtime.catalogue
-        names = [tool.name for tool in catalogue]
-        while effects := await ledger.list_incomplete(self._runtime.namespace_id, task_queue, names):
-            for effect in effects:
-                tool = catalogue[effect.tool]
-                address = EffectAddress(effect.saga, REPAIR_EPOCH, effect.key, ())
+
+async def complete_effects(
+    ledger: WorkerLedger, namespace_id: str, catalogue: Catalogue, task_queue: str
+) -> None:
+    """Add what only a worker with the tool knows to the effects that were rebuilt."""
+    while effects := await ledger.list_incomplete(
+        namespace_id, task_queue, [tool.name for tool in catalogue]
+    ):
+        for effect in effects:
+            tool, address = catalogue[effect.tool], EffectAddress(effect.saga, REPAIR_EPOCH, effect.key, ())
+            if not effect.has_locks:
                 await ledger.restore_locks(address, build_step_isolation(tool, effect.request))
-                await ledger.complete_effect(effect, _describe_tool(tool, task_queue))
+            settings = _describe_tool(tool, task_queue) | {
+                "version": effect.version or (1 if tool.version == 1 else LOST_VERSION),
+                "fingerprint": _compute_declared_id(ledger, tool, effect),
+                "has_result": effect.has_result,
+            }
+            await ledger.complete_effect(effect, settings)
+
+
+def _compute_declared_id(ledger: WorkerLedger, tool: AnyTool, effect: IncompleteEffect) -> str | None:
+    """Return the fingerprint of an `effect_id`. No other is inferred, because no history shows if a key was sent."""
+    # An ID can only prevent an undo, so a step without a recorded version may be read as today's.
+    stored = StoredStep(
+        key=effect.key, version=effect.version or tool.version, request=effect.request, result=effect.result
+    )
+    with suppress(Exception):  # the step may be unreadable, and the author's function may raise anything
+        if tool.effect_id and (effect.system or not tool.system):
+            receipt = read_receipt(tool, stored)
+            found = compute_fingerprint(
+                tool, receipt.call.request, receipt.result, system=effect.system, is_keyless=False
+            )
+            return found and ledger.key_fingerprint(found)
+    return None
 
 
 def _describe_tool(tool: AnyTool, task_queue: str) -> dict[str, JsonValue]:

@@ -258,9 +258,10 @@ create or replace function may_match(a text, b text) returns boolean language sq
     select coalesce(a = b, coalesce(a, b) <> '' and not starts_with(coalesce(a, b), 'row:'))
 $$;
 
--- Whether two calls yielded one external effect.
+-- Whether two calls yielded one external effect. All steps that a repair has rebuilt have the same, empty digest.
 create or replace function is_same_effect(a effect, b effect) returns boolean language sql immutable as $$
-    select (a.digest = b.digest or (is_declared_id(a.fingerprint) and is_declared_id(b.fingerprint)))
+    select ((a.digest = b.digest and (a.digest <> '' or a.tool = b.tool))
+            or (is_declared_id(a.fingerprint) and is_declared_id(b.fingerprint)))
        and (may_match(a.fingerprint, b.fingerprint)
             or a.facts ->> 'detected' = b.fingerprint or b.facts ->> 'detected' = a.fingerprint)
 $$;
@@ -442,7 +443,7 @@ $$;
 
 create or replace function is_same_purged_effect(e effect, other purged_effect) returns boolean
 language sql immutable as $$
-    select (e.digest = other.digest or (is_declared_id(e.fingerprint) and is_declared_id(other.fingerprint)))
+    select ((e.digest = other.digest and e.digest <> '') or (is_declared_id(e.fingerprint) and is_declared_id(other.fingerprint)))
        and may_match(e.fingerprint, other.fingerprint)
 $$;
 

@@ -285,6 +285,18 @@ begin
     return find_effect(become.saga, become.key);
 end $$;
 
+-- The column `version` stays 0 as long as a step lacks its tool's settings, so the origin keeps the recorded version.
+create or replace function restored_origin(step jsonb) returns jsonb language sql stable as $$
+    select nullif(step -> 'origin', 'null') || jsonb_strip_nulls(jsonb_build_object('version', step -> 'recorded_version'))
+$$;
+
+-- Have a worker compute the `effect_id` of a result that the repair has just restored.
+create or replace function request_effect_id(was effect, become effect) returns void language sql as $$
+    insert into incomplete_effect select become.key
+    where become.result is distinct from was.result and become.fingerprint is null and become.request is not null
+    on conflict do nothing
+$$;
+
 -- Record an attempt whose `begin` was lost. Until its tool's settings are added, the step is not called again.
 create or replace function add_lost_attempt(
     saga_id text, effect_key text, place int[], step jsonb, request_body jsonb
@@ -296,7 +308,8 @@ declare
     become effect := was;
 begin
     if was.key is null then
-        become := jsonb_populate_record(was, step - array['attempt', 'changed', 'error', 'restoration']);
+        become := jsonb_populate_record(was, step - array['attempt', 'changed', 'error', 'restoration', 'fingerprint']);
+        become.origin := restored_origin(step);
         become.key := effect_key;
         become.saga := saga_id;
         become.seq := place;
@@ -363,6 +376,7 @@ begin
         e := without_attempt(e, e.attempt);
         e.state := 'applied';
         e.result := result_body;
+        e.fingerprint := coalesce(e.fingerprint, step ->> 'fingerprint');
         e.changed := step ->> 'changed';
         e := with_facts(e, case when step ->> 'has_failed' = 'true' then '{"has_failed": true}'::jsonb end);
         e := with_facts(e, case when is_failed(e) and step ->> 'was_pending' = 'true' then '{"is_pending": true}'::jsonb end);
@@ -419,7 +433,7 @@ begin
     if e.key is null and step ->> 'state' = 'absent' and (select pivots from saga where id = saga_id) is not null then
         e := tombstone(saga_id, effect_key, place);
         e.tool := step ->> 'tool';  -- an operator may still have to decide about it
-        e.origin := step -> 'origin';
+        e.origin := restored_origin(step);
         e.request := request_body;
         e.error := step ->> 'error';
         e := store_repair(e);
@@ -448,6 +462,7 @@ begin
     then
         e := end_pending_step('repair', enter(saga_id, -1), e, step ->> 'state', result_body, '{}');
     end if;
+    perform request_effect_id(was, e);
     if e.key is not null and step -> 'undo_reason' <> 'null' and e.facts -> 'undo_reason' is null then
         reason := find_own_reason(null, e, step -> 'undo_reason');
     end if;
@@ -599,8 +614,11 @@ create or replace function list_incomplete(namespace_id text, task_queue text, t
 language sql stable as $$
     select jsonb_build_object('effects', coalesce(jsonb_agg(found), '[]'))
     from (
-        select e.saga, e.key, e.tool, e.request from incomplete_effect join effect as e using (key)
-        where starts_with(e.saga, namespace_id || '/') and e.origin ->> 'task_queue' = task_queue
+        select e.saga, e.key, e.tool, e.request, e.result, e.result is not null as has_result,
+            coalesce(nullif(e.version, 0), (e.origin ->> 'version')::int) as version, origin_of(e) -> 'system' as system,
+            e.digest <> '' and e.resources is not null as has_locks
+        from incomplete_effect join effect as e using (key)
+        where starts_with(e.saga, namespace_id || '/') and origin_of(e) ->> 'task_queue' = task_queue
           and e.tool = any (tools)
         order by e.first_turn limit 100) as found
 $$;
@@ -611,13 +629,21 @@ declare
     entered saga := enter(saga_id, -1);
     e effect := known_effect(saga_id, effect_key);
 begin
-    delete from incomplete_effect where key = effect_key;
+    -- The repair may have restored the result since the worker listed the step.
+    delete from incomplete_effect
+    where key = effect_key and (e.result is null or settings ->> 'has_result' is distinct from 'false');
     if not found then
         return '{"changed": false}';
-    elsif e.version = 0 then
-        e.version := settings ->> 'version';
+    end if;
+    -- An undone step gets no ID, because its undo would then seem to follow every other use of that ID.
+    if e.fingerprint is null and settings ->> 'fingerprint' is not null and may_be_applied(e) then
+        e.fingerprint := settings ->> 'fingerprint';
+        e := store_repair(e);
+    end if;
+    if e.version = 0 then
+        e.version := coalesce(e.origin ->> 'version', settings ->> 'version');  -- a worker of 0.8.0 sends today's
         e.repeat := settings ->> 'repeat';
-        e.origin := e.origin || (settings -> 'origin');
+        e.origin := (e.origin - 'version') || (settings -> 'origin');
         -- Only the history has the names that the types of the step's arguments marked.
         e.origin := jsonb_set(e.origin - 'sensitive', '{undo,sensitive}', (
             select coalesce(jsonb_agg(distinct marked), '[]') from jsonb_array_elements(
@@ -630,6 +656,14 @@ begin
     end if;
     return '{"changed": true}';
 end $$;
+
+-- The applied steps that no compensation can undo, because the history of a local activity lacks its input.
+create or replace function list_lost_requests(saga_ids text[]) returns jsonb language sql stable as $$
+    select jsonb_build_object('keys', array(
+        select key from effect as e
+        where saga = any (saga_ids) and request is null and state in ('applied', 'undoing', 'stuck') and changed
+        order by key))
+$$;
 
 -- Which histories to read ---------------------------------------------------------------------------------------------
 

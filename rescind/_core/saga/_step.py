@@ -196,6 +196,7 @@ async def execute_step(
         waits_on_failure=waits_on_failure(context, record),
         labels=build_labels(context),
         sensitive=record.reversal.sensitive if record.reversal else (),
+        version=tool.version,
     )
 
     async def run_forward() -> StepResult:

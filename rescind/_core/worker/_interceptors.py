@@ -193,7 +193,8 @@ class _InnerInbound(WrapperInterceptor):
                 continue_trace(call.headers) if state.application_interceptors else nullcontext(),
             ):
                 outlasts = self._root.waits_for_steps and isinstance(params, _STEP_INPUTS)
-                return await (outlast_shutdown(self.proceed(call)) if outlasts else self.proceed(call))
+                result = await (outlast_shutdown(self.proceed(call)) if outlasts else self.proceed(call))
+                return state.memory.add_to_result(result)
         except Exception as error:
             is_final = MODEL_REQUEST_HEADER in call.headers and _should_stop_retrying(error)
             if not isinstance(error, ApplicationError):

@@ -52,7 +52,7 @@ from rescind._core.ledger._results import (
 )
 from rescind._core.ledger._turnstile import LedgerBusy
 from rescind._core.ledger._values import hash_text
-from rescind._core.protocol._payloads import ForwardInput
+from rescind._core.protocol._payloads import RESULT_VERSION_KEY, ForwardInput
 from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind._core.worker._attempt import Admission, RememberedAttempt, get_activity_state
 from rescind._core.worker._failures import TooLate
@@ -233,12 +233,15 @@ class StepStore:
         finished = await self._report(at.key, attempt, lambda: ledger.finish(at, attempt, outcome, **options))
         if outcome not in (AttemptOutcome.APPLIED, AttemptOutcome.UNKNOWN):  # it had no effect
             get_activity_state().memory.admission = None
+        _remember_row(options.get("result"), fingerprint=options.get("fingerprint"))
         return finished
 
     async def fence(self, at: EffectAddress) -> Fenced:
         """Block new attempts, once this worker's outcomes of the earlier ones have arrived."""
         await self._wait_for_resends(at.key)
-        return await self._ledger.fence(at)
+        fenced = await self._ledger.fence(at)
+        _remember_row(fenced.result, version=fenced.version)
+        return fenced
 
     async def settle(
         self,
@@ -256,6 +259,7 @@ class StepStore:
         fingerprint = fingerprint and self._ledger.key_fingerprint(fingerprint)
         if verdict is RecordState.APPLIED and (digest := self._digest_result(result)):
             facts = (facts if isinstance(facts, dict) else {}) | {"found_digest": digest}
+        _remember_row(result, fingerprint=fingerprint)
         return await self._ledger.settle(
             at,
             verdict,
@@ -380,6 +384,22 @@ def _remember_admission(at: EffectAddress, admission: Go, options: BeginOptions)
     )
     before: list[JsonValue] = [] if admission.before is None else [admission.before]
     get_activity_state().memory.admission = Admission(at, step, before, time.monotonic() + options["ttl"])
+
+
+def _remember_row(result: JsonValue, *, version: int | None = None, fingerprint: str | None = None) -> None:
+    """Note what a repair cannot derive from a step's request and result. See `StepResult.recorded`."""
+    memory = get_activity_state().memory
+    result_version = result.get(RESULT_VERSION_KEY) if isinstance(result, dict) else None
+    known: dict[str, JsonValue] = {
+        # A result has a version of its own only if this worker's version did not begin the step.
+        "version": memory.admission.step.version
+        if memory.admission and not result_version
+        else version or memory.recorded.get("version"),
+        "result_version": result_version,
+        # The ledger compares any other fingerprint together with the request's digest, which a repair lacks.
+        "fingerprint": fingerprint if fingerprint and fingerprint.startswith("effect:") else None,
+    }
+    memory.recorded = {name: value for name, value in known.items() if value}
 
 
 class AttemptMemory:

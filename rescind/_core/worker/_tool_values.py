@@ -28,7 +28,7 @@ from rescind._core.contract._serialization import (
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._results import Fenced, RecordedStep, UndoGo
 from rescind._core.protocol._keys import provider_key, provider_undo_key
-from rescind._core.protocol._payloads import ForwardInput, StepOrigin, parse_origin
+from rescind._core.protocol._payloads import RESULT_VERSION_KEY, ForwardInput, StepOrigin, parse_origin
 from rescind._core.worker._attempt import LOST_BEFORE_IMAGE, LOST_BEFORE_IMAGE_MESSAGE, AttemptContext
 from rescind._core.worker._failures import TooLate, contract_broken_error, truncated_message
 from rescind._core.worker._origin import explain_missing_context
@@ -37,7 +37,9 @@ from rescind.evidence import NothingHappened, Refused, classify_error
 
 _MAX_REPR_CHARS = 500
 
-_VERSION_KEY = "rescind.version"
+
+LOST_VERSION = 2**31 - 1
+"""The version of a rebuilt step whose history has none. It exceeds any real one, so older workers refuse it too."""
 
 _encode_strict_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
@@ -164,15 +166,17 @@ def serialize_result(tool: AnyTool | None, result: object, *, stored: bool = Fal
 def tag_result_version(tool: AnyTool, result: JsonValue, step_version: int | None) -> JsonValue:
     """Mark a result for a step that another version of the tool began, so that the result is not upgraded."""
     if isinstance(result, dict) and step_version not in (None, tool.version):
-        return {**result, _VERSION_KEY: tool.version}
+        return {**result, RESULT_VERSION_KEY: tool.version}
     return result
 
 
 def _split_result_version(result: JsonValue) -> tuple[JsonValue, JsonValue]:
     """Return a stored result without the mark of `tag_result_version`, and the marked version or None."""
-    if not isinstance(result, dict) or _VERSION_KEY not in result:
+    if not isinstance(result, dict) or RESULT_VERSION_KEY not in result:
         return result, None
-    return {name: value for name, value in result.items() if name != _VERSION_KEY}, result[_VERSION_KEY]
+    return {name: value for name, value in result.items() if name != RESULT_VERSION_KEY}, result[
+        RESULT_VERSION_KEY
+    ]
 
 
 def _safe_repr(result: object) -> str:
@@ -204,9 +208,10 @@ class StoredStep:
 
 def to_stored_step(key: str, row: UndoGo | Fenced | RecordedStep) -> StoredStep:
     """Convert the result of a ledger call."""
+    origin: Any = row.origin or {}  # has the version of a rebuilt step until a worker completes that step
     return StoredStep(
         key=key,
-        version=row.version or 1,
+        version=row.version or origin.get("version") or 1,
         request=row.request,
         result=row.result,
         before=row.before,
@@ -257,6 +262,12 @@ def read_call(tool: AnyTool, stored: StoredStep) -> Call[Any]:
 
 def upgrade_step(tool: AnyTool, stored: StoredStep) -> StoredStep:
     """Convert a step to the tool's current version, or raise `UnreadableStepError`."""
+    if stored.request is None or stored.version == LOST_VERSION:
+        lost = "request, which no history has for a quick step" if stored.request is None else "tool version"
+        raise UnreadableStepError(
+            f"a restore or failover of the ledger lost the step's {lost}. Nothing was called, and a retry cannot help. "
+            "To undo the step, do so manually and run `rescind resolve`"
+        )
     if stored.version == tool.version:
         return stored
     with _explain_failure(tool, "request or result"):

@@ -11,6 +11,7 @@ from rescind._core.protocol._saga_activities import (
     DECLARE_PIVOT_ACTIVITY,
 )
 from rescind._core.recovery._history import RunHistory, SagaActivity
+from rescind._core.worker._tool_values import LOST_VERSION, StoredStep, UnreadableStepError, read_receipt
 from tests.compat.histories import load_history
 from tests.rescind.failover.builders import (
     CHANGED,
@@ -35,6 +36,7 @@ from tests.rescind.failover.builders import (
     unfinished,
     with_input,
 )
+from tests.rescind.worker.provider import declare
 from tests.support.cases import table
 
 LOST, DECLINED = timed_out(call()), failed(call(), "absent")
@@ -362,3 +364,11 @@ async def test_declared_lock_is_restored_for_its_requester():
     done = await repair([replace(activity(WAIT_FOR_LOCKS_ACTIVITY.name, None, None), params=params)])
 
     assert [(each.function, each.request_id) for each in done.calls] == [("restore_locks", f"{SAGA}/locks#1")]
+
+
+@pytest.mark.parametrize(
+    ("request_body", "version", "lost"), [(None, 1, "request"), (REQUEST, LOST_VERSION, "tool version")]
+)
+def test_undo_of_a_rebuilt_step_names_what_was_lost(request_body, version, lost):
+    with pytest.raises(UnreadableStepError, match=f"lost the step's {lost}"):
+        read_receipt(declare("tool"), StoredStep(key=KEY, version=version, request=request_body))

@@ -36,10 +36,13 @@ from rescind import Catalogue, Restoration
 from rescind._core._timings import TIMINGS
 from rescind._core.contract._sentences import APPROVAL_REASON_FIELD
 from rescind._core.failover._ledger_calls import RestoredStep
-from rescind._core.failover._watcher import _describe_tool
+from rescind._core.failover._step_timeline import StepTimeline
+from rescind._core.failover._watcher import _describe_tool, complete_effects
+from rescind._core.ledger._connection import call_function
 from rescind._core.protocol._keys import approval_digest
 from rescind._core.protocol._payloads import ForwardInput, SettleInput, UndoInput
 from rescind._core.protocol._remains import read_advice
+from rescind._core.recovery._history import Role
 from rescind._core.recovery._preview_activity import preview_step
 from rescind._core.recovery._preview_workflow import PreviewStepInput, StepUndoPreview
 from rescind._core.worker._attempt import LOST_BEFORE_IMAGE, start_activity_state
@@ -50,6 +53,7 @@ from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._settle import create_generic_settle_activity
 from rescind._core.worker._undo import create_undo_activity
 from rescind.ledger import LedgerUnavailable
+from tests.rescind.failover import builders
 from tests.rescind.ledger.script import HOUR, Script
 from tests.rescind.sagas import until
 from tests.rescind.worker.provider import Provider, current_provider, declare
@@ -76,6 +80,7 @@ class WorkerScript(Script):
         self.runtime.notices = []
         self.attempts, self.scheduled, self.held = Counter(), {}, []
         self.memory, self.headers = AttemptMemory(), {}
+        self.first_input = self.last_result = None
         self.policy = RetryPolicy(
             non_retryable_error_types=["EOFError", "KeyError", "RuntimeError", "TimeoutError"]
         )
@@ -160,6 +165,46 @@ class WorkerScript(Script):
         [effect] = await self._call("list_incomplete", "x", [self.declared.name])
         await self.ledger.complete_effect(effect, _describe_tool(self.declared, "x"))
 
+    async def restore_from_history(
+        self, *, old: bool = False, quick: bool = False, begun: bool = False
+    ) -> None:
+        """Lose the step's row, or only its outcome if it had `begun`, and repair it from its last activity.
+
+        An `old` history is from 0.8.0, and that of a `quick` step has no input.
+        """
+        self.has_altered_rows, at = True, self._get_address()
+        loss = "delete from effect where key = %s"
+        if begun:
+            loss = (
+                "update effect set state = 'intended', unproven = '{1}', result = null, fingerprint = null, "
+                "facts = null where key = %s"
+            )
+        self.connection.execute("delete from resource_use where key = %s", [at.key])
+        with self.connection.transaction():
+            self.connection.execute("set local session_replication_role = replica")
+            self.connection.execute(loss, [at.key])
+        params = self.first_input.model_dump(
+            exclude={"version", "request"} if quick else {"version"} if old else None
+        )
+        result = self.last_result.model_dump(mode="json", exclude={"recorded"} if old else None)
+        call = builders.activity("pay", Role.FORWARD, result, **params)
+        call.scheduled.task_queue.name = self.environment.info.task_queue
+        call.scheduled.ClearField("header")
+        await self._call("force_repair")
+        for _, write in StepTimeline(
+            self.ledger, replace(at, epoch=-1), [builders.ended_ago(call, 9)], [], set()
+        ).list_writes():
+            await write()
+        await complete_effects(
+            self.ledger, self.namespace, Catalogue([self.declared]), call.scheduled.task_queue.name
+        )
+        await self.resume()
+
+    async def count_lost_requests(self) -> int:
+        return len(
+            await call_function(self.ledger, list[str], "list_lost_requests", [self._get_address().saga])
+        )
+
     async def forget_key_use(self) -> None:
         """Leave of a step with an empty baseline only what 0.7.0 recorded."""
         self.has_altered_rows, before = True, '{"rescind.baseline": {"lookup": "absent"}}'
@@ -201,6 +246,7 @@ class WorkerScript(Script):
         """`total` is the call's Schedule-To-Close timeout."""
         defaults = {"request": {"order": self.namespace}, "tries": self.tries, "resources": ()}
         params = self._build_input(ForwardInput, defaults | fields | {"has_total_timeout": bool(total)})
+        self.first_input = self.first_input or params.model_copy(update={"version": self.declared.version})
         return await self._start(create_forward_activity(self.declared, self.runtime), params, calls, total)
 
     async def settle_step(self, *calls: str, **fields: Any) -> Any:
@@ -252,16 +298,19 @@ class WorkerScript(Script):
 
         async def run() -> Any:
             current_provider.set(provider)
-            start_activity_state()
+            memory = start_activity_state().memory
             origins = OriginHeaders(
                 self.runtime.fetch_origin, stored_headers=["stored"], ignored_headers=["ignored"]
             )
             if isinstance(params, ForwardInput):
                 origins.capture(self.headers)
                 with self.memory.track(params):
-                    return await function(params)
-            await origins.restore(params, {})
-            return await function(params)
+                    result = await function(params)
+            else:
+                await origins.restore(params, {})
+                result = await function(params)
+            self.last_result = memory.add_to_result(result)
+            return result
 
         return await self._observe(asyncio.create_task(environment.run(run)), provider)
 

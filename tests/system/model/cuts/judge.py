@@ -12,6 +12,7 @@ import psycopg
 
 from rescind._core.recovery._history import Role, SagaActivity
 from tests.support.exemptions import Exemption
+from tests.system.model.cuts.books import Books, compare_entries
 from tests.system.model.cuts.moments import get_key
 from tests.system.model.cuts.recording import Entry
 
@@ -34,7 +35,6 @@ select key, saga, case
     e.state in ('stuck', 'in_doubt') and awaits_decision(e),
     exists (select from gate where gate.key = e.key and gate.state = 'rejected'),
     case when may_be_applied(e) then (find_conflict(e)).other_saga end,
-    exists (select from incomplete_effect as i where i.key = e.key),
     to_jsonb(e)
 from effect as e join saga as s on s.id = e.saga
 """
@@ -71,7 +71,6 @@ class StepState:
     awaits_decision: bool = False
     is_rejected: bool = False
     conflict: str | None = None
-    lacks_settings: bool = False
     row: dict[str, Any] = field(default_factory=dict[str, Any])
 
 
@@ -176,6 +175,16 @@ class Comparison:
             elif {*true.locks} - {*found.locks}:
                 yield Finding(f"lock lost: {true.status}", saga, self._find_isolation_limit(saga))
 
+    def compare_books(self, true: Books, found: Books) -> Iterator[Finding]:
+        """Judge the rollback of the steps that both ledgers have as applied. `list_findings` judges the others."""
+        for key in true.keys() & found.keys():
+            other = true[key].get("conflict")
+            limit = other and (
+                self._find_detection_limit(key)
+                or self._find_isolation_limit(self.true.steps[key].saga, other)
+            )
+            yield from (Finding(harm, key, limit) for harm in compare_entries(true[key], found[key]))
+
     def _judge_request(self, true: StepState, found: StepState, unfinished: Role | None) -> str | None:
         """In a committed saga, only a request makes a step due."""
         if self.true.sagas.get(true.saga, SagaState()).status not in ("sealed", "committed"):
@@ -257,13 +266,9 @@ class Comparison:
         """Locks and conflicts depend on what the steps of these sagas have recorded about their resources."""
         for key, true in self.true.steps.items():
             found = self.found.steps.get(key, StepState())
-            if true.saga in sagas and any(
-                true.row[column] and not found.row.get(column) for column in ("resources", "fingerprint")
-            ):
-                if found.lacks_settings and not found.row["resources"]:
-                    return Exemption.REBUILT_RESOURCES
-                if not found.row and (limit := self._find_step_limit(key, "call forgotten")):
-                    return limit
+            is_missing = not found.row and (true.row["resources"] or true.row["fingerprint"])
+            if true.saga in sagas and is_missing and (limit := self._find_step_limit(key, "call forgotten")):
+                return limit
         return None
 
 

@@ -11,16 +11,23 @@ from unittest.mock import AsyncMock, patch
 
 import psycopg
 from psycopg.types.json import Jsonb
+from temporalio import activity
 from temporalio.client import Client
 
+from rescind import Catalogue
 from rescind._core._timings import TIMINGS
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.failover._history_scan import HistoryScan
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
+from rescind._core.failover._watcher import complete_effects
 from rescind._core.recovery._history import Role, SagaActivity
-from rescind.ledger import Ledger
+from rescind._core.worker._ledger import WorkerLedger
+from rescind._core.worker._remote_steps import build_remote_tools
 from rescind.recovery import reconcile_restored_ledger
 from tests.support.exemptions import Exemption, count_exemptions
 from tests.support.postgres_cluster import DurablePostgres
+from tests.system.model import provider_steps, steps
+from tests.system.model.cuts.books import ROLL_BACK, is_removed, read_books
 from tests.system.model.cuts.judge import Comparison, Finding, View, find_changed_steps, read_view
 from tests.system.model.cuts.moments import Moment, Timeline, get_key, read_timelines
 from tests.system.model.cuts.recording import TABLES, Recording
@@ -47,6 +54,10 @@ select store_repair(e, jsonb_build_object('attempt', attempt)) from effect as e
 where state = 'intended' and attempt = any (unproven) and key <> all (%s)
 """
 """What the workers do in a switchover, before the repair begins."""
+
+_INCOMPLETE_QUEUES = (
+    "select distinct origin_of(e) ->> 'task_queue' from incomplete_effect join effect as e using (key)"
+)
 
 _WATERMARKS = {
     "lossless": "insert into watermark (namespace, timeline, complete_at, has_lost_writes) "
@@ -76,7 +87,7 @@ class _Killed(BaseException):
     """Like the end of a process, nothing handles it."""
 
 
-class _MortalLedger(Ledger):
+class _MortalLedger(WorkerLedger):
     calls_left: float = float("inf")
 
     async def _call_function(self, *arguments: Any) -> Any:
@@ -118,7 +129,8 @@ async def compare_cuts(recording: Recording, client: Client, count: int, seed: i
         async with _MortalLedger(server.install_ledger(), connections=1, keys=recording.keys) as ledger:
             [(deletes,)] = database.execute(_DELETES).fetchall()
             database.execute(_SET_UP.format(deletes + _INSERTS).encode())
-            oracle = _Oracle(database, ledger, client, recording.namespace_id)
+            database.execute(ROLL_BACK)
+            oracle = _Oracle(database, ledger, client, recording.namespace_id, _build_catalogue())
             for number, cut in enumerate(cuts):
                 if number % _CUTS_PER_VACUUM == 0:
                     database.execute(
@@ -128,12 +140,27 @@ async def compare_cuts(recording: Recording, client: Client, count: int, seed: i
     return oracle.verdict
 
 
+def _build_catalogue() -> Catalogue:
+    """Return the tools of the model's workers."""
+    activities = (steps.reserve, *provider_steps.ACTIVITIES)
+    names = {activity._Definition.must_from_callable(each).name for each in activities}
+    declared = [each.tool for name, each in UNDOABLE_ACTIVITIES.items() if name in names]
+    return Catalogue(
+        [
+            *steps.TOOLS.values(),
+            *declared,
+            *(each for each in build_remote_tools() if each.name == "remote.book"),
+        ]
+    )
+
+
 @dataclass
 class _Oracle:
     database: psycopg.Connection[Any]
     ledger: _MortalLedger
     client: Client
     namespace_id: str
+    catalogue: Catalogue
     verdict: Verdict = field(default_factory=Verdict)
 
     async def try_cut(self, cut: Cut, numbers: random.Random) -> None:
@@ -141,6 +168,7 @@ class _Oracle:
         scanned, activities = await timeline.scan(moment.at)
         self._load(cut, len(moment.copies))
         true = read_view(self.database)
+        true_books = {} if mode == "lossless" else await read_books(self.database, self.ledger)
         self._load(cut, position)
         if mode in _WATERMARKS:
             self.database.execute(_WATERMARKS[mode].encode(), [self.namespace_id])
@@ -157,10 +185,17 @@ class _Oracle:
             self.verdict.counts["repairs killed"] += self.ledger.calls_left < 0
             self.ledger.calls_left = float("inf")
         await self._repair(scanned, mode, handed_over)
+        for (queue,) in self.database.execute(_INCOMPLETE_QUEUES).fetchall():
+            await complete_effects(self.ledger, self.namespace_id, self.catalogue, queue)
         found = read_view(self.database)
         kept = {entry.row for entry in timeline.list_entries(moment.get_state(position))}
         lost = [entry for entry in timeline.list_entries(moment.copies) if entry.row not in kept]
-        findings = list(Comparison(true, found, activities, lost, handed_over).list_findings())
+        comparison = Comparison(true, found, activities, lost, handed_over)
+        findings = list(comparison.list_findings())
+        if true_books:
+            books = await read_books(self.database, self.ledger)
+            findings += comparison.compare_books(true_books, books)
+            self.verdict.counts["steps rolled back"] += sum(map(is_removed, books.values()))
         if mode == "lossless":
             assumed = _find_assumed_calls(timeline, activities, found) - true.steps.keys()
             findings += [

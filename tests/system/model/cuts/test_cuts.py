@@ -24,7 +24,7 @@ _EXPECTED = (
     *("resolve", "waive", "confirm", "absent", "retry", "reopen", "hold", "forward hold", "disputed resolve"),
     *("unrepeated undo", "keep", "whole undo", "partial undo", "own undo", "pivot", "repairs killed"),
     *("cuts, lossless", "cuts, restore", "cuts with a call in flight", "cuts with an undo in flight"),
-    *("cuts with a lock", "cuts with a conflict"),
+    *("cuts with a lock", "cuts with a conflict", "steps rolled back"),
 )
 
 
