@@ -24,7 +24,7 @@ from rescind._core.adapters._step_kind import TOOL_KIND, get_step_kind
 from rescind._core.contract._sentences import ADVICE_PREFIX
 from rescind._core.contract._tool import AnyTool
 from rescind.evidence._classification import Evidence, run_classifier
-from rescind.evidence._exception_utils import error_message
+from rescind.evidence._exception_utils import error_message, iter_leaf_errors
 
 NON_RETRYABLE: Final[str] = "rescind.NON_RETRYABLE"
 """For `rejected=`, alone or in a list: every non-retryable error that the activity itself raises had no effect.
@@ -63,6 +63,12 @@ _STATUS_MESSAGE = re.compile(
     r"|\b([45]\d\d)(?: (?:Server|Client) Error: |, message=| error responses)"
 )
 """How httpx, requests, aiohttp, urllib, axios and urllib3 word a response, for errors without a status."""
+
+_LOST_MESSAGE = re.compile(
+    r"StatusCode\.(DEADLINE_EXCEEDED|UNAVAILABLE|CANCELLED|UNKNOWN|INTERNAL)|(?i:HTTP|status)\D{0,8}50[24]\b"
+    r"|^((Admin|Crash)Shutdown|Connection(Failure|DoesNotExist)|TransactionResolutionUnknown)"
+)
+"""Further lost responses, as `Type: message`: gRPC's, PostgreSQL's, and an own error that quotes a gateway's status."""
 
 _AWS_DENIAL = re.compile(r"\((AccessDenied|UnauthorizedOperation|ExpiredToken|UnrecognizedClient|Throttling)")
 """Many AWS services send these codes with a 400."""
@@ -171,9 +177,17 @@ def is_own_failure(error: BaseException) -> bool:
 
     A redirect or an unreadable response may report a success, and a 408 is a timeout.
     """
-    is_open = any(status == 408 or status // 100 != 4 for status in find_statuses(error))
-    is_outage = any(_OUTAGE_TYPE.search(_get_type_name(each)) for each in _iter_chain(error))
-    return not (is_open or is_outage or is_lost_response(error) or _may_be_unread_response(error))
+    if (leaves := list(iter_leaf_errors(error))) != [error]:
+        return any(map(is_own_failure, leaves))
+    is_open = any(status == 408 or status // 100 != 4 for status in find_statuses(error)) or any(
+        _OUTAGE_TYPE.search(_get_type_name(each))
+        or _LOST_MESSAGE.search(f"{_get_type_name(each)}: {error_message(each)}")
+        for each in _iter_chain(error)
+    )
+    is_local = any(
+        type(each).__module__ == "sqlite3" for each in _iter_chain(error)
+    )  # it has no connection to lose
+    return is_local or not (is_open or is_lost_response(error) or _may_be_unread_response(error))
 
 
 def is_denial(error: BaseException) -> bool:

@@ -227,7 +227,12 @@ class StepTimeline:
             self._may_be_compensated = True
         # What is assumed depends on the step's state, so a second repair would add to it after a later undo got stuck.
         if self._may_be_compensated:
-            facts: dict[str, JsonValue] = {"unknown_undo": {}, "may_have_returned": True, "was_seen": True}
+            facts: dict[str, JsonValue] = {
+                "unknown_undo": {},
+                "may_have_returned": True,
+                "was_seen": True,
+                "was_seen_last": False,
+            }
             await restore_facts(self._ledger, at.saga, [at.key], facts, is_assumed=True)
         return is_lost
 

@@ -371,20 +371,20 @@ def is_unrepeated(facts: UndoFacts) -> bool:
     if stored.undo or facts.is_blind:  # a blind lookup cannot show that the effect is gone
         return not stored.undo
     # Manual work has neither the step's key nor its marker.
-    is_hidden = stored.is_confirmed and not (stored.was_seen or stored.was_seen_last or facts.rejection)
-    if facts.is_authoritative or facts.is_transactional or is_hidden:
-        return is_hidden or stored.is_repeat_requested
-    # An unanswered call may take effect after the last lookup. A `Tool` is repeated until its attempts run out.
-    is_unknown = facts.is_adapted and stored.unknown_undo is not None
+    was_seen = stored.was_seen if stored.is_confirmed else facts.was_seen
+    is_hidden = stored.is_confirmed and not (was_seen or stored.was_seen_last)
+    if (facts.is_authoritative or facts.is_transactional) and not is_hidden:
+        return stored.is_repeat_requested
     # Only the first call's answer counts. If that cancelled the booking and failed to refund it, the second is told
     # "already cancelled".
     if facts.rejection:
-        return is_unknown or stored.was_seen_last is False or (facts.is_adapted and stored.was_seen)
-    # An effect that has outlasted the last call, or has disappeared during a hold, was removed by somebody else.
+        return stored.was_seen_last is False or (facts.is_adapted and bool(was_seen or stored.unknown_undo))
+    # Somebody else has removed an effect that outlasted the last call, unless that call's request arrived late.
+    may_be_late = facts.is_adapted and stored.unknown_undo is not None and not stored.was_with_operator
     is_explained = (stored.overlapping_call and not facts.declared.undoes_remainder) or (
-        facts.was_seen if stored.was_seen_last is None else stored.was_seen_last
+        was_seen if stored.was_seen_last is None else stored.was_seen_last
     )
-    return stored.may_be_half_undone or (is_unknown and not stored.was_with_operator) or not is_explained
+    return stored.may_be_half_undone or may_be_late or not is_explained
 
 
 def grade_undo(facts: UndoFacts) -> Restoration:
@@ -424,12 +424,8 @@ def _grade_returned(facts: UndoFacts, returned: ReturnedCompensation) -> Restora
 def _grade_absence(facts: UndoFacts) -> Restoration:
     """Grade a step whose effect the lookup does not find, although no compensation has returned."""
     if (facts.was_seen or facts.is_authoritative) and not (facts.rejection or is_unrepeated(facts)):
-        is_foreign = facts.stored.was_seen_last or (
-            facts.stored.was_seen_last is None and facts.was_escalated
-        )
-        return Restoration.nothing(
-            f"the lookup no longer finds the effect{NOT_OUR_UNDO_SUFFIX if is_foreign else ''}"
-        )
+        suffix = NOT_OUR_UNDO_SUFFIX if facts.stored.was_seen_last else ""
+        return Restoration.nothing(f"the lookup no longer finds the effect{suffix}")
     outcome = (
         f"was rejected with {facts.rejection}"
         if facts.rejection

@@ -218,12 +218,18 @@ async def execute_step(
 
 
 async def settle_step(
-    context: SagaContext, record: Record, *, failed: bool = False, recheck: Recheck | None = None
+    context: SagaContext,
+    record: Record,
+    *,
+    failed: bool = False,
+    recheck: Recheck | None = None,
+    was_cancelled: bool = False,
 ) -> StepResult:
     """Determine whether an `intended` step took effect, and update its record. `SettleInput` has the options."""
     record.settlings += 1
     reversal, ref = record.reversal or UNKNOWN_TOOL_UNDO_SPEC, context.make_step_ref(record)
-    ref = SettleInput(**ref.model_dump(), failed=failed, recheck=recheck) if failed or recheck else ref
+    if failed or recheck or was_cancelled:
+        ref = SettleInput(**ref.model_dump(), failed=failed, recheck=recheck, was_cancelled=was_cancelled)
     handle = _scheduling.start_settle_activity(
         ref,
         f"{record.step}/settle-{record.settlings}",
@@ -291,7 +297,12 @@ async def _settle_or_escalate(context: SagaContext, record: Record, error: Activ
 
 async def _settle_after_failure(context: SagaContext, record: Record, error: ActivityError) -> StepResult:
     try:
-        return await settle_step(context, record, failed=read_failed_attempt(error).definite)
+        return await settle_step(
+            context,
+            record,
+            failed=read_failed_attempt(error).definite,
+            was_cancelled=is_cancelled_exception(error),
+        )
     except ActivityError as settle_error:
         raise_if_taken_over(settle_error)
         _raise_step_failure(record, error)

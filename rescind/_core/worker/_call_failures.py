@@ -6,9 +6,9 @@ which the lookup finds, and then fails to migrate it.
 | The attempts that may have acted | Consequence |
 |---|---|
 | The first raised an error that cannot be a lost response | It is retried while that recurs, and adoption alerts |
-| There were several, and each got a 500 or 503 | Adoption alerts |
-| Each got a 5xx that a catch-all lists | The list is believed if the lookup cannot answer |
-| The latest got a 409, or a listed 500 or 503 | The retry does not wait for a late request, but the settling does |
+| There were several, and each got a 500 or 503, or raised a `KeyError` | Adoption alerts |
+| Each got a 5xx that a catch-all lists | It is retried as listed, and believed if the lookup cannot answer |
+| The latest got a 409 | The retry does not wait for a late request, but the settling does |
 
 The ledger keeps this summary instead of every error, because retries may be unlimited.
 """
@@ -43,9 +43,9 @@ class CallFailures(FrozenModel):
         own_error: The first attempt's error, if it cannot be a lost response.
         since: When that attempt started, by the clock of Temporal's server.
         is_recurring: Whether the latest call raised that error again, or got a 429.
-        server_errors: How many attempts got a 500 or 503, unless one that may have acted ended in another way.
+        server_errors: How many attempts got a 500, 503 or `KeyError`, unless one that may have acted did not.
         listed_errors: How many attempts got a 5xx response that only a catch-all lists.
-        answered_attempt: The latest attempt after whose answer a retry need not wait.
+        answered_attempt: The latest attempt that got a 409, after which a retry need not wait.
         baseline: What the lookup found before the first call, which then seemed to have had no effect.
     """
 
@@ -79,13 +79,16 @@ class CallFailures(FrozenModel):
                 "is_recurring": True,
             }
         if may_have_acted:
-            is_series = statuses in SERVER_ERRORS and (is_first or self.server_errors)
+            # One `KeyError` may come from a gateway's response, but a missing setting raises it every time.
+            is_series = (statuses in SERVER_ERRORS or isinstance(error, KeyError)) and (
+                is_first or self.server_errors
+            )
             changes["server_errors"] = self.server_errors + 1 if is_series else 0
         return self.model_copy(update=changes)
 
     async def report_adoption(self, runtime: WorkerRuntime, step: StepRef, sighting: Sighting) -> None:
         """Alert if the step succeeds with what its lookup found, although its errors were no lost responses."""
-        error = self.own_error or ("a 500 or 503 on every attempt" if self.server_errors > 1 else None)
+        error = self.own_error or ("an error on every attempt" if self.server_errors > 1 else None)
         if error and not sighting.is_complete:
             await report_overruled_error(runtime, step, error)
 

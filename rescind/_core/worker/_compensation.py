@@ -163,6 +163,12 @@ def _is_rejection(tool: AnyTool, error: Exception) -> bool:
     return is_declined and not (isinstance(error, Conflict | Unproven) or is_wrapped_unknown(tool, error))
 
 
+def _is_final_answer(tool: AnyTool, error: Exception) -> bool:
+    """Return whether a rejection is about the effect, unlike a 403, or a 500 that a catch-all lists."""
+    is_outage = get_step_kind(tool).is_caught_by_catch_all(error) and is_inconclusive(error, has_lookup=True)
+    return _is_rejection(tool, error) and not (is_outage or is_denial(error))
+
+
 def _has_unknown_outcome(tool: AnyTool, error: Exception) -> bool:
     """Return whether a compensation that raised may nevertheless have finished, as after a lost response."""
     return not (classify_error(error, tool.proves).nothing_happened or _is_rejection(tool, error))
@@ -584,8 +590,7 @@ class Compensation:
         if is_unknown:
             await self._record_unknown_call(facts)
         # "Expired" answers for a reservation that no lookup has seen, unless an earlier call may have released it.
-        is_answer = _is_rejection(self._tool, error) and not is_denial(error)
-        if facts.sees_effect or self._stored.was_seen_last or not is_answer:
+        if facts.sees_effect or self._stored.was_seen_last or not _is_final_answer(self._tool, error):
             await self._record_last_sighting(was_seen=False)
         if facts.is_blind or not (facts.was_seen or facts.sees_effect):
             return
@@ -594,7 +599,8 @@ class Compensation:
         is_retried_later = is_last and not (self._is_explicit or is_non_retryable(self._tool, error))
         if is_retried_later and facts.sees_effect:
             facts = self._collect_facts(await self._calls.look_up(self._receipt.call, share=0.5))
-            await self._record_last_sighting(was_seen=facts.sees_effect)
+            may_lag = facts.is_adapted and (facts.states_delay or facts.undo_delay)
+            await self._record_last_sighting(was_seen=facts.sees_effect and not may_lag)
         # The outage that failed the refund can fail the lookup too. Each fact below then leads to an alert if the
         # booking is gone later. For an activity with a key, `may_be_half_undone` would allow a repeat instead, which
         # could follow a refund by hand.

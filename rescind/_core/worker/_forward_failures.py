@@ -16,6 +16,7 @@ from rescind._core.adapters._declines import (
     classify_call_error,
     describe_for_advice,
     find_statuses,
+    is_denial,
     is_inconclusive,
     is_interruption,
     needs_lookup,
@@ -23,7 +24,7 @@ from rescind._core.adapters._declines import (
 from rescind._core.adapters._lookup import contradict_baseline, parse_baseline
 from rescind._core.adapters._step_kind import TOOL_KIND
 from rescind._core.contract._errors import RescindError, error_if_serializable
-from rescind._core.contract._models import Applied, Repeat
+from rescind._core.contract._models import Repeat
 from rescind._core.ledger._errors import EffectFenced, LedgerError
 from rescind._core.protocol._evidence import Finding
 from rescind._core.protocol._states import RecordState
@@ -81,7 +82,7 @@ async def record_failure(state: ForwardState, error: Exception, attempt: Attempt
     has_timed_out = state.has_timed_out() and not isinstance(error, _failures.TooLate)
     await wait_for_threads(attempt, state.extend_deadline, only_abandoned=evidence.nothing_happened)
     # An error that follows the activity's return or its timeout is a lost response, whatever its type.
-    is_lost = has_timed_out or not (raised or evidence.nothing_happened)
+    is_lost = has_timed_out or not (raised or evidence.nothing_happened or _wraps_own_error(error, attempt))
     facts = _add_failure(
         state,
         TimeoutError() if is_lost else error,
@@ -108,10 +109,12 @@ async def record_failure(state: ForwardState, error: Exception, attempt: Attempt
     is_wait = isinstance(error, _failures.TooLate | Unproven) and not (
         state.was_called or state.is_first_call
     )
+    is_prompt = is_listed and failed.evidence.try_again and not _delays_listed_retry(state, error)
     finished = await state.record_outcome(
         failed.outcome,
         error=None if is_wait else reason,
-        is_answered=failed.is_answered,
+        is_answered=failed.is_answered or is_prompt,
+        late=0 if is_prompt else state.tool.late_for.total_seconds(),
         facts=facts | kept.to_facts(state.attempt_number) if kept and is_kept else facts or None,
     )
     if isinstance(error, CallCancelled):
@@ -125,6 +128,25 @@ async def record_failure(state: ForwardState, error: Exception, attempt: Attempt
     raise _build_call_error(state, failed, finished.state) from error_if_serializable(error)
 
 
+def _wraps_own_error(error: Exception, attempt: AttemptContext) -> bool:
+    """An activity raises `Unproven` from a later request's error to keep that error from its classifier."""
+    return (
+        isinstance(error, Unproven)
+        and bool(error.__cause__ or error.__context__)
+        and not attempt.has_returned
+    )
+
+
+def _delays_listed_retry(state: ForwardState, error: Exception) -> bool:
+    """A listed error's retry waits only if a late request could duplicate the effect, and the call has the time."""
+    may_be_late = bool(state.tool.late_for) or find_statuses(error) not in SERVER_ERRORS
+    return (
+        state.forbids_repeat
+        and may_be_late
+        and state.tool.provider_delay.total_seconds() < state.seconds_left / 3
+    )
+
+
 def _is_listed_server_error(state: ForwardState, error: Exception) -> bool:
     is_caught = state.kind.is_caught_by_catch_all(error) and not state.kind.is_transactional
     return is_caught and needs_lookup(state.tool, error, is_optional=True)
@@ -136,18 +158,20 @@ def _add_failure(
     """Add the error of an `undoable` activity with a lookup to `state.failures`, and return the facts to record."""
     if not (state.was_called and state.kind.lookup) or state.kind.is_transactional:
         return {}
-    earlier, statuses = state.failures, find_statuses(error)
-    has_waited = not (state.kind.is_idempotent(state.tool) or state.kind.is_idempotence_unknown)
-    # "Not found" is no proof while an unanswered request may still arrive.
-    was_absent = state.sighting.finding is Finding.NOTHING and (has_waited or earlier.own_error)
-    is_answered = statuses in SERVER_ERRORS if is_listed else statuses == {409} and has_waited
+    earlier = state.failures
+    # "Not found" is no proof while an unanswered request may still arrive. But a 403 refuses no repeat.
+    was_absent = state.sighting.finding is Finding.NOTHING and (
+        state.forbids_repeat or earlier.own_error or is_denial(error)
+    )
     changes: dict[str, object] = {
-        "listed_errors": 0
-        if isinstance(state.sighting.result, Applied)
-        else earlier.listed_errors + is_listed,
+        "listed_errors": earlier.listed_errors + is_listed,
         "baseline": (earlier.baseline or state.baseline) if evidence.nothing_happened else None,
     }
-    if is_answered and not (evidence.nothing_happened or is_interruption(error)):
+    if (
+        state.forbids_repeat
+        and find_statuses(error) == {409}
+        and not (evidence.nothing_happened or is_interruption(error))
+    ):
         changes["answered_attempt"] = state.attempt_number
     state.failures = earlier.model_copy(update=changes).add(
         error,

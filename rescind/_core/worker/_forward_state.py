@@ -89,6 +89,11 @@ class ForwardState:
         return self.closes_at - time.monotonic()
 
     @property
+    def forbids_repeat(self) -> bool:
+        """Whether the step declares `idempotent=False`."""
+        return not (self.kind.is_idempotent(self.tool) or self.kind.is_idempotence_unknown)
+
+    @property
     def own_retry_seconds(self) -> float:
         """For how much longer a recurring error is retried before the step adopts what its lookup finds."""
         return 0 if self.sighting.is_complete or self.tool.undo_if_unsure else self.failures.retry_seconds
@@ -130,7 +135,7 @@ class ForwardState:
             if self.guessed_lookup and self.baseline and self.baseline.lookup in ("absent", "empty"):
                 facts["trial_baseline"] = self.baseline.lookup
             options["facts"] = (options.get("facts") or {}) | facts or None
-        options["late"] = self.tool.late_for.total_seconds()
+        options.setdefault("late", self.tool.late_for.total_seconds())
         report = functools.partial(
             self.runtime.steps.finish, self.address, self.attempt_number, outcome, **options
         )

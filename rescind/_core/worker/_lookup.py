@@ -13,6 +13,7 @@ import copy
 import inspect
 import json
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -30,7 +31,7 @@ from rescind._core.adapters._lookup import (
     Observation,
     parse_baseline,
 )
-from rescind._core.adapters._step_kind import get_step_kind, states_sharing
+from rescind._core.adapters._step_kind import get_step_kind, is_remote_tool, states_sharing
 from rescind._core.contract._models import Absent, Applied, Call, Unknown, record_reads
 from rescind._core.contract._sentences import FAILED_WITH_PREFIX, LOOKUP_FAILED_PREFIX
 from rescind._core.contract._tool import AnyTool
@@ -39,6 +40,7 @@ from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.ledger._values import hash_text, resource_scope
 from rescind._core.protocol._evidence import Declared, Finding
+from rescind._core.protocol._payloads import has_lookup
 from rescind._core.worker._attempt import (
     LOST_BEFORE_IMAGE,
     AttemptContext,
@@ -270,7 +272,7 @@ async def look_up(
             sighting = Sighting(_classify(tool, result), result)
         else:
             found: Observation = await runtime.call_lookup(lookup.to_observer(), call, attempt, limit=limit)
-            before = _get_baseline(attempt, is_keyed=found.is_keyed)
+            before = _get_baseline(tool, attempt, is_keyed=found.is_keyed)
             sighting, is_keyed = _read_observation(tool, lookup, call, found, before), found.is_keyed
     except Exception as error:  # noqa: BLE001  (the rules of evidence say what a failed lookup means)
         return to_failed_sighting(tool, attempt, error)
@@ -321,12 +323,22 @@ async def try_baseline(
 ) -> Baseline | None:
     """Run a lookup that may search by key for cards, but by order for vouchers. Return None unless it answers."""
     lookup = copy.copy(get_step_kind(tool).lookup)  # so that this run does not change what is expected of it
-    if lookup and lookup.can_skip_key:
-        with suppress(Exception):
-            async with asyncio.timeout(limit.total_seconds()):
-                found = await runtime.call_lookup(lookup.to_observer(), call, attempt, limit=limit)
-            return _read_observation(tool, lookup, call, found, None).now
-    return None
+    if not (lookup and lookup.can_skip_key):
+        return None
+    observe, runtime = lookup.to_observer(), copy.copy(runtime)
+    # A lookup that hangs must not keep a thread from the calls, so it gets its own. That is not safe if the
+    # application's clients rely on an executor with a single thread.
+    if getattr(runtime.worker_executor, "_max_workers", 0) == 1 and not inspect.iscoroutinefunction(observe):
+        return None
+    runtime.worker_executor = ThreadPoolExecutor(1)
+    try:
+        async with asyncio.timeout(limit.total_seconds()):
+            found = await runtime.call_lookup(observe, call, attempt, limit=limit)
+        return _read_observation(tool, lookup, call, found, None).now
+    except Exception:  # noqa: BLE001  (the call does not depend on this run)
+        return None
+    finally:
+        runtime.worker_executor.shutdown(wait=False)
 
 
 async def look_up_outcome(
@@ -395,7 +407,7 @@ def to_failed_sighting(tool: AnyTool, attempt: AttemptContext, error: Exception)
     """Return the sighting of a lookup that raised an error."""
     lookup = get_step_kind(tool).lookup
     why = f"the {LOOKUP_FAILED_PREFIX}{type(error).__name__}: {truncated_message(error)}"
-    before = _get_baseline(attempt, is_keyed=lookup.is_keyed) if lookup else None
+    before = _get_baseline(tool, attempt, is_keyed=lookup.is_keyed) if lookup else None
     return Sighting(Finding.FAILED, Unknown(why=why), before=before, error=error)
 
 
@@ -412,7 +424,7 @@ def _classify(tool: AnyTool, result: object) -> Finding:
             raise TypeError(f"{tool.name}: the lookup returned {actual}; expected Applied, Absent or Unknown")
 
 
-def _get_baseline(attempt: AttemptContext, *, is_keyed: bool) -> Baseline | None:
+def _get_baseline(tool: AnyTool, attempt: AttemptContext, *, is_keyed: bool) -> Baseline | None:
     """Return None if the lookup identifies the effect itself: by key, or by the activity's own before-image."""
     baseline = parse_baseline(attempt.before)
     if baseline and baseline.digest:  # nothing has a new key before the call, so the lookup does not go by it
@@ -421,7 +433,9 @@ def _get_baseline(attempt: AttemptContext, *, is_keyed: bool) -> Baseline | None
         return None
     if (origin := get_activity_state().origin) is None or attempt.before not in (None, LOST_BEFORE_IMAGE):
         return baseline
-    return Baseline(lookup=origin.trial_baseline or "unavailable", doubt="lost" if attempt.before else None)
+    # A repair does not mark a remote step, which lacks its baseline only if that was lost.
+    is_lost = attempt.before or (is_remote_tool(tool.name) and has_lookup(origin.undo))
+    return Baseline(lookup=origin.trial_baseline or "unavailable", doubt="lost" if is_lost else None)
 
 
 def identify_effect(tool: AnyTool, request: Any, result: Any) -> str | None:

@@ -22,7 +22,8 @@ from rescind._core.worker._start_recovery import send_notice
 from rescind._core.worker._workflow_status import describe_workflow_or_none
 
 _UNREPEATED_ADVICE = (
-    "To prevent this alert, read idempotency_key() in the compensation's own body, send it with each request, return "
+    "To prevent this alert after a manual undo, record that with hold and resolve. To prevent it after a lost "
+    "response, read idempotency_key() in the compensation's own body, send it with each request, return "
     "normally if the work is already done, and declare idempotent=True if the call sends it too. Without keys, declare "
     "undoes_remainder=True only if it undoes just what remains, or authoritative_lookup=True only if it makes one "
     "write and the lookup never lags"
