@@ -17,6 +17,7 @@ from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._resume import (
     RequestChanged,
     list_changed_calls,
+    list_recomputed_calls,
     list_run_concerns,
     preview_resume,
     resume_and_watch,
@@ -57,11 +58,12 @@ async def list_resume_targets(
         async with slots:
             owner = await describe_owner_workflow(server.client, strip_namespace(saga))
             concerns = await list_run_concerns(server, ledger, saga, owner.run, owner.pinned_version)
-            if owner.state == "running" and (queue := owner.task_queue) and not concerns:
+            if owner.run and (queue := owner.task_queue) and not concerns:
                 if queue not in unpolled:
                     unpolled[queue] = await find_unpolled_task_types(server.client, queue, server.ledger)
                 if "workflow" not in unpolled[queue]:  # otherwise each query would wait for its timeout
-                    changed[saga] = await list_changed_calls(server, ledger, saga)
+                    list_calls = list_changed_calls if owner.state == "running" else list_recomputed_calls
+                    changed[saga] = await list_calls(server, ledger, saga)
         if owner.run and owner.run.raw_description.workflow_extended_info.cancel_requested:
             return "its workflow was cancelled"
         if owner.state == "running" and saga not in awaited:

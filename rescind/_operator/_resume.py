@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
-from pydantic import JsonValue
+from pydantic import JsonValue, ValidationError
 from pydantic_core import to_json
 from temporalio.client import Client, WorkflowExecutionDescription, WorkflowFailureError
 from temporalio.exceptions import WorkflowAlreadyStartedError
@@ -24,7 +24,7 @@ from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._formatting import format_command, format_step_summary
 from rescind._core.protocol._keys import parse_saga_id
-from rescind._core.protocol._report import SagaReport
+from rescind._core.protocol._report import SagaReport, StepReport
 from rescind._core.protocol._system_workflows import choose_operations_queue
 from rescind._core.recovery._resume import ResumeSagaInput, ResumeSagaWorkflow
 from rescind._core.worker._workflow_status import describe_owner_workflow, describe_workflow
@@ -43,7 +43,7 @@ from rescind._operator._submit import (
 )
 from rescind.approvals import Verdict
 from rescind.identity import Proof, Statement
-from rescind.ledger import Ledger, OpenGate
+from rescind.ledger import Ledger, LedgerError, OpenGate
 from rescind.saga import QUERY
 
 _WORKER_TIMEOUT = timedelta(seconds=90)
@@ -283,19 +283,34 @@ def _format_arguments(request: OpenGate) -> str:
 
 async def _fetch_newer_call(server: Server, request: OpenGate) -> str | None:
     """Summarize the call that the workflow's code would make now, if it is not the one that the ledger has."""
-    handle, step = (
-        server.client.get_workflow_handle(get_approval_workflow_id(request)),
-        get_pending_step_name(request),
-    )
-    with suppress(Exception):  # a codec may raise anything, and the decision itself finds the change too
-        key = parse_saga_id(request.saga).key or None
+    steps = await _query_steps(server, get_approval_workflow_id(request), request.saga)
+    step = steps.get(get_pending_step_name(request))
+    return step.summary if step and step.waits and step.waits.digest != request.digest else None
+
+
+async def list_recomputed_calls(server: Server, ledger: Ledger, saga: str) -> dict[str, str]:
+    """Like `list_changed_calls`, for a closed workflow. It has no request, so only step summaries are compared."""
+    try:
+        old = SagaReport.model_validate((view := await ledger.show(saga)) and view.report).steps
+    except (ValidationError, LedgerError):  # for example, a workflow that timed out has stored no report
+        return {}
+    new = await _query_steps(server, parse_saga_id(strip_namespace(saga)).workflow_id, saga)
+    return {
+        each.step: f"arguments that have changed: {new[each.step].summary}"
+        for each in old
+        if new.get(each.step, each).summary != each.summary
+    }
+
+
+async def _query_steps(server: Server, workflow_id: str, saga: str) -> dict[str, StepReport]:
+    """Return a saga's steps as the deployed code replays them, or none if the query fails."""
+    handle, key = server.client.get_workflow_handle(workflow_id), parse_saga_id(saga).key or None
+    with suppress(Exception):  # a codec may raise anything
         report = SagaReport.model_validate(
             await handle.query(QUERY, key, rpc_timeout=TIMINGS.caller_query_timeout)
         )
-        for each in report.steps if report.saga == strip_namespace(request.saga) else ():
-            if each.step == step and each.waits and each.waits.digest != request.digest:
-                return each.summary
-    return None
+        return {each.step: each for each in report.steps if report.saga == strip_namespace(saga)}
+    return {}
 
 
 async def _preview_reset(

@@ -342,3 +342,16 @@ async def test_resume_that_a_deploy_made_fail_works_after_the_revert(order):
         )
     await order.deploy("old")
     assert ((await order.run("resume")).code, await order.finish()) == (0, (None, ["mail old"]))
+
+
+@pytest.mark.release
+async def test_bulk_resume_of_an_expired_wait_first_shows_a_changed_request(order):
+    options = {"approved": [mail_bill, file_bill], "approval_within": timedelta(seconds=2)}
+    await order.start(mail_bill, file_bill, pivot=mail_bill, **options)
+    await order.finish()
+    words = (invoke, rescind, "resume", "--tool", "file_bill")
+    assert "have changed" not in (await asyncio.to_thread(*words, "--dry-run")).out
+    await order.deploy()
+    result = await asyncio.to_thread(*words, "--yes")
+    assert "text=new" in result.out.partition("[1/")[0], result
+    assert await order.finish() == (None, ["mail old", "file new"])
