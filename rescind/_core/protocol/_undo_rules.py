@@ -371,18 +371,19 @@ def is_unrepeated(facts: UndoFacts) -> bool:
     if stored.undo or facts.is_blind:  # a blind lookup cannot show that the effect is gone
         return not stored.undo
     # Manual work has neither the step's key nor its marker.
-    was_seen = stored.was_seen if stored.is_confirmed else facts.was_seen
-    is_hidden = stored.is_confirmed and not (was_seen or stored.was_seen_last)
-    if (facts.is_authoritative or facts.is_transactional) and not is_hidden:
-        return stored.is_repeat_requested
+    is_hidden = stored.is_confirmed and not (stored.was_seen or stored.was_seen_last)
+    if facts.is_authoritative or facts.is_transactional or is_hidden:
+        return is_hidden or stored.is_repeat_requested
     # Only the first call's answer counts. If that cancelled the booking and failed to refund it, the second is told
     # "already cancelled".
     if facts.rejection:
-        return stored.was_seen_last is False or (facts.is_adapted and bool(was_seen or stored.unknown_undo))
+        return stored.was_seen_last is False or (
+            facts.is_adapted and bool(stored.was_seen or stored.unknown_undo)
+        )
     # Somebody else has removed an effect that outlasted the last call, unless that call's request arrived late.
     may_be_late = facts.is_adapted and stored.unknown_undo is not None and not stored.was_with_operator
     is_explained = (stored.overlapping_call and not facts.declared.undoes_remainder) or (
-        was_seen if stored.was_seen_last is None else stored.was_seen_last
+        facts.was_seen if stored.was_seen_last is None else stored.was_seen_last
     )
     return stored.may_be_half_undone or may_be_late or not is_explained
 

@@ -40,8 +40,8 @@ class CallFailures(FrozenModel):
     """The stored fact `call_failures`.
 
     Attributes:
-        own_error: The first attempt's error, if it cannot be a lost response.
-        since: When that attempt started, by the clock of Temporal's server.
+        own_error: An error that can be neither a lost response nor the refusal of a repeat.
+        since: When its attempt started, by the clock of Temporal's server.
         is_recurring: Whether the latest call raised that error again, or got a 429.
         server_errors: How many attempts got a 500, 503 or `KeyError`, unless one that may have acted did not.
         listed_errors: How many attempts got a 5xx response that only a catch-all lists.
@@ -72,9 +72,9 @@ class CallFailures(FrozenModel):
         statuses = find_statuses(error)
         name = " ".join([get_tool_error_type(error), *map(str, sorted(statuses))])
         changes: dict[str, object] = {"is_recurring": name == self.own_error or 429 in statuses}
-        if may_have_acted and not is_repeat:
+        if may_have_acted and not is_repeat and is_own_failure(error):
             changes |= {
-                "own_error": name if is_own_failure(error) else None,
+                "own_error": name,
                 "since": activity.info().started_time.timestamp(),
                 "is_recurring": True,
             }

@@ -17,7 +17,7 @@ from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import ExplicitUndoCall, ProvidedKey
-from rescind._core.adapters._declines import is_denial, is_inconclusive
+from rescind._core.adapters._declines import find_statuses, is_denial, is_inconclusive
 from rescind._core.adapters._lookup import Baseline, parse_baseline
 from rescind._core.adapters._signature import encode_value, get_payload_converter
 from rescind._core.adapters._step_kind import TOOL_KIND, can_duplicate, get_step_kind, states_sharing
@@ -589,8 +589,11 @@ class Compensation:
         is_unknown = _has_unknown_outcome(self._tool, error)
         if is_unknown:
             await self._record_unknown_call(facts)
-        # "Expired" answers for a reservation that no lookup has seen, unless an earlier call may have released it.
-        if facts.sees_effect or self._stored.was_seen_last or not _is_final_answer(self._tool, error):
+        # "Expired" answers for a reservation that no lookup has seen, unless a call of ours may have released it. A
+        # `Tool` is not looked up first, so its 400 may come from the refund that follows its cancellation.
+        is_unchecked = facts.finding is Finding.NO_LOOKUP and find_statuses(error).isdisjoint((404, 410))
+        may_have_removed = facts.sees_effect or self._stored.was_seen_last or is_unchecked
+        if may_have_removed or not _is_final_answer(self._tool, error):
             await self._record_last_sighting(was_seen=False)
         if facts.is_blind or not (facts.was_seen or facts.sees_effect):
             return

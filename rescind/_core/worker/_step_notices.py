@@ -52,7 +52,7 @@ async def report_unguarded_repeat(runtime: WorkerRuntime, step: StepRef) -> None
     text = NoticeText(
         key=f"unguarded-repeat/{step.step}",
         what=f"the compensation of {step.step} was repeated after an unknown outcome, and not both calls sent a key",
-        world="the lookup did not find the effect before the repeat, so the step may be undone twice",
+        world="no lookup found the effect before the repeat, so the step may be undone twice",
         to_do=(
             f"{_CHECK_SECOND_UNDO}. To prevent this alert, send idempotency_key() in every branch of the compensation, "
             "or give a keyless provider its own step. Declare undoes_remainder=True only if it undoes just what remains"

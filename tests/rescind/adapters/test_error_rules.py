@@ -1,6 +1,7 @@
 """What a call's error proves, and what an alert advises declaring. `steps/` has the errors of real clients."""
 
 import re
+import sqlite3
 from types import SimpleNamespace
 from typing import Any
 
@@ -18,9 +19,11 @@ from rescind._core.adapters._declines import (
     format_advice,
     format_rejected_undo_advice,
     format_stall_advice,
+    is_denial,
     is_inconclusive,
     is_interruption,
     is_lost_response,
+    is_own_failure,
 )
 from rescind._core.adapters._remote import find_remote_declaration
 from rescind._core.protocol._remains import read_advice
@@ -405,3 +408,32 @@ def test_stalled_call_names_what_would_end_its_retries(error: str, options: str)
 )
 def test_stalled_call_gets_no_advice_unless_it_may_have_been_declined(errors: list[str]) -> None:
     assert [error for error in errors if format_stall_advice(error)] == []
+
+
+@pytest.mark.parametrize(
+    ("error", "is_own"),
+    [
+        (ExceptionGroup("tasks", [ERRORS["http_403"]()]), True),
+        (ExceptionGroup("tasks", [TimeoutError()]), False),
+        (sqlite3.OperationalError("no such table"), True),
+        (ApplicationError("closed", type="OperationalError"), False),
+        (ApplicationError("terminating connection", type="AdminShutdown"), False),
+        (ApplicationError("try later", type="ServiceUnavailable"), False),
+        (RuntimeError("status = StatusCode.PERMISSION_DENIED"), True),
+        (RuntimeError("status = StatusCode.DEADLINE_EXCEEDED"), False),
+        (ApplicationError("the provider returned HTTP 504"), False),
+        (ERRORS["wrapped_json"](), False),
+    ],
+)
+def test_error_is_the_activitys_own_unless_it_can_stand_for_a_lost_response(error, is_own):
+    assert is_own_failure(error) is is_own
+
+
+def test_denial_is_recognized_without_a_status():
+    messages = [
+        "403 Client Error: no",
+        "Client error '429 Slow",
+        "error (AccessDeniedException)",
+        "410 Client Error: gone",
+    ]
+    assert [is_denial(RuntimeError(each)) for each in messages] == [True, True, True, False]

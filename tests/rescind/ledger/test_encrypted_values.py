@@ -150,8 +150,10 @@ async def test_facts_from_workers_are_encrypted_as_declared(dsn: str, address: A
 async def test_facts_that_sql_copies_stay_encrypted(dsn: str, address: At) -> None:
     async with Ledger(dsn, keys=KEYS) as ledger:
         await begin(ledger, at := address(), Repeat.LOOKED_UP, ttl=0)
+        await ledger.finish(at, 1, AttemptOutcome.NOTHING, facts={"call_failures": {"baseline": "card 0"}})
         await begin(ledger, at, Repeat.LOOKED_UP, ttl=0)
-        for attempt in (2, 1):
+        await begin(ledger, at, Repeat.LOOKED_UP, ttl=0)
+        for attempt in (3, 2):
             await ledger.finish(at, attempt, AttemptOutcome.APPLIED, result=f"card {attempt}")
         await ledger.undo_begin(at, ttl=1, whole=False, reason={"kind": "failed", "message": "card 3"})
     (stored,) = read_row(dsn, at, "facts")

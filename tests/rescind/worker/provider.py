@@ -46,6 +46,12 @@ def _wrap(cause: Exception, error_type: str | None = None) -> Exception:
     return error
 
 
+def _leave_open(cause: Exception) -> Exception:
+    error = Unproven("a later request failed")
+    error.__cause__ = cause
+    return error
+
+
 def _build_http_error(status: int) -> Exception:
     return httpx.HTTPStatusError("failed", request=None, response=httpx.Response(status))
 
@@ -69,6 +75,7 @@ ERRORS = {
     "busy": lambda: NothingHappened("try again in two hours", retry_after=7200),
     "refused": lambda: Refused("not allowed"),
     "unproven": lambda: Unproven("cannot tell"),
+    "unproven_403": lambda: _leave_open(_build_http_error(403)),
     "conflict": lambda: Conflict("changed by another writer"),
     "final": lambda: ApplicationError("failed", type="Final", non_retryable=True),
     "untyped": lambda: ApplicationError("failed", non_retryable=True),
@@ -79,7 +86,7 @@ ERRORS = {
     "fault_500": lambda: _wrap(_build_http_error(500), "SoapFault"),
     **{
         f"http_{status}": functools.partial(_build_http_error, status)
-        for status in (402, 409, 500, 502, 503, 504)
+        for status in (303, 401, 402, 403, 408, 409, 410, 429, 500, 502, 503, 504, 524)
     },
     "read_timeout": lambda: httpx.ReadTimeout(""),
     "unsent": lambda: httpx.ConnectTimeout(""),
@@ -167,7 +174,13 @@ async def refund_with_key(payment: str | None = None) -> Restoration | None:
 
 
 async def find_with_key(order: str) -> Any:
-    """Likewise."""
+    """Name the key without calling it, so that nothing suggests a trial of the baseline."""
+    _ = order, idempotency_key
+    return await find_payment()
+
+
+async def find_card_or_voucher(order: str) -> Any:
+    """Name the key in a branch that never runs."""
     return await find_payment() if order else idempotency_key()
 
 
@@ -179,7 +192,15 @@ async def find_own_payment() -> Any:
 async def find_payment() -> Any:
     word = await answer("find")
     special = {"part": Applied(result="p1", partial=True), "unknown": Unknown(why="closed")}
-    return (special | {"false": False, "true": True}).get(word, word)
+    return (
+        special
+        | {
+            "false": False,
+            "true": True,
+            "whole": Applied(result="p1", partial=False),
+            "wrapped": Applied(result="p1"),
+        }
+    ).get(word, word)
 
 
 class Order(Request):
@@ -290,5 +311,6 @@ def declare(kind: str, *, lookup: bool = True, by_order: bool = False, **words: 
     is_new = options.get("lookup_by_key") and not options.pop("same_lookup", False)
     finder = find_own_payment if is_new else find_payment
     finder = find_with_key if options.pop("lookup_names_key", False) else finder
+    finder = find_card_or_voucher if options.pop("lookup_may_skip_key", False) else finder
     undoable(scripted_charge, undo=undo, lookup=finder if lookup else None, **options)
     return UNDOABLE_ACTIVITIES.pop("scripted_charge").tool
