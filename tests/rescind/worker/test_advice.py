@@ -156,7 +156,7 @@ async def test_suggested_option_ends_the_problem(
 
 async def test_worker_warning_names_the_classifier_that_ends_it(new_script, monkeypatch):
     script, declaration = new_script(), "+lookup_by_key +idempotent +rejects_http"
-    await run(script, declaration, DECLINE.format("http_500"))
+    await run(script, declaration, "forward do:http_500 -> failed intended; settle_step find:lost -> absent")
     [warning] = iter_declaration_warnings(script.declared)
     script, calls = (
         new_script(),
@@ -166,16 +166,20 @@ async def test_worker_warning_names_the_classifier_that_ends_it(new_script, monk
     assert not [*iter_declaration_warnings(script.declared)]
 
 
-async def test_stall_alert_names_the_type_that_ends_the_retries(new_script, monkeypatch):
-    """Most attempts of a step without keys only wait, which must not hide the provider's error."""
+@pytest.mark.parametrize(
+    ("error", "retry"),
+    [("declined", "find:none -> retried InFlight"), ("exists", "find:none do:exists -> retried")],
+)
+async def test_stall_alert_names_the_type_that_ends_the_retries(new_script, monkeypatch, error, retry):
+    """Except after a 409, most attempts of a step without keys only wait, which must not hide the provider's error."""
     script, declaration = new_script(), "+aws -idempotent"
-    calls = "default_delay 1; forward find:none do:exists -> retried; forward find:none -> retried InFlight"
+    calls = f"default_delay 1; forward find:none do:{error} -> retried; forward {retry}"
     effect = await run(script, declaration, calls)
     saga, _, step = effect.key.rpartition("/")
     wait = Wait(kind=WaitKind.CALL, state=WaitState.BACKING_OFF, workflow_id="A", step=step, attempts=9)
     [wait] = add_ledger_facts([wait.model_copy(update={"last_error": RETRY_WAIT_PREFIX})], saga, [effect])
     followed = follow(stalled_step_finding(saga, 900, wait).to_do, "rejected", declaration, monkeypatch)
-    await run(new_script(), followed, "forward find:none do:exists -> failed absent")
+    await run(new_script(), followed, f"forward find:none do:{error} -> failed absent")
 
 
 async def test_call_that_has_just_ended_keeps_its_number_of_attempts(new_script):
