@@ -283,7 +283,7 @@ async def _settle_or_escalate(context: SagaContext, record: Record, error: Activ
     reversal = record.reversal
 
     async def settle() -> None:
-        results.append(await settle_step(context, record))
+        results.append(await settle_step(context, record, was_cancelled=is_cancelled_exception(error)))
 
     try:
         await run_on_step_queue(context, record, settle)

@@ -31,8 +31,9 @@ from rescind._core.worker._failures import get_tool_error_type
 from rescind._core.worker._lookup import Sighting
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._step_notices import report_overruled_error
+from rescind.evidence._exception_utils import error_message
 
-SERVER_ERRORS = ({500}, {503})
+_SERVER_ERRORS = ({500}, {503})
 """The server's own answers. A gateway sends the other 5xx responses when it has lost one."""
 
 
@@ -72,7 +73,9 @@ class CallFailures(FrozenModel):
         statuses = find_statuses(error)
         name = " ".join([get_tool_error_type(error), *map(str, sorted(statuses))])
         changes: dict[str, object] = {"is_recurring": name == self.own_error or 429 in statuses}
-        if may_have_acted and not is_repeat and is_own_failure(error):
+        # A classifier clears a 403, but that may follow a write which an earlier attempt would then get credit for.
+        is_open = may_have_acted or not (is_first or statuses.isdisjoint((401, 403)))
+        if is_open and not is_repeat and is_own_failure(error):
             changes |= {
                 "own_error": name,
                 "since": activity.info().started_time.timestamp(),
@@ -80,15 +83,22 @@ class CallFailures(FrozenModel):
             }
         if may_have_acted:
             # One `KeyError` may come from a gateway's response, but a missing setting raises it every time.
-            is_series = (statuses in SERVER_ERRORS or isinstance(error, KeyError)) and (
-                is_first or self.server_errors
+            is_failure = (
+                statuses in _SERVER_ERRORS
+                or isinstance(error, KeyError)
+                or "StatusCode.INTERNAL" in error_message(error)
             )
+            is_series = is_failure and (is_first or self.server_errors)
             changes["server_errors"] = self.server_errors + 1 if is_series else 0
         return self.model_copy(update=changes)
 
-    async def report_adoption(self, runtime: WorkerRuntime, step: StepRef, sighting: Sighting) -> None:
+    async def report_adoption(
+        self, runtime: WorkerRuntime, step: StepRef, sighting: Sighting, *, skips_listed_retry: bool = False
+    ) -> None:
         """Alert if the step succeeds with what its lookup found, although its errors were no lost responses."""
         error = self.own_error or ("an error on every attempt" if self.server_errors > 1 else None)
+        if skips_listed_retry:  # that retry might have made a second write
+            error = error or "a 5xx response that a catch-all lists"
         if error and not sighting.is_complete:
             await report_overruled_error(runtime, step, error)
 

@@ -31,7 +31,6 @@ from rescind._core.protocol._states import RecordState
 from rescind._core.worker import _existing_activities, _failures
 from rescind._core.worker._attempt import AttemptContext, CallCancelled
 from rescind._core.worker._backoff import compute_retry_delay
-from rescind._core.worker._call_failures import SERVER_ERRORS
 from rescind._core.worker._existing_activities import timeout_error
 from rescind._core.worker._forward_state import ForwardState
 from rescind._core.worker._step_notices import report_overruled_error
@@ -109,7 +108,7 @@ async def record_failure(state: ForwardState, error: Exception, attempt: Attempt
     is_wait = isinstance(error, _failures.TooLate | Unproven) and not (
         state.was_called or state.is_first_call
     )
-    is_prompt = is_listed and failed.evidence.try_again and not _delays_listed_retry(state, error)
+    is_prompt = is_listed and failed.evidence.try_again  # the list asks for a retry without a wait
     finished = await state.record_outcome(
         failed.outcome,
         error=None if is_wait else reason,
@@ -137,16 +136,6 @@ def _wraps_own_error(error: Exception, attempt: AttemptContext) -> bool:
     )
 
 
-def _delays_listed_retry(state: ForwardState, error: Exception) -> bool:
-    """A listed error's retry waits only if a late request could duplicate the effect, and the call has the time."""
-    may_be_late = bool(state.tool.late_for) or find_statuses(error) not in SERVER_ERRORS
-    return (
-        state.forbids_repeat
-        and may_be_late
-        and state.tool.provider_delay.total_seconds() < state.seconds_left / 3
-    )
-
-
 def _is_listed_server_error(state: ForwardState, error: Exception) -> bool:
     is_caught = state.kind.is_caught_by_catch_all(error) and not state.kind.is_transactional
     return is_caught and needs_lookup(state.tool, error, is_optional=True)
@@ -160,7 +149,7 @@ def _add_failure(
         return {}
     earlier = state.failures
     # "Not found" is no proof while an unanswered request may still arrive. But a 403 refuses no repeat.
-    was_absent = state.sighting.finding is Finding.NOTHING and (
+    was_absent = state.sighting.finding in (Finding.NOTHING, Finding.NO_LOOKUP) and (
         state.forbids_repeat or earlier.own_error or is_denial(error)
     )
     changes: dict[str, object] = {
