@@ -155,7 +155,11 @@ class _Recorder:
                 if test.startswith(f"{report.fspath}::"):
                     self.records.record(test, has_passed=False)
         elif report.when == "teardown" and report.nodeid in self.passed:
-            record = self.records.record_control if "control" in report.keywords else self.records.record
+            record = (
+                self.records.record_control
+                if ("control", True) in report.user_properties
+                else self.records.record
+            )
             record(report.nodeid)
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
@@ -184,6 +188,9 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     recorder = config.pluginmanager.get_plugin("recorder")
     earlier = recorder.earlier if recorder else config.workerinput["passed_earlier"]
+    for item in items:  # a report's keywords also have the names of parameters
+        if item.get_closest_marker("control"):
+            item.user_properties.append(("control", True))
     omitted = sum(item.nodeid in earlier for item in items)
     items[:] = [item for item in items if item.nodeid not in earlier]
     if recorder:

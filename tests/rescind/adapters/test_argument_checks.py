@@ -1,5 +1,6 @@
 """An activity's arguments are checked when they come from a plan, an agent or MCP."""
 
+import functools
 import json
 from dataclasses import dataclass, make_dataclass
 from datetime import date
@@ -88,16 +89,20 @@ def define_request(hint: Any) -> Any:
     return AdaptedSignature(define_function(hint), "act").request_type
 
 
-def check_plan(hint: Any, text: str) -> Checked:
-    """Give the value to a step's fallback, after a step whose result has no type."""
+@functools.cache
+def declare_step(name: str, hint: Any, _spelling: str) -> Any:
+    """`int | float` equals `float | int`, so the cache also needs the hint's spelling."""
 
     async def read(): ...
 
-    tools = [
-        undoable(activity.defn(name=name)(each), undo=None, risk=Risk.HIGH)
-        for name, each in (("checked_read", read), ("checked_act", define_function(hint)))
-    ]
-    first, second = (UNDOABLE_ACTIVITIES.pop(name).tool.name for name in ("checked_read", "checked_act"))
+    undoable(activity.defn(name=name)(define_function(hint) if hint else read), undo=None, risk=Risk.HIGH)
+    return UNDOABLE_ACTIVITIES.pop(name).tool
+
+
+def check_plan(hint: Any, text: str) -> Checked:
+    """Give the value to a step's fallback, after a step whose result has no type."""
+    tools = [declare_step("checked_read", None, ""), declare_step("checked_act", hint, repr(hint))]
+    first, second = (tool.name for tool in tools)
     fallback = f"{{action: substitute, tool: {second}, arguments: {{it: {text}}}}}"
     steps = f"steps: [{{id: a, tool: {first}}}, {{id: b, tool: {first}, on_failure: [{fallback}]}}]"
     return check(parse_document(f"points_of_no_return: 2\n{steps}"), tools)
