@@ -15,7 +15,8 @@ from tests.support.exemptions import Exemption, count_exemptions
 
 
 def test_each_exemption_links_to_a_heading_and_is_used_by_a_judge() -> None:
-    files = [*ROOT.glob("tests/system/**/*.py"), *ROOT.glob("tests/rescind/ledger/orders/*.py")]
+    folders = ("system", "rescind/ledger/orders", "rescind/worker/search")
+    files = [file for folder in folders for file in (ROOT / "tests" / folder).rglob("*.py")]
     source = "".join(file.read_text("utf-8") for file in files if not file.name.startswith("test_"))
     assert set(re.findall(r"\bExemption\.([A-Z_]+)", source)) == set(Exemption.__members__)
     for exemption in Exemption:

@@ -8,6 +8,9 @@ from enum import Enum, unique
 import pytest
 
 _LOST_WRITES = "backup.md#what-cannot-be-recovered"
+_UNSEEN_EFFECTS = "guarantees.md#effects-that-a-lookup-cannot-see"
+_SEVERAL_WRITES = "guarantees.md#activities-with-several-writes"
+_EARLIER_EFFECTS = "guarantees.md#effects-that-may-have-existed-before"
 _TOOL_LIMITS = "ready-made-tools.md#limits-to-know-first"
 
 
@@ -26,6 +29,13 @@ class Exemption(Enum):
     UNDO_ORDER = "a reset changes the undo order", "guarantees.md#guarantees-and-limitations"
     UNUSED_REVISION = "ECS keeps an unused revision", _TOOL_LIMITS
     RESENT_EMAIL = "a correction comes again with its Message-ID", _TOOL_LIMITS
+
+    DECLINED_UNDO = "a declined undo of an unseen effect counts as done", _UNSEEN_EFFECTS
+    FORGOTTEN_EFFECT = "a forgotten key closes a stuck undo", _UNSEEN_EFFECTS
+    HALF_ADOPTED = "half of a call's work passes for a lost response", _SEVERAL_WRITES
+    HIDDEN_WRITE = "a classifier hides a call's first write", _SEVERAL_WRITES
+    LOST_BASELINE = "an undo needs an operator after a restore", _EARLIER_EFFECTS
+    CHANGED_BASELINE = "an effect that appeared between attempts needs an operator", _EARLIER_EFFECTS
 
     SECOND_NOTICE = "a second notice names more calls", "rules.md#when-a-check-is-requested"
     ANSWERED_ALERT = "an alert crosses an operator's decision", "runbook.md#an-undo-that-was-not-repeated"

@@ -17,6 +17,7 @@ _MODEL = "tests/system/model/test_random_scenarios.py"
 # The restore drill is long too, but its worker shares a process with its commands, and times out beside these.
 _LONGEST_TRIALS = (
     "tests/system/model/cuts/test_cuts.py",
+    "tests/rescind/worker/search/test_search.py",
     "tests/system/applications/deploys/test_deploys.py",
     "tests/system/applications/test_trial.py",
     "tests/system/pivot/test_transfers.py",

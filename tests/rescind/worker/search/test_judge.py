@@ -1,0 +1,112 @@
+"""The judge accepts each documented limit, and rejects the nearest life that is not one."""
+
+import pytest
+
+from tests.rescind.worker.search.declarations import Declaration, Shape, list_declarations
+from tests.rescind.worker.search.judge import list_violations
+from tests.rescind.worker.search.life import Ending, Life
+from tests.rescind.worker.search.recording import Recording, get_recording_path
+from tests.rescind.worker.search.report import Report
+
+_RIGHT = Ending(disturbances=1, books="right", result="undone", alerts=[], was_resolved=False)
+_PAYMENT = "keys/key/keyed first/one/http"
+
+
+def _build_life(events: str = "", name: str = _PAYMENT, *, twin: Ending | None = None, **changes) -> Life:
+    """A plain saga is right, and by default 0.8.0 ends the same way."""
+    declared, shape, *script = name.split()
+    declaration, ending = Declaration.parse(declared), _RIGHT._replace(**changes)
+    return Life(
+        declaration, Shape(*shape.split("/")), script, events.split(), ending, "right", twin or ending, True
+    )
+
+
+@pytest.mark.parametrize(
+    ("events", "is_accepted"),
+    [
+        ("keys:forgotten undo:400 find:nothing", True),
+        ("work:manual undo:declined find:nothing", True),
+        ("keys:forgotten undo:403 find:nothing", False),
+        ("keys:forgotten undo:timeout undo:400 find:nothing", False),
+        ("keys:forgotten undo:400 find:500", False),
+        ("undo:400 find:nothing", False),
+        ("undo:429 find:ok keys:forgotten find:nothing", True),
+        ("find:ok undo:429 find:500 keys:forgotten find:nothing", False),
+    ],
+)
+def test_effect_may_remain_quietly_only_within_a_limit(events: str, is_accepted: bool) -> None:
+    life = _build_life(f"call:ok step:ok {events}", books="effect remains")
+    assert (list_violations(life) == []) is is_accepted
+
+
+@pytest.mark.parametrize(
+    ("calls", "must_alert"),
+    [
+        ("500", False),
+        ("timeout 409 409", False),
+        ("504 504 504", False),
+        ("429 timeout", False),
+        ("500 503", True),
+        ("error", True),
+        ("error timeout", True),
+    ],
+)
+def test_adopted_step_alerts_only_if_no_response_was_lost(calls: str, must_alert: bool) -> None:
+    events = " ".join(f"call:{answer}" for answer in calls.split()) + " step:ok"
+    quiet = _build_life(events, books="half committed")
+    alerted = _build_life(events, books="half committed", alerts=["overruled-error"], twin=quiet.ending)
+    assert bool(list_violations(quiet)) is must_alert
+    assert bool(list_violations(alerted)) is not must_alert
+
+
+def test_classifier_excuses_only_a_step_whose_attempts_all_counted_as_absent() -> None:
+    name = f"{_PAYMENT} complete#1:429"
+    assert not list_violations(_build_life("call:429 call:400 step:failed", name, books="effect remains"))
+    assert list_violations(_build_life("call:429 call:ok step:ok", name, books="effect remains"))
+
+
+def test_alert_excuses_only_the_mistake_that_it_names() -> None:
+    assert not list_violations(_build_life(books="refunded twice", alerts=["unguarded-repeat"]))
+    assert list_violations(_build_life(books="refund missing", alerts=["unguarded-repeat", "failed"]))
+
+
+@pytest.mark.parametrize(
+    ("name", "is_accepted"),
+    [
+        ("named/args/remainder one/one/http ledger#1:restored", True),
+        ("nokeys/args/remainder one/one/http ledger#1:restored", False),
+        ("keys/key/keyed one/one/http ledger#1:restored", False),
+        ("named/args/remainder one/one/http create#1:429", False),
+    ],
+)
+def test_rollback_may_newly_need_an_operator_only_without_a_baseline(name: str, is_accepted: bool) -> None:
+    assert (list_violations(_build_life(name=name, result="incomplete", twin=_RIGHT)) == []) is is_accepted
+
+
+def test_alert_does_not_excuse_books_that_were_right() -> None:
+    assert list_violations(_build_life(books="refunded twice", alerts=["unguarded-repeat"], twin=_RIGHT))
+
+
+def test_undisturbed_life_must_not_alert() -> None:
+    assert list_violations(_build_life(disturbances=0, alerts=["unrepeated-undo"]))
+
+
+def test_life_without_a_twin_is_rejected() -> None:
+    assert list_violations(_build_life()._replace(twin=None))
+
+
+def test_share_of_new_alerts_counts_each_right_and_quiet_life_once() -> None:
+    alerted = _build_life(alerts=["unrepeated-undo", "unrepeated"], twin=_RIGHT)
+    lives = [alerted, alerted._replace(is_recorded=False), _build_life(), _build_life(alerts=["failed"])]
+    assert "1 unrepeated-undo (50.00%)" in str(Report(lives))
+
+
+def test_twin_ignores_the_entries_that_the_release_never_reached() -> None:
+    recording = Recording.read(Declaration.parse("keys/key/keyed/catch-all"))
+    twin = recording.find_twin(Shape("one", "one", "http"), ["create#9:429", "ending#1:commit"])
+    assert twin == _RIGHT._replace(disturbances=0, result="committed")
+
+
+def test_exactly_the_searched_declarations_are_recorded() -> None:
+    paths = sorted(map(get_recording_path, list_declarations("*")))
+    assert paths == sorted(paths[0].parent.iterdir())
