@@ -23,7 +23,8 @@ create or replace function forward_steps(this saga, tool_name text default null)
     select jsonb_build_object(
         'saga', this.id, 'step', step_name(e), 'tool', coalesce(nullif(e.tool, ''), g.tool, ''), 'error', e.error,
         'progress', step_progress(e, g), 'is_awaited', waits_after_failure(e), 'has_effect', e.state <> 'absent',
-        'is_undone', e.state in ('undone', 'resolved') and not has_residue(e), 'since', (find_change(e, 'state')).at)
+        'is_undone', e.state in ('undone', 'resolved') and (not has_residue(e) or is_disputed(e)),
+        'since', (find_change(e, 'state')).at)
     from effect as e left join gate as g using (key)
     where e.saga = this.id and this.state = 'open' and e.seq >= (select (standing_pivot(this)).seq)
       and (tool_name is null or tool_name in (e.tool, g.tool))

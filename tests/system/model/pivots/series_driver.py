@@ -187,6 +187,7 @@ class SeriesDriver(Driver):
         self._awaited.clear()
         self._stopped_at.clear()
         self._limits.pop(saga.name, None)
+        self._warned_of_undo.discard(saga.name)
         if plan.recomputed_steps and any(step.has_random_argument for step in saga.steps):
             self._limits[saga.name] = Exemption.RECOMPUTED_ARGUMENT
         if any("was undone" in warning for warning in plan.warnings):
