@@ -190,6 +190,10 @@ class UnreadableStepError(ValueError):
     """The tool's current release cannot interpret a stored step. The message is meant for operators."""
 
 
+class LostStepError(UnreadableStepError):
+    """The ledger has lost the step's request or version, so no later release can read it either."""
+
+
 class UnreadableResultError(UnreadableStepError):
     """Only the result is unreadable, so the tool's lookup may recover it."""
 
@@ -264,8 +268,8 @@ def upgrade_step(tool: AnyTool, stored: StoredStep) -> StoredStep:
     """Convert a step to the tool's current version, or raise `UnreadableStepError`."""
     if stored.request is None or stored.version == LOST_VERSION:
         lost = "request, which no history has for a quick step" if stored.request is None else "tool version"
-        raise UnreadableStepError(
-            f"a restore or failover of the ledger lost the step's {lost}. Nothing was called, and a retry cannot help. "
+        raise LostStepError(
+            f"a restore or failover of the ledger lost the step's {lost}. Nothing was called. "
             "To undo the step, do so manually and run `rescind resolve`"
         )
     if stored.version == tool.version:

@@ -150,6 +150,9 @@ class _UndoAttempt:
         try:
             overlap = await find_overlap_facts(self.runtime, self.params, admission)
             receipt = await self._build_receipt(admission)
+        except _tool_values.LostStepError as error:
+            await self._record_outcome(admission, UndoOutcome.FINAL, error=str(error))
+            raise permanent_error(str(error), RecordState.STUCK, type="LostStep") from None
         except _tool_values.UnreadableStepError as error:
             await self._mark_stuck_without_call(admission, str(error), error)
         except Exception as error:  # noqa: BLE001  (the ledger, or the lookup for an unreadable result, failed)

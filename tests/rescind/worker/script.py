@@ -37,7 +37,7 @@ from rescind._core._timings import TIMINGS
 from rescind._core.contract._sentences import APPROVAL_REASON_FIELD
 from rescind._core.failover._ledger_calls import RestoredStep
 from rescind._core.failover._step_timeline import StepTimeline
-from rescind._core.failover._watcher import _describe_tool, complete_effects
+from rescind._core.failover._watcher import complete_effects
 from rescind._core.ledger._connection import call_function
 from rescind._core.protocol._keys import approval_digest
 from rescind._core.protocol._payloads import ForwardInput, SettleInput, UndoInput
@@ -156,14 +156,14 @@ class WorkerScript(Script):
         vars(self.ledger).pop("_fetch_result", None)
         await asyncio.gather(*self.ledger.steps._resends.values())
 
-    async def rebuild(self) -> None:
+    async def rebuild(self, *, old: bool = False) -> None:
         """Restore an attempt that Temporal's history shows as started, and add what the tool declares."""
         at, request = self._get_address(), {"order": self.namespace}
         origin = dict.fromkeys(("task_queue", "workflow_id", "run_id", "workflow_type", "activity_id"), "x")
         step = RestoredStep(tool=self.declared.name, request=request, origin=origin, attempt=1, in_flight=0)
+        step.recorded_version = None if old else self.declared.version  # 0.8.0 recorded none
         await self.ledger.restore_attempt(at, step, [])
-        [effect] = await self._call("list_incomplete", "x", [self.declared.name])
-        await self.ledger.complete_effect(effect, _describe_tool(self.declared, "x"))
+        await complete_effects(self.ledger, self.namespace, Catalogue([self.declared]), "x")
 
     async def restore_from_history(
         self, *, old: bool = False, quick: bool = False, begun: bool = False
