@@ -15,6 +15,7 @@ from rescind._operator._bulk_run import DEFAULT_CONCURRENCY, BulkResult, BulkRun
 from rescind._operator._connection import Server, find_unpolled_task_types
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._resume import (
+    ChangedCall,
     RequestChanged,
     list_changed_calls,
     list_recomputed_calls,
@@ -42,7 +43,7 @@ class ResumeTarget:
     since: datetime
     error: str | None
     skipped_for: str | None
-    changed_call: str | None = None
+    changed_call: ChangedCall | None = None
 
 
 async def list_resume_targets(
@@ -52,7 +53,7 @@ async def list_resume_targets(
     steps = await ForwardSagas(ledger).list_waiting_steps(namespace_id, tool)
     ids, slots = [*dict.fromkeys(step.saga for step in steps)], asyncio.Semaphore(DEFAULT_CONCURRENCY)
     awaited = {step.saga for step in steps if step.is_awaited}
-    changed, unpolled = dict[str, dict[str, str]](), dict[str, list[str]]()
+    changed, unpolled = dict[str, dict[str, ChangedCall]](), dict[str, list[str]]()
 
     async def find_stop(saga: str) -> str | None:
         async with slots:
@@ -124,9 +125,16 @@ class BulkResume(BulkRun[ResumeTarget]):
         if target.skipped_for:
             return BulkResult(target, "unresolved", f"Skipped, because {target.skipped_for}.")
         preview = await preview_resume(self._server, self._ledger, target.saga, target.step)
-        is_unseen = preview.changed_calls and not (target.changed_call or self._announce)
+        is_unseen = (
+            preview.actions and not self._announce and preview.changes.get(target.step) != target.changed_call
+        )
         if preview.refusal or preview.concerns or is_unseen:
-            reasons = ["Skipped. Resume this saga by its name.", *preview.changed_calls, *preview.concerns]
+            cause = ", because its request is not the one in the preview" if is_unseen else ""
+            reasons = [
+                f"Skipped{cause}. Resume this saga by its name.",
+                *preview.changed_calls,
+                *preview.concerns,
+            ]
             return BulkResult(target, "unresolved", preview.refusal or " ".join(reasons))
         if not preview.actions:
             return BulkResult(target, "cleared", "already resumed")

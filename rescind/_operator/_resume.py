@@ -60,6 +60,14 @@ class RequestChanged(Stopped):
 
 
 @dataclass(frozen=True, slots=True)
+class ChangedCall:
+    """A step's new arguments. `identity` is their digest, or their summary if the workflow has closed."""
+
+    text: str = field(compare=False)
+    identity: str | None
+
+
+@dataclass(frozen=True, slots=True)
 class ResumeAction:
     """One decision about the saga with the ledger ID `saga`: to call a failed step again, or to reset the workflow."""
 
@@ -101,7 +109,8 @@ class ResumePreview:
     """What `resume` would do. Without `actions`, there is a `refusal`, or the saga already goes forward.
 
     `concerns` are those `lines` because of which an operator must look at this saga itself before it is resumed.
-    `changed_calls` are those that show a request that a deploy has changed.
+    `changed_calls` are those that show a request that a deploy has changed. `changes` has each step's new arguments,
+    including those that the ledger does not know yet.
     """
 
     lines: list[str]
@@ -109,6 +118,7 @@ class ResumePreview:
     refusal: str | None = None
     concerns: list[str] = field(default_factory=list[str])
     changed_calls: list[str] = field(default_factory=list[str])
+    changes: dict[str, ChangedCall] = field(default_factory=dict[str, ChangedCall])
 
     @property
     def needs_approval(self) -> bool:
@@ -216,15 +226,15 @@ async def _has_stopped(ledger: Ledger, saga: str) -> bool:
 
 async def _preview_calls(server: Server, ledger: Ledger, saga: str, only: str | None) -> ResumePreview:
     requests = await _list_failed_requests(ledger, saga)
-    changed = {} if only else await list_changed_calls(server, ledger, saga)
-    preview, obstacles = ResumePreview([]), list[str]()
+    changed = await list_changed_calls(server, ledger, saga)
+    preview, obstacles = ResumePreview([], changes=changed), list[str]()
     for step in await ForwardSagas(ledger).list_steps(saga):
         if only not in (None, step.step):
             continue
         request = requests.get(step.step)
         if request and step.progress in (("failed",) if only else ("failed", "pending", "was_held")):
             preview.actions.append(ResumeAction(saga, request))
-            call = changed.get(step.step) or _format_arguments(request)
+            call = changed[step.step].text if step.step in changed else _format_arguments(request)
             preview.lines.append(f"{step.step} is called again with {call}. It failed with: {step.error}")
             if has_request_changed(request):
                 preview.changed_calls.append(preview.lines[-1])
@@ -255,10 +265,10 @@ async def _preview_calls(server: Server, ledger: Ledger, saga: str, only: str | 
     return preview
 
 
-async def list_changed_calls(server: Server, ledger: Ledger, saga: str) -> dict[str, str]:
+async def list_changed_calls(server: Server, ledger: Ledger, saga: str) -> dict[str, ChangedCall]:
     """Describe the new arguments of each failed step that a running workflow would now call differently."""
     return {
-        step: f"arguments that have changed: {newer}" if newer else _format_arguments(request)
+        step: newer or ChangedCall(_format_arguments(request), request.digest)
         for step, request in (await _list_failed_requests(ledger, saga)).items()
         if (newer := await _fetch_newer_call(server, request)) or has_request_changed(request)
     }
@@ -281,14 +291,16 @@ def _format_arguments(request: OpenGate) -> str:
     return f"the same arguments: {format_step_summary(details['tool'], arguments)}"
 
 
-async def _fetch_newer_call(server: Server, request: OpenGate) -> str | None:
+async def _fetch_newer_call(server: Server, request: OpenGate) -> ChangedCall | None:
     """Summarize the call that the workflow's code would make now, if it is not the one that the ledger has."""
     steps = await _query_steps(server, get_approval_workflow_id(request), request.saga)
     step = steps.get(get_pending_step_name(request))
-    return step.summary if step and step.waits and step.waits.digest != request.digest else None
+    if step and step.waits and step.waits.digest != request.digest:
+        return ChangedCall(f"arguments that have changed: {step.summary}", step.waits.digest)
+    return None
 
 
-async def list_recomputed_calls(server: Server, ledger: Ledger, saga: str) -> dict[str, str]:
+async def list_recomputed_calls(server: Server, ledger: Ledger, saga: str) -> dict[str, ChangedCall]:
     """Like `list_changed_calls`, for a closed workflow. It has no request, so only step summaries are compared."""
     try:
         old = SagaReport.model_validate((view := await ledger.show(saga)) and view.report).steps
@@ -296,9 +308,9 @@ async def list_recomputed_calls(server: Server, ledger: Ledger, saga: str) -> di
         return {}
     new = await _query_steps(server, parse_saga_id(strip_namespace(saga)).workflow_id, saga)
     return {
-        each.step: f"arguments that have changed: {new[each.step].summary}"
+        each.step: ChangedCall(f"arguments that have changed: {summary}", summary)
         for each in old
-        if new.get(each.step, each).summary != each.summary
+        if (summary := new.get(each.step, each).summary) != each.summary
     }
 
 
@@ -336,14 +348,18 @@ async def _preview_reset(
         )
     concerns += [f"WARNING: {each}." for each in plan.warnings]
     kept = ", ".join(step.step for step in steps if step.has_effect)
+    changed = await list_recomputed_calls(server, ledger, saga)
     again = [
         f"{step.step} is called again, with the arguments that the deployed code computes."
+        + (f" A replay gives {changed[step.step].text}." if step.step in changed else "")
         + (f" It failed with: {step.error}" if step.error else "")
         for step in steps
         if step.progress in ("failed", "rejected", "was_held")
     ]
     summary = f"The workflow is reset, and runs the rest of its code. It does not repeat {kept} or any earlier step."
-    return ResumePreview([*concerns, summary, *again], [ResumeAction(saga, request)], concerns=concerns)
+    return ResumePreview(
+        [*concerns, summary, *again], [ResumeAction(saga, request)], concerns=concerns, changes=changed
+    )
 
 
 def _refuse(saga: str, reason: str, lines: Sequence[str] = ()) -> ResumePreview:

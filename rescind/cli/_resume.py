@@ -165,7 +165,7 @@ class _ResumeCommand(BulkCommand):
                 if target.skipped_for:
                     self._say(f"Skipped: {format_target(target)}, because {target.skipped_for}.")
                 elif target.changed_call:
-                    self._say(f"{format_target(target)} is called again with {target.changed_call}.")
+                    self._say(f"{format_target(target)} is called again with {target.changed_call.text}.")
             if self.dry_run or not due:
                 self._say("Nothing was sent.")
                 self._print_json(

@@ -274,9 +274,11 @@ async def test_bulk_resume_shows_a_changed_request_before_it_asks(order):
         assert (result.code, order.books) == (code, books), result
 
 
-async def test_request_that_changes_after_the_bulk_preview_is_not_sent_unseen(order):
+@pytest.mark.parametrize("previewed", ["old", "other"])
+async def test_request_that_changes_after_the_bulk_preview_is_not_sent_unseen(order, previewed):
     await order.start(mail_bill, file_bill, pivot=mail_bill, approved=[mail_bill, file_bill])
     saga, server, shown = (await order.wait()).saga, Server(order.app.client, "test"), []
+    await order.deploy(previewed)
     targets = await list_resume_targets(server, order.ledger, saga.partition("/")[0], "activity.file_bill")
     targets = [each for each in targets if each.saga == saga]
     await order.deploy()
@@ -352,6 +354,9 @@ async def test_bulk_resume_of_an_expired_wait_first_shows_a_changed_request(orde
     words = (invoke, rescind, "resume", "--tool", "file_bill")
     assert "have changed" not in (await asyncio.to_thread(*words, "--dry-run")).out
     await order.deploy()
-    result = await asyncio.to_thread(*words, "--yes")
+    assert (
+        "text=new" in (await asyncio.to_thread(invoke, rescind, "resume", order.handle.id, "--dry-run")).out
+    )
+    result = await asyncio.to_thread(*words, stdin="y\n", is_terminal=True)
     assert "text=new" in result.out.partition("[1/")[0], result
     assert await order.finish() == (None, ["mail old", "file new"])
