@@ -38,7 +38,7 @@ BY_HAND = ("--result", '"by hand"')
 class Post:
     """The provider's books for one order. A call waits for `answers`, acts if it `sells`, and raises any `error`."""
 
-    error: str | None = "Unavailable"
+    error: str | Exception | None = "Unavailable"
     sells: bool = False
     calls: int = 0
     stamps: set[str] = field(default_factory=set)
@@ -65,6 +65,8 @@ async def buy_stamp(order: str) -> str:
         await post.answers.wait()
     if post.sells:
         post.stamps.add(idempotency_key())
+    if isinstance(post.error, Exception):
+        raise post.error
     if post.error:
         raise ApplicationError("the post office has failed", type=post.error)
     return "stamp"
@@ -183,7 +185,9 @@ async def test_retrying_step_is_done_by_hand_and_the_disagreement_stays_visible(
     assert (shown.code, "disagreed" in shown.out) == (0, True)
 
 
-@pytest.mark.parametrize("error", [pytest.param(None, marks=pytest.mark.release), "Lost"])
+@pytest.mark.parametrize(
+    "error", [pytest.param(None, marks=pytest.mark.release), pytest.param(ConnectionResetError(), id="Lost")]
+)
 async def test_hold_fails_if_the_attempt_in_flight_takes_effect(views, error):
     letter = await Letter.start(views, post := Post(error, sells=True, answers=asyncio.Event()))
     hold = asyncio.create_task(letter.run("hold", "--for", "30m"))
