@@ -6,7 +6,7 @@ import pytest
 
 from rescind import Grade, Restoration
 from rescind._core.adapters._lookup import Baseline
-from rescind._core.contract._sentences import UNREPEATED_MARK
+from rescind._core.contract._sentences import NOT_OUR_UNDO_SUFFIX, UNREPEATED_MARK
 from rescind._core.protocol._evidence import Action, Declared, Finding
 from rescind._core.protocol._payloads import ReturnedCompensation, StepFacts, UnknownCompensation
 from rescind._core.protocol._undo_rules import (
@@ -60,6 +60,7 @@ WORDS = {
     "short_delay": {"repeat_delay": 5},
     "long_delay": {"repeat_delay": 30},
     "slow_undo": {"undo_delay": 30},
+    "unchecked": {"was_seen_last": False},
     "retried": {"extra_attempts": 1},
     "rejected": {"rejection": "Declined"},
     "overlap": {"overlapping_call": "refund"},
@@ -161,6 +162,13 @@ def build_facts(words: str) -> UndoFacts:
         ("misses was_escalated keyed", Action.UNDONE),
         ("misses was_escalated may_be_half_undone", Action.UNDONE),
         ("misses was_escalated may_be_half_undone undoes_remainder", Action.COMPENSATE),
+        ("misses was_escalated tool lost was_seen_last undoes_remainder", Action.COMPENSATE),
+        ("misses was_escalated tool was_seen_last undoes_remainder", Action.UNDONE),
+        ("misses was_escalated overlap undoes_remainder", Action.COMPENSATE),
+        ("misses rejected was_seen undoes_remainder", Action.UNDONE),
+        ("misses is_authoritative is_repeat_requested", Action.COMPENSATE),
+        ("misses was_escalated may_be_half_undone keyed", Action.COMPENSATE),
+        ("misses was_escalated may_be_half_undone keyed is_repeat_requested", Action.UNDONE),
         ("misses was_escalated undo_if_unsure", Action.COMPENSATE),
         # A refund that may have worked is not repeated once the lookup stops showing the payment.
         ("misses lost was_seen undo_if_unsure", Action.UNDONE),
@@ -305,6 +313,11 @@ def test_facts_decide_the_grade(words: str, grade: Grade) -> None:
     assert grade_undo(build_facts(words)).grade is grade
 
 
+def test_only_an_effect_that_outlasted_the_last_call_is_reported_as_undone_by_others() -> None:
+    assert NOT_OUR_UNDO_SUFFIX in grade_undo(build_facts("misses was_seen was_seen_last")).detail
+    assert NOT_OUR_UNDO_SUFFIX not in grade_undo(build_facts("misses is_authoritative lost")).detail
+
+
 def test_grade_after_a_rejection_names_the_providers_error() -> None:
     assert "Declined" in grade_undo(build_facts("misses was_seen rejected")).detail
 
@@ -354,6 +367,17 @@ def test_repeat_waits_for_the_rest_of_the_providers_delay(words: str, seconds: f
         ("misses tool may_be_half_undone", True),
         ("misses tool may_be_half_undone lost rejected", False),
         ("misses tool overlap", False),
+        ("misses", True),
+        ("misses overlap", False),
+        ("misses was_seen_last", False),
+        ("misses was_seen unchecked", True),
+        ("misses tool lost was_seen_last", False),
+        ("misses tool rejected unchecked", True),
+        ("misses is_confirmed rejected", True),
+        ("misses is_confirmed is_authoritative", True),
+        ("misses is_confirmed is_authoritative was_seen", False),
+        ("misses is_confirmed is_authoritative was_seen_last", False),
+        ("misses is_authoritative is_repeat_requested", True),
     ],
 )
 def test_compensation_that_may_have_stopped_halfway_alerts_and_is_marked(words: str, alerts: bool) -> None:
@@ -383,6 +407,10 @@ def test_compensation_that_may_have_stopped_halfway_alerts_and_is_marked(words: 
         ("misses lost_without_key keyed names_no_key new_lookup undoes_remainder", False),
         ("misses lost_with_helpers_key keyed names_no_key new_lookup", False),
         ("misses lost keyed new_lookup", False),
+        # No lookup guards the refund of manual work.
+        ("misses lost is_confirmed", True),
+        ("misses lost is_confirmed keyed", False),
+        ("misses lost is_confirmed checks_itself", False),
     ],
 )
 def test_repeat_that_its_key_did_not_guard_alerts(words: str, alerts: bool) -> None:
