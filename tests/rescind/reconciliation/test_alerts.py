@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from rescind._core.contract._sentences import ADVICE_PREFIX, LAST_ERROR_PREFIX
+from rescind._core.contract._sentences import ADVICE_PREFIX, LAST_ERROR_PREFIX, NOT_OUR_UNDO_SUFFIX
 from rescind._core.reconciliation._alerts import AlertConfig, redact_alert, resolve_console_url
 from rescind.reconciliation import Alert, OpenLine, Pace, Question
 from tests.rescind.reconciliation.pager import Pager
@@ -73,13 +73,18 @@ def test_redaction_removes_values_and_keeps_names_and_advice() -> None:
         error="4242 was declined",
         effects=[STEP.model_copy(update=values)],
         questions=[FINDING.model_copy(update={"what": what})],
-        closed=["a#1: waived by Xenia: 4242: kept", "b#1: undone; 4242", "c#1: undone (4242)"],
+        closed=[
+            "a#1: waived by Xenia: 4242: kept",
+            "b#1: undone; 4242",
+            "c#1: undone (4242)",
+            f"d#1: undone: 4242{NOT_OUR_UNDO_SUFFIX}",
+        ],
     )
 
     assert redact_alert(alert) == build_alert(
         effects=[STEP.model_copy(update={"known": advice[2:]})],
         questions=[FINDING],
-        closed=["a#1: waived by Xenia", "b#1: undone", "c#1: undone"],
+        closed=["a#1: waived by Xenia", "b#1: undone", "c#1: undone", f"d#1: undone{NOT_OUR_UNDO_SUFFIX}"],
         is_redacted=True,
     )
 

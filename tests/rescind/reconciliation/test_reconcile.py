@@ -120,6 +120,11 @@ async def test_reopened_step_is_alerted_while_its_all_clear_is_still_retried(
     assert [alert.is_all_clear for alert in await desk.alerts(handle, 3)] == [False, False, True]
 
 
+async def test_failed_retry_says_that_its_key_is_unchanged(desk: ReconciliationDriver, world: World) -> None:
+    answer = await desk.send_action(await desk.leave_unresolved(world, b=["fail"] * 6), "retry", B)
+    assert (answer.state, "idempotency key" in answer.words) == (RecordState.STUCK, True)
+
+
 async def test_retry_after_a_conflict_calls_the_compensation_without_a_lookup(
     desk: ReconciliationDriver, world: World
 ) -> None:
