@@ -248,6 +248,9 @@ declare
         when 'unknown_undo' then with_unknown_undo(was, clock_timestamp(), fact_value)
         else with_facts(was, jsonb_build_object(fact, fact_value)) end;
 begin
+    if fact = 'was_seen_last' and current_hold(was) is not null then  -- as if the hold had come just after the attempt
+        become := was;
+    end if;
     if (was.state in ('undoing', 'stuck') or fact = 'result_fields') and become is distinct from was then
         entered := store('record_facts', entered, entered, was, become);
     end if;
