@@ -190,6 +190,12 @@ def is_own_failure(error: BaseException) -> bool:
     return is_local or not (is_open or is_lost_response(error) or _may_be_unread_response(error))
 
 
+def is_timeout(error: BaseException) -> bool:
+    """Return whether the client or a gateway stopped waiting for a request that had been sent."""
+    has_timeout = any("Timeout" in _get_type_name(each) for each in _iter_chain(error))
+    return (has_timeout and is_lost_response(error)) or 504 in find_statuses(error)
+
+
 def is_denial(error: BaseException) -> bool:
     """Return whether the provider has turned the caller away, which says nothing about the effect."""
     is_aws = any(_AWS_DENIAL.search(error_message(each)) for each in _iter_chain(error))

@@ -381,15 +381,11 @@ def is_unrepeated(facts: UndoFacts) -> bool:
             facts.is_adapted and bool(stored.was_seen or stored.unknown_undo)
         )
     # Somebody else has removed an effect that outlasted the last call, unless that call's request arrived late.
-    may_be_late = (
-        (facts.is_adapted or facts.declared.undoes_remainder)
-        and stored.unknown_undo is not None
-        and not stored.was_with_operator
-    )
+    may_be_late = stored.unknown_undo and (facts.is_adapted or stored.unknown_undo.has_timed_out)
     is_explained = (stored.overlapping_call and not facts.declared.undoes_remainder) or (
         facts.was_seen if stored.was_seen_last is None else stored.was_seen_last
     )
-    return stored.may_be_half_undone or may_be_late or not is_explained
+    return stored.may_be_half_undone or bool(may_be_late and not stored.was_with_operator) or not is_explained
 
 
 def grade_undo(facts: UndoFacts) -> Restoration:

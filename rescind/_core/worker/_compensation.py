@@ -17,7 +17,7 @@ from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import ExplicitUndoCall, ProvidedKey
-from rescind._core.adapters._declines import find_statuses, is_denial, is_inconclusive
+from rescind._core.adapters._declines import find_statuses, is_denial, is_inconclusive, is_timeout
 from rescind._core.adapters._lookup import Baseline, parse_baseline
 from rescind._core.adapters._signature import encode_value, get_payload_converter
 from rescind._core.adapters._step_kind import TOOL_KIND, can_duplicate, get_step_kind, states_sharing
@@ -588,7 +588,7 @@ class Compensation:
     async def _record_failure(self, facts: UndoFacts, error: Exception) -> None:
         is_unknown = _has_unknown_outcome(self._tool, error)
         if is_unknown:
-            await self._record_unknown_call(facts)
+            await self._record_unknown_call(facts, error)
         # "Expired" answers for a reservation that no lookup has seen, unless a call of ours may have released it. A
         # `Tool` is not looked up first, so its 400 may come from the refund that follows its cancellation.
         is_unchecked = facts.finding is Finding.NO_LOOKUP and find_statuses(error).isdisjoint((404, 410))
@@ -611,19 +611,24 @@ class Compensation:
         if facts.is_gone or (has_no_answer and not self._is_adapted):
             await self._calls.record_fact("may_be_half_undone", value=True)
         elif has_no_answer and not is_unknown:
-            await self._record_unknown_call(facts)
+            await self._record_unknown_call(facts, error)
 
     async def _record_last_sighting(self, *, was_seen: bool | None) -> None:
         if self._tool.lookup and self._stored.was_seen_last is not was_seen:
             await self._calls.record_fact("was_seen_last", value=was_seen)
             self._stored = self._stored.model_copy(update={"was_seen_last": was_seen})
 
-    async def _record_unknown_call(self, facts: UndoFacts) -> None:
+    async def _record_unknown_call(self, facts: UndoFacts, error: Exception) -> None:
         earlier = self._stored.unknown_undo
         has_read_key = self._calls.has_read_key or bool(earlier and earlier.has_read_key)
         await self._calls.record_fact(
             "unknown_undo",
-            {"has_read_key": has_read_key, "names_key": facts.names_key, "was_changed": facts.is_key_changed},
+            {
+                "has_read_key": has_read_key,
+                "names_key": facts.names_key,
+                "was_changed": facts.is_key_changed,
+                "has_timed_out": is_timeout(error) or bool(earlier and earlier.has_timed_out),
+            },
         )
 
     async def _report_doubts(self, facts: UndoFacts) -> None:
