@@ -204,7 +204,8 @@ begin
         become.conflict_saga := other_saga;
         become.facts := become.facts - 'is_unrepeated';  -- each attempt decides that again
         if isfinite(was.undo_landing) then  -- the previous attempt never reported, as when its worker was killed
-            become := with_facts(with_unknown_undo(become, was.undo_landing, '{}'), '{"was_seen_last": false}');
+            become := with_unknown_undo(become, was.undo_landing, '{"has_timed_out": true}');
+            become := with_facts(become, '{"was_seen_last": false}');
         end if;
         become.facts := become.facts - 'undo_names_key';
         if options ? 'names_key' then  -- recorded in advance, because the worker may be killed

@@ -381,7 +381,9 @@ def is_unrepeated(facts: UndoFacts) -> bool:
             facts.is_adapted and bool(stored.was_seen or stored.unknown_undo)
         )
     # Somebody else has removed an effect that outlasted the last call, unless that call's request arrived late.
-    may_be_late = stored.unknown_undo and (facts.is_adapted or stored.unknown_undo.has_timed_out)
+    may_be_late = stored.unknown_undo and (
+        facts.is_adapted or facts.declared.undoes_remainder or stored.unknown_undo.has_timed_out
+    )
     is_explained = (stored.overlapping_call and not facts.declared.undoes_remainder) or (
         facts.was_seen if stored.was_seen_last is None else stored.was_seen_last
     )

@@ -42,7 +42,10 @@ async def ask_worker(params: worker.ResumeSagaInput):
 
 
 async def preview(records: Records, only: str | None = None) -> operator.ResumePreview:
-    ledger = SimpleNamespace(outline=AsyncMock(return_value=SimpleNamespace(state="open", pivot="Pay#1")))
+    ledger = SimpleNamespace(
+        show=AsyncMock(return_value=None),
+        outline=AsyncMock(return_value=SimpleNamespace(state="open", pivot="Pay#1")),
+    )
     return await operator.preview_resume(SimpleNamespace(client=records), ledger, LEDGER_ID, only)
 
 
