@@ -97,7 +97,10 @@ async def test_effect_that_was_removed_by_hand_is_not_compensated(
     await desk.wait_until_closed(handle)
 
     restoration = (await desk.view(handle)).effects[1].restoration
-    assert restoration == {"grade": "nothing", "detail": "the lookup no longer finds the effect"}
+    assert restoration == {
+        "grade": "nothing",
+        "detail": "the lookup no longer finds the effect, but Rescind did not undo it",
+    }
     assert (await desk.read_ledger_report(handle)).outcome is Outcome.UNDONE
 
 
