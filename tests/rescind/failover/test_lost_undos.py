@@ -141,7 +141,12 @@ async def test_interrupted_undo_is_left_to_the_lookup_and_proves_no_loss():
     done = await repair([INTERRUPTED], "applied")
 
     assert_fields(done.calls[-1], saga_id=SAGA_ID, keys=[KEY], is_assumed=True)
-    assert done.calls[-1].known == {"unknown_undo": {}, "may_have_returned": True, "was_seen": True}
+    assert done.calls[-1].known == {
+        "unknown_undo": {},
+        "may_have_returned": True,
+        "was_seen": True,
+        "was_seen_last": False,
+    }
     assert done.rebuilder.restored == set()
 
 
