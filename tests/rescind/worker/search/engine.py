@@ -1,6 +1,6 @@
 """A worker's runtime and a private ledger, with a virtual clock and a state that can be saved and loaded.
 
-`open_engine` patches Rescind's modules for good, so only the search's own process may call it.
+`open_engine` patches Rescind's modules permanently, so only the search's own process may call it.
 """
 
 import re
