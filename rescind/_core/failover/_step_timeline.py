@@ -257,7 +257,7 @@ class StepTimeline:
             VERDICT_BY_ACTION[action.verb],
             who=result.author or action.word.who,
             note=action.word.note,
-            result=result.confirmed or action.word.result,
+            result=None if result.keeps_result else result.confirmed or action.word.result,
             word=_get_id(activity),
             seen=LookupFinding(result.seen, result.disagrees) if result.seen else None,
             seconds=left,

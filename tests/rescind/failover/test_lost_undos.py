@@ -262,6 +262,7 @@ async def test_decision_of_another_reconciliation_does_not_stand_for_a_lost_one(
         "a verified author": (decision("waive", "resolved", author=VERIFIED), {"who": "anna@example.com"}),
         "a typed result": (CONFIRM, {"verdict": "confirm", "result_body": '"typed"'}),
         "a stored result": (decision("confirm", "applied", confirmed="found"), {"result_body": '"found"'}),
+        "an unchanged result": (decision("confirm", "applied", keeps_result=True), {"result_body": None}),
         "a lookup that disagrees": (
             decision("resolve", "resolved", seen="found", disagrees=True),
             {"verdict": "done", "seen": {"words": "found", "disagrees": True}},
