@@ -86,6 +86,12 @@ async def run_command(*words: str) -> str:
     return result.out
 
 
+async def are_unresolved(workflow_ids: set[str]) -> bool:
+    """Return whether `unresolved` lists exactly these workflows."""
+    listed = json.loads(await run_command("unresolved", "--json", "--limit", str(SAGAS)))
+    return {each["saga"].partition("/")[0] for each in listed} == workflow_ids
+
+
 class Order:
     """One saga, and the operator who attends to it."""
 
@@ -196,10 +202,9 @@ async def test_repair_repeats_and_drops_no_refund(stack_environment, tmp_path, l
                 else:
                     await asyncio.to_thread(pair.fail_over)
                 await play(orders, 2)
-                unresolved = json.loads(await run_command("unresolved", "--json", "--limit", str(SAGAS)))
-                assert {each["saga"].partition("/")[0] for each in unresolved} == {
-                    order.id for order in orders if order.story.endswith("block fail |")
-                }
+                stuck = {order.id for order in orders if order.story.endswith("block fail |")}
+                # After a failover, the workers repair in the background, and may be retrying a step just now.
+                await until(partial(are_unresolved, stuck), within=120)
                 BANK.down.clear()
                 await run_command("retry", "--tool", "take_money", "--yes")
                 async with Ledger(pair.dsn, connections=1) as ledger:
