@@ -151,10 +151,8 @@ def needs_lookup(tool: AnyTool, error: BaseException, *, is_optional: bool = Fal
     Without a lookup by key, the declaration stands: a preliminary read that times out would otherwise need an operator.
     A lost response always needs the lookup. After any other 5xx it `is_optional`, and decides only if it can answer.
     """
-    kind, is_open = (
-        get_step_kind(tool),
-        _find_server_statuses(error) if is_optional else is_lost_response(error),
-    )
+    kind = get_step_kind(tool)
+    is_open = _find_server_statuses(error) if is_optional else is_lost_response(error)
     if not (kind.lookup and kind.lookup.is_keyed and is_open):
         return False
     evidence = run_classifier(error, proves) if (proves := kind.get_classifier(tool)) else None
@@ -184,9 +182,8 @@ def is_own_failure(error: BaseException) -> bool:
         or _LOST_MESSAGE.search(f"{_get_type_name(each)}: {error_message(each)}")
         for each in _iter_chain(error)
     )
-    is_local = any(
-        type(each).__module__ == "sqlite3" for each in _iter_chain(error)
-    )  # it has no connection to lose
+    # SQLite has no connection to lose.
+    is_local = any(type(each).__module__ == "sqlite3" for each in _iter_chain(error))
     return is_local or not (is_open or is_lost_response(error) or _may_be_unread_response(error))
 
 

@@ -102,9 +102,13 @@ class CallFailures(FrozenModel):
         if error and not sighting.is_complete:
             await report_overruled_error(runtime, step, error)
 
+    def are_all_listed(self, unknown_attempts: int) -> bool:
+        """Return whether each attempt with an unknown outcome got a 5xx response that a catch-all lists."""
+        return self.listed_errors == unknown_attempts > 0
+
     def believe_catch_all(self, sighting: Sighting, unknown_attempts: int) -> Sighting:
         """Replace a lookup that has no answer with "not found", if a catch-all lists the error of every attempt."""
         has_no_answer = sighting.finding in (Finding.FAILED, Finding.INCONCLUSIVE) and not sighting.mismatch
-        if has_no_answer and self.listed_errors == unknown_attempts > 0:
+        if has_no_answer and self.are_all_listed(unknown_attempts):
             return replace(sighting, finding=Finding.NOTHING, result=Absent(), error=None)
         return sighting

@@ -49,6 +49,7 @@ from rescind._core.protocol._undo_rules import (
 )
 from rescind._core.worker import _late_requests, _lookup
 from rescind._core.worker._attempt import AttemptContext, create_read_only_attempt, get_activity_state
+from rescind._core.worker._call_failures import CallFailures
 from rescind._core.worker._failures import TooLate, get_tool_error_type
 from rescind._core.worker._isolation import format_conflict
 from rescind._core.worker._key_use import KeyDoubt
@@ -389,6 +390,10 @@ class Compensation:
         tool, admission, origin, receipt = self._tool, self._admission, self._origin, self._receipt
         extra_attempts = max(0, len(admission.unproven) - admission.found)
         may_duplicate = origin.may_duplicate if origin else can_duplicate(tool, tool.repeats)
+        failures = CallFailures.model_validate((admission.facts or {}).get("call_failures") or {})
+        # A catch-all says that the earlier attempts had no effect, and only a lookup's answer overrules it.
+        if sighting.finding is Finding.INCONCLUSIVE and failures.are_all_listed(len(admission.unproven)):
+            may_duplicate = False
         found = sighting.result if isinstance(sighting.result, Applied) and not sighting.mismatch else None
         kind, unknown = get_step_kind(tool), self._stored.unknown_undo
         # What a lookup found before the call still counts after a deploy has removed that lookup.
@@ -478,9 +483,8 @@ class Compensation:
             if not ((is_missing or may_be_missing) and _is_rejection(self._tool, error)):
                 raise
             self._rejection = get_tool_error_type(error)
-            if (
-                isinstance(error, Refused) and not self._is_adapted
-            ):  # a `Tool` thereby answers for all of its work
+            # A `Tool` thereby answers for all of its work.
+            if isinstance(error, Refused) and not self._is_adapted:
                 self._stored = self._stored.model_copy(update={"was_seen_last": None})
             if (sighting := await self._look_up()).error:
                 await self._calls.wait_for_lookup(sighting.error, is_optional=True)
