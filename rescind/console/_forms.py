@@ -10,6 +10,7 @@ from pydantic_core import to_json
 
 from rescind._core.ledger._locks import LockEntry
 from rescind._core.protocol._operator_input import OperatorName, OperatorNote
+from rescind._core.protocol._payloads import has_lookup, parse_origin
 from rescind._core.protocol._remains import get_compensation_name
 from rescind._core.protocol._states import RecordState
 from rescind._core.reconciliation._payloads import advise_on_step
@@ -160,13 +161,19 @@ class UnresolvedCase:
         verbs = list_suggested_verbs(self.effect)
         texts = _UNREPEATED_EXPLANATIONS if self.effect.is_unrepeated else _EXPLANATIONS
         if self.effect.state is RecordState.IN_DOUBT:
-            texts = {**texts, Action.RETRY: _LOOK_UP_AGAIN}
+            texts = {**texts, Action.RETRY: _LOOK_UP_AGAIN if self.may_have_lookup else ""}
         undo = get_compensation_name(self.effect.origin) or "its compensation"
         return [
             (action, text.format(undo=undo))
             for action, text in texts.items()
-            if is_in_doubt or action in verbs
+            if text and (is_in_doubt or action in verbs)
         ]
+
+    @property
+    def may_have_lookup(self) -> bool:
+        """Whether the step ran with a lookup, or is too old to have recorded that."""
+        origin = parse_origin(self.effect.origin)
+        return origin is None or has_lookup(origin.undo)
 
     @property
     def can_resume(self) -> bool:

@@ -124,7 +124,7 @@ def test_non_empty_bucket_alerts_and_retry_deletes_it_once_emptied(
     [
         (None, 0, "all steps are applied", "confirmed", 1),
         (("mail.rcpt", "refuse"), 1, "550", "on_hold", 0),
-        (("mail.end", "drop_after"), 3, "look in email", "on_hold", 1),
+        (("mail.end", "drop_after"), 3, "Search there for", "on_hold", 1),
     ],
     ids=["sent", "rejected", "in-doubt"],
 )
@@ -180,12 +180,12 @@ async def test_trip_books_flight_and_two_rooms_and_exits_0(
 async def test_trip_with_hotel_in_doubt_names_booking_and_exits_3(
     application: Application, sandbox: FakeProviders, name: str
 ) -> None:
-    """The message names the hotel, the guest, the key and the system to look in; a confirmed booking is cancelled."""
+    """The message names the hotel, the guest and the key; a confirmed booking is cancelled."""
     await sandbox.inject_fault("blind.book", "drop_after", contains=name)
     ran = trip(application, name, "--blind-hotel", "Grand")
     assert ran.code == 3, ran
     said = "".join(ran.out.split())
-    for word in ("NOTFULLYUNDONE", "lookinhotels", "Grand", name, "rsc-"):
+    for word in ("NOTFULLYUNDONE", "forhotel=Grand", "Grand", name, "rsc-"):
         assert word in said
     assert await sandbox.list_active_bookings("flights", name) == []
 

@@ -5,6 +5,7 @@ from typing import Any
 
 from rescind._core.adapters._signature import get_wrapped_type, is_wrapped_result
 from rescind._core.adapters._undo_arguments import can_hold
+from rescind._core.contract._models import Result
 from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._operator_input import ResultField
 
@@ -17,9 +18,10 @@ def list_result_fields(tool: AnyTool) -> list[ResultField]:
         root: dict[str, Any] = tool.result_type.model_json_schema()
     except Exception:  # noqa: BLE001  (not every type has a schema, and the operator can still supply JSON)
         return []
-    schema, ignored = _follow_references(root, root), {"changed"}
+    schema, model = _follow_references(root, root), tool.result_type
     if is_wrapped_result(tool.result_type):
-        schema, ignored = _follow_references(schema["properties"]["value"], root), set[str]()
+        schema, model = _follow_references(schema["properties"]["value"], root), get_wrapped_type(model)
+    ignored = Result.model_fields.keys() if Result in getattr(model, "__mro__", ()) else ()
     if "properties" not in schema:
         return [ResultField(name="", type=schema["type"])] if "type" in schema else []
     fields = [

@@ -2,20 +2,26 @@
 
 import re
 from collections.abc import AsyncIterator
+from datetime import UTC, datetime
+from types import SimpleNamespace
 
 import httpx
 import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 from temporalio.client import WorkflowExecutionStatus
+from temporalio.testing import ActivityEnvironment
 
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
+from rescind._core.protocol._states import RecordState, UnresolvedReason
+from rescind._core.worker._origin import build_origin
 from rescind._operator._formatting import format_headline
 from rescind.cli import ExitCode, Stopped
 from rescind.console._app import create_app
 from rescind.console._backend import Backend
+from rescind.console._forms import UnresolvedCase
 from rescind.identity import OperatorPolicy
-from rescind.ledger import EffectAddress, Ledger, install
+from rescind.ledger import EffectAddress, Ledger, OpenEffect, install
 from tests.rescind.conftest import NewWorker
 from tests.rescind.console.conftest import KEYS
 from tests.rescind.console.site import (
@@ -31,7 +37,7 @@ from tests.rescind.console.site import (
 from tests.rescind.console.workflows import RunSteps
 from tests.rescind.encryption import vault
 from tests.rescind.sagas import Sagas, eventually
-from tests.rescind.toy_world import World
+from tests.rescind.toy_world import MAKE, MAKE_BLIND, World
 from tests.support.databases import create_database
 
 ANNA, BEN = "anna@example.com", "ben@example.com"
@@ -424,3 +430,24 @@ async def test_temporal_is_down(filled: tuple[httpx.AsyncClient, str]) -> None:
     page = await filled[0].get("/undo?saga=one/Bulk-2/run")
     assert page.status_code == 503
     assert (await filled[0].get(find_link(page, "Back to the saga"))).status_code == 200
+
+
+@pytest.mark.parametrize("tool", [MAKE, MAKE_BLIND])
+def test_step_in_doubt_is_offered_only_a_lookup_that_it_has(tool) -> None:
+    origin = ActivityEnvironment().run(build_origin, tool).model_dump(mode="json")
+    effect = OpenEffect(
+        "order/run/make#1",
+        (1,),
+        tool.name,
+        1,
+        {},
+        None,
+        RecordState.IN_DOUBT,
+        UnresolvedReason.IN_DOUBT,
+        datetime.now(UTC),
+        None,
+        0,
+        origin=origin,
+    )
+    offered = dict(UnresolvedCase(SimpleNamespace(id="n/order/run"), effect).actions)
+    assert offered.keys() == {"confirm", "absent", "resolve", "waive"} | ({"retry"} if tool.lookup else set())
