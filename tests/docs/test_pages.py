@@ -77,3 +77,13 @@ def test_long_sagas(project: Path, stack_environment: dict[str, str]) -> None:
     for page in ("tools", "long-sagas"):
         write_files(f"docs/{page}.md", project)
     assert run_python(project, stack_environment, "-c", RUN_LONG_SAGAS) == "[1, 2, 3, 4, 5, 9, 10]\n[1]\n"
+
+
+def test_deploy_check_warns_of_a_mistyped_queue(tmp_path: Path, stack_environment: dict[str, str]) -> None:
+    write_files("docs/changes.md", tmp_path)
+    (tmp_path / "worker.py").write_text(
+        "from rescind import RescindPlugin\n\nPLUGIN, WORKFLOWS = RescindPlugin(), []\n"
+    )
+    warning, count = run_python(tmp_path, stack_environment, "replay.py", "ordres").splitlines()
+    assert "'ordres'" in warning
+    assert count.endswith(": 0, broken: 0")
