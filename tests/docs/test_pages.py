@@ -82,7 +82,8 @@ def test_long_sagas(project: Path, stack_environment: dict[str, str]) -> None:
 def test_deploy_check_warns_of_a_mistyped_queue(tmp_path: Path, stack_environment: dict[str, str]) -> None:
     write_files("docs/changes.md", tmp_path)
     (tmp_path / "worker.py").write_text(
-        "from rescind import RescindPlugin\n\nPLUGIN, WORKFLOWS = RescindPlugin(), []\n"
+        "from rescind import RescindPlugin\nfrom workflows.book_trip import BookTrip\n\n"
+        "PLUGIN, WORKFLOWS = RescindPlugin(), [BookTrip]\n"
     )
     warning, count = run_python(tmp_path, stack_environment, "replay.py", "ordres").splitlines()
     assert "'ordres'" in warning

@@ -12,8 +12,9 @@ from psycopg.conninfo import make_conninfo
 from temporalio.client import WorkflowExecutionStatus
 from temporalio.testing import ActivityEnvironment
 
+from rescind._core.ledger._operator_calls import UnresolvedReason
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
-from rescind._core.protocol._states import RecordState, UnresolvedReason
+from rescind._core.protocol._states import RecordState
 from rescind._core.worker._origin import build_origin
 from rescind._operator._formatting import format_headline
 from rescind.cli import ExitCode, Stopped
@@ -37,7 +38,7 @@ from tests.rescind.console.site import (
 from tests.rescind.console.workflows import RunSteps
 from tests.rescind.encryption import vault
 from tests.rescind.sagas import Sagas, eventually
-from tests.rescind.toy_world import MAKE, MAKE_BLIND, World
+from tests.rescind.toy_world import MAKE_BLIND, MAKE_THING, World
 from tests.support.databases import create_database
 
 ANNA, BEN = "anna@example.com", "ben@example.com"
@@ -432,7 +433,7 @@ async def test_temporal_is_down(filled: tuple[httpx.AsyncClient, str]) -> None:
     assert (await filled[0].get(find_link(page, "Back to the saga"))).status_code == 200
 
 
-@pytest.mark.parametrize("tool", [MAKE, MAKE_BLIND])
+@pytest.mark.parametrize("tool", [MAKE_BLIND, MAKE_THING])
 def test_step_in_doubt_is_offered_only_a_lookup_that_it_has(tool) -> None:
     origin = ActivityEnvironment().run(build_origin, tool).model_dump(mode="json")
     effect = OpenEffect(
