@@ -79,6 +79,7 @@ def test_long_sagas(project: Path, stack_environment: dict[str, str]) -> None:
     assert run_python(project, stack_environment, "-c", RUN_LONG_SAGAS) == "[1, 2, 3, 4, 5, 9, 10]\n[1]\n"
 
 
+@pytest.mark.usefixtures("ledger_dsn")
 def test_deploy_check_warns_of_a_mistyped_queue(tmp_path: Path, stack_environment: dict[str, str]) -> None:
     write_files("docs/changes.md", tmp_path)
     (tmp_path / "worker.py").write_text(
