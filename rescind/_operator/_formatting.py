@@ -56,6 +56,10 @@ def format_step_note(step: StepReport) -> str:
 def format_headline(report: SagaReport) -> str:
     """Return the status with its limiting grades, and what it means for this saga."""
     status, meaning = report.status.describe(report.grades), _explain_status(report)
+    # Otherwise "needs a person (residue)" reads as if the residue were the reason.
+    if report.status is SagaStatus.NEEDS_A_PERSON and not report.pivot:
+        notes = " and ".join(note for grade, note in _GRADE_NOTES.items() if grade in report.grades)
+        meaning += f", because a step is unresolved; separately, {notes}" if notes else ""
     if steps := ", ".join(step.step for step in report.steps if step.is_contradicted):
         meaning = "; ".join(filter(None, (meaning, f"the lookup disagreed with the confirmation of {steps}")))
     return f"{status}: {meaning}" if meaning else status
@@ -85,6 +89,10 @@ _STATUS_MEANINGS: Mapping[SagaStatus, str] = {
     SagaStatus.NEEDS_A_PERSON: "NOT FULLY UNDONE",
     SagaStatus.PARTLY_UNDONE: "the other steps remain applied",
     SagaStatus.NOT_CLEAN: "some effects remain in place",
+}
+_GRADE_NOTES = {
+    Grade.RESIDUE: "a step left something behind",
+    Grade.UNVERIFIED: "an undo could not be checked",
 }
 
 

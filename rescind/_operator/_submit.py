@@ -51,7 +51,9 @@ from rescind.reconciliation import Action, Answer
 
 T = TypeVar("T")
 
-CONFIRM_WARNING = "A lookup by key cannot find manual work. Confirming does not do the work, and is final"
+CONFIRM_WARNING = (
+    "A lookup by idempotency key cannot find manual work. Confirming does not do the work, and is final"
+)
 
 MAX_REQUESTS_SEARCHED = 10_000
 
@@ -162,7 +164,9 @@ async def find_disagreement(
 def format_disagreement(answer: Answer) -> str:
     """Say that a decision was recorded although the lookup contradicts it, and how to correct it."""
     advice = (
-        " The step stays listed as disputed: retry undoes it." if answer.state is RecordState.RESOLVED else ""
+        " The step stays listed as disputed. To undo it, run `retry`."
+        if answer.state is RecordState.RESOLVED
+        else ""
     )
     return (
         f"Accepted, but {answer.disagreement}; this was also recorded.{advice}" if answer.disagreement else ""

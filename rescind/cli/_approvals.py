@@ -112,10 +112,15 @@ def add_approval_commands(
         key: KeyOption = None,
         as_json: JsonOption = False,
     ) -> None:
-        """Approve a pending step, or repeat one that failed past a pivot.
+        """Approve a waiting step, or repeat one that failed after the pivot.
 
-        If you did a failed step's work manually, run `confirm` instead: this command would do it again.
-        If a deploy has changed the request, the command shows the new one, and needs --digest or asks on a terminal.
+        If you did a failed step's work manually, run `confirm` instead: this command
+        would do it again.
+
+        If a deploy has changed the step's arguments, the command shows the new
+        request and its digest. Confirm it on a terminal, or pass that digest as
+        --digest.
+
         Exits with 2 if the approval is not accepted.
         """
         submit(Verdict.APPROVE, saga, step, who, note, key=key, as_json=as_json, digest=digest)
@@ -129,10 +134,13 @@ def add_approval_commands(
         key: KeyOption = None,
         as_json: JsonOption = False,
     ) -> None:
-        """Reject a pending step, which rolls back a saga before its pivot.
+        """Refuse a step's approval, or give up on a step that failed after the pivot.
 
-        Past that point, the step's error reaches the workflow. Unless the workflow handles it, the saga is left
-        unfinished.
+        The step fails with an error that the workflow can handle. If the workflow
+        does not handle it, a saga that has not reached its pivot rolls back.
+
+        After the pivot, nothing is undone. The saga is left unfinished until you run
+        `resume`, `keep` or `undo`.
         """
         submit(Verdict.REJECT, saga, step, who, note, key=key, as_json=as_json)
 

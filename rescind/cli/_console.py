@@ -26,7 +26,7 @@ def add_console_command(
     def console(
         *,
         host: Annotated[
-            str, typer.Option(help="Address to listen on. Others than loopback need a login.")
+            str, typer.Option(help="Address to listen on. A non-loopback address needs a login.")
         ] = "127.0.0.1",
         port: Annotated[int, typer.Option(min=1, max=65535, help="Port to listen on.")] = DEFAULT_PORT,
         published_on_loopback: Annotated[
@@ -39,12 +39,19 @@ def add_console_command(
     ) -> None:
         """Serve the web console for approvals, unresolved steps and undo.
 
-        To require a login, set RESCIND_OPERATORS to an operator policy that has one. Each decision except a retry then
-        visits the login provider again, and its note and result are limited to about 2,500 compressed bytes.
+        To require a login, set RESCIND_OPERATORS to an operator policy that
+        configures a login provider. The browser then returns to that provider for
+        each decision except a retry. With a login, a decision's note and result must
+        fit in about 2,500 bytes after compression.
 
-        The lists reload every ten seconds, and the start page shows the oldest 50 cases of each kind. Leaving the page
-        that retries all steps of a tool stops the remaining retries. After a worker crash, an undo preview can wait 150
-        seconds before it fails.
+        The start page shows the 50 oldest cases of each kind, and the lists reload
+        every ten seconds.
+
+        When you retry all steps of a tool, keep that page open. Leaving it stops the
+        remaining retries.
+
+        If a worker crashes during the preview of an undo, the page can take 150
+        seconds to report the failure.
         """
         _require_web_extra()
         from rescind.console._config import ConsoleConfig  # noqa: PLC0415  (an optional layer)

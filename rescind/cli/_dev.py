@@ -40,10 +40,12 @@ def dev(
 ) -> None:
     """Run Temporal, its Web UI and a PostgreSQL ledger locally until Ctrl-C. Data is kept between runs.
 
-    If the extra `web` is installed, this command also serves the console, on port 8234 if that is free.
+    If the extra `web` is installed, this command also serves the console, on port
+    8234 if that is free.
 
-    Uses RESCIND_TEMPORAL_BIN (a program) and RESCIND_POSTGRES_BIN (a directory) if set, then installed programs.
-    Missing programs are downloaded from conda-forge once.
+    Uses RESCIND_TEMPORAL_BIN (a program) and RESCIND_POSTGRES_BIN (a directory)
+    if set, then installed programs. Missing programs are downloaded from
+    conda-forge once.
     """
     try:
         require_server_dependencies("dev")

@@ -42,16 +42,27 @@ def add_keep_command(app: typer.Typer, connect: ServerConnector, ledger: Callabl
     ) -> None:
         """Stop a running or unfinished saga and keep its effects.
 
-        Every step is waived. The workflow is terminated, unless it has already left the saga unfinished. The saga
-        closes as not clean, and cannot be resumed or undone. Exits with 2 if the decision is rejected. After exit
-        code 4, repeat the command to complete it.
+        Use this command to finish an order by hand instead of undoing it. It leaves
+        every step's effect in place, as `waive` does, and terminates the workflow.
+        The saga is reported as "closed, not clean", and can never be resumed or
+        undone.
 
-        A step in flight is kept whatever its outcome, and holds its locks until it reports or its deadline passes. A
-        step that waits for approval never runs. The saga's own workers need not be running.
+        A saga is unfinished if its block ended after the pivot without a commit. If
+        its workflow has moved on to other work, that workflow is not terminated.
 
-        The decision is rejected if the saga has no effects, has finished its steps or is being undone, if it has a key
-        and is not unfinished, or if the termination would end another saga. An operator policy must allow you to waive
-        every step.
+        A step that is running can still take effect, so check `show` before you do
+        its work yourself. Its resources stay locked until it ends or its deadline
+        passes. A step that waits for approval never runs.
+
+        The command changes nothing, and exits with 2, if:
+
+        - the saga has no effects, has finished its steps or is being undone;
+        - the saga has a saga key, as in `Saga(key=...)`, and is not unfinished;
+        - terminating the workflow would also end another saga; or
+        - an operator policy (RESCIND_OPERATORS) does not let you waive every step.
+
+        The workers that ran the saga need not be running. After exit code 4, the
+        command may have done only part of its work, so run it again.
         """
         try:
             decision = KeepSagaInput(saga=saga, who=who or get_login_name(), note=note)
@@ -75,8 +86,9 @@ async def _keep(
     view = await _find_own_saga(server, dsn, decision.saga)
     name = get_short_name(view.id)
     question = escape_control_characters(
-        f"{name} is {format_past_pivot(view.pivot)}. Its remaining work will never run, and a workflow that is "
-        "retrying it without a key will repeat the pivot. Close it, and keep its effects permanently?"
+        f"{name} is {format_past_pivot(view.pivot)}. Its remaining work will never run. If its workflow is "
+        "retrying the same work in a saga without a saga key, it will repeat the pivot. Close the saga, and "
+        "keep its effects permanently?"
         if view.pivot
         else f"Terminate {name} and keep its effects permanently?"
     )

@@ -64,9 +64,14 @@ def install_ledger(
 ) -> None:
     """Install or upgrade the ledger. Safe to run repeatedly.
 
-    Only the named roles get access, and only to this ledger; those named earlier keep it. The installer owns the
-    schema, unless it is a superuser, which creates an owner without a login. Apart from missing roles, it creates
-    nothing outside the schema. `drop schema rescind cascade` removes the ledger and keeps the roles.
+    The roles that you name with --worker and --reader get access to this ledger
+    only. Roles that you named in an earlier run keep their access.
+
+    The login in --dsn owns the schema. If that login is a superuser, the command
+    creates a separate owner role that cannot log in.
+
+    Apart from missing roles, the command creates nothing outside the schema.
+    `drop schema rescind cascade` removes the ledger and keeps the roles.
 
     Exit codes: 0 installed; 2 invalid input; 4 database unreachable or unusable.
     """
@@ -104,7 +109,8 @@ def verify_ledger(
 ) -> None:
     """Check the journal's hash chains and compare every row with the journal. Read-only.
 
-    Exit codes: 0 consistent; 2 invalid input; 3 differences found; 4 ledger unreachable or unusable.
+    Exit codes: 0 consistent; 2 invalid input; 3 differences found; 4 ledger
+    unreachable or unusable.
     """
     if file and saga:
         raise typer.BadParameter("an export is verified as a whole; omit --saga")
@@ -170,10 +176,12 @@ def export_ledger(
 ) -> None:
     """Write sagas and their journals as JSON Lines, which `verify --file` checks offline. Read-only.
 
-    An existing file is never overwritten. Each saga is read consistently, but the file is not a snapshot of the whole
-    ledger. The API reference for `rescind.ledger.verify_export` describes the format.
+    An existing file is never overwritten. Each saga is read consistently, but the
+    file is not a snapshot of the whole ledger. The API reference for
+    `rescind.ledger.verify_export` describes the format.
 
-    Exit codes: 0 exported; 2 invalid input or file not writable; 4 ledger unreachable or unusable.
+    Exit codes: 0 exported; 2 invalid input or file not writable; 4 ledger
+    unreachable or unusable.
     """
     with _map_errors_to_exit_codes():
         age = None if older_than is None else parse_option(parse_age, older_than, "--older-than")
@@ -199,11 +207,13 @@ def purge_ledger(
 ) -> None:
     """Delete old, finished sagas, which then cannot be undone. Safe to interrupt, and while workers run.
 
-    Each saga leaves a tombstone in the view rescind.purged_sagas. For such a saga, `show`, `events` and `undo` print
-    its outcome and exit with 2. The API reference for `rescind.ledger.PurgeResult` explains why a saga can be kept.
+    Each saga leaves a tombstone in the view rescind.purged_sagas. For such a
+    saga, `show`, `events` and `undo` print its outcome and exit with 2. The API
+    reference for `rescind.ledger.PurgeResult` explains why a saga can be kept.
     PostgreSQL reuses the space after a vacuum.
 
-    Exit codes: 0 done; 2 invalid input; 4 ledger unreachable or unusable, or the role may not purge.
+    Exit codes: 0 done; 2 invalid input; 4 ledger unreachable or unusable, or the
+    role may not purge.
     """
     if not dsn:  # libpq would choose a default database
         raise typer.BadParameter("--dsn cannot be empty")

@@ -67,9 +67,11 @@ def add_list_command(
     ) -> None:
         """List recent sagas, or those that match all of the given filters.
 
-        A reference matches by its first 200 characters in full, ignoring case, or by one of its first three words
-        that contain a digit. A saga without a reference matches its workflow ID. With encryption, this filter needs
-        RESCIND_KEYS.
+        --reference searches the text that a workflow passes as `Saga(reference=...)`,
+        or the workflow ID if there is none. Give the whole text, or one of its first
+        three words that contain a digit: 1003 finds "Order 1003". Case is ignored,
+        and only the first 200 characters count. If the ledger is encrypted, this
+        filter needs RESCIND_KEYS.
         """
         wanted = SagaFilter(
             tuple(map(_parse_status, status or ())),

@@ -47,10 +47,11 @@ def add_locks_command(app: typer.Typer, connect: ServerConnector, ledger: Callab
         limit: Annotated[int, typer.Option(min=1, max=100_000, help="Maximum number of rows.")] = 1000,
         as_json: JsonOption = False,
     ) -> None:
-        """List the sagas that hold or wait for resource locks.
+        """List the sagas that have or wait for resource locks.
 
-        A forced release is journaled. It neither stops nor undoes the holder, so prefer cancelling the workflow or
-        resolving the step. Exits with 2 if the saga holds no such lock.
+        --release takes a lock away from a saga, and records that in the journal. That
+        saga is neither stopped nor undone, so prefer cancelling its workflow or
+        resolving its step. Exits with 2 if the saga has no such lock.
         """
         name = None if resource is None else _parse_resource(resource)
         if release is not None and not (name and note and note.strip()):

@@ -46,7 +46,8 @@ _TimeoutOption = Annotated[
     float, typer.Option(callback=_validate_timeout, help="Seconds for which a call may wait to be sent.")
 ]
 _PrefixOption = Annotated[
-    str | None, typer.Option(metavar="NAME", help="List the added tools as NAME_rescind_undo and so on.")
+    str | None,
+    typer.Option(metavar="NAME", help="Prefix for the proxy's own tools, as in NAME_rescind_undo."),
 ]
 _IgnoreEnvOption = Annotated[
     list[str] | None,
@@ -86,31 +87,44 @@ def proxy(
             "--allow-irreversible", help="Send a write that could not be undone, instead of refusing it."
         ),
     ] = False,
-    name: Annotated[str | None, typer.Option(help="Gives this server a history of its own.")] = None,
+    name: Annotated[
+        str | None, typer.Option(help="Keep a separate history of writes under this name.")
+    ] = None,
     prefix: _PrefixOption = None,
     ignore_env: _IgnoreEnvOption = None,
     timeout: _TimeoutOption = _DEFAULT_TIMEOUT_SECONDS,
 ) -> None:
     """Run an MCP server behind a proxy that records its writes and can undo them.
 
-    Put `rescind mcp --` before the server's command in your MCP client's configuration.
+    Put `rescind mcp --` before the server's command in your MCP client's
+    configuration.
 
-    Sessions share a history if they have the same command or URL, --name,
-    declaration name and settings. For a bundled declaration, the settings are
-    the variables that it or the command names, and the working directory unless
-    the data has an absolute path. For a URL, they are the headers and the
-    declaration's variables. For any other server, they are the working
-    directory and all variables except those of the terminal, desktop and
-    client. If every start gets a new history, compare the `start.json` files in
-    the data folder, and pass the variable that differs to --ignore-env.
+    The proxy keeps a history of the server's writes, and a later session can undo
+    them if it starts the same server. For that, the command or URL, --name and
+    the name of the declaration (the YAML file of compensations) must be
+    unchanged. So must the following:
 
-    The server gets three times --timeout to start. If it exits, it is restarted
-    at the next call. Once a call is sent, only the client's timeout applies, up
-    to seven days. If the proxy cannot start, the client's handshake fails with
-    the reason, but an invalid option is only reported on standard error.
+    - With a declaration that is bundled with Rescind: the environment variables
+      that the declaration or the command names. The working directory counts too,
+      unless the server's data has an absolute path.
+    - With --url: the headers, and the variables that the declaration names.
+    - With any other server: the working directory, and all environment variables
+      except those of the terminal, the desktop and the MCP client.
 
-    If the proxy is killed during an undo, the next proxy finishes the current
-    change before it accepts a write. Repeat the undo for the other changes.
+    If every session starts with an empty history, a variable probably changes
+    each time. To find it, compare the `start.json` files in Rescind's data
+    folder. Then pass its name to --ignore-env.
+
+    The server must start within three times --timeout. If it exits, it is
+    restarted at the next call. Once a call is sent, only the client's timeout
+    applies, up to seven days.
+
+    If the proxy cannot start, the MCP client gets the reason when it connects. An
+    invalid option is reported only on standard error.
+
+    If the proxy is killed while it undoes several changes, it finishes undoing
+    the current one at its next start, before it accepts a write. Repeat the undo
+    for the other changes.
     """
     with _require_mcp_extra():
         from rescind.mcp._proxy import serve_upstream  # noqa: PLC0415  (an optional layer)

@@ -18,7 +18,9 @@ SagaArgument: TypeAlias = Annotated[str, typer.Argument(metavar="SAGA", help="Wo
 JsonOption: TypeAlias = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 WhoOption: TypeAlias = Annotated[
     str | None,
-    typer.Option(help="Name for the journal, unless the worker verifies one. Default: your login name."),
+    typer.Option(
+        help="Your name, for the journal. A verified identity replaces it. Default: your login name."
+    ),
 ]
 KeyOption: TypeAlias = Annotated[
     Path | None,

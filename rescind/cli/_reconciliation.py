@@ -33,7 +33,9 @@ _SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 StepArgument: TypeAlias = Annotated[
     str | None,
-    typer.Argument(metavar="STEP", help="Step name. Without it, the command only lists the saga's choices."),
+    typer.Argument(
+        metavar="STEP", help="Step name, such as charge#1. Omit it to list the commands that you can run."
+    ),
 ]
 RequiredNoteOption: TypeAlias = Annotated[
     str, typer.Option(help="What you did, or why the effect may remain.")
@@ -64,7 +66,7 @@ def add_reconciliation_commands(
     def unresolved(
         *,
         tool: Annotated[
-            str | None, typer.Option(help="Only the sagas with a case of this tool, each in full.")
+            str | None, typer.Option(help="Show only the sagas in which this tool has a problem, in detail.")
         ] = None,
         limit: Annotated[int, typer.Option(min=1, help="Maximum number of sagas, oldest first.")] = 50,
         check: Annotated[bool, typer.Option("--check", help="Exit with 3 if anything is listed.")] = False,
@@ -72,10 +74,14 @@ def add_reconciliation_commands(
     ) -> None:
         """List the steps that need an operator, and sagas that are unfinished or make no progress.
 
-        A summary by tool and kind of problem comes first. It counts all cases in all namespaces of the ledger.
+        The output starts with a summary, which counts the problems of each tool in
+        all namespaces of the ledger. Some of its labels are:
 
-        A resolved step is listed as disputed if its lookup still found the effect. An undone step is listed if its
-        compensation never returned and was not repeated.
+        - in doubt: it is unknown whether the step took effect.
+        - unfinished: the saga's block ended after its pivot without a commit.
+        - disputed: an operator ran `resolve`, but the lookup still found the effect.
+        - undo not repeated: the compensation never returned, and may have stopped
+          halfway. It was not called again, because that could undo the step twice.
         """
         has_cases = asyncio.run(
             print_unresolved(connect, ledger(), command, tool=tool, limit=limit, as_json=as_json)
@@ -91,7 +97,8 @@ def add_reconciliation_commands(
         tool: Annotated[
             str | None,
             typer.Option(
-                help="Retry all unresolved steps of this tool instead. Name the step's tool, not its undo."
+                help="Instead of SAGA: retry all unresolved steps of this tool. Name the step's activity (charge), "
+                "not its compensation (refund)."
             ),
         ] = None,
         dry_run: Annotated[bool, typer.Option("--dry-run", help="With --tool: only list the steps.")] = False,
@@ -104,11 +111,19 @@ def add_reconciliation_commands(
         key: KeyOption = None,
         as_json: JsonOption = False,
     ) -> None:
-        """Retry a stuck step's undo or an in-doubt step's lookup, for one step or all steps of a tool.
+        """Retry a failed undo, or the lookup of a step whose outcome is unknown.
 
-        Exits with 3 if a step is still unresolved. With --tool, exits with 4 if a retry got no answer, and sends no
-        more after eight such retries in a row. A held step is not retried. A disputed one is retried only by its name.
-        So is an undo that was not repeated, for which the command warns, and asks first on a terminal.
+        Name a saga and a step, or pass --tool to retry all unresolved steps of one
+        activity. The step itself is never called again. To repeat a step that failed
+        after the pivot, use `resume`.
+
+        A step that is on hold is not retried. --tool also skips the steps that
+        `unresolved` lists as "disputed" or "undo not repeated", so name each of those
+        yourself. Retrying an "undo not repeated" can refund twice, so the command
+        warns you, and asks for confirmation on a terminal.
+
+        Exits with 3 if a step is still unresolved. With --tool, it exits with 4 if a
+        retry got no response, and stops after eight such retries in a row.
         """
         if saga is not None and tool is None and not (dry_run and step is not None):
             submit(Action.RETRY, saga, step, who, key, as_json=as_json, note=note)
@@ -136,8 +151,16 @@ def add_reconciliation_commands(
     ) -> None:
         """Record that a step was undone manually.
 
-        If the step's lookup still finds the effect, the command asks first on a terminal. It then records the decision,
-        lists the step as disputed and exits with 3. A database step's marker is not held against the decision.
+        This command undoes nothing. Run `hold` before you undo the step yourself, so
+        that a retry does not undo it a second time.
+
+        The command runs the step's lookup. If that still finds the effect, it asks on
+        a terminal whether to continue. If you do, or if there is no terminal, it
+        records your decision and exits with 3. `unresolved` then lists the step as
+        "disputed".
+
+        A database step whose lookup reads a marker row is not checked, because that
+        row cannot show a manual undo.
         """
         submit(Action.RESOLVE, saga, step, who, key, as_json=as_json, note=note)
 
@@ -152,7 +175,8 @@ def add_reconciliation_commands(
     ) -> None:
         """Leave a step's effect in place and mark the step resolved.
 
-        The saga closes once no step is unresolved, and is reported as not fully undone.
+        The saga closes once no step is unresolved, and is reported as not fully
+        undone.
         """
         submit(Action.WAIVE, saga, step, who, key, as_json=as_json, note=note)
 
@@ -171,9 +195,16 @@ def add_reconciliation_commands(
     ) -> None:
         """Record that a step took effect, so that its saga can proceed.
 
-        In a rollback, the in-doubt step is then undone. Until that succeeds, you can repeat the command with another
-        result. Past the saga's pivot, the saga goes forward with the result. There you can also confirm a
-        failed step whose work you did manually. A step that is declared to return None needs no --result.
+        Use this command if a step's outcome is unknown, and you have found its effect
+        at the provider. Pass what the step would have returned as --result. A step
+        that is declared to return None needs no --result.
+
+        If the saga is rolling back, the step is then undone with that result. Until
+        the undo succeeds, you can repeat the command to correct the result.
+
+        If the saga is past its pivot, it continues with that result, which you cannot
+        correct later. In such a saga, you can also confirm a failed step whose work
+        you did manually.
         """
         submit(
             Action.CONFIRM,
@@ -195,9 +226,11 @@ def add_reconciliation_commands(
         key: KeyOption = None,
         as_json: JsonOption = False,
     ) -> None:
-        """Record that an in-doubt step had no effect.
+        """Record that a step whose outcome was unknown had no effect.
 
-        If it is the saga's pivot, the saga rolls back. A step after the pivot then counts as failed.
+        Check with the provider first. If the step is the saga's pivot, the saga rolls
+        back. If the step comes after the pivot, it counts as failed, and nothing is
+        undone.
         """
         submit(Action.ABSENT, saga, step, who, key, as_json=as_json, note=note)
 
@@ -220,10 +253,18 @@ def _add_hold_and_reopen(app: typer.Typer, submit: Callable[..., NoReturn]) -> N
         key: KeyOption = None,
         as_json: JsonOption = False,
     ) -> None:
-        """Stop a step's retries, so that you can undo it manually or, past a pivot, do its work.
+        """Stop a step's retries, so that they do not repeat what you do manually.
 
-        The command waits for attempts in flight. Act only if it exits with 0. Repeat it to extend your hold. A resolve,
-        waive or absent ends the hold. Past a pivot, a confirm ends it, and its expiry restarts nothing.
+        The command waits for any attempt that may still take effect. Start your
+        manual work only if it exits with 0. To extend the hold, repeat the command.
+
+        To undo a step manually, hold it, undo it and run `resolve`. That ends the
+        hold, as do `waive` and `absent`. If the hold expires first, the retries start
+        again, and may undo the step a second time.
+
+        To do a step's work manually in a saga that is past its pivot, hold the step,
+        do the work and run `confirm`, which ends the hold. If this hold expires
+        first, an alert is sent, and the retries do not start again.
         """
         submit(
             Action.HOLD, saga, step, who, key, as_json=as_json, note=note, seconds=_parse_seconds(duration)

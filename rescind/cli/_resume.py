@@ -42,11 +42,12 @@ def add_resume_command(
     @app.command(rich_help_panel=HelpPanel.RECOVER)
     def resume(
         saga: Annotated[
-            str | None, typer.Argument(metavar="SAGA", help="WORKFLOW_ID[~KEY] or full saga ID.")
+            str | None,
+            typer.Argument(metavar="SAGA", help="Workflow ID, WORKFLOW_ID~SAGA_KEY or full saga ID."),
         ] = None,
         *,
         tool: Annotated[
-            str | None, typer.Option(help="Resume all sagas that wait on this tool instead.")
+            str | None, typer.Option(help="Instead of SAGA: resume all sagas that wait for this tool.")
         ] = None,
         dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would run.")] = False,
         yes: Annotated[bool, typer.Option("--yes", help="Skip the confirmation.")] = False,
@@ -58,21 +59,35 @@ def add_resume_command(
         key: KeyOption = None,
         as_json: JsonOption = False,
     ) -> None:
-        """Make a saga go forward that is past its pivot.
+        """Continue a saga that failed or was stopped after its pivot.
 
-        If its workflow waits, the failed step is called again. If it has stopped, it is reset. The command first shows
-        what will run, and asks on a terminal. It is safe to repeat. If you did a step's work manually, run `confirm`
-        first.
+        Fix the cause first. If the workflow is still waiting, the failed step is
+        called again. If the workflow has stopped, it is reset and runs the rest of
+        its code without repeating the applied steps. The command shows what will run,
+        and asks for confirmation on a terminal. It is safe to repeat.
 
-        If a deploy has changed the failed step's arguments, the command shows and uses the new ones. For a step that
-        needs approval, --yes is then not enough: answer the prompt, or run `approve --digest`.
+        If you did a step's work manually, run `confirm` first. Otherwise `resume`
+        does that work a second time.
 
-        With --tool, it skips and lists each saga that needs a look of its own: a step is held, pending, in doubt or
-        possibly replaced, somebody stopped the workflow, or its preview has a warning, such as an undeclared call that
-        a reset would repeat.
+        If a deploy has changed the failed step's arguments, the command shows and
+        uses the new ones. If that step needs approval, --yes does not approve the new
+        arguments. Answer the prompt, or run `approve --digest`.
 
-        Exits with 2 if the saga cannot be resumed, and with 3 if a step failed again or was skipped. An operator policy
-        must allow you to approve the failed steps, or the pivot if none has failed.
+        After an outage, --tool resumes all sagas that wait for the same activity. It
+        skips and lists a saga that you must check yourself, because:
+
+        - a step is on hold, is still pending at the provider, or has an unknown
+          outcome;
+        - the workflow made other calls that may have replaced the failed step;
+        - somebody cancelled or terminated the workflow; or
+        - its preview has a warning, for example that a reset would repeat an activity
+          that is not a step.
+
+        If you use an operator policy (RESCIND_OPERATORS), it must allow you to
+        approve the failed steps, or the pivot if no step has failed.
+
+        Exits with 2 if the saga cannot be resumed, and with 3 if a step failed again
+        or was skipped.
         """
         if bool(saga) == bool(tool):
             raise typer.BadParameter("pass either SAGA or --tool")
@@ -159,7 +174,8 @@ class _ResumeCommand(BulkCommand):
             self._print_preview(f"Failed steps of {format_tool_name(self.tool)} to call again", due)
             if due:
                 self._say(
-                    "A workflow whose wait has expired is reset, or skipped if that would repeat other work."
+                    "A workflow that has stopped waiting for an operator is reset. It is skipped if a reset would "
+                    "repeat other work."
                 )
             for target in targets:
                 if target.skipped_for:
@@ -172,7 +188,9 @@ class _ResumeCommand(BulkCommand):
                     [dump_target(each) | {"skipped_for": each.skipped_for} for each in targets], len(targets)
                 )
                 return ExitCode.NOT_CLEAN if targets and not self.dry_run else ExitCode.DONE
-            await self._confirm("Work that was done manually, but not confirmed, is done again. Resume them?")
+            await self._confirm(
+                "Any manual work that was not recorded with `confirm` is done again. Resume them?"
+            )
             must_sign = key or await ledger.requires_proof(namespace_id)
             bulk = BulkResume(
                 server,

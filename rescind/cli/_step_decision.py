@@ -170,7 +170,7 @@ async def _wait_for_attempt_in_flight(
                 break
             if not has_waited:
                 typer.echo(
-                    "Waiting for attempts in flight, the provider's delay and the lookup. Do not do the work yet."
+                    "Waiting for attempts in flight, which may still take effect. Do not do the work yet."
                     if is_forward
                     else "An undo attempt is still in flight. Waiting for it; do not undo the step yet.",
                     err=True,

@@ -25,7 +25,7 @@ from rescind._core.reconciliation._payloads import (
 _LEADS = {
     UnresolvedReason.CONFLICT: "review the conflict, and decide whether the undo is safe.",
     UnresolvedReason.FINAL: "the error is not retryable, so check the provider.",
-    UnresolvedReason.DISPUTED: "the step was resolved, but its effect was still there.",
+    UnresolvedReason.DISPUTED: "an operator resolved the step, but its lookup still found the effect.",
     UnresolvedReason.REOPENED: "nothing undoes the step until you decide again.",
 }
 
@@ -63,7 +63,11 @@ def _advise_forward(
     if step.is_pending and not step.hold:
         return format_next_action(step), []
     if not step.has_failed:
-        lead = format_next_action(step) if step.hold or step.has_expired_hold else "check with the provider."
+        lead = (
+            format_next_action(step)
+            if step.hold or step.has_expired_hold
+            else "check with the provider whether the step took effect."
+        )
         return lead, options
     by_verb = {option.verb: option for option in options}
     hold, confirm = list_forward_hold(saga, step.step, step), by_verb["confirm"]
@@ -74,7 +78,7 @@ def _advise_forward(
         text = f"Or fix the cause and resume.{part} WARNING: after manual work, this does it a second time"
         usual = [
             *hold,
-            confirm._replace(text="Once it is done, record that"),
+            confirm._replace(text="Once you have done it, record that"),
             by_verb["resume"]._replace(text=text),
         ]
     return "this step's work is missing." if _has_only_failed(step) else format_next_action(step), usual
@@ -89,15 +93,15 @@ def _advise_undo(saga: str, step: UnresolvedStep) -> tuple[str, list[Option]]:
         return f"{format_next_action(step)}.", []
     if step.is_unrepeated:
         return "check with the provider that the compensation did all of its work.", [
-            offer(Action.RESOLVE, "Finish any rest manually, and record that", *note),
-            offer(Action.RETRY, f"Or call it again. {REPEAT_WARNING}"),
+            offer(Action.RESOLVE, "Finish any remaining work manually, and record that", *note),
+            offer(Action.RETRY, f"Or call the compensation again. {REPEAT_WARNING}"),
         ]
     if step.is_handed_over:
         return "the ledger has lost writes, and this step may already be undone. Check the provider first.", [
             offer(Action.RESOLVE, "If the effect is gone, record that", *note)
         ]
     if step.state is RecordState.IN_DOUBT:
-        return "check with the provider.", [
+        return "check with the provider whether the step took effect.", [
             offer(Action.CONFIRM, "If it took effect, record that to have it undone", *result),
             offer(Action.ABSENT, "If it had no effect"),
         ]

@@ -23,13 +23,14 @@ from rescind._core.worker._workflow_status import describe_workflow_or_none
 
 _UNREPEATED_ADVICE = (
     "To prevent this alert after a manual undo, record that with hold and resolve. To prevent it after a lost "
-    "response, read idempotency_key() in the compensation's own body, send it with each request, return "
-    "normally if the work is already done, and declare idempotent=True if the call sends it too. Without keys, declare "
-    "undoes_remainder=True only if it undoes just what remains, or authoritative_lookup=True only if it makes one "
-    "write and the lookup never lags"
+    "response, make the compensation safe to repeat: read idempotency_key() in the compensation's own body, send it "
+    "with each request, and return normally if the work is already done. Also declare idempotent=True if the step "
+    "itself sends its idempotency key. If the provider has no idempotency keys, declare undoes_remainder=True only if "
+    "the compensation undoes just what remains, or authoritative_lookup=True only if it makes one write and the lookup "
+    "never lags"
 )
 
-_CHECK_SECOND_UNDO = "check with the provider, and correct a second undo by hand"
+_CHECK_SECOND_UNDO = "check with the provider. If the step was undone twice, correct that by hand"
 
 _REFERENCE_TIMEOUT_SECONDS = 2
 
@@ -51,11 +52,15 @@ async def report_unguarded_repeat(runtime: WorkerRuntime, step: StepRef) -> None
     """Alert to a compensation that may have taken effect twice. Raises as `report_unrepeated_undo` does."""
     text = NoticeText(
         key=f"unguarded-repeat/{step.step}",
-        what=f"the compensation of {step.step} was repeated after an unknown outcome, and not both calls sent a key",
+        what=(
+            f"the compensation of {step.step} was repeated after an unknown outcome, and at least one of the two "
+            "calls sent no idempotency key"
+        ),
         world="no lookup found the effect before the repeat, so the step may be undone twice",
         to_do=(
             f"{_CHECK_SECOND_UNDO}. To prevent this alert, send idempotency_key() in every branch of the compensation, "
-            "or give a keyless provider its own step. Declare undoes_remainder=True only if it undoes just what remains"
+            "or use a separate step for a provider without idempotency keys. Declare undoes_remainder=True only if the "
+            "compensation undoes just what remains"
         ),
     )
     await _send(runtime, step, text)
@@ -65,7 +70,10 @@ async def report_overruled_lookup(runtime: WorkerRuntime, step: StepRef) -> None
     """Alert to an undo of what an authoritative lookup did not find. Raises as `report_unrepeated_undo` does."""
     text = NoticeText(
         key=f"overruled-lookup/{step.step}",
-        what=f"the lookup of {step.step} found nothing by key, but that call is not recorded as having sent one",
+        what=(
+            f"the lookup of {step.step} found nothing by idempotency key, but the step is not recorded as having sent "
+            "one, so the lookup may have missed its effect"
+        ),
         world="the compensation has run, so the step is undone twice if somebody had already undone it by hand",
         to_do=(
             f"{_CHECK_SECOND_UNDO}. To prevent this alert, declare lookup_by_key=True, or read call.key in a Tool"
@@ -78,10 +86,13 @@ async def report_skipped_baseline(runtime: WorkerRuntime, step: StepRef) -> None
     """Alert to an undo of what may have existed before the call. Raises as `report_unrepeated_undo` does."""
     text = NoticeText(
         key=f"skipped-baseline/{step.step}",
-        what=f"the lookup of {step.step} read no key, but was expected to and so did not run before the call",
-        world="the compensation has run. If the call only found an earlier effect despite its key, that is gone",
+        what=(
+            f"the effect of {step.step} may have existed before the call. Its lookup did not check that, because it "
+            "was expected to search by idempotency key, but it read none"
+        ),
+        world="the compensation has run. If the effect existed before the call, it has been removed",
         to_do=(
-            "check with the provider, and restore an earlier effect by hand. To prevent this alert, "
+            "check with the provider, and restore any earlier effect by hand. To prevent this alert, "
             "declare lookup_by_key=True if the lookup finds only its own step's effect, and otherwise False"
         ),
     )
@@ -103,7 +114,7 @@ async def report_overruled_error(runtime: WorkerRuntime, step: StepRef, error_ty
             f"`{format_command('rescind', 'undo', step.saga)}`. To prevent this alert, let lookup= return "
             "Applied(result=..., partial=True) until all writes are done, and partial=False afterwards. An idempotent "
             "step whose compensation is harmless in any case can declare undo_if_unsure=True instead. List the error "
-            "in rejected= only if it just refuses a repeat"
+            "in rejected= only if it means that the provider refused a duplicate request"
         ),
     )
     await _send_or_resend(runtime, step, text)
@@ -114,10 +125,11 @@ async def report_second_undo(runtime: WorkerRuntime, step: StepRef, undone: Work
     text = NoticeText(
         key=f"second-undo/{step.step}",
         what=f"{step.step} calls the compensation of {undone.key} after the undo of that step",
-        world="the call runs as written, so that step may be undone twice",
+        world="Rescind does not block the call, so that step may be undone twice",
         to_do=(
-            f"{_CHECK_SECOND_UNDO}. To prevent this alert, pass the undone step's ID in undo_args, declare effect_id= "
-            "or acts_on= for it if such calls concern other effects, or undoes_remainder=True if that is true"
+            f"{_CHECK_SECOND_UNDO}. To prevent this alert, pass the undone step's ID in undo_args. If such calls "
+            "concern other effects, declare effect_id= or acts_on= for that step. If its compensation undoes just what "
+            "remains, declare undoes_remainder=True"
         ),
     )
     await _send_or_resend(
@@ -203,8 +215,8 @@ def _describe_unrepeated_undo(step: StepRef) -> NoticeText:
         to_do=format_options(
             "check with the provider that the compensation did all of its work.",
             [
-                Option("resolve", "Finish any rest manually, and record that", resolve),
-                Option("retry", f"Or call it again. {REPEAT_WARNING}", retry),
+                Option("resolve", "Finish any remaining work manually, and record that", resolve),
+                Option("retry", f"Or call the compensation again. {REPEAT_WARNING}", retry),
             ],
         )
         + f"\n{_UNREPEATED_ADVICE}",

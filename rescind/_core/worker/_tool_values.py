@@ -376,16 +376,16 @@ async def run_precondition_check(
     try:
         await runtime.run_tool_function(tool.check, call, check_attempt, limit=half)
     except Exception as error:  # noqa: BLE001  (any error prevents the call)
-        raise to_unsent_error(tool, error, "the precondition check") from None
+        raise to_unsent_error(tool, error, "from the precondition check; ") from None
     return timedelta(seconds=time.monotonic() - started)
 
 
-def to_unsent_error(tool: AnyTool, error: Exception, source: str) -> Exception:
+def to_unsent_error(tool: AnyTool, error: Exception, prefix: str = "") -> Exception:
     """Return the error of a read that precedes the call as one that had no effect."""
     if isinstance(error, TooLate):
         return error
     evidence = classify_error(error, tool.proves)
-    message = f"{truncated_message(error)} (from {source}; the call was not made)"
+    message = f"{truncated_message(error)} ({prefix}the call was not made)"
     return (
         NothingHappened(message, retry_after=evidence.retry_after) if evidence.try_again else Refused(message)
     )
