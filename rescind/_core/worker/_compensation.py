@@ -391,8 +391,9 @@ class Compensation:
         extra_attempts = max(0, len(admission.unproven) - admission.found)
         may_duplicate = origin.may_duplicate if origin else can_duplicate(tool, tool.repeats)
         failures = CallFailures.model_validate((admission.facts or {}).get("call_failures") or {})
-        # A catch-all says that the earlier attempts had no effect, and only a lookup's answer overrules it.
-        if sighting.finding is Finding.INCONCLUSIVE and failures.are_all_listed(len(admission.unproven)):
+        # A catch-all says that the earlier attempts had no effect. That stands until the lookup has seen something.
+        has_no_answer = sighting.finding is Finding.INCONCLUSIVE and not self._stored.was_seen
+        if has_no_answer and failures.are_all_listed(len(admission.unproven)):
             may_duplicate = False
         found = sighting.result if isinstance(sighting.result, Applied) and not sighting.mismatch else None
         kind, unknown = get_step_kind(tool), self._stored.unknown_undo
