@@ -252,12 +252,16 @@ class StepTimeline:
             _EXPIRED_HOLD_SECONDS, action.seconds - seconds_since(activity.last_active)
         )
         await call_function(self._ledger, bool, "restore_escalation", at.saga, at.key, list(at.seq), is_hold)
+        # Storing an equal result again would repeat a compensation that has returned.
+        stored = await self._ledger.fetch_step(at) if result.keeps_result else None
         state = await self._ledger.resolve(
             at,
             VERDICT_BY_ACTION[action.verb],
             who=result.author or action.word.who,
             note=action.word.note,
-            result=None if result.keeps_result else result.confirmed or action.word.result,
+            result=None
+            if stored and stored.result == result.confirmed
+            else result.confirmed or action.word.result,
             word=_get_id(activity),
             seen=LookupFinding(result.seen, result.disagrees) if result.seen else None,
             seconds=left,

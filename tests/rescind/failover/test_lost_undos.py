@@ -262,7 +262,6 @@ async def test_decision_of_another_reconciliation_does_not_stand_for_a_lost_one(
         "a verified author": (decision("waive", "resolved", author=VERIFIED), {"who": "anna@example.com"}),
         "a typed result": (CONFIRM, {"verdict": "confirm", "result_body": '"typed"'}),
         "a stored result": (decision("confirm", "applied", confirmed="found"), {"result_body": '"found"'}),
-        "an unchanged result": (decision("confirm", "applied", keeps_result=True), {"result_body": None}),
         "a lookup that disagrees": (
             decision("resolve", "resolved", seen="found", disagrees=True),
             {"verdict": "done", "seen": {"words": "found", "disagrees": True}},
@@ -428,3 +427,22 @@ async def test_what_the_workflow_has_recorded_about_an_undo_is_restored_as_a_fac
     [restored] = (await repair([item])).calls
 
     assert_fields(restored, saga_id=SAGA_ID, keys=[KEY], known=facts, is_assumed=False)
+
+
+@pytest.mark.parametrize(("stored", "written"), [("found", None), (None, '"found"')])
+async def test_confirmed_result_that_was_unchanged_is_written_only_if_the_ledger_lacks_it(stored, written):
+    step = {
+        "state": "stuck",
+        "tool": "charge",
+        "version": 1,
+        "tries": 1,
+        "request": {},
+        "before": None,
+        "result": stored,
+        "unproven": [],
+        "found": False,
+        "origin": None,
+    }
+    confirm = decision("confirm", "applied", confirmed="found", keeps_result=True)
+    done = await repair([confirm], "applied", fetch_step={"step": step})
+    assert_fields(done.calls[-1], function="resolve", result_body=written)
