@@ -20,6 +20,7 @@ from rescind_dev import _pytest_plugin
 from tests.docs.pages import text
 
 API, CLI = text("docs/api.md"), text("docs/cli.md")
+INTERNAL = re.compile(r"Called by the plugin\.|Kept for compatibility\.")
 OPTION = re.compile(r"^- `(\w+)`(?: \(`([^`]+)`\))?", re.MULTILINE)
 
 
@@ -85,10 +86,13 @@ def test_help_does_not_show_true_as_the_default_of_idempotent() -> None:
 
 def test_methods_and_functions_have_the_listed_parameters() -> None:
     methods = read_section("### Methods")
-    members = {name for name in vars(Saga) if not name.startswith("_")}
+    members = {
+        name
+        for name, member in vars(Saga).items()
+        if not (name.startswith("_") or INTERNAL.search(member.__doc__))
+    }
     calls = re.findall(r"`(?:await )?(\w+\(.*?\))`", methods)
-    internal = re.findall(r"`(\w+)`", methods.strip().splitlines()[-1])
-    assert {call.partition("(")[0] for call in calls} | set(internal) == members
+    assert {call.partition("(")[0] for call in calls} == members
     for source in re.findall(r"`await (\w+\(.*?\))`", API):
         call: Any = ast.parse(source, mode="eval").body
         owner = next(owner for owner in (Saga, rescind, testing) if hasattr(owner, call.func.id))
