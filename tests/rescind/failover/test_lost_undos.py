@@ -444,5 +444,5 @@ async def test_confirmed_result_that_was_unchanged_is_written_only_if_the_ledger
         "origin": None,
     }
     confirm = decision("confirm", "applied", confirmed="found", keeps_result=True)
-    done = await repair([confirm], "applied", fetch_step={"step": step})
+    done = await repair([confirm], "applied", fetch_step=step)
     assert_fields(done.calls[-1], function="resolve", result_body=written)
