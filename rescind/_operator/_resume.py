@@ -259,8 +259,8 @@ async def _preview_calls(server: Server, ledger: Ledger, saga: str, only: str | 
         )
     preview.lines.extend(f"Not called: {each}." for each in obstacles)
     preview.lines.append(
-        "The workflow then continues. If you did the work manually, run `confirm` instead. To use corrected data "
-        "which the workflow reads after its last applied step, `reject` the step first, and then resume."
+        "The workflow then continues. If you did the work manually, run `confirm` instead. If the workflow has "
+        "read wrong data since its last applied step, correct the data, `reject` the step, and then resume."
     )
     return preview
 

@@ -37,7 +37,7 @@ def format_alert_action(saga: str, status: ReconciliationStatus, step: Unresolve
     lead, options = _advise_forward(saga, status, step) if step.goes_forward else _advise_undo(saga, step)
     text = format_options(lead, options)
     if (verb := _find_bulk_verb(status, step, options)) and step.tool:
-        text += f"\nFor all like it: `{format_tool_command('rescind', verb, format_tool_name(step.tool))}`"
+        text += f"\nFor all such steps: `{format_tool_command('rescind', verb, format_tool_name(step.tool))}`"
     text = format_options(text, [offer_show("Other choices" if options else "Details", saga)])
     return f"{text}\n{FAILED_STEP_ADVICE}." if _has_only_failed(step) else text
 

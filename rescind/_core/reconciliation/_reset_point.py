@@ -326,7 +326,7 @@ def _list_warnings(run: ClosedRun, point: int) -> Iterator[str]:
         )
     for name, step in run.steps.items():
         if step.progress == "rejected" and any(call.task < point for call in run.by_step[name]):
-            yield f"corrected data is not read for {name}, because no earlier point is safe"
+            yield f"{name} will not get corrected data, because the workflow cannot safely be reset any further back"
         if step.is_undone and run.undo_tasks.get(name, math.inf) >= point:
             yield (
                 f"{name} was undone, and a reset does not redo it. Unless the new run rolls it back too, later steps "

@@ -177,7 +177,7 @@ async def _require_only_saga(runtime: WorkerRuntime, saga: str) -> None:
     """Reject the decision if the termination would end other sagas, which the sweeper would then undo."""
     if parse_saga_id(saga).key:
         raise action_rejected_error(
-            "a saga with a key cannot be stopped without ending its workflow's other work. Let it commit, or "
+            "a saga with a saga key cannot be stopped without ending its workflow's other work. Let it commit, or "
             "cancel it. If it waits past its pivot, `reject` its failed step, and repeat this once it is unfinished. "
             "Complete or void a pending pivot at the provider instead"
         )
