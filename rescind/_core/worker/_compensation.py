@@ -82,9 +82,9 @@ _EARLIER_EFFECT_MESSAGE = (
 )
 
 _SKIPPED_BASELINE_MESSAGE = (
-    "the lookup was expected to search by key and did not run before the call, but it read no key. What it finds may "
-    f"have existed already, so the compensation was not called. {_RESOLVE_ADVICE}, or `rescind waive` to keep the "
-    "effect. To avoid this, declare lookup_by_key=False"
+    "the lookup was expected to search by idempotency key, so it did not run before the call. It has now searched "
+    "without that key, and what it finds may have existed already, so the compensation was not called. "
+    f"{_RESOLVE_ADVICE}, or `rescind waive` to keep the effect. To avoid this, declare lookup_by_key=False"
 )
 
 _BASELINE_DOUBTS = {
@@ -100,8 +100,8 @@ _BASELINE_DOUBTS = {
 }
 
 _UNRECORDED_KEY_MESSAGE = (
-    "the lookup finds nothing by key, but the call is not recorded as having sent one. The step may already have been "
-    f"undone by hand, so the compensation was not called. {_RESOLVE_ADVICE}"
+    "the lookup finds nothing by idempotency key, but the call is not recorded as having sent one. The step may "
+    f"already have been undone by hand, so the compensation was not called. {_RESOLVE_ADVICE}"
 )
 
 _REPLACED_MESSAGE = (
