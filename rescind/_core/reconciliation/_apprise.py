@@ -9,11 +9,13 @@ import warnings
 from collections.abc import Generator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from typing import Any
 
 from apprise import Apprise, AppriseAsset, NotifyBase, NotifyFormat, NotifyType
 
 from rescind._core.reconciliation._alerts import Alert, Severity
-from rescind._core.reconciliation._url_channels import DeliveryError
+from rescind._core.reconciliation._short_alerts import shorten_alert_text
+from rescind._core.reconciliation._url_channels import OTHER_PAGER_ADVICE, DeliveryError
 
 _OTHER_PAGERS = (
     *(
@@ -29,7 +31,7 @@ _OTHER_PAGERS = (
     ),
     *("spike", "splunk", "squadcast", "xmatters"),
 )
-"""Apprise cannot give these an incident's key, so each reminder and each all-clear would open another incident."""
+"""Rescind does not pass these an incident's key, so each reminder and each all-clear would open another incident."""
 
 _FENCED_FORMATS = {"slack": NotifyFormat.MARKDOWN, "mattermost": NotifyFormat.TEXT}
 """The services that get a code block, and the format in which Apprise keeps it. Both render markup in plain text."""
@@ -42,8 +44,6 @@ _MENTION = re.compile(r"(?<![^\W_])@|<(?=[!@#])")
 _LOOKALIKES = {"@": "\N{FULLWIDTH COMMERCIAL AT}", "<": "\N{SINGLE LEFT-POINTING ANGLE QUOTATION MARK}"}
 
 _MAX_CHAT_CHARS = 4000
-
-_CUT = "… The worker's log has the rest."
 
 _NOTIFY_TYPES = {Severity.LOW: NotifyType.INFO, Severity.HIGH: NotifyType.WARNING}
 
@@ -71,8 +71,10 @@ class AppriseSender:
                 "Apprise rejects its scheme, tokens or recipients; see https://appriseit.com/services/"
             )
         if self._kind in _OTHER_PAGERS:
-            raise DeliveryError("this pager could not close its incidents. Use its https:// webhook instead")
+            raise DeliveryError(f"Rescind could not close this pager's incidents. {OTHER_PAGER_ADVICE}")
         self.recipient_count = max(len(recipients), 1)
+        has_copies = any(vars(service).get(name) for name in ("cc", "bcc"))
+        self.has_joint_recipients = has_copies or len(service) > self.recipient_count
 
     def _get_recipients(self, service: NotifyBase | None) -> list[object]:
         """Return the service's own list of addresses or rooms, or an empty one if they are not told apart."""
@@ -86,7 +88,7 @@ class AppriseSender:
             recipients = self._get_recipients(service)
             recipients[:] = recipients[index : index + 1]
             if self._kind == "pagerduty":
-                vars(service).update(action="map", dedup=alert.incident_key)
+                _describe_pagerduty_event(vars(service), alert)
             title, body = self._format(alert, service)
             kind = (
                 NotifyType.SUCCESS
@@ -95,21 +97,31 @@ class AppriseSender:
             )
             if sender.notify(body, title, kind, _FENCED_FORMATS.get(self._kind, NotifyFormat.TEXT)):
                 return
-        raise DeliveryError(causes[0] if causes else "the service refused it")
+        refused = "its sender (from=), a recipient or its text" if self._kind == "email" else "it"
+        raise DeliveryError(causes[0] if causes else f"the service refused {refused}")
 
     def _format(self, alert: Alert, service: NotifyBase) -> tuple[str, str]:
         if self._kind == "email":
             return alert.headline, alert.text
         text = _MENTION.sub(lambda match: _LOOKALIKES[match[0]], alert.text)
+        if self._kind == "pagerduty":
+            return "", text[: min(len(alert.headline), service.body_maxlen)]
         link = f"\n{alert.url}" if alert.url else ""
         frame = f"```\n\n```{link}" if self._kind in _FENCED_FORMATS else ""
         # A service would reject a longer message, or split it and so end its code block.
-        if len(text) > (limit := min(service.body_maxlen, _MAX_CHAT_CHARS) - len(frame)):
-            text = text[: limit - len(_CUT)] + _CUT
+        text = shorten_alert_text(text, min(service.body_maxlen, _MAX_CHAT_CHARS) - len(frame))
         if not frame:
             return "", text
         # The link is repeated, because it cannot be clicked in the block.
         return "", "```\n" + re.sub("`(?=``)|(?<=``)`", "'", text) + f"\n```{link}"
+
+
+def _describe_pagerduty_event(fields: dict[str, Any], alert: Alert) -> None:
+    """Fill in what the URL leaves open. Apprise would send `HIGH` as `warning`, which PagerDuty may never escalate."""
+    fields.update(action="map", dedup=alert.incident_key, details={"alert": alert.text, **fields["details"]})
+    severity = "error" if alert.severity is Severity.HIGH else None
+    for name, value in (("severity", severity), ("group", alert.group_key), ("click", alert.url)):
+        fields[name] = fields[name] or value
 
 
 def _get_kind(service: NotifyBase | None) -> str:

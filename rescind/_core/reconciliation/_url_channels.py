@@ -9,6 +9,7 @@ import asyncio
 import base64
 import functools
 import json
+import logging
 import re
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
@@ -37,9 +38,34 @@ _SCHEME = r"[A-Za-z][A-Za-z0-9+]{0,30}(?=://)"
 
 _SLACK_HOSTS = ("hooks.slack.com", "hooks.slack-gov.com")
 
+OTHER_PAGER_ADVICE = (
+    "Use an https:// endpoint at which you can map Rescind's JSON fields to the pager's, or pass a channel object that "
+    "calls its API (see docs/monitoring.md)"
+)
+
+_PASTED_ADDRESSES = {
+    r"(logic\.azure\.\w+|powerplatform\.com|webhook\.office\.com|outlook\.office(365)?\.com)/": (
+        "For Teams, write workflows://HOST/WORKFLOW_ID/SIGNATURE (see docs/monitoring.md)"
+    ),
+    r"discord(app)?\.com/": "For Discord, write discord://WEBHOOK_ID/TOKEN",
+    r"chat\.googleapis\.com/": "For Google Chat, write gchat://SPACE/KEY/TOKEN",
+    r"api\.telegram\.org/": "For Telegram, write tgram://BOT_TOKEN/CHAT_ID",
+    r"(webexapis|ciscospark)\.com/": "For Webex, write wxteams://TOKEN",
+    r"slack\.com/": "For Slack, write slack://T/B/X",
+    r"[^/]+/hooks/[a-z0-9]{26}$": "For Mattermost, write mmosts://HOST/TOKEN",
+    r"pagerduty\.com/": "For PagerDuty, write pagerduty://INTEGRATION_KEY@API_KEY",
+    r"((opsgenie|api\.atlassian|victorops|squadcast|ilert|pagertree)\.com|incident\.io)/": OTHER_PAGER_ADVICE,
+}
+"""Patterns for a domain and path. They cause only a warning, because a user's flow there may read Rescind's JSON."""
+
+_LOG = logging.getLogger(__name__)
+
 _THREADS = 16
 
 _MAX_RETRY_AFTER_SECONDS = 60
+
+_RETRY_AFTER_PERIOD = timedelta(minutes=10)
+"""After this long, `Retry-After` is ignored, because it would keep the intervals between attempts from growing."""
 
 
 _Client = Callable[[Alert], None]
@@ -91,6 +117,9 @@ class _UrlChannel:
             cause, delay = type(error).__name__, None
         else:
             return None
+        info = activity.info() if activity.in_activity() else None
+        if info and info.started_time - info.scheduled_time > _RETRY_AFTER_PERIOD:
+            delay = None
         message = (
             f"the alert channel {self.name} did not take the alert: {cause}. Check its URL and its server"
         )
@@ -122,8 +151,10 @@ async def finish_deliveries(alerting: AlertConfig) -> None:
             await asyncio.wait([*channel.completions])
 
 
-def build_channels(entries: Iterable[AlertChannel | str], source: str) -> tuple[AlertChannel, ...]:
-    """Return the channels, with each URL replaced by one. `source` names the setting in errors.
+def build_channels(
+    entries: Iterable[AlertChannel | str], source: str, warn: Callable[[str], None] = _LOG.warning
+) -> tuple[AlertChannel, ...]:
+    """Return the channels, with each URL replaced by one. `source` names the setting in errors and warnings.
 
     A URL's channel is named after its scheme, as `https` or `https#2`, so a new secret does not lose an all-clear.
 
@@ -143,11 +174,13 @@ def build_channels(entries: Iterable[AlertChannel | str], source: str) -> tuple[
             continue
         scheme = match[0].lower() if (match := re.match(_SCHEME, item)) else ""
         try:
-            clients = _create_clients(scheme, item)
+            clients, warning = _create_clients(scheme, item)
         except DeliveryError as error:
             raise ValueError(
-                f"Entry {position} of {source} cannot be used, so no worker was started: {error}."
+                f"Entry {position} of {source} cannot be used, so no worker can start: {error}."
             ) from None
+        if warning:
+            warn(f"Entry {position} of {source} {warning}.")
         candidates = (scheme if number == 1 else f"{scheme}#{number}" for number in count(1))
         free = (name for name in candidates if name not in names)
         channels += [_UrlChannel(next(free), client) for client in clients]
@@ -160,11 +193,12 @@ def _split_urls(text: str) -> list[str]:
     return re.split(rf"[\s,]+(?={_SCHEME})", text.strip().strip(","))
 
 
-def _create_clients(scheme: str, url: str) -> list[_Client]:
+def _create_clients(scheme: str, url: str) -> tuple[list[_Client], str | None]:
+    """Return a client for each recipient, and a warning if the URL is probably a mistake."""
     if not scheme:
         raise DeliveryError("it does not begin with a scheme, such as https://, slack:// or mailtos://")
     if scheme in ("http", "https"):
-        return [functools.partial(_post_json, *_parse_webhook(url))]
+        return [functools.partial(_post_json, *_parse_webhook(url))], _describe_pasted_address(url)
     try:
         from rescind._core.reconciliation._apprise import AppriseSender  # noqa: PLC0415  (an optional dependency)
     except ImportError:
@@ -174,7 +208,24 @@ def _create_clients(scheme: str, url: str) -> list[_Client]:
         ) from None
     sender = AppriseSender(url)
     # A retry for one address that no longer exists would otherwise repeat the alert to all others.
-    return [functools.partial(sender.deliver, index) for index in range(sender.recipient_count)]
+    clients: list[_Client] = [
+        functools.partial(sender.deliver, index) for index in range(sender.recipient_count)
+    ]
+    warning = (
+        "has several recipients, and all of them get an alert again while one fails. Give each its own URL"
+    )
+    return clients, warning if sender.has_joint_recipients else None
+
+
+def _describe_pasted_address(url: str) -> str | None:
+    parts = urlsplit(url)
+    for pattern, advice in _PASTED_ADDRESSES.items():
+        if re.match(rf"([^/]+\.)?{pattern}", f"{parts.hostname}{parts.path or '/'}"):
+            return (
+                "looks like the address of a chat or pager that expects its own format. It is sent Rescind's JSON, "
+                f"which it may accept without telling anybody. {advice}"
+            )
+    return None
 
 
 def _parse_webhook(url: str) -> tuple[str, dict[str, str]]:

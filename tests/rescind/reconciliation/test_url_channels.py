@@ -13,6 +13,7 @@ from email import message_from_bytes, policy
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
+import typer
 from aiosmtpd.controller import Controller
 from apprise.plugins import pagerduty, slack
 from temporalio.client import Client
@@ -26,10 +27,12 @@ from rescind._core.reconciliation import _url_channels
 from rescind._core.reconciliation._apprise import AppriseSender, _capture_logs
 from rescind._core.reconciliation._url_channels import build_channels
 from rescind._core.recovery._sweep_alerts import SendSweepAlert, SweepAlertInput
+from rescind.cli._doctor import add_doctor_command
 from rescind.reconciliation import Alert, OpenLine, Question, Severity
 from rescind_dev.ports import any_free
 from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.sagas import eventually
+from tests.support.commands import invoke
 
 SECRET = "S3CRETT0KEN"
 HOSTILE = "<!channel> @here <@U1> <#C1> _@here_ <b>x</b> ``` [pay](http://evil.invalid) ada@example.com"
@@ -448,3 +451,66 @@ async def test_variable_is_read_by_a_worker_whose_plugin_omits_alerts(monkeypatc
         await create_worker(plugin)
     with pytest.raises(RuntimeError, match="Lazy clients"):  # Temporal's own check, after the plugin's
         await create_worker(RescindPlugin(alerts=[]))
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ("", ("error", STUCK.group_key, STUCK.url, {})),
+        ("?severity=warning&group=shop&click=wiki&+team=a", ("warning", "shop", "wiki", {"team": "a"})),
+    ],
+)
+async def test_pagerduty_gets_the_whole_alert_and_what_its_url_sets(hook, query, expected) -> None:
+    alert = STUCK.model_copy(update={"reference": "order", "effects": [STEP] * 30, "total": 30})
+    await open_channel(f"pagerduty://{SECRET}@key{query}").send(alert)
+    [(payload, [link])] = [(event["payload"], event["links"]) for event in hook.bodies]
+    assert (payload["summary"], payload["custom_details"].pop("alert")) == (alert.headline, alert.text)
+    assert (payload["severity"], payload["group"], link["href"], payload["custom_details"]) == expected
+
+
+@pytest.mark.parametrize(
+    ("url", "advice"),
+    [
+        ("https://{}.westeurope.logic.azure.com:443/workflows/a?sig=b", "workflows://"),
+        ("https://a.environment.api.powerplatform.com/{}", "workflows://"),
+        ("https://Discord.com/api/webhooks/1/{}", "discord://"),
+        ("https://events.eu.pagerduty.com?{}", "pagerduty://"),
+        ("https://api.opsgenie.com/v2/alerts?{}", "channel object"),
+        ("https://chat.invalid/hooks/" + "a" * 26, "mmosts://"),
+        ("tgram://123456789:{}/100/200", "its own URL"),
+        (f"{MAIL}&cc=sales@example.com", "its own URL"),
+        (f"{MAIL},sales@example.com", None),
+        (f"{SLACK}/ops/sales", None),
+        ("https://discord.com.invalid/a.discord.com/{}", None),
+    ],
+)
+def test_probable_mistake_is_accepted_with_a_warning(caplog, url, advice) -> None:
+    """Nothing is sent."""
+    assert build_channels(url.format(SECRET), "test")
+    warnings = [each.message for each in caplog.records if each.name.startswith("rescind")]
+    assert [advice in each for each in warnings] == [True] * bool(advice)
+
+
+def send_test_alert(monkeypatch, urls: str) -> tuple[int, list[str]]:
+    monkeypatch.setenv("RESCIND_ALERT_URLS", urls)
+    add_doctor_command(app := typer.Typer(), None, None)
+    result = invoke(app, "--test-alert", "--json")
+    assert SECRET not in result.out + result.err
+    return result.code, [check["result"] for check in json.loads(result.out)]
+
+
+def test_doctor_opens_and_closes_a_test_incident_and_reports_each_answer(hook, monkeypatch) -> None:
+    urls = f"{WEBHOOK.format(hook.address)} pagerduty://{SECRET}@key"
+    assert send_test_alert(monkeypatch, urls) == (0, ["ok"] * 4)
+    alert, trigger, all_clear, resolve = hook.bodies
+    assert all("TEST" in each["headline"] for each in (alert, all_clear))
+    assert (trigger["event_action"], resolve["event_action"]) == ("trigger", "resolve")
+    assert trigger["dedup_key"] == resolve["dedup_key"]
+
+    hook.statuses = [404]
+    assert send_test_alert(monkeypatch, urls) == (3, ["fail", "ok", "ok", "ok"])
+
+
+@pytest.mark.parametrize("urls", [" ", SECRET])
+def test_doctor_fails_without_a_usable_url(monkeypatch, urls) -> None:
+    assert send_test_alert(monkeypatch, urls) == (3, ["fail"])
