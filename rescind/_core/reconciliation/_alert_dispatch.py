@@ -8,22 +8,36 @@ from collections.abc import Awaitable, Callable
 from datetime import timedelta
 
 from temporalio import exceptions, workflow
-from temporalio.common import RetryPolicy
-from temporalio.exceptions import ActivityError, TimeoutType, is_cancelled_exception
+from temporalio.common import RetryPolicy, WorkflowIDReusePolicy
+from temporalio.exceptions import (
+    ActivityError,
+    ApplicationError,
+    TimeoutType,
+    WorkflowAlreadyStartedError,
+    is_cancelled_exception,
+)
+from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
 
 from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import get_cause_message
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._tool_names import format_tool_name
+from rescind._core.protocol._formatting import escape_markdown
 from rescind._core.protocol._keys import parse_saga_id, provider_key
-from rescind._core.protocol._payloads import ActivitySpec
-from rescind._core.protocol._system_workflows import ReconcileInput, ReconciliationProgress
+from rescind._core.protocol._payloads import ActivitySpec, truncate_summary
+from rescind._core.protocol._system_workflows import (
+    ReconcileInput,
+    ReconciliationProgress,
+    make_system_workflow_id,
+)
 from rescind._core.reconciliation._alert_advice import format_alert_action
 from rescind._core.reconciliation._alerts import (
+    LATE,
     MAX_ALERT_ITEMS,
     Alert,
     OpenLine,
     Severity,
+    choose_final_limit,
     redact_alert,
 )
 from rescind._core.reconciliation._payloads import (
@@ -33,7 +47,12 @@ from rescind._core.reconciliation._payloads import (
 )
 from rescind._core.saga._patches import Patch
 
+SEND_ALERT_WORKFLOW = "rescind.Ask"
+
 _CHANNEL_NUMBER = re.compile(r"#\d+$")
+
+_DOUBLED_TYPE = re.compile(r"(?<!\S)([^:]+: )\1")
+"""The ledger stores an error's type before its text, with which the text of an `ApplicationError` also begins."""
 
 _AlertSender = Callable[[str, Alert, timedelta], Awaitable[None]]
 
@@ -52,6 +71,39 @@ SEND_ALERT_ACTIVITY: ActivitySpec[SendAlertInput, None] = ActivitySpec(
     start_to_close=timedelta(seconds=30),
     retry_policy=RetryPolicy(initial_interval=timedelta(seconds=1), maximum_interval=timedelta(minutes=1)),
 )
+
+
+class SweepAlertInput(FrozenModel):
+    """An alert, its channels, how long to retry each, and the queue of the workers that have them, if that matters."""
+
+    alert: Alert
+    channels: list[str]
+    limit: timedelta
+    task_queue: str | None = None
+
+
+async def start_alert_workflow(params: SweepAlertInput, workflow_id: str) -> bool:
+    """Start a workflow that sends the alert and outlives this one. Return False if it must wait for the previous one.
+
+    An alert has everything that is open, so it replaces a message that a failing channel is still retrying under this
+    ID. An all-clear waits instead, because an attempt that is still running could otherwise open the incident again.
+    """
+    policy = WorkflowIDReusePolicy
+    try:
+        await workflow.start_child_workflow(
+            SEND_ALERT_WORKFLOW,
+            params,
+            id=workflow_id,
+            parent_close_policy=ParentClosePolicy.ABANDON,
+            cancellation_type=ChildWorkflowCancellationType.ABANDON,
+            id_reuse_policy=policy.TERMINATE_IF_RUNNING if params.alert.number else policy.ALLOW_DUPLICATE,
+            # After a change of the codec no worker could finish it, and it would block all later alerts.
+            execution_timeout=params.limit + TIMINGS.worker_wait,
+            static_summary=truncate_summary(escape_markdown(params.alert.headline)),
+        )
+    except WorkflowAlreadyStartedError:
+        return False
+    return True
 
 
 class AlertDispatcher:
@@ -90,23 +142,31 @@ class AlertDispatcher:
             self.was_interrupted |= any(task.cancelled() for task in pending)
         self._busy_channels.clear()
 
-    async def send_all_clear(self, status: ReconciliationStatus, has_news: Callable[[], bool]) -> None:
+    async def send_all_clear(
+        self, status: ReconciliationStatus, has_news: Callable[[], bool], queue: str | None = None
+    ) -> None:
         """Notify the channels that received an alert that no step is unresolved, and of any disputed ones.
 
         Once the saga `has_news`, a failing channel is not waited for, because the others may need the next alert.
+        After `Pace.alert_for`, another workflow retries the channel on `queue`, so that this one can end.
         """
         alert = self._build_alert(status, 0)
-        deliveries = [
-            asyncio.create_task(self._send_to_channel(name, status, alert))
-            for name in status.channels
-            if self._was_told(name)
-        ]
+        channels = [name for name in status.channels if self._was_told(name)]
+        deliveries = [asyncio.create_task(self._send_to_channel(name, status, alert)) for name in channels]
         watcher = asyncio.create_task(_cancel_after_news(deliveries, has_news))
         try:
-            await asyncio.gather(*deliveries)
+            failures = await asyncio.gather(*deliveries)
         finally:
             watcher.cancel()
         self._all_clears += 1
+        late = [LATE + name for name, can_retry in zip(channels, failures, strict=True) if can_retry]
+        if late and not has_news() and Patch.RETRY_ALL_CLEAR.is_active():
+            await start_alert_workflow(
+                SweepAlertInput(
+                    alert=alert, channels=late, limit=choose_final_limit(status.pace), task_queue=queue
+                ),
+                make_system_workflow_id(f"rescind-all-clear-{alert.key[-12:]}", self._params.saga),
+            )
 
     def _was_told(self, channel: str) -> bool:
         """URLs of one scheme are numbered, so removing a dead one renames those that follow it."""
@@ -121,13 +181,14 @@ class AlertDispatcher:
     ) -> None:
         await asyncio.gather(*(self._send_to_channel(channel, status, alert) for channel in channels))
 
-    async def _send_to_channel(self, channel: str, status: ReconciliationStatus, alert: Alert) -> None:
+    async def _send_to_channel(self, channel: str, status: ReconciliationStatus, alert: Alert) -> bool:
+        """Return True if the delivery has failed, and further attempts could succeed."""
         try:
             await self._send(channel, alert, status.pace.alert_for)
         except ActivityError as error:
             if is_cancelled_exception(error):
                 self.was_interrupted = True
-                return
+                return False
             self.delivery_errors[channel] = get_cause_message(error)
             workflow.logger.error(
                 f"alert {alert.key} was not delivered to {channel}: {get_cause_message(error)}"
@@ -138,13 +199,14 @@ class AlertDispatcher:
                 and error.cause.type is TimeoutType.START_TO_CLOSE
             )
             if not (is_unreported and Patch.ALERT_IDLE_CHANNELS.is_active()):
-                return
+                return not (isinstance(error.cause, ApplicationError) and error.cause.non_retryable)
         else:
             self.delivery_errors.pop(channel, None)
         finally:
             self._busy_channels.discard(channel)
         if channel not in self._progress.told:
             self._progress.told.append(channel)
+        return channel in self.delivery_errors
 
     def _build_alert(self, status: ReconciliationStatus, number: int) -> Alert:
         params = self._params
@@ -178,7 +240,7 @@ class AlertDispatcher:
         return redact_alert(alert) if status.is_encrypted else alert
 
 
-async def _cancel_after_news(deliveries: list[asyncio.Task[None]], has_news: Callable[[], bool]) -> None:
+async def _cancel_after_news(deliveries: list[asyncio.Task[bool]], has_news: Callable[[], bool]) -> None:
     await workflow.wait_condition(has_news)
     if not all(task.done() for task in deliveries) and Patch.ALERT_IDLE_CHANNELS.is_active():
         await workflow.sleep(TIMINGS.all_clear_grace_seconds, summary="let the all-clear arrive")
@@ -205,7 +267,7 @@ def _to_alert_line(saga: str, status: ReconciliationStatus, step: UnresolvedStep
         summary=step.summary,
         how=format_unresolved_cause(step),
         since=step.since,
-        known=step.known,
+        known=_DOUBLED_TYPE.sub(r"\1", step.known),
         result=step.result,
         compensation=step.compensation,
         to_do=format_alert_action(saga, status, step),

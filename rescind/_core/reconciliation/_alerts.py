@@ -27,6 +27,10 @@ MAX_ALERT_ITEMS = 30
 APPROVERS = "approvers/"
 """Precedes the name of a channel for approvers, so that no worker takes it for the operators' channel of that name."""
 
+LATE = "late-delivery/"
+"""Precedes a channel's name for a saga's last alert, once its reconciliation has ended. The worker must first check
+that the alert is still true. One of an earlier release would not, but knows no such channel and leaves it alone."""
+
 _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
 
 
@@ -110,14 +114,15 @@ class Alert(FrozenModel):
         number: The sequence number, from 1. The last alert has number 0. It is the all-clear, unless it has `effects`
             that are disputed or whose undo was not repeated.
         severity: The alert's severity.
-        reference: The saga's business reference, by default the workflow ID.
+        reference: The saga's business reference, by default the workflow ID. For sweep findings, it names the sweeper
+            and their kind.
         saga: `<workflow ID>/<first run ID>`, as accepted by the CLI. None for sweep findings.
         error: The provider's message for the error that failed the saga.
         failed_at: The step that failed.
         total: The number of unresolved steps or open findings.
         effects: The newest unresolved steps.
-        questions: The sweep findings, oldest first. With a `saga`, a finding that is sent once and has no all-clear,
-            unless it says that the saga is unfinished past its `pivot`.
+        questions: The newest sweep findings of one kind, oldest first. `text` begins with the newest. With a `saga`, a
+            finding that is sent once and has no all-clear, unless it says that the saga is unfinished past its `pivot`.
         closed: One line for each step that has been resolved.
         url: The saga's page in the console, or its start page for sweep findings. None without a console URL.
         status: The saga's status at the delivery. None for sweep findings, or if the ledger did not respond.
@@ -197,7 +202,7 @@ class Alert(FrozenModel):
             lines.append(f"Workflow: {quote_text(self.termination)}")
         if self.expires_at:
             lines.append(f"The wait expires at {self.expires_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC.")
-        texts = [each.text for each in self.effects] + [each.text for each in self.questions]
+        texts = [each.text for each in self.effects] + [each.text for each in reversed(self.questions)]
         items = [f"- {text}".split("\n") for text in texts]
         if len(items) == 1 and self.questions and self._summarize().endswith(f": {self.questions[0].what}"):
             del items[0][0]  # the headline has it
@@ -256,8 +261,8 @@ class AlertChannel(Protocol):
     """A destination for alerts. Implement this protocol and pass instances to the plugin.
 
     `send` runs in an activity on the application's worker, so it can use any client. If it raises, it is retried for
-    `Pace.alert_for`. A failed delivery is logged and blocks neither other channels nor the reconciliation. `send` may
-    be called more than once with the same `alert.key`.
+    `Pace.alert_for`, or for a day if no reminder follows the alert. A failed delivery is logged and blocks neither
+    other channels nor the reconciliation. `send` may be called more than once with the same `alert.key`.
     """
 
     @property
@@ -285,7 +290,8 @@ class Pace(FrozenModel, extra="forbid"):
         alert_every: The delay between alerts once `alerts` is exhausted.
         retries: The delays before the first automatic retry, the second, and so on.
         retry_every: The delay between retries once `retries` is exhausted.
-        alert_for: How long to retry the delivery of one alert on a failing channel.
+        alert_for: How long to retry the delivery of one alert on a failing channel. An all-clear, and an alert that
+            has no reminders, are retried for at least a day.
     """
 
     alerts: tuple[ScheduleDelay, ...] = (timedelta(minutes=15), timedelta(hours=1))
@@ -308,6 +314,11 @@ class Pace(FrozenModel, extra="forbid"):
         return self.retries[number - 1] if number <= len(self.retries) else self.retry_every
 
 
+def choose_final_limit(pace: Pace) -> timedelta:
+    """Return how long to retry a message that no reminder will repeat."""
+    return max(pace.alert_for, timedelta(days=1))
+
+
 @dataclass(frozen=True)
 class AlertConfig:
     """A worker's alert channels and schedule, and the URL of the console that its alerts link to."""
@@ -319,7 +330,7 @@ class AlertConfig:
 
     def find_channel(self, name: str) -> AlertChannel | None:
         """Return the channel for operators or approvers that has this name in a workflow's history."""
-        known = [(each.name, each) for each in self.channels]
+        known = [(prefix + each.name, each) for prefix in ("", LATE) for each in self.channels]
         known += [(APPROVERS + each.name, each) for each in self.approval_channels]
         return next((channel for each, channel in known if each == name), None)
 

@@ -13,8 +13,15 @@ from rescind._core.protocol._keys import parse_saga_id, provider_key
 from rescind._core.protocol._payloads import ActivitySpec, Notice, NoticeText
 from rescind._core.protocol._report import format_undone_result
 from rescind._core.protocol._system_workflows import NOTIFY_WORKFLOW, SEND_NOW_SIGNAL, notice_id
-from rescind._core.reconciliation._alerts import Alert, AlertConfig, Severity, SweepFinding
-from rescind._core.recovery._sweep_alerts import SweepAlertInput, add_show_command, send_to_channels
+from rescind._core.reconciliation._alert_dispatch import SweepAlertInput
+from rescind._core.reconciliation._alerts import (
+    Alert,
+    AlertConfig,
+    Severity,
+    SweepFinding,
+    choose_final_limit,
+)
+from rescind._core.recovery._sweep_alerts import add_show_command, send_to_channels
 from rescind._core.saga._scheduling import StepQueues, start_internal_activity
 from rescind._core.worker._runtime import WorkerRuntime
 
@@ -85,7 +92,7 @@ async def build_notice_alert(
         return SweepAlertInput(alert=alert, channels=[], limit=alerting.pace.alert_for)
     activity.logger.log(logging.WARNING if severity is Severity.LOW else logging.ERROR, alert.text)
     channels = [channel.name for channel in alerting.channels]
-    return SweepAlertInput(alert=alert, channels=channels, limit=alerting.pace.alert_for)
+    return SweepAlertInput(alert=alert, channels=channels, limit=choose_final_limit(alerting.pace))
 
 
 def _describe_notice(notice: Notice) -> SweepFinding:

@@ -25,7 +25,14 @@ from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._formatting import quote_text
 from rescind._core.protocol._states import SagaState
 from rescind._core.protocol._system_workflows import reconciliation_id, undo_id
-from rescind._core.reconciliation._alerts import AlertConfig, SweepFinding, redact_alert
+from rescind._core.reconciliation._alert_dispatch import SweepAlertInput
+from rescind._core.reconciliation._alerts import (
+    Alert,
+    AlertConfig,
+    SweepFinding,
+    choose_final_limit,
+    redact_alert,
+)
 from rescind._core.recovery import _sweep_alerts
 from rescind._core.recovery._progress import ProgressCheck
 from rescind._core.recovery._sweep_workflow import SweepInput, SweepResult
@@ -116,6 +123,9 @@ class Sweeper:
         if self.params.is_count_unreadable:
             expected = await derive_expected_count(self.client, ledger, namespace_id)
             self.params = self.params.model_copy(update={"looks": expected})
+        if self.params.can_alert_by_kind and self.params.incidents is None:
+            incidents = await _sweep_alerts.recall_incidents(self.client, self.alerting.pace)
+            self.params = self.params.model_copy(update={"incidents": incidents})
         params = self.params
         try:
             self.sweep_count = await ledger.compare(namespace_id, params.looks, is_look=True)
@@ -355,19 +365,35 @@ class Sweeper:
         )
 
     def _add_alert_state(self, result: SweepResult, *, is_pass_complete: bool) -> SweepResult:
-        """Add the findings and any due alert to the result. The alert is always logged too."""
-        pace, previous, findings = self.alerting.pace, self.params.asking, self.tally.findings
-        sweeper = f"the sweeper of the namespace {self.client.namespace}"
-        merged = previous.merge_findings(findings, is_pass_complete=is_pass_complete)
-        alert_state, alert = merged.take_due_alert(previous, sweeper, pace)
-        if alert is not None:
-            alert = redact_alert(alert) if self.runtime.ledger.has_keys else alert
-            activity.logger.log(logging.ERROR if alert.number else logging.WARNING, alert.text)
-        channels = [channel.name for channel in self.alerting.channels]
+        """Add the findings and the due alerts to the result. The empty kind stands for the shared incident."""
+        params, findings = self.params, self.tally.findings
+        states, alerts = {"": params.asking, **(params.incidents or {})}, dict[str, SweepAlertInput]()
+        assigned = (
+            _sweep_alerts.assign_findings(findings, states) if params.can_alert_by_kind else {"": findings}
+        )
+        for kind, found in assigned.items():
+            # The incident's key is derived from this reference, also by an old worker that delivers the alert.
+            sweeper = f"the sweeper of the namespace {self.client.namespace}" + (kind and f" ({kind})")
+            previous = states.get(kind, _sweep_alerts.SweepAlertState())
+            merged = previous.merge_findings(found, is_pass_complete=is_pass_complete)
+            states[kind], alert = merged.take_due_alert(previous, sweeper, self.alerting.pace)
+            if alert:
+                alerts[kind] = self._log_and_address(alert)
+        incidents = {kind: state for kind, state in states.items() if kind and state.open}
         update = {
             "questions": [finding.text for finding in findings[:_MAX_LISTED_SAGAS]],
-            "asking": alert_state,
-            "ask": alert
-            and _sweep_alerts.SweepAlertInput(alert=alert, channels=channels, limit=pace.alert_for),
+            "asking": states[""],
+            "ask": alerts.pop("", None),
+            "incidents": incidents if params.can_alert_by_kind else None,
+            "alerts": alerts,
         }
         return result.model_copy(update=update)
+
+    def _log_and_address(self, alert: Alert) -> SweepAlertInput:
+        alert, pace = redact_alert(alert) if self.runtime.ledger.has_keys else alert, self.alerting.pace
+        activity.logger.log(logging.ERROR if alert.number else logging.WARNING, alert.text)
+        return SweepAlertInput(
+            alert=alert,
+            channels=[channel.name for channel in self.alerting.channels],
+            limit=pace.alert_for if alert.number else choose_final_limit(pace),
+        )

@@ -2,45 +2,58 @@
 
 Temporal hands a sweep's result to the next sweep, so open findings and reminder times need no other storage. A separate
 workflow sends the alerts, so that a slow channel cannot block sweeps.
+
+Each kind of finding has its own incident, because a pager tells nobody about additions to an acknowledged one. Up to
+0.8.0 all kinds shared an incident. A finding that such a release has reported stays there until it is resolved.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+import copy
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from pydantic import Field
 from temporalio import workflow
-from temporalio.common import WorkflowIDReusePolicy
-from temporalio.exceptions import ActivityError, WorkflowAlreadyStartedError
-from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
+from temporalio.client import Client
+from temporalio.exceptions import ActivityError
+from temporalio.service import RPCError
 
-from rescind._core._timings import TIMINGS
 from rescind._core.adapters._declines import format_stall_advice
 from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.contract._errors import get_cause_message, truncate_text
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._sentences import LAST_ERROR_PREFIX
+from rescind._core.encryption._config import get_workflow_converter
 from rescind._core.ledger._errors import LedgerBehind
-from rescind._core.protocol._formatting import escape_markdown, format_command, quote_text
+from rescind._core.protocol._formatting import format_command, quote_text
 from rescind._core.protocol._keys import provider_key
-from rescind._core.protocol._payloads import truncate_summary
+from rescind._core.protocol._payloads import ActivitySpec
 from rescind._core.protocol._pivot_advice import format_options, format_past_pivot, offer_show
 from rescind._core.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
-from rescind._core.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY, SendAlertInput
+from rescind._core.reconciliation._alert_dispatch import (
+    SEND_ALERT_ACTIVITY,
+    SEND_ALERT_WORKFLOW,
+    SendAlertInput,
+    SweepAlertInput,
+    start_alert_workflow,
+)
 from rescind._core.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, Pace, Severity, SweepFinding
 from rescind._core.recovery._claim_activity import format_duration
 from rescind._core.recovery._waits import Wait, WaitKind, WaitState
 from rescind._core.saga._scheduling import start_internal_activity
-
-_SWEEP_ALERT_WORKFLOW = "rescind.Ask"
+from rescind._core.worker._workflow_status import list_runs
 
 _SWEEP_ALERT_WORKFLOW_ID = "rescind-ask"
-"""A fixed ID, so that only one alert is sent at a time."""
+"""With the kind as a suffix, a fixed ID for each incident, so that only one of its alerts is sent at a time."""
+
+_RECALL_TIMEOUT_SECONDS = 10
 
 _MAX_OPEN_FINDINGS = 100
-"""Further findings are reported once earlier ones are resolved."""
+"""Further findings of a kind are reported once earlier ones are resolved."""
 
 _MAX_EXAMPLE_SAGAS = 3
 
@@ -50,18 +63,9 @@ _MAX_CAUSE_CHARS = 800
 """Each sweep's result carries all open findings."""
 
 
-class SweepAlertInput(FrozenModel):
-    """An alert, its channels, how long to retry each, and the queue of the workers that have them, if that matters."""
-
-    alert: Alert
-    channels: list[str]
-    limit: timedelta
-    task_queue: str | None = None
-
-
-@workflow.defn(name=_SWEEP_ALERT_WORKFLOW)
+@workflow.defn(name=SEND_ALERT_WORKFLOW)
 class SendSweepAlert:
-    """Sends one alert to every channel. A failed delivery is logged and covered by the next reminder."""
+    """Sends one alert to every channel. A channel that still fails at the time limit is logged."""
 
     @workflow.run
     async def run(self, params: SweepAlertInput) -> list[str]:
@@ -75,28 +79,58 @@ async def send_to_channels(params: SweepAlertInput, queue: str | None = None) ->
     return [channel for channel in failed if channel is not None]
 
 
-async def start_sweep_alert(params: SweepAlertInput) -> bool:
-    """Start the alert workflow without awaiting it. Return False if the previous alert is still being sent.
+async def start_sweep_alert(params: SweepAlertInput, kind: str = "") -> bool:
+    """Start sending a kind's or the shared incident's alert. Return False if it must wait for the previous one."""
+    return await start_alert_workflow(params, _SWEEP_ALERT_WORKFLOW_ID + (kind and f"-{kind}"))
 
-    An alert has every open finding, so it replaces one that a failing channel is still retrying. An all-clear waits
-    instead, because an attempt that is still running could otherwise open the incident again.
+
+async def recall_incidents(client: Client, pace: Pace) -> dict[str, SweepAlertState]:
+    """Rebuild each kind's state from its last alert, as far as Temporal can list and the codec can decode those.
+
+    During a rolling upgrade, a sweep on an old worker drops that state, and the open incidents would get no all-clear.
     """
-    policy = WorkflowIDReusePolicy
-    try:
-        await workflow.start_child_workflow(
-            _SWEEP_ALERT_WORKFLOW,
-            params,
-            id=_SWEEP_ALERT_WORKFLOW_ID,
-            parent_close_policy=ParentClosePolicy.ABANDON,
-            cancellation_type=ChildWorkflowCancellationType.ABANDON,
-            id_reuse_policy=policy.TERMINATE_IF_RUNNING if params.alert.number else policy.ALLOW_DUPLICATE,
-            # After a change of the codec no worker could finish it, and it would block all later alerts.
-            execution_timeout=params.limit + TIMINGS.worker_wait,
-            static_summary=truncate_summary(escape_markdown(params.alert.headline)),
-        )
-    except WorkflowAlreadyStartedError:
-        return False
-    return True
+    prefix, incidents = f"{_SWEEP_ALERT_WORKFLOW_ID}-", dict[str, SweepAlertState]()
+    query = f"WorkflowType = '{SEND_ALERT_WORKFLOW}' AND WorkflowId STARTS_WITH '{prefix}'"
+    with suppress(RPCError, TimeoutError):
+        async with asyncio.timeout(_RECALL_TIMEOUT_SECONDS):
+            for name in {run.execution.workflow_id async for run in list_runs(client, query)}:
+                with suppress(Exception):  # an application's codec can raise anything
+                    start = await anext(client.get_workflow_handle(name).fetch_history_events())
+                    payloads = start.workflow_execution_started_event_attributes.input.payloads
+                    [sent] = await get_workflow_converter(client, name).decode(payloads, [SweepAlertInput])
+                    if number := sent.alert.number:
+                        incidents[name.removeprefix(prefix)] = SweepAlertState(
+                            open=sent.alert.questions,
+                            alerts=number,
+                            next_alert=start.event_time.ToDatetime(UTC) + pace.before_alert(number),
+                        )
+    return incidents
+
+
+def assign_findings(
+    findings: Iterable[SweepFinding], incidents: Mapping[str, SweepAlertState]
+) -> dict[str, list[SweepFinding]]:
+    """Return each incident's findings. A finding stays where it was reported, and a new one goes to its kind."""
+    known = {kind: {each.key for each in state.open} for kind, state in incidents.items()}
+    assigned: dict[str, list[SweepFinding]] = {kind: [] for kind in incidents}
+    for finding in findings:
+        kinds = [kind for kind, keys in known.items() if finding.key in keys]
+        for kind in kinds or [finding.key.partition("/")[0]]:
+            assigned.setdefault(kind, []).append(finding)
+    return assigned
+
+
+def _choose_activity(params: SweepAlertInput) -> ActivitySpec[SendAlertInput, None]:
+    """Let the intervals grow to an hour if a message is retried for a day, because it has no reminders.
+
+    An attempt that fails for one recipient of an email still reaches the others. They get about 40 copies, not 1,400.
+    """
+    spec = copy.copy(SEND_ALERT_ACTIVITY)
+    has_reminders = params.alert.number and not params.alert.saga
+    if not has_reminders and params.limit > timedelta(minutes=24):
+        longest = min(params.limit, timedelta(days=1)) / 24
+        spec.retry_policy = replace(spec.retry_policy, backoff_coefficient=1.5, maximum_interval=longest)
+    return spec
 
 
 async def _send_to_channel(params: SweepAlertInput, channel: str, queue: str | None) -> str | None:
@@ -104,7 +138,7 @@ async def _send_to_channel(params: SweepAlertInput, channel: str, queue: str | N
         alert = SendAlertInput(channel=channel, alert=params.alert)
         summary = f"alert {channel}: {params.alert.headline}"
         await start_internal_activity(
-            SEND_ALERT_ACTIVITY,
+            _choose_activity(params),
             alert,
             f"alert/{channel}",
             summary,
@@ -119,7 +153,7 @@ async def _send_to_channel(params: SweepAlertInput, channel: str, queue: str | N
 
 
 class SweepAlertState(FrozenModel):
-    """Alert state that the schedule carries from one sweep to the next.
+    """The state of one incident, which the schedule carries from one sweep to the next.
 
     Attributes:
         open: Open findings, oldest first. A finding closes when a full pass over the sagas no longer reports it.
@@ -179,7 +213,7 @@ class SweepAlertState(FrozenModel):
             group_key=f"sweep/{oldest.key.partition('/')[0]}",
             total=len(self.open),
             questions=[
-                add_show_command(each, each.key.partition("/")[2]) for each in self.open[:MAX_ALERT_ITEMS]
+                add_show_command(each, each.key.partition("/")[2]) for each in self.open[-MAX_ALERT_ITEMS:]
             ],
         )
 

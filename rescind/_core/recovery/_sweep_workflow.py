@@ -32,8 +32,9 @@ from rescind._core.encryption._config import get_workflow_converter, require_key
 from rescind._core.encryption._keys import EncryptionError, StrictKeyRing, make_missing_key_error
 from rescind._core.protocol._payloads import ActivitySpec
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
+from rescind._core.reconciliation._alert_dispatch import SweepAlertInput
 from rescind._core.recovery._history import parse_or_none, read_run
-from rescind._core.recovery._sweep_alerts import SweepAlertInput, SweepAlertState, start_sweep_alert
+from rescind._core.recovery._sweep_alerts import SweepAlertState, start_sweep_alert
 from rescind._core.saga._scheduling import start_internal_activity
 from rescind._core.worker._start_recovery import DEFAULT_GRACE
 
@@ -99,7 +100,9 @@ class SweepInput(FrozenModel):
         sweeping: The sweeper settings.
         after: The ID of the saga at which the previous sweep ran out of time.
         looks: The sweep count that Temporal recorded.
-        asking: The alert state from the previous sweep.
+        asking: The state of the shared incident of earlier releases, from the previous sweep.
+        incidents: The state of each kind's incident, or None if the previous sweep has not passed it on.
+        can_alert_by_kind: False if the workflow is of an earlier release, which sends only the shared incident's alert.
         quiet: The previous sweep, if it was idle and should be deleted.
         are_settings_unreadable: Whether another codec encoded the settings, so that `sweeping` is a placeholder.
         is_count_unreadable: Whether another codec encoded the previous sweep's result.
@@ -109,6 +112,8 @@ class SweepInput(FrozenModel):
     after: str
     looks: int | None = None
     asking: SweepAlertState = SweepAlertState()
+    incidents: dict[str, SweepAlertState] | None = None
+    can_alert_by_kind: bool = False
     quiet: IdleSweepRef | None = None
     are_settings_unreadable: bool = False
     is_count_unreadable: bool = False
@@ -128,8 +133,10 @@ class SweepResult(FrozenModel):
         reconciling: IDs of the sagas for which a missing reconciliation was started.
         stalled: IDs of the sagas whose workflow task keeps failing.
         questions: The text of each finding that needs an operator.
-        asking: The alert state for the next sweep.
-        ask: The alert that is due now, if any.
+        asking: The state of the shared incident of earlier releases, for the next sweep.
+        ask: That incident's alert, if one is due.
+        incidents: The state of each kind's open incident. None if an earlier release ran a part of the sweep.
+        alerts: The alerts that are due, by kind. Earlier releases' histories have none, and so replay unchanged.
         quiet: This sweep, if it was idle.
     """
 
@@ -145,12 +152,16 @@ class SweepResult(FrozenModel):
     questions: list[str] = Field(default=[])
     asking: SweepAlertState = SweepAlertState()
     ask: SweepAlertInput | None = None
+    incidents: dict[str, SweepAlertState] | None = None
+    alerts: dict[str, SweepAlertInput] = Field(default={})
     quiet: IdleSweepRef | None = None
 
     @property
     def is_idle(self) -> bool:
         """Whether the sweep started no recovery and has nothing to report."""
-        return not (self.undoing or self.reconciling or self.stalled or self.questions or self.ask)
+        return not (
+            self.undoing or self.reconciling or self.stalled or self.questions or self.ask or self.alerts
+        )
 
 
 SWEEP_ACTIVITY = ActivitySpec(
@@ -179,15 +190,28 @@ class SweepWorkflow:
             after=last.next_after,
             looks=last.looks or None,
             asking=last.asking,
+            incidents=last.incidents,
+            can_alert_by_kind=True,
             quiet=last.quiet,
             are_settings_unreadable=sweeping is None,
             is_count_unreadable=decoded is None and workflow.has_last_completion_result(),
         )
         summary = "check the workflow of each open saga"
         result = await start_internal_activity(SWEEP_ACTIVITY, params, "sweep", summary)
-        if result.ask is None or not result.ask.channels or await start_sweep_alert(result.ask):
-            return result
-        return result.model_copy(update={"asking": result.asking.mark_undelivered(last.asking)})
+        if result.ask and result.ask.channels and not await start_sweep_alert(result.ask):
+            result = result.model_copy(update={"asking": result.asking.mark_undelivered(last.asking)})
+        for kind, alert in sorted(result.alerts.items()):
+            if alert.channels and not await start_sweep_alert(alert, kind):
+                result = _mark_undelivered(result, last, kind)
+        return result
+
+
+def _mark_undelivered(result: SweepResult, last: SweepResult, kind: str) -> SweepResult:
+    """Make the next sweep send a kind's alert again. If the activity had to recall its state, the next one must too."""
+    state = (result.incidents or {}).get(kind) or (last.incidents or {}).get(kind)
+    if state is None or result.incidents is None:
+        return result.model_copy(update={"incidents": None})
+    return result.model_copy(update={"incidents": result.incidents | {kind: state.mark_undelivered(state)}})
 
 
 async def keep_sweeping(client: Client, sweeping: Sweeping) -> None:

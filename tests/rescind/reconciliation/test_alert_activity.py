@@ -2,6 +2,9 @@
 
 import asyncio
 import threading
+from contextlib import nullcontext
+from dataclasses import replace
+from datetime import timedelta
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -23,7 +26,7 @@ from rescind._core.reconciliation._url_channels import (
     send_to_channel,
 )
 from tests.rescind.reconciliation.pager import Pager
-from tests.rescind.reconciliation.test_alerts import FINDING, build_alert
+from tests.rescind.reconciliation.test_alerts import DISPUTED, FINDING, build_alert
 
 ALERT, ALL_CLEAR = build_alert(questions=[FINDING]), build_alert(number=0)
 OUTAGE = RPCError("down", RPCStatusCode.UNAVAILABLE, b"")
@@ -127,3 +130,38 @@ async def test_hanging_server_takes_sixteen_threads_of_its_own_and_gets_no_late_
         await hanging
     channel._threads.shutdown()
     assert ["https" in name for name in threads] == [True] * 16
+
+
+DISPUTE = build_alert(number=0, effects=[DISPUTED])
+
+LATE_DELIVERIES = {
+    "the saga is still resolved": (ALL_CLEAR, Mock(total=0, has_stopped=False), "sent"),
+    "the saga was purged": (ALL_CLEAR, None, "sent"),
+    "another step is stuck": (ALL_CLEAR, Mock(total=1, has_stopped=False), "retried"),
+    "the saga is unfinished": (ALL_CLEAR, Mock(total=0, has_stopped=True), "retried"),
+    "the ledger is down": (ALL_CLEAR, LedgerError("down"), "retried"),
+    "a dispute remains": (DISPUTE, Mock(total=1, has_stopped=False), "sent"),
+    "a dispute was settled": (DISPUTE, Mock(total=0, has_stopped=False), "dropped"),
+}
+
+
+@pytest.mark.parametrize(("alert", "saga", "outcome"), LATE_DELIVERIES.values(), ids=LATE_DELIVERIES)
+async def test_late_message_is_sent_only_while_it_is_true(monkeypatch, alert, saga, outcome) -> None:
+    monkeypatch.setattr(_activities, "add_current_facts", AsyncMock(return_value=alert))
+    monkeypatch.setattr(_activities, "get_client", Mock())
+    runtime, pager = Mock(ledger=AsyncMock(open_effects=AsyncMock(side_effect=[saga]))), Pager()
+    params = SendAlertInput(channel="late-delivery/pager", alert=alert)
+    with pytest.raises((ApplicationError, LedgerError)) if outcome == "retried" else nullcontext():
+        await _activities._deliver_alert(runtime, AlertConfig((pager,)), params)
+    assert pager.alerts == [alert] * (outcome == "sent")
+
+
+@pytest.mark.parametrize(("minutes", "is_obeyed"), [(9, True), (11, False)])
+async def test_server_cannot_ask_for_a_retry_every_second_all_day(minutes, is_obeyed) -> None:
+    channel = _UrlChannel("https", Mock(side_effect=DeliveryError("HTTP 503", timedelta(seconds=1))))
+    environment = ActivityEnvironment()
+    now = environment.info.scheduled_time + timedelta(minutes=minutes)
+    environment.info = replace(environment.info, started_time=now)
+    with pytest.raises(ApplicationError) as raised:
+        await environment.run(channel.send, ALERT)
+    assert bool(raised.value.next_retry_delay) == is_obeyed

@@ -66,6 +66,7 @@ class Run:
         self.failures: dict[str, Exception] = {}
         self.timers: dict[float, asyncio.Future] = {}
         self.markers: list[str] = []
+        self.children: list[_alert_dispatch.SweepAlertInput] = []
         self.first_run, self.is_patched, self.has_news = "first", True, False
         self.time = datetime(2026, 1, 1, tzinfo=UTC)
         self.restart()
@@ -87,6 +88,9 @@ class Run:
     async def wait_condition(self, condition) -> None:
         while not condition():  # noqa: ASYNC110
             await asyncio.sleep(0)
+
+    async def start_child_workflow(self, _name, params, **_) -> None:
+        self.children.append(params)
 
     async def sleep(self, seconds: float, **_) -> None:
         await self.timers.setdefault(seconds, asyncio.Future())
@@ -410,3 +414,32 @@ async def test_reconciliation_ends_a_pending_alert_before_its_all_clear(run: Run
     observe(reconciler, RESOLVED)
     await reconciler.close(lambda: False)
     assert run.list_numbers("chat") == run.list_numbers("pager") == [1, 0]
+
+
+@pytest.mark.parametrize(
+    ("failure", "is_retried"),
+    [
+        (DOWN, True),
+        (timeout(TimeoutType.START_TO_CLOSE), True),
+        (None, False),
+        (CANCELLED, False),
+        (ApplicationError("never", non_retryable=True), False),
+    ],
+)
+async def test_failed_all_clear_is_left_to_another_workflow_for_a_day(
+    run: Run, reconciler, failure, is_retried
+) -> None:
+    reconciler.alert_if_due()
+    await run_until_blocked()
+    run.failures["chat"] = failure
+    observe(reconciler, RESOLVED)
+    await reconciler.close(lambda: False)
+    expected = (run.sent[-1][1], ["late-delivery/chat"], timedelta(days=1), "orders")
+    assert [(each.alert, each.channels, each.limit, each.task_queue) for each in run.children] == [
+        expected
+    ] * is_retried
+
+
+async def test_alert_names_the_type_of_an_error_once(run: Run) -> None:
+    alert = await run.alert(1, status(step(known="Closed: Closed: the carrier is closed")))
+    assert alert.effects[0].known == "Closed: the carrier is closed"

@@ -144,3 +144,7 @@ async def test_applications_workers_send_the_notice_unless_they_have_gone(run, q
     for channel in ("chat", "pager"):
         assert (await run.end(f"alert/{channel}", None)).alert == built.alert
     assert task.result() == []
+
+
+async def test_notice_is_retried_for_a_day_by_default():
+    assert (await build_notice_alert(None, RESULTS, AlertConfig())).limit == DAY

@@ -1,13 +1,14 @@
 """How a sweep's findings become an alert, and what one sweep passes to the next."""
 
+from datetime import timedelta
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from rescind._core.reconciliation._alerts import AlertConfig
-from rescind._core.recovery import _sweep_workflow
+from rescind._core.recovery import _sweep_alerts, _sweep_workflow
 from rescind._core.recovery._sweep_activity import Sweeper
-from rescind._core.recovery._sweep_alerts import sweep_error_finding
+from rescind._core.recovery._sweep_alerts import sealed_orphan_finding, sweep_error_finding
 from rescind._core.recovery._sweep_workflow import SweepInput, SweepResult, SweepWorkflow
 from rescind.recovery import Sweeping
 from tests.rescind.reconciliation.pager import Pager
@@ -42,6 +43,7 @@ def run_workflow(monkeypatch):
         result = await SweepWorkflow().run(Sweeping())
         return result, inputs[0], start.call_args.args[0].alert.number if start.called else None
 
+    monkeypatch.setattr(_sweep_alerts, "recall_incidents", AsyncMock(return_value={}))
     return run
 
 
@@ -84,3 +86,35 @@ async def test_undelivered_alert_loses_neither_the_cursor_nor_the_count(run_work
     last, _, _ = await run_workflow(SweepResult(), FINDING, can_start=False, cursor="order")
     _, params, _ = await run_workflow(last)
     assert (params.after, params.looks) == ("order", 7)
+
+
+async def test_each_kind_has_its_own_incident_and_all_clear(run_workflow):
+    old = [sealed_orphan_finding(f"{number}/run") for number in range(120)]
+    first, _, _ = await run_workflow(SweepResult(), *old)
+    second, _, _ = await run_workflow(first, *old, FINDING)
+    third, _, _ = await run_workflow(second, *old)
+
+    [earlier], [opened], [closed] = (each.alerts.values() for each in (first, second, third))
+    assert earlier.alert.incident_key != opened.alert.incident_key == closed.alert.incident_key
+    assert (opened.alert.total, opened.alert.group_key) == (1, "sweep/not-looked-at")
+    assert (closed.alert.is_all_clear, closed.limit) == (True, timedelta(days=1))
+    assert [*third.incidents] == ["sealed-and-gone"]
+
+
+async def test_incident_of_an_earlier_release_takes_no_new_finding_and_is_closed(run_workflow):
+    before = await sweep(SweepInput(sweeping=Sweeping(), after=""), [FINDING])
+    new = sweep_error_finding("new/run", "")
+    upgraded, _, _ = await run_workflow(before, FINDING, new)
+    resolved, _, _ = await run_workflow(upgraded, new)
+
+    assert (upgraded.ask, upgraded.alerts["not-looked-at"].alert.total, resolved.alerts) == (None, 1, {})
+    assert resolved.ask.alert.is_all_clear
+    assert resolved.ask.alert.reference == "the sweeper of the namespace default"  # which determines its key
+
+
+async def test_all_clear_of_a_recalled_incident_is_repeated_if_it_cannot_start(run_workflow):
+    _sweep_alerts.recall_incidents.return_value = (await run_workflow(SweepResult(), FINDING))[0].incidents
+    last = SweepResult()
+    for can_start, expected in ((False, 0), (True, 0), (True, None)):
+        last, _, number = await run_workflow(last, can_start=can_start)
+        assert number == expected

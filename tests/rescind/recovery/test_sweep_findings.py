@@ -12,6 +12,7 @@ from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
 
 from rescind._core.ledger._errors import LedgerBehind
 from rescind._core.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
+from rescind._core.reconciliation import _alert_dispatch
 from rescind._core.reconciliation._alerts import redact_alert
 from rescind._core.recovery import _sweep_alerts as alerts
 from rescind._core.recovery._sweep_alerts import SweepAlertInput, SweepAlertState
@@ -247,7 +248,7 @@ def build_input(number: int) -> SweepAlertInput:
 )
 async def test_alert_replaces_a_pending_one_but_an_all_clear_waits(monkeypatch, number, policy) -> None:
     start = AsyncMock(side_effect=[None, WorkflowAlreadyStartedError("rescind-ask", "rescind.Ask")])
-    monkeypatch.setattr(alerts, "workflow", Mock(start_child_workflow=start))
+    monkeypatch.setattr(_alert_dispatch, "workflow", Mock(start_child_workflow=start))
     params = build_input(number)
 
     assert [await alerts.start_sweep_alert(params) for _ in range(2)] == [True, False]
@@ -277,3 +278,19 @@ async def test_failing_channel_is_reported_and_the_next_still_gets_the_alert(mon
     monkeypatch.setattr(alerts, "workflow", Mock())
     monkeypatch.setattr(alerts, "start_internal_activity", start_activity)
     assert await alerts.SendSweepAlert().run(params) == ["chat"]
+
+
+def test_new_finding_comes_first_although_the_alert_was_full() -> None:
+    old = [stalled(number) for number in range(40)]
+    _, alert = sweep(sweep(EMPTY, *old)[0], stalled("new"), *old)
+    assert re.findall(r"rescind show (\w+)", alert.text)[:2] == ["new", "39"]
+
+
+@pytest.mark.parametrize(
+    ("number", "saga", "hours", "minutes"),
+    [(1, None, 24, 1), (0, None, 24, 60), (1, SAGA, 24, 60), (1, SAGA, 240, 60), (1, SAGA, 0.001, 1)],
+)
+def test_intervals_grow_to_an_hour_only_for_a_message_without_reminders(number, saga, hours, minutes) -> None:
+    alert = Alert(key="k", number=number, severity="high", reference="r", saga=saga)
+    spec = alerts._choose_activity(SweepAlertInput(alert=alert, channels=[], limit=timedelta(hours=hours)))
+    assert spec.retry_policy.maximum_interval == timedelta(minutes=minutes)
