@@ -190,7 +190,7 @@ class SweepWorkflow:
             after=last.next_after,
             looks=last.looks or None,
             asking=last.asking,
-            incidents=last.incidents,
+            incidents=last.incidents if decoded else {},
             can_alert_by_kind=True,
             quiet=last.quiet,
             are_settings_unreadable=sweeping is None,
