@@ -45,6 +45,8 @@ _USUAL_SUMMARY_VALUES, _MAX_SUMMARY_VALUES = 8, 20
 _MAX_READ_MEMBERS, _MAX_READ_FIELDS = 200, 2_000
 """How much of one object or list, and of the whole request, a summary chooses from."""
 
+_MAX_SEARCH_VALUES, _MAX_SEARCH_VALUE_CHARS = 8, 60
+
 _MAX_RESULT_FIELD_CHARS, _MAX_RESULT_CHARS = 200, 1_000
 
 _RESULT_BOOKKEEPING = ("changed", "rescind.version")
@@ -151,6 +153,18 @@ def format_result(result: JsonValue, sensitive: Collection[str], secrets: Collec
     ]
     text = " ".join([*pairs, *([] if is_complete and len(pairs) == len(leaves) else ["…"])])
     return truncate_text(text.removeprefix("value=") if len(pairs) == 1 else text, _MAX_RESULT_CHARS) or None
+
+
+def format_search_values(request: JsonValue, sensitive: Collection[str]) -> str:
+    """Return a request's least nested short values. Each is whole, because a search for half an ID finds nothing."""
+    leaves, _ = _list_leaves(request if isinstance(request, dict) else {}, sensitive)
+    secrets = set(find_secrets(request, sensitive))
+    pairs = [
+        f"{_shorten(leaf.path[-1].lstrip('.'), secrets)}={_shorten(leaf.value, secrets, _MAX_SEARCH_VALUE_CHARS)}"
+        for leaf in leaves
+        if leaf.value != MASK and 0 < len(str(leaf.value)) <= _MAX_SEARCH_VALUE_CHARS
+    ]
+    return " ".join(pairs[:_MAX_SEARCH_VALUES])
 
 
 def _omit_fields(

@@ -18,6 +18,7 @@ from rescind._core.protocol._formatting import (
     format_approver_count,
     format_hashed_summary,
     format_result,
+    format_search_values,
     format_step_summary,
     format_timeline_label,
     format_untracked_calls,
@@ -232,3 +233,9 @@ def test_undeclared_calls_are_named_or_counted(calls: str, end: str) -> None:
 
 def test_number_of_approvers_is_shown() -> None:
     assert [format_approver_count(number) for number in (1, 2)] == ["1 approver", "2 different approvers"]
+
+
+def test_search_values_are_nested_whole_and_not_sensitive():
+    reference = "order-" + "7" * 50
+    request = {"stay": {"hotel": "Grand", "ref": reference, "card": "4242424242", "wishes": "quiet " * 20}}
+    assert format_search_values(request, ["card"]) == f"hotel=Grand ref={reference}"

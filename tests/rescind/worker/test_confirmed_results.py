@@ -1,7 +1,6 @@
 """The result that an operator confirms must fit the activity's return type."""
 
 from dataclasses import dataclass
-from types import SimpleNamespace
 from typing import Any, Literal
 from uuid import uuid4
 
@@ -10,12 +9,8 @@ from pydantic import create_model
 from temporalio import activity
 
 from rescind import Result, undoable
-from rescind._core.contract._sensitive import MASK
-from rescind._core.ledger._results import Fenced
 from rescind._core.protocol._operator_input import returns_nothing
-from rescind._core.protocol._states import RecordState
 from rescind._core.worker._result_fields import is_missing_value, list_result_fields
-from rescind._core.worker._settle import _format_search
 
 
 @dataclass
@@ -70,10 +65,3 @@ def test_form_asks_for_changed_only_if_it_is_the_authors_own_field():
     booked, edited = create_model("Booked", __base__=Result, room=int), create_model("Edited", changed=str)
     assert [field.name for field in list_result_fields(declare(booked))] == ["room"]
     assert [field.name for field in list_result_fields(declare(edited))] == ["changed"]
-
-
-def test_operator_is_told_to_search_for_nested_arguments_but_no_sensitive_one():
-    request = {"stay": {"hotel": "Grand", "guest": "Ada", "card": "4242424242"}}
-    fenced = Fenced(RecordState.INTENDED, None, request, None, 0, origin={"undo": {"sensitive": ["card"]}})
-    step = SimpleNamespace(step="book#1", key="trip/run/book#1")
-    assert f"hotel=Grand guest=Ada card={MASK}." in _format_search(step, fenced, declare(Booking))
