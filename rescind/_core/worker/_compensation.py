@@ -300,6 +300,8 @@ class Compensation:
     def __init__(self, calls: UndoCalls, admission: UndoGo, receipt: Receipt[Any, Any]) -> None:
         self._calls, self._admission, self._receipt, self._tool = calls, admission, receipt, calls.tool
         self._stored = StepFacts.model_validate(admission.facts or {})
+        # An earlier attempt has recorded only that it saw an effect, and not which.
+        self._may_have_seen_another = self._stored.was_seen
         if self._stored.is_repeat_requested:  # the ledger dropped these facts when the step counted as undone
             self._stored = self._stored.model_copy(update={"was_seen": True, "may_be_half_undone": True})
         self._origin, fetched = parse_origin(admission.origin), get_activity_state().origin
@@ -390,12 +392,10 @@ class Compensation:
         tool, admission, origin, receipt = self._tool, self._admission, self._origin, self._receipt
         extra_attempts = max(0, len(admission.unproven) - admission.found)
         may_duplicate = origin.may_duplicate if origin else can_duplicate(tool, tool.repeats)
-        failures = CallFailures.model_validate((admission.facts or {}).get("call_failures") or {})
-        # A catch-all says that the earlier attempts had no effect. That stands until the lookup has seen something.
-        has_no_answer = sighting.finding is Finding.INCONCLUSIVE and not self._stored.was_seen
-        if has_no_answer and failures.are_all_listed(len(admission.unproven)):
-            may_duplicate = False
+        may_duplicate = may_duplicate and not self._believes_catch_all(sighting)
         found = sighting.result if isinstance(sighting.result, Applied) and not sighting.mismatch else None
+        identity = self._identify(found.result) if found else None
+        self._may_have_seen_another |= identity not in (None, self._own_identity)
         kind, unknown = get_step_kind(tool), self._stored.unknown_undo
         # What a lookup found before the call still counts after a deploy has removed that lookup.
         if tool.lookup is None and (before := parse_baseline(self._calls.before)) and not before.is_keyed:
@@ -449,9 +449,15 @@ class Compensation:
             is_blind=sighting.is_blind,
             may_be_right=sighting.is_blind and sighting.key_doubt is KeyDoubt.UNRECORDED,
             lacks_baseline=self._lacks_baseline(sighting),
-            identity=self._identify(found.result) if found else None,
+            identity=identity,
             reason=sighting.reason,
         )
+
+    def _believes_catch_all(self, sighting: Sighting) -> bool:
+        """Return whether a catch-all clears the earlier attempts, because the lookup has not shown a second effect."""
+        failures = CallFailures.model_validate((self._admission.facts or {}).get("call_failures") or {})
+        has_no_answer = sighting.finding is Finding.INCONCLUSIVE and not self._may_have_seen_another
+        return has_no_answer and failures.are_all_listed(len(self._admission.unproven))
 
     def _lacks_baseline(self, sighting: Sighting) -> bool:
         """Return whether a lookup that was expected to search by key finds a keyless call's effect in another way."""
