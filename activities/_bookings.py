@@ -150,7 +150,8 @@ class BookingClient:
         if cancelled is None or cancelled.status == "never":
             raise Conflict(
                 f"{self._name} has no record of the booking, although it keeps even cancelled ones. Nothing was "
-                f"cancelled. Check RESCIND_{self._setting.upper()} and retry"
+                "cancelled. If the booking's reference came from `confirm`, run `confirm` again with the right one. "
+                f"Otherwise check RESCIND_{self._setting.upper()} and retry"
             )
         if cancelled.status != "cancelled":
             raise Unreadable(

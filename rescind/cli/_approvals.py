@@ -30,7 +30,7 @@ from rescind._core.protocol._formatting import (
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._operator._connection import Server, ServerConnector
 from rescind._operator._errors import ExitCode, Stopped
-from rescind._operator._find_saga import get_short_name, is_named, open_ledger
+from rescind._operator._find_saga import find_saga, get_short_name, is_named, open_ledger
 from rescind._operator._mcp_changes import is_mcp_change, list_change_workflow_ids, run_upstream_worker
 from rescind._operator._submit import (
     MAX_REQUESTS_SEARCHED,
@@ -57,7 +57,7 @@ from rescind.cli._signing import sign_if_required
 from rescind.cli._step_decision import require_valid_utf8
 from rescind.cli._terminal import Text
 from rescind.identity import Statement
-from rescind.ledger import OpenGate
+from rescind.ledger import Ledger, OpenGate
 
 StepOption = Annotated[
     str | None, typer.Option(help="Step name from `approvals` or `unresolved`. Required if several wait.")
@@ -248,7 +248,7 @@ async def _submit_approval_decision(
 ) -> None:
     require_valid_utf8(fields)
     async with open_ledger(dsn) as ledger:
-        approval = _select_approval(await ledger.gates(limit=MAX_REQUESTS_SEARCHED), *saga)
+        approval = await _select_approval(ledger, *saga, command)
     step = get_pending_step_name(approval)
     decision: dict[str, JsonValue] = {"step": qualify_pending_step(approval), **fields}
     try:
@@ -316,22 +316,38 @@ async def _wait_for_decided_step(server: Server, dsn: str | None, approval: Open
                 await asyncio.sleep(_STEP_POLL_SECONDS)
 
 
-def _select_approval(pending: list[OpenGate], saga: str, step: str | None) -> OpenGate:
+async def _select_approval(ledger: Ledger, saga: str, step: str | None, command: str) -> OpenGate:
     """Return the only pending approval that matches `saga` and `step`, or raise `Stopped`."""
+    pending = await ledger.gates(limit=MAX_REQUESTS_SEARCHED)
     in_saga = [candidate for candidate in pending if _belongs_to_saga(candidate, saga)]
+    if not in_saga:
+        raise Stopped(await _explain_missing_request(ledger, saga, command), ExitCode.BAD_INPUT)
     matches = [candidate for candidate in in_saga if step in (None, get_pending_step_name(candidate))]
     if len(matches) == 1:
         return matches[0]
     if len({parse_saga_id(match.saga).key for match in matches}) > 1:
         sagas = ", ".join(dict.fromkeys(map(_get_approval_target, matches)))
         raise Stopped(f"Several sagas match. Nothing was sent. Name one of: {sagas}", ExitCode.BAD_INPUT)
-    names = ", ".join(get_pending_step_name(candidate) for candidate in in_saga) or "none"
+    names = ", ".join(get_pending_step_name(candidate) for candidate in in_saga)
     problem = (
         "Several steps match; choose with --step"
         if matches
         else f"{saga} has no such pending approval or failed step"
     )
     raise Stopped(f"{problem}. Nothing was sent. Waiting: {names}.", ExitCode.BAD_INPUT)
+
+
+async def _explain_missing_request(ledger: Ledger, saga: str, command: str) -> str:
+    with suppress(Stopped):  # `show` explains a purged saga, and a workflow that has several
+        if not await find_saga(ledger, saga, None):
+            return (
+                f"The ledger has no saga {saga!r}. Nothing was sent. Check the name, or start the workflow and wait "
+                f"until it asks for approval. To list the steps that wait: {format_command(command, 'approvals')}"
+            )
+    return (
+        f"No step of {saga} is waiting for approval. Nothing was sent. To see whether the step is still to come or "
+        f"already decided: {format_command(command, 'show', saga)}"
+    )
 
 
 def _belongs_to_saga(approval: OpenGate, identifier: str) -> bool:

@@ -73,7 +73,7 @@ def _report_unhandled_error(error: BaseException, *, is_command: bool) -> ExitCo
     if isinstance(cause := error.__cause__, ImportError) and cause.name == "RescindPlugin":
         typer.echo(str(cause), err=True)  # the sandbox's traceback would bury it
     elif is_command:
-        _print_crash_traceback()
+        _print_crash_traceback(error)
     else:
         traceback.print_exc()
         typer.echo(_STILL_RUNNING_MESSAGE, err=True)
@@ -83,11 +83,17 @@ def _report_unhandled_error(error: BaseException, *, is_command: bool) -> ExitCo
 _STILL_RUNNING_MESSAGE = "Any workflow that was started keeps running; `rescind list` shows its saga."
 
 
-def _print_crash_traceback() -> None:
+def _print_crash_traceback(error: BaseException) -> None:
+    """Assign no blame, because a command also runs the application's own code."""
+    advice = (
+        "Define or import that name. Typer and Temporal read annotations at run time, so import their types outside "
+        "`if TYPE_CHECKING:`."
+        if type(error) is NameError
+        else "Its traceback shows where it was raised."
+    )
     with suppress(OSError):
         traceback.print_exc()
         typer.echo(
-            "\nThis is a bug in the command, not in your input. Any saga that was started keeps running. Please "
-            "report the traceback above and the command that you ran.",
+            f"\nThe command stopped at the error above. {advice} Any saga that was started keeps running.",
             err=True,
         )

@@ -27,7 +27,7 @@ def read_input(path: Path, model: type[ModelT]) -> ModelT:
         Stopped: The file is unreadable or its content is invalid.
     """
     document = parse_input_file(path)
-    return _validate_input(document.plain, model, source=format_input_path(path), document=document)
+    return validate_input(document.plain, model, source=format_input_path(path), document=document)
 
 
 def parse_input_file(path: Path) -> parsing.Document:
@@ -54,7 +54,7 @@ def validate_workflow_input(plain: JsonValue, model: type[ModelT], *, source: st
     Raises:
         Stopped: The value is invalid. The message names `source` and lists the problems.
     """
-    return _validate_input(plain, model, source=source, document=None)
+    return validate_input(plain, model, source=source, document=None)
 
 
 def refuse_beside_file(context: typer.Context, *taken: str) -> None:
@@ -79,9 +79,10 @@ def refuse_beside_file(context: typer.Context, *taken: str) -> None:
         raise _build_bad_input_error(message)
 
 
-def _validate_input(
+def validate_input(
     data: JsonValue, model: type[ModelT], *, source: str, document: parsing.Document | None
 ) -> ModelT:
+    """Like `validate_workflow_input`, and name the line of each problem if the value comes from `document`."""
     typed = TypedInput(document)
     try:
         parsing.reject_lone_surrogates(data)

@@ -1,4 +1,4 @@
-"""Names the commands that suit a saga, after one that lacked its step or did not suit the saga's state."""
+"""Names the commands that suit a saga, after a run that needs an operator, or a decision that did not suit it."""
 
 from contextlib import suppress
 
@@ -8,7 +8,7 @@ from rescind._core.ledger._report import build_report_from_ledger, strip_namespa
 from rescind._core.ledger._views import SagaExcerpt
 from rescind._core.protocol._formatting import format_command
 from rescind._core.reconciliation._payloads import advise_on_step
-from rescind._operator._connection import ServerConnector, fetch_namespace_id
+from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import find_saga, get_short_name, open_ledger
 from rescind._operator._formatting import format_headline
@@ -56,6 +56,29 @@ async def format_next_commands(ledger: Ledger, view: SagaView, verb: Action | No
         lines += _describe_cases(excerpt, verb, command)
     return "\n".join(
         [*lines, "For all steps and choices, run:", f"  {format_command(command, 'show', name)}"]
+    )
+
+
+async def format_commands_after_run(server: Server, saga: str, command: str) -> str:
+    """Return the decisions for each step that a rollback left unresolved, or only `show` without the ledger."""
+    lines: list[str] = []
+    with suppress(Stopped, RPCError):
+        async with open_ledger(server.ledger) as ledger:
+            excerpt = await ledger.browse_saga(
+                f"{await fetch_namespace_id(server.client)}/{saga}", _MAX_STEPS
+            )
+        if excerpt and (case := excerpt.unresolved):
+            for effect in case.effects:
+                lines.append(
+                    f"\nNext, for {get_step_name(case, effect)}: {advise_on_step(case, effect, command).text}"
+                )
+                lines += [f"  {line}" for line in suggest_commands(case, effect, command)]
+    return "\n".join(
+        [
+            *lines,
+            "\nFor the saga's current state and choices, run:",
+            f"  {format_command(command, 'show', saga)}",
+        ]
     )
 
 

@@ -185,14 +185,18 @@ async def test_trip_with_hotel_in_doubt_names_booking_and_exits_3(
     ran = trip(application, name, "--blind-hotel", "Grand")
     assert ran.code == 3, ran
     said = "".join(ran.out.split())
-    for word in ("NOTFULLYUNDONE", "forhotel=Grand", "Grand", name, "rsc-"):
+    for word in ("NOTFULLYUNDONE", "Searchtherefor", "hotel=Grand", name, "rsc-"):
         assert word in said
     assert await sandbox.list_active_bookings("flights", name) == []
 
+    assert all(f"python starter.py {verb} trip-{name}/" in ran.out for verb in ("confirm", "absent", "show"))
     (found,) = await sandbox.list_active_bookings("blind", name)
     booking = {"booking": found["reference"], "hotel": "Grand", "price": found["price"], "currency": "eur"}
     confirm = ("confirm", f"trip-{name}", "book_blind_stay#1", "--note", "found", "--result")
     assert application.starter(*confirm, "{}").code == 2
+    assert application.starter(*confirm, json.dumps(booking | {"booking": "BOOKING"})).code == 2
+    wrong = application.starter(*confirm, json.dumps(booking | {"booking": "REFERENCE"}))
+    assert "`confirm` again" in " ".join(wrong.out.split()), wrong
     ran = application.starter(*confirm, json.dumps(booking))
     assert ran.code == 0, ran
     assert await sandbox.list_active_bookings("blind", name) == []
