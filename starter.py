@@ -1,6 +1,7 @@
 """Starts the example's three workflows. A saga is started like any other Temporal workflow.
 
     python starter.py provision --name green
+    python starter.py start BookTrip --file workflows/paid_trip.json    # any workflow of worker.py
     python starter.py --help        # also lists the operator commands, such as approve, show and undo
 
 `workflow_command` builds the input from the flags, connects, calls the function below it, and then shows the saga's
@@ -28,7 +29,15 @@ if TYPE_CHECKING:
     from workflows.fulfil_order import CustomerOrder, Fulfilled, FulfilOrder
     from workflows.provision_environment import Environment, Provisioned, ProvisionEnvironment
 
-app = create_app()
+
+def _load_workflows() -> tuple[type, ...]:
+    """Give the `start` command the worker's workflows, so that a new one needs no code in this file."""
+    from worker import WORKFLOWS  # noqa: PLC0415  (slow import)
+
+    return WORKFLOWS
+
+
+app = create_app(_load_workflows)
 
 
 @workflow_command(app, "provision", parse_provision_flags)

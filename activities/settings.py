@@ -6,6 +6,7 @@ from typing import Annotated, TypeAlias
 from pydantic import AfterValidator, Field, SecretStr
 from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
+from rescind.evidence import Refused
 from rescind.tools._settings import ToolSettings, get_configured_entry, load_settings, read_variables
 from rescind.tools.smtp import encode_address
 
@@ -56,6 +57,13 @@ class Settings(BaseSettings, ToolSettings):  # pyright: ignore[reportIncompatibl
     ) -> tuple[PydanticBaseSettingsSource, ...]:
         """Use constructor arguments first, then the environment."""
         return init_settings, InitSettingsSource(settings_cls, read_variables(settings_cls))
+
+    def required(self, field: str) -> str:
+        """Return an optional setting as a string. Raise `Refused` if it is not set."""
+        try:
+            return super().required(field)
+        except Refused as error:
+            raise Refused(f"{error}. To use the fake provider, follow docs/own-systems.md") from None
 
     def chat_webhook(self, alias: str) -> str:
         """Return the chat webhook's URL. Raise `Refused` if the alias is unknown."""

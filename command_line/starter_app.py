@@ -1,6 +1,7 @@
 """Builds the starter's command line: the operator commands, and a command for each workflow."""
 
 import asyncio
+import inspect
 import os
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
@@ -15,6 +16,7 @@ from temporalio.client import Client, WorkflowHandle
 
 from command_line._model_settings import restore_model_settings
 from command_line._old_names import add_starter_names
+from command_line._start_command import build_start_command
 from command_line.connection import COMMAND, connect_to_server, find_local_services, get_ledger_dsn
 from command_line.workflow_options import WorkflowOptions
 from rescind import Tool
@@ -31,18 +33,25 @@ CONFORMANCE_REPORTS = Path(__file__).parents[1] / "docs" / "reports" / "conforma
 _EXAMPLES_PANEL = "Run example workflows"
 _EXIT_CODES_HELP = (
     "Exit codes: 0 done; 1 undone; 2 invalid input (nothing was started); 3 needs an operator; 4 server or worker "
-    "unreachable; 70 internal error; 130 interrupted (the saga keeps running)."
+    "unreachable; 70 unexpected error; 130 interrupted (the saga keeps running)."
 )
 
 
-def create_app() -> typer.Typer:
-    """Return a command line with the operator commands, and those for tools, plans, agents and MCP."""
+def create_app(load_workflows: Callable[[], Iterable[type]] | None = None) -> typer.Typer:
+    """Return a command line with the operator commands, and those for tools, plans, agents and MCP.
+
+    With `load_workflows`, it also has the command `start`, which runs any of those workflows.
+    """
     app = create_operator_app(
         connect_to_server,
         ledger=get_ledger_dsn,
         command=COMMAND,
         help="Run the example workflows, plans and agents, and manage their sagas.",
     )
+    if load_workflows:
+        app.command(rich_help_panel=_EXAMPLES_PANEL, epilog=_EXIT_CODES_HELP)(
+            build_start_command(load_workflows)
+        )
     grade_of = load_grade_lookup(CONFORMANCE_REPORTS)
     tools_command(app, _load_tools, grade_of=grade_of)
     plan_command(app, connect_to_server, _load_tools, command=COMMAND, grade_of=grade_of)
@@ -67,11 +76,21 @@ def workflow_command(
         def command(*args: Flags.args, **kwargs: Flags.kwargs) -> NoReturn:
             raise typer.Exit(asyncio.run(_run_saga(start, *parse(*args, **kwargs))))
 
+        _hide_return_type(command)
         add_starter_names(start)
         command.__name__, command.__doc__ = start.__name__, start.__doc__
         return app.command(name, rich_help_panel=_EXAMPLES_PANEL, epilog=_EXIT_CODES_HELP)(command)
 
     return register
+
+
+def _hide_return_type(command: Callable[..., object]) -> None:
+    """Hide the parser's return type from Typer, which would evaluate it, although it may not be imported yet."""
+    signature = inspect.signature(command)
+    vars(command)["__signature__"] = signature.replace(return_annotation=signature.empty)
+    command.__annotations__ = {
+        name: kind for name, kind in command.__annotations__.items() if name != "return"
+    }
 
 
 async def _run_saga(start: Starter[InputT], argument: InputT, options: WorkflowOptions) -> ExitCode:

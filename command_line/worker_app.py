@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import sys
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -24,6 +25,7 @@ from activities.settings import (
 from command_line._old_names import add_worker_names
 from command_line.connection import DEFAULT_DIRECTORY, format_address
 from embedded import AlreadyRunningError, Description, Stack, StandInError, running
+from embedded._ignored_settings import list_ignored_settings_notes
 from embedded.found import use, use_running
 from rescind.cli import ExitCode, Stopped, connect, profile
 from rescind.cli._run_worker import configure_logging, run_until_signal
@@ -31,6 +33,17 @@ from rescind.identity import OperatorPolicy, PolicyError
 from rescind.ledger import install
 from rescind.recovery import Sweeping
 from rescind_dev.postgres import LEDGER_LOGIN
+
+_PROVIDER_VARIABLES = (
+    *("RESCIND_GIT_REMOTES", "RESCIND_DATABASES", "RESCIND_CHAT_WEBHOOKS", "RESCIND_CRM_URL"),
+    *(
+        "RESCIND_STRIPE_API_KEY",
+        "RESCIND_SMTP",
+        "RESCIND_FLIGHTS_URL",
+        "RESCIND_HOTELS_URL",
+        "RESCIND_PAYMENTS_URL",
+    ),
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,6 +191,7 @@ def _use_local_services(
     stack: ExitStack, directory: Path, ui_port: int | None, *, start: bool
 ) -> Description | None:
     """Point this process at the local services. Without `start`, only if they run and no server is configured."""
+    shell = dict(os.environ)
     try:
         if start:
             services: Description | None = _start_local_services(stack, directory, ui_port)
@@ -185,9 +199,33 @@ def _use_local_services(
             services = use_running(directory, named=profile().address)
     except StandInError as error:
         raise Stopped(str(error), ExitCode.UNREACHABLE) from None
-    for note in services.notes if services else ():
+    for note in _list_local_notes(services, shell) if services else _list_provider_notes():
         Console().print(Text(note), soft_wrap=True)
     return services
+
+
+def _list_local_notes(services: Description, shell: dict[str, str]) -> list[str]:
+    notes = [*services.notes, *list_ignored_settings_notes(shell, os.environ)]
+    if getattr(sys.modules.get("boto3"), "DEFAULT_SESSION", None):
+        notes.append(
+            "WARNING: a module created a boto3 client when it was imported, before the local services were set up. "
+            "That client still uses your own AWS settings. Create it inside a function, or use `make up`."
+        )
+    return notes
+
+
+def _list_provider_notes() -> list[str]:
+    configured = {name.upper() for name, value in os.environ.items() if value}
+    missing = ", ".join(name for name in _PROVIDER_VARIABLES if name not in configured)
+    note = (
+        f"These settings are missing, so the example's steps that need them will fail: {missing}. To use the fake "
+        "services with your own Temporal server, follow docs/own-systems.md."
+    )
+    notes = [note] if missing and "RESCIND_LEDGER_DSN" in configured else []  # without it, no worker starts
+    channels = sorted(configured & {"RESCIND_OPERATIONS_WEBHOOK", "RESCIND_OPERATIONS_ADDRESS"})
+    if channels and "RESCIND_ALERT_URLS" in configured:
+        notes.append(f"RESCIND_ALERT_URLS is ignored. To send alerts there, unset {' and '.join(channels)}.")
+    return notes
 
 
 def _start_local_services(stack: ExitStack, directory: Path, ui_port: int | None) -> Description:

@@ -1,5 +1,7 @@
 """The flags of the starter's `provision`, `order` and `trip` commands, and the workflow input that they describe."""
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta

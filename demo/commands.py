@@ -1,6 +1,7 @@
 """The commands behind `make demo` and `make up`."""
 
 import asyncio
+import os
 import shlex
 import signal
 import time
@@ -22,6 +23,7 @@ from demo._faults import FAULT_NAMES_HELP, format_scheduled_fault, require_known
 from demo._forked_starter import preload_starter
 from embedded import AlreadyRunningError, Description, Stack, StandInError, adopt, environment, running
 from embedded._fakes import BROKEN_IMAGE, find_fakes
+from embedded._ignored_settings import list_ignored_settings_notes
 from embedded.found import use_running
 from rescind.cli import ExitCode, Stopped
 from rescind.cli._console import DEFAULT_PORT as CONSOLE_PORT
@@ -174,7 +176,8 @@ def _run_demo(console: Console, directory: Path, runs: int | None, *, every: boo
         model = cleanup.enter_context(scripted_model())
         context = DemoContext(stack, environment(stack) | model.environment(), model)
         install(context.environment["RESCIND_LEDGER_ADMIN_DSN"], workers=[LEDGER_LOGIN])
-        console.print(Text("\n".join([f"Temporal Web UI: {stack.web_ui}", *stack.notes])))
+        console.print(Text(f"Temporal Web UI: {stack.web_ui}"))
+        _print_notes(console, stack, environment(stack))
         console.print("Each rollback is verified against a snapshot taken before the saga started.")
         worker = start_worker(stack, with_revoked_webhook(context.environment))
         try:
@@ -221,9 +224,8 @@ def _start_or_reuse_services(directory: Path) -> Generator[Description]:
         yield services
 
 
-def _print_services(console: Console, stack: Description, worker: Leashed, web_console: Leashed) -> None:
-    console.print(_render_services(stack, worker, web_console))
-    for note in stack.notes:
+def _print_notes(console: Console, stack: Description, settings: Mapping[str, str]) -> None:
+    for note in (*stack.notes, *list_ignored_settings_notes(os.environ, settings)):
         console.print(Text(note), soft_wrap=True)
 
 
@@ -267,7 +269,8 @@ def _supervise_services(console: Console, directory: Path, ui_port: int | None) 
         cleanup.callback(stop_process, web_console)
         worker = start_worker(stack, settings)
         try:
-            _print_services(console, stack, worker, web_console)
+            console.print(_render_services(stack, worker, web_console))
+            _print_notes(console, stack, settings)
             console.print("Ctrl-C finishes the running steps, stops all services and keeps the data.")
             console.print("Try this in a second terminal:")
             console.print(

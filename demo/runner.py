@@ -158,15 +158,14 @@ class _SagaRun:
                 return False
             report = await load_saga_report(self._dsn, self._workflow_id) or report
             after, _ = await asyncio.to_thread(_take_snapshot, self._context)
-        residue = [
-            step.restoration.detail for step in report.steps if step.restoration and step.restoration.detail
-        ]
-        if residue:
-            self._print("Residue", "\n".join(residue), "yellow")
+        traces = [step.restoration for step in report.steps if step.restoration and step.restoration.detail]
+        for grade in dict.fromkeys(trace.grade for trace in traces):
+            details = "\n".join(str(trace.detail) for trace in traces if trace.grade is grade)
+            self._print(grade.value.capitalize(), details, "yellow")
         if changes := difference(self._before, after):
             self._print("DIFFERENT", "\n".join(" ".join(change.split()) for change in changes), "bold red")
         else:
-            qualifier = "otherwise" if residue or notice else "exactly"
+            qualifier = "otherwise" if traces or notice else "exactly"
             self._print("Verified", f"external state is {qualifier} as before", "green")
         return not changes
 

@@ -52,7 +52,12 @@ def patch_s3() -> None:
 def patch_ecs() -> None:
     """Create the `default` cluster, in which a new service's task runs immediately unless its image is broken."""
     os.environ["MOTO_ECS_SERVICE_RUNNING"] = "1"  # moto reports no running tasks by default
-    backend: Any = ecs_backends[DEFAULT_ACCOUNT_ID][REGION]
+    account: Any = ecs_backends[DEFAULT_ACCOUNT_ID]
+    for region in account.regions:  # a worker with a real S3 sends that account's region
+        _patch_ecs_region(account[region])
+
+
+def _patch_ecs_region(backend: Any) -> None:
     backend.create_cluster("default")
     create, update = backend.create_service, backend.update_service
 

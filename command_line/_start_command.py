@@ -1,0 +1,134 @@
+"""The starter's `start` command, which runs any workflow that `worker.py` registers."""
+
+import asyncio
+import json
+from collections.abc import Callable, Iterable
+from functools import partial
+from pathlib import Path
+from typing import Annotated, Any, NoReturn
+
+import typer
+from pydantic import JsonValue
+from rich.console import Console
+from temporalio.client import WorkflowFailureError, WorkflowHandle
+
+from command_line._workflow_arguments import read_arguments
+from command_line.connection import COMMAND, connect_to_server, find_local_services
+from command_line.workflow_options import TaskQueueOption
+from rescind._core.contract._errors import get_cause_message
+from rescind._core.protocol._formatting import quote_text
+from rescind._operator._connection import RPC_TIMEOUT
+from rescind._operator._saga_result import FinishedSaga, wait_for_saga_result
+from rescind._temporal_compat import get_workflow_name, get_workflow_run_method, is_dynamic_workflow
+from rescind.cli import Again, ExitCode, Server, Stopped
+from rescind.cli._start import start_and_follow
+from rescind.cli._terminal import Text
+from rescind.parsing import nearest
+
+
+def build_start_command(load_workflows: Callable[[], Iterable[type]]) -> Callable[..., NoReturn]:
+    """Return the command. It calls `load_workflows` only when it runs."""
+
+    def start(
+        name: Annotated[str, typer.Argument(metavar="TYPE", help="Workflow type, such as BookTrip.")],
+        *,
+        texts: Annotated[
+            list[str] | None, typer.Option("--input", metavar="JSON", help="The workflow's input.")
+        ] = None,
+        files: Annotated[
+            list[Path] | None, typer.Option("--file", help="JSON or YAML file with the input; - is stdin.")
+        ] = None,
+        workflow_id: Annotated[
+            str | None, typer.Option(help="Workflow ID. Default: TYPE and a hash of the input.")
+        ] = None,
+        task_queue: TaskQueueOption = "rescind",
+        again: Again = False,
+    ) -> NoReturn:
+        """Run any workflow of worker.py, and print its result.
+
+        The input is the value of the workflow's parameter. For several parameters, pass an object with their names,
+        or an array. A workflow without a saga exits with 1 if it fails, although nothing is undone.
+        """
+        find_local_services()  # first, because a module may read its settings when it is imported
+        run = _find_run_method(name, load_workflows())
+        arguments = read_arguments(name, run, [*(texts or ()), *(files or ())])
+        workflow_id = workflow_id or f"{name}-{arguments.digest}"
+        running = _run_workflow(name, arguments.values, workflow_id, task_queue, again=again)
+        raise typer.Exit(asyncio.run(running))
+
+    return start
+
+
+def _find_run_method(name: str, workflows: Iterable[type]) -> Callable[..., Any]:
+    try:
+        known = {get_workflow_name(each): each for each in workflows if not is_dynamic_workflow(each)}
+    except AttributeError as error:
+        raise Stopped(
+            f"WORKFLOWS in worker.py lists {error.obj!r}, which is not a workflow. Nothing was started. List only "
+            "classes that are decorated with @workflow.defn.",
+            ExitCode.BAD_INPUT,
+        ) from None
+    if name not in known:
+        raise Stopped(
+            f"worker.py has no workflow type {name!r}.{nearest(name, set(known))} Nothing was started.\n"
+            f"Use one of {', '.join(known)}, or add your class to WORKFLOWS in worker.py and restart the worker.",
+            ExitCode.BAD_INPUT,
+        )
+    return get_workflow_run_method(known[name])
+
+
+class _EndedWithoutStepsError(Exception):
+    """Ends the watch before it prints a report, which would describe a saga that does not exist."""
+
+
+async def _run_workflow(
+    name: str, arguments: list[JsonValue], workflow_id: str, task_queue: str, *, again: bool
+) -> ExitCode:
+    server, console = await connect_to_server(), Console()
+    results: list[object] = []
+
+    async def wait_for_result(server: Server, handle: WorkflowHandle[Any, Any]) -> FinishedSaga:
+        finished = await wait_for_saga_result(server, handle)
+        has_report = finished.report.steps or finished.code is ExitCode.NOT_CLEAN
+        try:
+            results.append(await handle.result())
+        except WorkflowFailureError as error:
+            if not has_report:
+                raise _build_failure_error(server, workflow_id, error) from None
+        if not has_report and finished.code is ExitCode.DONE:
+            raise _EndedWithoutStepsError
+        return finished
+
+    try:
+        code = await start_and_follow(
+            server,
+            partial(
+                server.client.start_workflow,
+                name,
+                args=arguments,
+                id=workflow_id,
+                task_queue=task_queue,
+                rpc_timeout=RPC_TIMEOUT,
+            ),
+            console,
+            workflow_id=workflow_id,
+            task_queue=task_queue,
+            again=again,
+            command=COMMAND,
+            closing=wait_for_result,
+        )
+    except _EndedWithoutStepsError:
+        console.print("done: the workflow completed, without saga steps of its own", style="green")
+        code = ExitCode.DONE
+    for result in results:
+        text = json.dumps(result, indent=2, ensure_ascii=False, default=repr)
+        console.print(Text(f"\nResult: {text}"), soft_wrap=True)
+    return code
+
+
+def _build_failure_error(server: Server, workflow_id: str, error: WorkflowFailureError) -> Stopped:
+    return Stopped(
+        f"{workflow_id} failed: {quote_text(get_cause_message(error))}\nIt has no saga steps of its own, so whatever "
+        f"its activities did remains. Check its history at {server.page(workflow_id) or server.where}",
+        ExitCode.UNDONE,
+    )

@@ -1,0 +1,88 @@
+"""The example explains the mistakes of a user who adds commands or settings to it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+import typer
+
+from command_line.starter_app import workflow_command
+from command_line.worker_app import _list_provider_notes
+from embedded import environment
+from embedded._ignored_settings import list_ignored_settings_notes
+from embedded.environment import only
+from rescind.cli import ExitCode
+from rescind.cli._exit import _run_to_exit_code
+from tests.support.commands import invoke
+from tests.support.forked import read_until
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from embedded import Description
+    from tests.support.application import Application
+    from workflows.book_trip import Trip
+
+
+def build_app(parse) -> typer.Typer:
+    app = typer.Typer()
+    workflow_command(app, "own", parse)(lambda: None)
+    return app
+
+
+def test_parser_may_import_its_return_type_only_for_type_checking() -> None:
+    def parse(*, nights: int = 1) -> tuple[Trip, object]:
+        raise typer.Exit(nights + 1)
+
+    assert invoke(build_app(parse), "--nights", "6").code == 7
+
+
+def test_flag_type_that_is_not_imported_gets_the_fix_and_no_blame(capsys: pytest.CaptureFixture[str]) -> None:
+    def parse(*, file: Path) -> None: ...
+
+    assert _run_to_exit_code(build_app(parse)) == ExitCode.OUR_BUG
+    advice = capsys.readouterr().err.splitlines()[-1]
+    assert "TYPE_CHECKING" in advice
+    assert "bug" not in advice
+
+
+def test_worker_on_local_services_names_ignored_settings_without_values(
+    idle_application: Application, stack: Description
+) -> None:
+    own = {
+        "RESCIND_SMTP": "127.0.0.1:hidden",
+        "SMTP_PASSWORD": "hidden",
+        "RESCIND_MAIL_SENDER": "a@example.com",
+    }
+    with idle_application.started(
+        "worker.py", "--embedded", "--directory", str(stack.directory), **own
+    ) as worker:
+        output = read_until(worker, "polls the task queue")
+    assert [name for name in own if name in output] == ["RESCIND_SMTP", "SMTP_PASSWORD"]
+    assert "hidden" not in output
+
+
+def test_shell_without_own_settings_gets_no_note(
+    stack: Description, stack_environment: dict[str, str]
+) -> None:
+    for shell in ({"SSH_TTY": "/dev/pts/0", "RESCIND_SMTP": "", "LANG": "C"}, stack_environment):
+        assert list_ignored_settings_notes(shell, environment(stack, shell)) == []
+    with only(stack_environment):
+        assert _list_provider_notes() == []
+
+
+@pytest.mark.parametrize(("name", "value"), [("RESCIND_FLIGHTS_URL", ""), ("RESCIND_ALERT_URLS", "hidden")])
+def test_worker_on_own_servers_names_a_missing_or_unused_setting(
+    name: str, value: str, stack_environment: dict[str, str]
+) -> None:
+    with only(stack_environment | {name: value}):
+        (note,) = _list_provider_notes()
+    assert name in note
+
+
+def test_approve_before_the_start_says_that_there_is_no_saga(idle_application: Application) -> None:
+    ran = idle_application.starter("approve", "not-started")
+    assert ran.code == ExitCode.BAD_INPUT
+    assert "no saga" in ran.err
+    assert "starter.py approvals" in ran.err
