@@ -31,10 +31,9 @@ whether a call took effect when its response was lost. A step in lower case is a
 A row without a number is a variant of the step above it. `NOTIFY` cannot be undone, so it needs approval. The steps
 without a lookup are never repeated after an unknown outcome. `TRANSFER_MONEY` is optional, and is the trip's pivot.
 
-To write a step, copy `airline_seats.py`, and give its functions and its `name=` new names. Add its activity and
-compensation to `ACTIVITIES` in `catalogue.py`, call the activity in a workflow's `Saga` block, and restart the worker.
-To use a step from `rescind.tools`, add it to `TOOLS` instead. To see it roll back, make a later step fail with
-`python -m demo fault`, as `docs/example.md` shows.
+To write a step, copy the one under "Add a workflow" in `docs/example.md`. Add its activity and compensation to
+`ACTIVITIES` in `catalogue.py`, call the activity in a workflow's `Saga` block, and restart the worker. To use a step
+from `rescind.tools`, add it to `TOOLS` instead.
 
 `flights.py`, `hotels.py` and `sms.py` have tools for plans and agents, `operations.py` notifies
 operators, and `settings.py` reads the providers' addresses.

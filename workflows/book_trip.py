@@ -96,6 +96,7 @@ class BookTrip:
             mail = await saga.step(
                 SEND_EMAIL, _build_confirmation_email(trip, flight.booking, rooms), name="send_email"
             )
+            # This commit becomes final when the workflow completes. If more work follows, pass `final=True`.
             await saga.commit()
         return Booked(
             trip=trip.trip,

@@ -68,6 +68,7 @@ class FulfilOrder:
             invoice = await saga.step(CREATE_INVOICE, _build_invoice_request(order))
             text = _build_confirmation_email(order, invoice.number or invoice.invoice)
             mail = await saga.step(SEND_EMAIL, text, name="send_email")
+            # This commit becomes final when the workflow completes. If more work follows, pass `final=True`.
             await saga.commit()
         return Fulfilled(order=order.order, invoice=invoice.invoice, message_id=mail.message_id)
 

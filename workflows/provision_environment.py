@@ -94,6 +94,7 @@ class ProvisionEnvironment:
             await _change_schema(saga, environment)
             deployment = await _deploy(saga, environment)
             await saga.step(NOTIFY, environment.notification)
+            # This commit becomes final when the workflow completes. If more work follows, pass `final=True`.
             await saga.commit()
         return Provisioned(
             branch=branch.branch, commit=branch.commit, bucket=bucket.bucket, deployment=deployment

@@ -72,6 +72,9 @@ CHECKED_BY = {
     "docs/test_quick_start_page.py::test_quick_start_prints_shown_output_from_wheel": {
         "index": "activities.py workflow.py:PlaceOrder"
     },
+    "docs/test_extending_the_example.py::test_new_workflow_passes_check_saga": {
+        "example": "activities/reports.py workflows/publish_report.py:PublishReport"
+    },
     "docs/test_learning_path.py::test_sale_passes_check_saga": {
         "first-saga": "steps.py tickets.py:SellTicket"
     },

@@ -38,11 +38,12 @@ EXIT_CODES = {
 WAITING = ("demo agent red", "provision --name blue", "provision --name teal", "demo graph violet")
 BRANCH = {"remote": "app", "from_ref": "main"}
 (OWN_MODEL,) = re.findall(r"(?ms)^## [^\n]*your own model.*?(?=^## )", text("docs/example.md"))
+(NEW_WORKFLOW,) = re.findall(r"(?ms)^## Add a workflow.*?(?=^## )", text("docs/example.md"))
 
 
 def read_page(page: str, *, with_graph: bool) -> str:
-    """Omit `OWN_MODEL`, which has its own test. LangGraph needs packages that the image of Docker Compose lacks."""
-    content = text(page).replace(OWN_MODEL, "")
+    """Omit the sections with their own tests. LangGraph needs packages that the image of Docker Compose lacks."""
+    content = text(page).replace(OWN_MODEL, "").replace(NEW_WORKFLOW, "")
     return content if with_graph else re.sub(r"(?ms)^## [^\n]*LangGraph.*?(?=^## )", "", content)
 
 
@@ -135,7 +136,7 @@ def follow_example_page(
                 continue
             if command[1] == "confirm":
                 reference = re.findall(r'(?:blind/|"reference":")(\w+)', printed)[-1]
-                command[-1] = command[-1].replace("REFERENCE", reference)
+                command[-1] = command[-1].replace("BOOKING", reference)
             if command[1:3] == ["approve", "provision-teal"]:
                 restart_worker()
             process = terminals.enter_context(kill_on_exit(launch(command)))
