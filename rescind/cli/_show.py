@@ -2,13 +2,14 @@
 
 import asyncio
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
 import typer
 from rich.console import Console
-from temporalio.client import WorkflowHandle
+from temporalio.client import WorkflowExecutionDescription, WorkflowHandle
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core.ledger._recovery import StalledSaga
@@ -17,8 +18,16 @@ from rescind._core.ledger._search import LabeledSaga, SagaSearch
 from rescind._core.protocol._formatting import format_command, quote_text
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import SagaReport
-from rescind._core.recovery._waits import Wait, count_calls
-from rescind._core.worker._workflow_status import describe_workflow
+from rescind._core.protocol._system_workflows import undo_id
+from rescind._core.recovery._waits import Wait, count_calls, fetch_run_waits
+from rescind._core.worker._workflow_status import (
+    describe_owner_workflow,
+    describe_workflow,
+    describe_workflow_or_none,
+    format_run_status,
+    is_run_open,
+    is_workflow_open,
+)
 from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import find_saga, get_short_name, open_ledger
@@ -31,12 +40,18 @@ from rescind.cli._options import HelpPanel, JsonOption, SagaArgument
 from rescind.cli._start import format_watch_command
 from rescind.cli._tables import format_attempts_by_step, render_report
 from rescind.cli._terminal import Text, render_commands
-from rescind.cli._watch import follow_in_ledger, follow_saga
-from rescind.ledger import Ledger, OpenGate, OpenSaga, SagaView
+from rescind.cli._watch import follow_in_ledger, follow_saga, format_waits
+from rescind.ledger import EffectView, Ledger, LedgerError, OpenGate, OpenSaga, SagaView
 
 _MAX_OTHER_SAGAS_LISTED = 5
 _MAX_OTHER_SAGAS_IN_JSON = 1_000
 _MAX_STEPS_WITH_ACTION = 100
+_MAX_SAGAS_READ_FOR_MASKING = 20
+
+_NOTHING_DELAYED = (
+    "Temporal reports no delay. The workflow is running a call, or waits for something in its own code, such as a "
+    "timer or a signal. Temporal's Web UI shows which."
+)
 
 
 def add_show_commands(
@@ -76,13 +91,18 @@ def add_show_commands(
 
 @dataclass(frozen=True, slots=True)
 class _SagaDetails:
-    """`waits` is None if Temporal does not respond. `other_ids` share the short name; `others` are the newest."""
+    """What `show` prints.
+
+    `waits` is None if Temporal does not respond. Without any, `workflow_note` says what the workflow is doing.
+    `other_ids` share the short name; `others` are the newest.
+    """
 
     view: SagaView
     approvals: list[OpenGate]
     unresolved: OpenSaga | None
     stall: StalledSaga | None
     waits: list[Wait] | None
+    workflow_note: str
     other_ids: list[str]
     others: list[LabeledSaga]
 
@@ -99,6 +119,7 @@ async def _load_details(
         other_ids = [each for each in ids if each != view.id]
         # Unlike `open_effects`, this also works while a failover has paused the sagas.
         excerpt = await ledger.browse_saga(view.id, _MAX_STEPS_WITH_ACTION)
+        waits = await try_fetch_waits(server, view) if server else None
         return _SagaDetails(
             view,
             approvals=[
@@ -108,7 +129,10 @@ async def _load_details(
             ],
             unresolved=excerpt.unresolved if excerpt else None,
             stall=next((stall for stall in await ledger.list_stalls(view.id) if stall.saga == view.id), None),
-            waits=await try_fetch_waits(server, view) if server else None,
+            waits=waits,
+            workflow_note=await _explain_workflow(server, ledger, saga, view)
+            if server and waits == []
+            else "",
             other_ids=other_ids,
             others=await search.describe(other_ids[: _MAX_OTHER_SAGAS_LISTED + 1]),
         )
@@ -133,7 +157,69 @@ async def _require_saga(ledger: Ledger, server: Server | None, saga: str) -> Sag
     namespace_id = await _try_fetch_namespace_id(server)
     if view := await find_saga(ledger, saga, namespace_id) or await find_saga(ledger, saga, None):
         return view
-    raise Stopped(f"The ledger has no saga {saga!r}.", ExitCode.BAD_INPUT)
+    message = server and await _explain_missing_saga(server, ledger, saga)
+    raise Stopped(message or f"The ledger has no saga {saga!r}.", ExitCode.BAD_INPUT)
+
+
+async def _explain_missing_saga(server: Server, ledger: Ledger, name: str) -> str | None:
+    """Describe the workflow of a saga that has no row, or return None if Temporal does not know it either."""
+    with suppress(RPCError, LedgerError):
+        if run := await _find_run(server, name):
+            status = f"The workflow {run.id!r} is {format_run_status(run)}"
+            root = (
+                f" If it is a child saga, name its root workflow, {run.root_id!r}." if run.parent_id else ""
+            )
+            if not is_run_open(run):
+                return f"The ledger has no saga {name!r}. {status}; see Temporal's Web UI.{root}"
+            waits = await _format_run_waits(server, ledger, run) or _NOTHING_DELAYED
+            return f"{status}, but the ledger has no step of {name!r} yet.{root}\n\n{waits}"
+    return None
+
+
+async def _explain_workflow(server: Server, ledger: Ledger, name: str, view: SagaView) -> str:
+    """Say what an open saga's workflow does. After a saga, the next one of its workflow ID may lack a row so far."""
+    with suppress(RPCError, LedgerError):
+        if view.status.is_in_progress:
+            owner = await describe_owner_workflow(server.client, strip_namespace(view.id))
+            return (
+                _NOTHING_DELAYED
+                if is_run_open(owner.run)
+                or await is_workflow_open(server.client, undo_id(strip_namespace(view.id)))
+                else f"The workflow is {owner.status_text}, so the saga waits for the sweeper. If nothing changes "
+                "within minutes, run `rescind doctor`."
+            )
+        run = await _find_run(server, name) if name not in (view.id, strip_namespace(view.id)) else None
+        if run and (waits := await _format_run_waits(server, ledger, run)):
+            return f"The workflow {run.id!r} is running, and its work outside this saga is delayed.\n{waits}"
+    return ""
+
+
+async def _find_run(server: Server, name: str) -> WorkflowExecutionDescription | None:
+    """Return the latest run for a workflow ID, `WORKFLOW_ID~KEY` or a saga ID."""
+    saga = parse_saga_id(name)
+    for workflow_id in filter(None, (name, name.rpartition("~")[0])):
+        if run := await describe_workflow_or_none(server.client, workflow_id):
+            return run
+    run = await describe_workflow_or_none(server.client, saga.workflow_id) if saga.workflow_id else None
+    return run if run and run.raw_info.first_run_id == saga.first_run_id else None
+
+
+async def _format_run_waits(server: Server, ledger: Ledger, run: WorkflowExecutionDescription) -> str:
+    async def read_effects(_: str) -> list[EffectView]:
+        """An error may quote a sensitive value of a neighbouring saga, or of the root's."""
+        namespace_id, search = await fetch_namespace_id(server.client), SagaSearch(ledger)
+        views = [
+            await ledger.show(saga)
+            for workflow_id in {run.id, run.root_id or run.id}
+            for saga in await search.match(namespace_id, workflow_id, _MAX_SAGAS_READ_FOR_MASKING)
+        ]
+        return [effect for view in views if view for effect in view.effects]
+
+    return _format_wait_list(await fetch_run_waits(server.client, "", run, read_effects))
+
+
+def _format_wait_list(waits: Sequence[Wait]) -> str:
+    return "\n  ".join(["Waiting for:", *format_waits(waits)]) if waits else ""
 
 
 def _to_json(details: _SagaDetails) -> dict[str, Any]:
@@ -166,11 +252,15 @@ def _print_details(details: _SagaDetails, command: str) -> None:
             console.print(render_commands(unresolved, effect, command), soft_wrap=True)
     notices = [format_pending_approval(approval, command) for approval in details.approvals]
     if details.waits:
-        notices.append("\n".join(["Waiting for:", *(f"  {wait.text}" for wait in details.waits)]))
+        notices.append(_format_wait_list(details.waits))
+    elif details.waits is None and view.status.is_in_progress:
+        notices.append("Temporal does not respond, so the saga's waits are unknown. Run `rescind doctor`.")
     if stall := details.stall:
         notices.append(f"{get_stall_label(stall)}: {format_stall(stall)}")
     for notice in notices:
         console.print(Text(f"\n{notice}", "yellow"), soft_wrap=True)
+    if details.workflow_note and not (notices or (unresolved and unresolved.effects)):
+        console.print(Text(f"\n{details.workflow_note}"), soft_wrap=True)
     if details.others:
         console.print(Text(f"\n{_format_other_sagas(details.others, command)}"), soft_wrap=True)
 
@@ -208,9 +298,11 @@ async def _watch_saga(
         watch_command = format_watch_command(command, saga)
         return await follow_saga(server, handle, console, watch_command, command=command, on_end=print_json)
     if report is None:
-        raise Stopped(
-            f"There is no workflow {saga!r} at {server.where}. Nothing was started.", ExitCode.BAD_INPUT
-        )
+        message = f"There is no workflow {saga!r} at {server.where}. Nothing was started."
+        with suppress(Stopped):
+            async with open_ledger(server.ledger) as ledger:
+                message = await _explain_missing_saga(server, ledger, saga) or message
+        raise Stopped(message, ExitCode.BAD_INPUT)
     console.print(render_report(report), crop=False)
     print_json(finished := FinishedSaga.from_report(report))
     return finished.code

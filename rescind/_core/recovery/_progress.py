@@ -33,6 +33,11 @@ from rescind._core.worker._presence import TaskType, has_workers
 from rescind._core.worker._workflow_status import describe_workflow_or_none
 
 
+def _add_advice(finding: SweepFinding, cause: Wait | None) -> SweepFinding:
+    advice = cause and cause.specific_advice
+    return finding.model_copy(update={"to_do": f"{finding.to_do}. {advice}"}) if advice else finding
+
+
 @dataclass(frozen=True)
 class ProgressCheck:
     """Compares one saga's ledger row with the pending work of the workflows that are responsible for it.
@@ -61,7 +66,9 @@ class ProgressCheck:
             if self._is_failing_task(wait):
                 if wait.task_queue in OPERATIONS_QUEUES:
                     return _sweep_alerts.failing_recovery_finding(self._name, wait)
-                return _sweep_alerts.stalled_workflow_finding(self._name, wait, self.saga.pivot)
+                return _add_advice(
+                    _sweep_alerts.stalled_workflow_finding(self._name, wait, self.saga.pivot), wait
+                )
             if await self._lacks_worker(wait, is_recovery=is_recovery):
                 return _sweep_alerts.unserved_queue_finding(self._name, wait)
         if self._is_waiting_for_lookup:
@@ -76,11 +83,12 @@ class ProgressCheck:
                 return _sweep_alerts.running_call_finding(self._name, wait)
         if undo_seconds >= self._limit:
             cause = overdue or next(iter(waits), None)
-            return _sweep_alerts.stalled_undo_finding(self._name, undo_seconds, cause)
+            return _add_advice(_sweep_alerts.stalled_undo_finding(self._name, undo_seconds, cause), cause)
         if overdue:
-            return _sweep_alerts.stalled_step_finding(
+            finding = _sweep_alerts.stalled_step_finding(
                 self._name, self._measure(overdue), overdue, self.saga.pivot
             )
+            return _add_advice(finding, overdue)
         return self._check_unresolved() or self._check_locks()
 
     @property

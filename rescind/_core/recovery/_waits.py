@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any, cast
 
 from google.protobuf.timestamp_pb2 import Timestamp
+from pydantic import Field
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.enums.v1 import (
     EventType,
@@ -42,6 +44,8 @@ from rescind._core.protocol._system_workflows import reconciliation_id, undo_id
 from rescind._core.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY
 from rescind._core.recovery._history_cache import HistoryCache
 from rescind._core.recovery._saga_work import SagaWork
+from rescind._core.saga._retry_notes import RETRY_MEMO_PREFIX, RetryNote
+from rescind._core.saga._step import PLUGIN_ADVICE, format_registration_advice
 from rescind._core.worker._existing_activities import unwrap_server_failure
 from rescind._core.worker._run_events import STEP_ACTIVITY_ID
 from rescind._core.worker._workflow_status import (
@@ -55,6 +59,9 @@ _MAX_CHILDREN_CHECKED = 100
 _HISTORY_PAGE_SIZE, _MAX_HISTORY_PAGES = 50, 10
 
 _ENCODED_MESSAGE = "Encoded failure"
+
+_UNREGISTERED_MESSAGE = "is not registered on this worker"
+"""The SDK's words for an unknown activity or workflow. An application's errors may have the same type."""
 
 _COMPARED_CHARS = 100
 """Temporal and the ledger truncate a long error at different lengths."""
@@ -103,6 +110,16 @@ _KINDS_BY_FAILURE_TYPE = {
 _KINDS_BY_ACTIVITY = {WAIT_FOR_LOCKS_ACTIVITY.name: WaitKind.LOCK, CHECK_ONCE_ACTIVITY.name: WaitKind.LOCK}
 _KINDS_BY_ID_SUFFIX = {None: WaitKind.CALL, "settle": WaitKind.LOOKUP, "undo": WaitKind.COMPENSATION}
 
+_RETRY_ADVICE = "Fix the cause of the error, or wait if it is temporary"
+_ADVICE_BY_KIND = {
+    WaitKind.WORKFLOW_TASK: "Fix the workflow's code or the worker's setup, or revert the deploy that broke it. "
+    "The saga continues when you restart the worker",
+    WaitKind.LOCK: "Run `rescind locks` to see whether another saga is in the way, and let that one finish",
+    WaitKind.LEDGER: "Run `rescind doctor` with the worker's settings",
+    WaitKind.REMOTE_CALL: "Wait for the call to end, and do not terminate the workflow",
+    WaitKind.VERIFICATION: "Wait for the provider to show the undo. An alert follows if it does not",
+}
+
 
 class Wait(FrozenModel):
     """A piece of work that a saga waits for.
@@ -121,6 +138,7 @@ class Wait(FrozenModel):
         next_attempt: When the next attempt is due, if one is scheduled.
         since: When the work was first scheduled, or a later time if its history is too long to read.
         queued_since: When the current attempt became due, if no worker has started it.
+        noted_advice: What to do, if the workflow repeats the work on a timer. `last_error` then has the cause.
     """
 
     kind: WaitKind
@@ -135,13 +153,52 @@ class Wait(FrozenModel):
     next_attempt: datetime | None = None
     since: datetime | None = None
     queued_since: datetime | None = None
+    noted_advice: str | None = Field(default=None, exclude=True)
 
     @property
     def is_delayed(self) -> bool:
         """Whether this is worth showing: not a first attempt that is running, or that has only just become due."""
-        if self.state is WaitState.QUEUED and not self.attempts:
-            return count_seconds_since(self.queued_since) >= TIMINGS.progress_poll_seconds
-        return self.attempts > 0 or self.state is WaitState.PAUSED or self.kind is WaitKind.LOCK
+        if self.attempts or self.noted_advice:
+            return True
+        return self.is_held_up or (self.kind is WaitKind.LOCK and _has_lasted(self.since))
+
+    @property
+    def is_held_up(self) -> bool:
+        """Whether the work is paused, or has been due for longer than a free worker needs to start it."""
+        return self.state is WaitState.PAUSED or (
+            self.state is WaitState.QUEUED and _has_lasted(self.queued_since)
+        )
+
+    @property
+    def advice(self) -> str:
+        """What an operator can do about the wait."""
+        if self.state is WaitState.PAUSED:
+            return "Unpause it with Temporal's CLI"
+        advice = self.specific_advice or _ADVICE_BY_KIND.get(self.kind, _RETRY_ADVICE)
+        if not self.is_held_up:
+            return advice
+        start = "Start a worker on that task queue, or correct the queue's name. If it has workers, they are all busy"
+        return f"{advice}. {start}" if self.attempts else start
+
+    @property
+    def specific_advice(self) -> str | None:
+        """The remedy if the cause is known: the workflow has noted it, or the work is not registered."""
+        if self.noted_advice or _UNREGISTERED_MESSAGE not in (error := self.last_error or ""):
+            return self.noted_advice
+        if self.kind is WaitKind.WORKFLOW_TASK and "Workflow class" in error:
+            return "Add the workflow's class to the worker's `workflows`, and restart it"
+        name, _, suffix = quote_text(self.activity).rpartition(".")
+        # One of Rescind's activities may instead report that a tool or a remote compensation is missing.
+        if is_internal_activity(self.activity) and self.activity in error:
+            return PLUGIN_ADVICE
+        if is_remote_tool(self.activity) and self.activity in error:
+            return "Import the `undoable_remote` declaration before the worker is created, and restart it"
+        if name and suffix in ("step", "undo") and self.activity in error:
+            return format_registration_advice(name)
+        return (
+            "Add that activity to `activities` on the worker of its task queue, and restart the worker. If it belongs "
+            "to a `Tool`, add the tool to RescindPlugin(tools=[...]) instead"
+        )
 
     @property
     def text(self) -> str:
@@ -156,10 +213,11 @@ class Wait(FrozenModel):
             parts.append("paused in Temporal")
         elif self.next_attempt:
             parts.append(f"the next at {self.next_attempt:%H:%M:%S} UTC")
-        elif self.attempts or self.kind is not WaitKind.LOCK:
-            parts.append("still being retried" if self.attempts else "the first attempt is running")
+        else:
+            is_retried = self.attempts or self.noted_advice
+            parts.append("still being retried" if is_retried else "the first attempt is running")
         error = LAST_ERROR_PREFIX + self.last_error if self.last_error else ""
-        return quote_text(": ".join(filter(None, (self._subject, ", ".join(parts)))) + error)
+        return quote_text(f"{self._subject}: {', '.join(parts)}{error}")
 
     @property
     def _subject(self) -> str:
@@ -169,7 +227,9 @@ class Wait(FrozenModel):
                 return f"{subject} {self.workflow_id}"
             case WaitKind.ACTIVITY:
                 return f"the activity {self.activity!r}"
-            case WaitKind.LOCK if self.state is WaitState.QUEUED and not self.attempts:
+            case WaitKind.LOCK if (
+                not self.attempts
+            ):  # only an attempt's failure shows that another saga is in the way
                 return f"the lock request of {self.step or 'the saga'}"
             case WaitKind.LOCK | WaitKind.LEDGER:
                 awaited = "the ledger" if self.kind is WaitKind.LEDGER else "another saga"
@@ -177,12 +237,16 @@ class Wait(FrozenModel):
             case WaitKind.REMOTE_CALL:
                 return f"the undo of {self.step or 'a step'} waits for its call to end"
             case _:
-                return f"the {self.kind} of {self.step or self.activity}"
+                return f"the {self.kind} of {self.step or self.activity or 'the saga'}"
 
 
 def count_seconds_since(moment: datetime | None) -> float:
     """Return the age of a moment, or 0 if it is unknown."""
     return (datetime.now(UTC) - moment).total_seconds() if moment else 0
+
+
+def _has_lasted(since: datetime | None) -> bool:
+    return count_seconds_since(since) >= TIMINGS.progress_poll_seconds
 
 
 async def fetch_waits(
@@ -215,18 +279,32 @@ async def fetch_run_waits(
     saga: str,
     run: WorkflowExecutionDescription,
     read_effects: Callable[[str], Awaitable[Sequence[EffectView] | None]],
+    running_steps: Iterable[str] = (),
 ) -> list[Wait]:
-    """Return the delayed work of one run. `read_effects` supplies the values to mask, or None without a ledger."""
-    waits = [] if run.close_time else await read_waits(SagaWork(client, saga), [run])
-    waits = [wait for wait in waits if wait.is_delayed]
-    if not any(wait.last_error for wait in waits):
+    """Return the delayed work of one run and its children.
+
+    Args:
+        client: A client with the keys for the run's failures.
+        saga: The saga's ID without the namespace, or empty for the work of all sagas in the run.
+        run: The run's description.
+        read_effects: Supplies a saga's rows, which have the values to mask, or None without a ledger.
+        running_steps: The steps in progress. One that Temporal does not list may be a failing local activity.
+    """
+    work = SagaWork(client, saga)
+    pending = await read_waits(work, await add_running_children(work, select_open_runs([run])))
+    waits = [wait for wait in pending if wait.is_delayed]
+    if not any(wait.last_error for wait in waits) and {wait.step for wait in pending}.issuperset(
+        running_steps
+    ):
         return waits
     if (effects := await read_effects(saga)) is not None:
-        return add_ledger_facts(waits, saga, effects)
+        return [wait for wait in add_ledger_facts(pending, saga, effects) if wait.is_delayed]
     unmasked = (WaitKind.ACTIVITY, WaitKind.WORKFLOW_TASK)  # no step's wrapper has seen these errors
     hidden = {"last_error": "not shown without the ledger; see Temporal's Web UI"}
     return [
-        wait.model_copy(update=hidden) if wait.last_error and wait.kind in unmasked else wait
+        wait.model_copy(update=hidden)
+        if wait.last_error and wait.kind in unmasked and not wait.specific_advice
+        else wait
         for wait in waits
     ]
 
@@ -284,9 +362,9 @@ def add_ledger_facts(waits: Sequence[Wait], saga: str, effects: Sequence[EffectV
             is_recorded = kind in (WaitKind.CALL, WaitKind.COMPENSATION, WaitKind.VERIFICATION)
             message = effect.error.split(": ", 1)[-1][:_COMPARED_CHARS]
             if error.endswith(_ENCODED_MESSAGE):
-                error = effect.error if is_recorded else error
+                error = _drop_activity_list(effect.error) if is_recorded else error
             elif effect.state in (RecordState.INTENDED, RecordState.UNDOING) and message not in error:
-                error = f"{effect.error}; {error}"
+                error = f"{_drop_activity_list(effect.error)}; {error}"
         # The ledger has only one attempt for all retries of a remote call.
         if effect and kind in (WaitKind.CALL, WaitKind.COMPENSATION) and not is_remote_tool(effect.tool):
             is_running = wait.state is WaitState.RUNNING and effect.attempt in effect.unproven
@@ -298,7 +376,14 @@ def add_ledger_facts(waits: Sequence[Wait], saga: str, effects: Sequence[EffectV
         error = error and mask_text(error, secrets)
         return wait.model_copy(update={"step": step, "kind": kind, "last_error": error, "attempts": attempts})
 
-    completed = list(map(complete, waits))
+    # A note outlasts its step's successful attempt until the next workflow task has run.
+    busy = {wait.workflow_id for wait in waits if wait.kind is WaitKind.WORKFLOW_TASK}
+    applied = {step for step, effect in by_step.items() if effect.state is RecordState.APPLIED}
+    completed = [
+        complete(wait)
+        for wait in waits
+        if not (wait.noted_advice and wait.step in applied and wait.workflow_id in busy)
+    ]
     pending = {wait.step for wait in completed}
     local = (_to_local_wait(saga, step, effect) for step, effect in by_step.items() if step not in pending)
     return [*completed, *filter(None, local)]
@@ -356,12 +441,39 @@ class _RunReader:
                     waits.append(await self._read_activity(pending, params, first))
         if self._work.includes_unnamed or not self._work.is_shared(self._run):
             waits += [await self._read_operation(each) for each in description.pending_nexus_operations]
-        return waits
+        return waits + await self._read_retry_notes()
+
+    async def _read_retry_notes(self) -> list[Wait]:
+        """Return the work that waits on one of Rescind's timers, unless a worker has accepted its latest attempt."""
+        notes: list[RetryNote] = []
+        for key in sorted(self._run.raw_info.memo.fields):
+            if key.startswith(RETRY_MEMO_PREFIX):
+                with suppress(Exception):  # a codec turns a removed note into None, and may raise anything
+                    notes.append(RetryNote.model_validate(await self._run.memo_value(key)))
+        accepted = {
+            each.activity_id
+            for each in self._run.raw_description.pending_activities
+            if notes and (each.attempt > 1 or _has_lasted(_to_datetime(each.last_started_time)))
+        }
+        return [
+            Wait(
+                kind=WaitKind.CALL if note.step else WaitKind.COMPENSATION,
+                state=WaitState.BACKING_OFF,
+                workflow_id=self._run.id,
+                last_error=note.cause,
+                noted_advice=note.advice,
+                **note.model_dump(include={"step", "activity", "activity_id", "since"}),
+            )
+            for note in notes
+            if note.workflow_id == self._run.id  # an application may pass its memo on to a child
+            and note.activity_id not in accepted
+            and (note.saga == self._work.saga or not self._work.is_shared(self._run))
+        ]
 
     async def _get_schedule(self, pending: PendingActivityInfo) -> _Schedule:
-        state, age = _get_activity_state(pending), count_seconds_since(_to_datetime(pending.scheduled_time))
+        is_running = _get_activity_state(pending) is WaitState.RUNNING
         is_delayed = pending.attempt > 1 or (
-            state is not WaitState.RUNNING and age >= TIMINGS.progress_poll_seconds
+            not is_running and _has_lasted(_to_datetime(pending.scheduled_time))
         )
         key = (*self._state, pending.activity_id)
         return (
@@ -425,7 +537,7 @@ class _RunReader:
         failure_type = unwrap_server_failure(pending.last_failure).application_failure_info.type
         kind = (
             _KINDS_BY_FAILURE_TYPE.get(failure_type)
-            or _KINDS_BY_ACTIVITY.get(pending.activity_type.name)
+            or (_KINDS_BY_ACTIVITY.get(pending.activity_type.name) if pending.attempt <= 1 else None)
             or (_KINDS_BY_ID_SUFFIX.get(parts["action"]) if parts else None)
         )
         state, scheduled = _get_activity_state(pending), _to_datetime(pending.scheduled_time)
@@ -492,11 +604,16 @@ def format_failure(failure: Failure) -> str | None:
         name = TimeoutType.Name(failure.timeout_failure_info.timeout_type).removeprefix("TIMEOUT_TYPE_")
         return f"the attempt exceeded its {name.title().replace('_', '-')} timeout"
     kind = failure.application_failure_info.type
-    message = failure.message.partition(", available activities")[0]  # the SDK lists all that the worker has
+    message = _drop_activity_list(failure.message)
     is_self_explanatory = kind in (*_KINDS_BY_FAILURE_TYPE, "", "InFlight", "Overloaded")
     if message == _ENCODED_MESSAGE or not is_self_explanatory:
         message = ": ".join(filter(None, dict.fromkeys((kind, message))))
     return truncate_and_escape(message) or None
+
+
+def _drop_activity_list(message: str) -> str:
+    """After the name of an unknown activity, the SDK lists all that the worker has."""
+    return message.partition(", available activities")[0]
 
 
 def _get_activity_state(pending: PendingActivityInfo) -> WaitState:

@@ -143,7 +143,7 @@ def _start_wait(
         timeout=timeout.total_seconds(),
         labels=build_labels(context),
     )
-    context.set_headline("waiting for another saga")
+    context.set_headline("waiting for its locks" if take else "waiting for another saga")
     summary = f"wait for {', '.join(names) or 'an earlier saga with this workflow ID'}"
     return start_internal_activity(_locks.WAIT_FOR_LOCKS_ACTIVITY, request, f"{requester}/wait", summary)
 

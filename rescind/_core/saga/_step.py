@@ -55,6 +55,7 @@ from rescind._core.saga._concurrency import await_shielded, is_workflow_cancelle
 from rescind._core.saga._labels import build_labels
 from rescind._core.saga._locks import list_step_locks, run_when_admitted
 from rescind._core.saga._patches import Patch
+from rescind._core.saga._retry_notes import RetryNote, noting_retries
 from rescind._core.saga._scheduling import make_activity_error, start_internal_activity
 from rescind._core.saga._state import SagaContext, get_savepoint_scope
 
@@ -62,6 +63,8 @@ _PROMPT_ATTEMPTS = 12
 """Made a second apart. During a rolling deploy, one of them is likely to reach a worker that has the plugin."""
 
 _MAX_ATTEMPTS = _PROMPT_ATTEMPTS + 40
+
+PLUGIN_ADVICE = "Add RescindPlugin to that worker's client, and restart the worker"
 
 
 def fail_if_unregistered(call: StartActivityInput) -> StartActivityInput:
@@ -75,37 +78,60 @@ def fail_if_unregistered(call: StartActivityInput) -> StartActivityInput:
     )
 
 
+def format_registration_advice(name: str) -> str:
+    """Say what to do about an `undoable` activity that a worker with the plugin does not know as a step."""
+    return (
+        f"Add {name} and its compensation to the worker's `activities`, and restart it. If they are there, check that "
+        "the worker imports their `undoable` declaration, and that the call names the right task queue"
+    )
+
+
 async def _run_when_registered(
     context: SagaContext, record: Record, run_forward: Callable[[], Awaitable[StepResult]]
 ) -> StepResult:
     """Run a step's forward activity, retrying for a limited time while its workers do not know it."""
     attempts = itertools.count(1)
-    while True:
-        try:
-            return await run_forward()
-        except ActivityError as error:
-            if not _is_unregistered(error):
-                raise
-            has_plugin = GENERIC_SETTLE_ACTIVITY in str(error.cause)  # the SDK lists the worker's activities
-            identity = error.identity
-        attempt = next(attempts)
-        if attempt == 1:
-            missing = "the `undoable` declaration" if has_plugin else "RescindPlugin"
-            workflow.logger.warning(
-                f"the worker {identity} lacks {missing}, so {record.step} waits and was not called there. Add it to "
-                "that worker, or declare the call with `undoable_remote`, which breaks the replay of earlier calls"
+    with noting_retries() as store_note:
+        while True:
+            try:
+                return await run_forward()
+            except ActivityError as error:
+                if not _is_unregistered(error):
+                    raise
+                has_plugin = GENERIC_SETTLE_ACTIVITY in str(error.cause)  # the SDK lists the activities
+                note = _describe_unregistered(context, record, error, has_plugin=has_plugin)
+            attempt = next(attempts)
+            if attempt == 1:
+                workflow.logger.warning(f"{record.step} waits, because {note.cause}. {note.advice}")
+            if attempt >= (_MAX_ATTEMPTS if has_plugin else _PROMPT_ATTEMPTS) or context.closed:
+                await _give_up(context, record, note)
+            store_note(note)
+            delay = timedelta(seconds=1) if attempt < _PROMPT_ATTEMPTS else TIMINGS.deploy_retry_interval
+            timer = asyncio.create_task(
+                workflow.sleep(delay, summary=f"no worker has {format_tool_name(record.tool)}")
             )
-        if attempt >= (_MAX_ATTEMPTS if has_plugin else _PROMPT_ATTEMPTS) or context.closed:
-            await _give_up(context, record, identity)
-        delay = timedelta(seconds=1) if attempt < _PROMPT_ATTEMPTS else TIMINGS.deploy_retry_interval
-        timer = asyncio.create_task(
-            workflow.sleep(delay, summary=f"no worker has {format_tool_name(record.tool)}")
-        )
-        try:
-            await context.in_flight.wait_for_step(record.step, timer)
-        except asyncio.CancelledError:
-            raise_if_evicted()
-            await _give_up(context, record, identity)
+            try:
+                await context.in_flight.wait_for_step(record.step, timer)
+            except asyncio.CancelledError:
+                raise_if_evicted()
+                await _give_up(context, record, note)
+
+
+def _describe_unregistered(
+    context: SagaContext, record: Record, error: ActivityError, *, has_plugin: bool
+) -> RetryNote:
+    name = error.activity_type.removesuffix(".step")
+    return RetryNote(
+        saga=context.saga,
+        cause=f"{name} is not registered as a step on the worker {error.identity}",
+        advice=format_registration_advice(name)
+        if has_plugin
+        else f"{PLUGIN_ADVICE}. If it cannot have the plugin, declare the call with `undoable_remote`, which breaks "
+        "the replay of earlier calls",
+        step=record.step,
+        activity=error.activity_type,
+        activity_id=error.activity_id,
+    )
 
 
 def _is_unregistered(error: ActivityError) -> bool:
@@ -118,13 +144,10 @@ def _is_unregistered(error: ActivityError) -> bool:
     )
 
 
-async def _give_up(context: SagaContext, record: Record, identity: str) -> NoReturn:
+async def _give_up(context: SagaContext, record: Record, note: RetryNote) -> NoReturn:
     """Fail the step. The ledger knows whether another worker started an attempt, in which case it is settled."""
     state = await _fence_step(context, record, f"give up: {record.summary}")
-    message = (
-        f"the worker {identity} cannot run {record.step} as a step, and did not call it. Give that worker the plugin "
-        "and the `undoable` declaration, or declare the call with `undoable_remote`"
-    )
+    message = f"{note.cause}, which did not call it. {note.advice}"
     details = FailedAttempt(state=state).model_dump(mode="json")
     cause = ApplicationError(message, details, type="StepNotRegistered", non_retryable=True)
     raise make_activity_error(

@@ -41,6 +41,7 @@ from rescind._core.protocol._system_workflows import (
     undo_id,
 )
 from rescind._core.saga._child import wait_for_child
+from rescind._core.saga._retry_notes import RetryNote, noting_retries
 from rescind._core.saga._scheduling import choose_id
 from rescind._core.saga._state import SagaContext
 
@@ -77,7 +78,12 @@ async def unwind_in_child_workflow(context: SagaContext, error: BaseException) -
             _apply_undo_report(context, report)
             return
         if attempt < _MAX_START_ATTEMPTS:
-            await workflow.sleep(TIMINGS.undo_restart_delay)
+            with noting_retries() as store_note:
+                cause = "its undo workflow was stopped, or another one is running"
+                store_note(
+                    RetryNote(saga=context.saga, cause=cause, advice="Wait for it to be started again")
+                )
+                await workflow.sleep(TIMINGS.undo_restart_delay)
     _mark_undo_interrupted(context)
 
 

@@ -59,6 +59,10 @@ async def test_history_that_ended_a_long_task_with_a_timer_replays() -> None:
     await replay("rescind-ends-quick-task-with-step", FOLDER / "before")
 
 
+async def test_history_that_retried_without_a_note_replays() -> None:
+    await replay("rescind-notes-retries", FOLDER / "before")
+
+
 async def test_history_that_cut_off_a_fraction_replays() -> None:
     await replay("rescind-checks-activity-arguments", FOLDER / "before")
 

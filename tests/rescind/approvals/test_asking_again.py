@@ -208,6 +208,7 @@ async def test_only_repeated_changes_pause_the_step(run, reason, pauses):
     for seconds in pauses:
         await run.end("mail#1", needs_approval(reason))
         assert bool(run.activities) is not bool(run.timers)
+        assert [note["step"] for note in run.memo.values() if note] == ["mail#1"] * len(run.timers)
         assert ((await run.fire_timer()).duration if run.timers else 0) == seconds
         await run.end("mail#1/ask", status("granted", digest=OLD))
         assert run.activities["mail#1"].input.has_changed
@@ -220,7 +221,7 @@ async def test_cancelling_the_step_ends_its_pause(run):
     await run.end("mail#1", needs_approval())
     context.in_flight.cancel("mail#1")
     await run_until_blocked()
-    assert (step.cancelled(), run.timers) == (True, [])
+    assert (step.cancelled(), run.timers, any(run.memo.values())) == (True, [], False)
 
 
 @pytest.mark.parametrize(

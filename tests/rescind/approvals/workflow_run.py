@@ -48,6 +48,7 @@ class Run:
     def __init__(self):
         self.activities, self.timers, self.attributes, self.handlers, self.tasks = {}, [], [], {}, []
         self.missing_patches, self.cancellation, self.is_evicted = [], None, False
+        self.memo = {}
 
     async def start(self, coroutine):
         self.tasks.append(task := asyncio.ensure_future(coroutine))
@@ -134,6 +135,7 @@ async def run(monkeypatch):
         "start_activity": run.start_activity,
         "wait_condition": run.wait_condition,
         "sleep": run.sleep,
+        "upsert_memo": run.memo.update,
         "get_current_details": str,
         "set_current_details": lambda _: run.raise_if_evicted(),
         "get_query_handler": lambda _: None,

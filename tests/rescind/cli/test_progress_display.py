@@ -86,7 +86,9 @@ def test_attempt_is_printed_once_unless_it_lacks_a_worker() -> None:
         wait(WaitState.BACKING_OFF, 2, next_attempt=later),
         wait(WaitState.QUEUED, 2, queued_since=later - timedelta(hours=2)),
     )
-    assert ["free worker" in line for line in lines] == [False, False, True]
+    is_advice = [line.startswith(" ") for line in lines]
+    assert is_advice == [False, True, False, False, True]
+    assert ["free worker" in line for line in lines] == [False, False, False, True, False]
 
 
 @pytest.mark.parametrize(
