@@ -39,6 +39,7 @@ DIFFERENCES: dict[str, dict[str, str] | str] = {
     "Error messages": "worker/test_unusual_errors.py",
     "Interceptors": "adapters/steps/test_context.py",
     "History": "adapters/steps/test_intercepted_calls.py",
+    "Memo": "saga/test_retry_notes.py",
     "Calls after the end": "saga/test_final_commit.py",
     "Async completion": {"async_completion": "outcome"},
     "Local activities": {"local": "infos", "local_failure": "infos"},

@@ -106,4 +106,4 @@ async def test_step_in_doubt_keeps_the_error_and_is_searched_by_its_arguments(
         handle = await app.start(in_saga(lambda: call(open_account, "ada")))
         assert await get_outcome(handle) == "UndoIncomplete"
     [effect] = (await Sagas(app.client, ledger, app.queue).view(handle)).effects
-    assert [text for text in (CAUSE, "name=ada", "may have sent") if text not in effect.error] == []
+    assert [text for text in (CAUSE, "name=ada", "may never have") if text not in effect.error] == []
