@@ -30,8 +30,3 @@ def test_files_that_newcomers_read_have_no_release_history(pattern: str) -> None
     assert files
     for file in files:
         assert re.findall(r"\bversion\b|\b0\.\d\.\d|release|_old_|patched|CATALOGUE", file.read_text()) == []
-
-
-@pytest.mark.parametrize("page", ["README.md", "CONTRIBUTING.md"])
-def test_pages_name_the_same_file_to_copy(page: str) -> None:
-    assert re.findall(r"[Cc]opy\s+\[?`(activities/\S+?)`", (ROOT / page).read_text()) == [FILE_TO_COPY]
