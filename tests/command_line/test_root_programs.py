@@ -9,8 +9,6 @@ import pytest
 import starter
 from tests.support.forked import ROOT
 
-FILE_TO_COPY = "activities/airline_seats.py"
-
 
 def test_starter_has_no_attribute_that_it_never_had() -> None:
     assert not hasattr(starter, "missing")
@@ -23,7 +21,14 @@ def test_starter_on_import_loads_no_workflow_or_tool() -> None:
 
 
 @pytest.mark.parametrize(
-    "pattern", ["worker.py", "starter.py", "workflows/[a-z]*.py", "activities/catalogue.py", FILE_TO_COPY]
+    "pattern",
+    [
+        "worker.py",
+        "starter.py",
+        "workflows/[a-z]*.py",
+        "activities/catalogue.py",
+        "activities/airline_seats.py",
+    ],
 )
 def test_files_that_newcomers_read_have_no_release_history(pattern: str) -> None:
     files = list(ROOT.glob(pattern))
