@@ -77,7 +77,7 @@ class OperationsChat:
 
 
 class OperationsMail:
-    """Alert channel for the operations address. Unconfirmed alerts are not resent, because a reminder follows."""
+    """Alert channel for the operations address. An unconfirmed email is resent only if no reminder follows it."""
 
     name = "mail"
 
@@ -89,6 +89,9 @@ class OperationsMail:
         try:
             await send_via_smtp(_build_operations_email(alert.key, address, alert.headline, alert.text))
         except SMTPException as error:
+            # Nothing repeats an incident's last alert, which has number 0, or an alert that is its own incident.
+            if not alert.number or alert.incident_key == alert.key:
+                raise
             activity.logger.warning(f"the mail server did not confirm the alert {alert.key}: {error}")
 
 

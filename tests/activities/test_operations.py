@@ -3,12 +3,14 @@
 import dataclasses
 
 import pytest
+from aiosmtplib import SMTPException
 from temporalio.exceptions import ApplicationError
 from temporalio.testing import ActivityEnvironment
 
 from activities.chat import LONGEST, post_plain_text
 from activities.operations import (
     ALERTS,
+    OperationsMail,
     alerts,
     format_notice,
     tell_operations_by_chat,
@@ -129,7 +131,7 @@ def test_by_what_a_worker_reaches_somebody(
 
 
 async def test_email_with_unknown_outcome_is_not_resent(sandbox: FakeProviders, address: str) -> None:
-    """Neither a notice nor an alert is sent again."""
+    """Neither a failure notice nor an alert that has reminders is sent again."""
     await sandbox.inject_fault("mail.end", "drop_after", calls=2)
     with pytest.raises(ApplicationError) as refused:
         await environment().run(tell_operations_by_mail, NOTICE)
@@ -138,6 +140,19 @@ async def test_email_with_unknown_outcome_is_not_resent(sandbox: FakeProviders, 
     for channel in ALERTS:
         await environment().run(channel.send, alert)
     assert len(await sandbox.mails(address)) == 2
+
+
+@pytest.mark.parametrize("number", [1, 0], ids=["sent once", "all-clear"])
+async def test_unconfirmed_email_is_retried_if_no_reminder_follows(
+    sandbox: FakeProviders, address: str, number: int
+) -> None:
+    await sandbox.inject_fault("mail.end", "drop_after")
+    findings = [Question(key="second-undo", what="refunded twice", world="", to_do="")] * number
+    alert = Alert(
+        key="rsc-17", number=number, severity=Severity.HIGH, reference="17", saga="17/run", questions=findings
+    )
+    with pytest.raises(SMTPException):
+        await environment().run(OperationsMail().send, alert)
 
 
 async def test_chat_retry_after_posting_heartbeat_does_not_post_again(sandbox: FakeProviders) -> None:
