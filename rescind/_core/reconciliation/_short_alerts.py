@@ -10,7 +10,7 @@ _CUT = "\n… The worker's log has the rest."
 _LINE_BREAK = re.compile(r"\n(?! +rescind )")
 """A command is never separated from the line above it, which may warn that it refunds twice."""
 
-_DETAILS = ("  call: ", "  result: ", "  compensation: ", "  error: ")
+_DETAILS = ("  call: ", "  result: ", "  compensation: ", "  error: ", "    To prevent this ")
 
 _MIN_DESCRIPTION_CHARS = 250
 
@@ -28,12 +28,15 @@ def shorten_alert_text(text: str, limit: int) -> str:
     advice = [[index for index in item if not lines[index].startswith(_DETAILS)] for item in items]
     first, header = advice[0] if advice else [], range(lines.index(""))
     if not excerpt.keep(*first):
+        for index in first:  # advice to programmers is given up before any description, which may warn too
+            lines[index] = re.sub(r"(?<=\.) To prevent this .*", "", lines[index])
+    if not excerpt.keep(*first):
         excerpt.keep_in_part(first)
     for index in header:
         if lines[index].startswith(("http", "The wait expires")):
             excerpt.keep(index)
     excerpt.keep(*(index for each in advice for index in each))
-    # The error is the last and most useful detail. An all-clear has only a line for each step that was resolved.
+    # The later details are the more useful ones. An all-clear has only a line for each step that was resolved.
     for index in (*sorted({*items[0]} - {*first}, reverse=True), *header) if items else range(len(lines)):
         excerpt.keep(index)
     for item, essentials in zip(items[1:], advice[1:], strict=True):
@@ -74,7 +77,7 @@ def _find_items(lines: list[str]) -> list[range]:
 
 
 def _shorten_line(line: str, width: int) -> str:
-    """Make room for commands: an action loses its advice to programmers, and a description the end of a long error."""
-    if line.startswith(("  action: ", "    ")):
-        return re.sub(r"(?<=\.) To prevent this .*", "", line)
-    return line if len(line) <= width else textwrap.wrap(line, max(width - 1, 1))[0] + "…"
+    """Make room for commands by cutting a description, which may end in a long error. An action stays whole."""
+    if len(line) <= width or line.startswith(("  action: ", "    ")):
+        return line
+    return textwrap.wrap(line, max(width - 1, 1))[0] + "…"

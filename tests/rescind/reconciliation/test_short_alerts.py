@@ -60,3 +60,15 @@ def test_notice_loses_its_advice_to_programmers_first() -> None:
     finding = FINDING.model_copy(update={"to_do": f"check it. To prevent this alert, {LONG}"})
     short = shorten_alert_text(build_alert(questions=[add_show_command(finding, SAGA)], total=1).text, 500)
     assert all(each in short for each in (FINDING.what, FINDING.world, "check it.", f"rescind show {SAGA}"))
+
+
+@pytest.mark.parametrize("separator", [" ", "\n"])
+def test_advice_to_programmers_displaces_neither_a_warning_nor_a_command(separator) -> None:
+    fields = {
+        "what": f"{LONG[:300]}, so it may be refunded twice",
+        "to_do": f"check it.{separator}To prevent this alert, {LONG[:300]}",
+    }
+    text = build_alert(questions=[add_show_command(FINDING.model_copy(update=fields), SAGA)], total=1).text
+    for limit in range(700, len(text), 10):
+        short = shorten_alert_text(text, limit)
+        assert ("refunded twice" in short, f"rescind show {SAGA}" in short) == (True, True)
