@@ -58,6 +58,14 @@ _PASTED_ADDRESSES = {
 }
 """Patterns for a domain and path. They cause only a warning, because a user's flow there may read Rescind's JSON."""
 
+_REMEDIES = {
+    "HTTP 40[13]|SMTPAuthentication": "Check the login or token in its URL, and percent-encode characters such as @",
+    "HTTP 30": "Use the address to which its server redirects",
+    "SSL": "Check that its server uses TLS on that port, with a certificate that this machine trusts",
+    "": "Check its URL and its server",
+}
+"""By the start of a failure's cause. The client's own explanation is withheld, because it may quote the URL."""
+
 _LOG = logging.getLogger(__name__)
 
 _THREADS = 16
@@ -120,9 +128,8 @@ class _UrlChannel:
         info = activity.info() if activity.in_activity() else None
         if info and info.started_time - info.scheduled_time > _RETRY_AFTER_PERIOD:
             delay = None
-        message = (
-            f"the alert channel {self.name} did not take the alert: {cause}. Check its URL and its server"
-        )
+        remedy = next(text for pattern, text in _REMEDIES.items() if re.match(pattern, cause))
+        message = f"the alert channel {self.name} did not take the alert: {cause}. {remedy}"
         return ApplicationError(message, type="AlertNotDelivered", next_retry_delay=delay)
 
 

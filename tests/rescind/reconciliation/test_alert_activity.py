@@ -165,3 +165,18 @@ async def test_server_cannot_ask_for_a_retry_every_second_all_day(minutes, is_ob
     with pytest.raises(ApplicationError) as raised:
         await environment.run(channel.send, ALERT)
     assert bool(raised.value.next_retry_delay) == is_obeyed
+
+
+@pytest.mark.parametrize(
+    ("cause", "remedy"),
+    [
+        ("HTTP 401", "login"),
+        ("SMTPAuthenticationError", "login"),
+        ("SSLError", "TLS"),
+        ("HTTP 308", "redirect"),
+        ("HTTP 500", "its server"),
+    ],
+)
+async def test_failed_delivery_says_what_to_check(cause, remedy) -> None:
+    with pytest.raises(ApplicationError, match=f"{cause}.*{remedy}"):
+        await _UrlChannel("https", Mock(side_effect=DeliveryError(cause))).send(ALERT)
