@@ -118,7 +118,10 @@ def _describe_undone_results(notice: Notice) -> SweepFinding:
     return SweepFinding(
         key="undone-results",
         what=f"the saga has committed, but an effect may be missing. {steps}",
-        world="nothing is undone. The provider has either repeated an old response, or created the effect again",
+        world=(
+            "this saga is not being undone. If the provider took the call for a duplicate of the undone one, the "
+            "effect is missing. If it only reused the ID, the effect exists"
+        ),
         to_do=(
             "check with the provider. If the effect is missing, make it by hand or run "
             f"`{format_command('rescind', 'undo', notice.saga)}`. To prevent this alert, send idempotency_key() with "

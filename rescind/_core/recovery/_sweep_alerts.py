@@ -264,7 +264,10 @@ def sealed_orphan_finding(saga: str) -> SweepFinding:
     """Report a sealed saga whose workflow is no longer known to Temporal."""
     return SweepFinding(
         key=f"sealed-and-gone/{saga}",
-        what=f"{saga} is sealed and its workflow is gone; it probably completed, but this cannot be verified",
+        what=(
+            f"{saga} has committed, but Temporal no longer has its workflow. The workflow probably completed, but "
+            "Rescind cannot rule out that it failed after the commit"
+        ),
         world="nothing was undone, so any steps that it applied remain",
         to_do=(
             f"keep the effects, or run `{format_command('rescind', 'undo', saga)}`; set workflow retention "
