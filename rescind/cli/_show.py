@@ -19,7 +19,7 @@ from rescind._core.protocol._formatting import format_command, quote_text
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import SagaReport
 from rescind._core.protocol._system_workflows import undo_id
-from rescind._core.recovery._waits import Wait, count_calls, fetch_run_waits
+from rescind._core.recovery._waits import Wait, count_calls, fetch_run_waits, format_waits
 from rescind._core.worker._workflow_status import (
     describe_owner_workflow,
     describe_workflow,
@@ -40,7 +40,7 @@ from rescind.cli._options import HelpPanel, JsonOption, SagaArgument
 from rescind.cli._start import format_watch_command
 from rescind.cli._tables import format_attempts_by_step, render_report
 from rescind.cli._terminal import Text, render_commands
-from rescind.cli._watch import follow_in_ledger, follow_saga, format_waits
+from rescind.cli._watch import follow_in_ledger, follow_saga
 from rescind.ledger import EffectView, Ledger, LedgerError, OpenGate, OpenSaga, SagaView
 
 _MAX_OTHER_SAGAS_LISTED = 5

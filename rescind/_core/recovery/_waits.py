@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from enum import StrEnum
+from itertools import groupby
 from typing import Any, cast
 
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -111,9 +112,13 @@ _KINDS_BY_ACTIVITY = {WAIT_FOR_LOCKS_ACTIVITY.name: WaitKind.LOCK, CHECK_ONCE_AC
 _KINDS_BY_ID_SUFFIX = {None: WaitKind.CALL, "settle": WaitKind.LOOKUP, "undo": WaitKind.COMPENSATION}
 
 _RETRY_ADVICE = "Fix the cause of the error, or wait if it is temporary"
+_FIRST_ERROR_ADVICE = (
+    "Temporal keeps only the first error, so if this one is fixed, read the worker's log. The next attempt can be "
+    "minutes away"
+)
 _ADVICE_BY_KIND = {
-    WaitKind.WORKFLOW_TASK: "Fix the workflow's code or the worker's setup, or revert the deploy that broke it. "
-    "The saga continues when you restart the worker",
+    WaitKind.WORKFLOW_TASK: "Fix the workflow's code or the worker's setup, or revert the deploy that broke it, and "
+    "restart the worker. To fail the saga on purpose, raise `ApplicationError`",
     WaitKind.LOCK: "Run `rescind locks` to see whether another saga is in the way, and let that one finish",
     WaitKind.LEDGER: "Run `rescind doctor` with the worker's settings",
     WaitKind.REMOTE_CALL: "Wait for the call to end, and do not terminate the workflow",
@@ -175,10 +180,16 @@ class Wait(FrozenModel):
         if self.state is WaitState.PAUSED:
             return "Unpause it with Temporal's CLI"
         advice = self.specific_advice or _ADVICE_BY_KIND.get(self.kind, _RETRY_ADVICE)
+        is_task = self.kind is WaitKind.WORKFLOW_TASK
         if not self.is_held_up:
-            return advice
-        start = "Start a worker on that task queue, or correct the queue's name. If it has workers, they are all busy"
-        return f"{advice}. {start}" if self.attempts else start
+            return f"{advice}. {_FIRST_ERROR_ADVICE}" if is_task else advice
+        start = (
+            "Start a worker on that task queue. If one is running, it is busy or has no "
+            f"`{'workflows' if is_task else 'activities'}`"
+        )
+        if self.attempts:
+            return f"{advice}. {start}"
+        return f"{start}. Correcting a wrong queue name does not move work that is already queued"
 
     @property
     def specific_advice(self) -> str | None:
@@ -238,6 +249,13 @@ class Wait(FrozenModel):
                 return f"the undo of {self.step or 'a step'} waits for its call to end"
             case _:
                 return f"the {self.kind} of {self.step or self.activity or 'the saga'}"
+
+
+def format_waits(waits: Sequence[Wait]) -> Iterator[str]:
+    """Yield a line for each wait, and one with the advice for each series of waits that share it."""
+    for advice, series in groupby(waits, lambda wait: wait.advice):
+        yield from (wait.text for wait in series)
+        yield f"  {advice}."
 
 
 def count_seconds_since(moment: datetime | None) -> float:

@@ -65,3 +65,14 @@ def test_unregistered_work_names_where_to_register_it(kind, name, remedy):
 def test_lock_request_blames_another_saga_only_after_it_was_blocked(attempts, since, expected):
     wait = Wait(kind="lock", state="running", workflow_id="w", attempts=attempts, since=since)
     assert (wait.is_delayed, "another saga" in wait.text) == expected
+
+
+@pytest.mark.parametrize(("kind", "argument"), [("call", "`activities`"), ("workflow_task", "`workflows`")])
+def test_queued_work_names_what_a_running_worker_may_lack(kind, argument):
+    assert argument in Wait(kind=kind, state="queued", workflow_id="w", queued_since=LONG_AGO).advice
+
+
+@pytest.mark.parametrize("error", ["KeyError", "Workflow class Order is not registered on this worker"])
+def test_failing_workflow_task_refers_to_the_log_for_later_errors(error):
+    wait = Wait(kind="workflow_task", state="running", workflow_id="w", attempts=3, last_error=error)
+    assert "worker's log" in wait.advice
