@@ -18,15 +18,12 @@ from rescind._core.ledger._search import LabeledSaga, SagaSearch
 from rescind._core.protocol._formatting import format_command, quote_text
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import SagaReport
-from rescind._core.protocol._system_workflows import undo_id
 from rescind._core.recovery._waits import Wait, count_calls, fetch_run_waits, format_waits
 from rescind._core.worker._workflow_status import (
-    describe_owner_workflow,
     describe_workflow,
     describe_workflow_or_none,
     format_run_status,
     is_run_open,
-    is_workflow_open,
 )
 from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
 from rescind._operator._errors import ExitCode, Stopped
@@ -40,18 +37,13 @@ from rescind.cli._options import HelpPanel, JsonOption, SagaArgument
 from rescind.cli._start import format_watch_command
 from rescind.cli._tables import format_attempts_by_step, render_report
 from rescind.cli._terminal import Text, render_commands
-from rescind.cli._watch import follow_in_ledger, follow_saga
+from rescind.cli._watch import NOTHING_DELAYED, explain_idle_saga, follow_in_ledger, follow_saga
 from rescind.ledger import EffectView, Ledger, LedgerError, OpenGate, OpenSaga, SagaView
 
 _MAX_OTHER_SAGAS_LISTED = 5
 _MAX_OTHER_SAGAS_IN_JSON = 1_000
 _MAX_STEPS_WITH_ACTION = 100
 _MAX_SAGAS_READ_FOR_MASKING = 20
-
-_NOTHING_DELAYED = (
-    "Temporal reports no delay. The workflow is running a call, or waits for something in its own code, such as a "
-    "timer or a signal. Temporal's Web UI shows which."
-)
 
 
 def add_show_commands(
@@ -171,7 +163,9 @@ async def _explain_missing_saga(server: Server, ledger: Ledger, name: str) -> st
             )
             if not is_run_open(run):
                 return f"The ledger has no saga {name!r}. {status}; see Temporal's Web UI.{root}"
-            waits = await _format_run_waits(server, ledger, run) or _NOTHING_DELAYED
+            waits = await _format_run_waits(server, ledger, run) or (
+                f"{NOTHING_DELAYED} If a step has run, check that this command uses the worker's ledger."
+            )
             return f"{status}, but the ledger has no step of {name!r} yet.{root}\n\n{waits}"
     return None
 
@@ -180,14 +174,7 @@ async def _explain_workflow(server: Server, ledger: Ledger, name: str, view: Sag
     """Say what an open saga's workflow does. After a saga, the next one of its workflow ID may lack a row so far."""
     with suppress(RPCError, LedgerError):
         if view.status.is_in_progress:
-            owner = await describe_owner_workflow(server.client, strip_namespace(view.id))
-            return (
-                _NOTHING_DELAYED
-                if is_run_open(owner.run)
-                or await is_workflow_open(server.client, undo_id(strip_namespace(view.id)))
-                else f"The workflow is {owner.status_text}, so the saga waits for the sweeper. If nothing changes "
-                "within minutes, run `rescind doctor`."
-            )
+            return await explain_idle_saga(server, strip_namespace(view.id))
         run = await _find_run(server, name) if name not in (view.id, strip_namespace(view.id)) else None
         if run and (waits := await _format_run_waits(server, ledger, run)):
             return f"The workflow {run.id!r} is running, and its work outside this saga is delayed.\n{waits}"

@@ -9,7 +9,7 @@ from rich.console import Console
 
 from rescind import Outcome, RecordState, SagaReport, StepReport
 from rescind._core.recovery._waits import Wait, WaitKind, WaitState
-from rescind.cli._watch import SagaProgress, open_progress_display
+from rescind.cli._watch import NOTHING_DELAYED, SagaProgress, _IdleCheck, open_progress_display
 
 
 class Terminal(io.StringIO):
@@ -71,6 +71,24 @@ def test_request_is_printed_once_although_the_history_lacks_it() -> None:
     first, second = (build_progress(build_step("intended"), remarks={"pay#1": f"{n} of 2"}) for n in (0, 1))
     lines = show(plain, first, plain, first, second, plain)
     assert [line.partition("(")[2] for line in lines] == ["", "0 of 2)", "1 of 2)"]
+
+
+@pytest.mark.parametrize(
+    ("states", "fields", "notes"),
+    [
+        ("applied applied applied", {}, 1),
+        ("intended applied undoing", {}, 0),
+        ("applied applied", {"stall_reason": "no worker"}, 0),
+        ("intended intended", {"remarks": {"pay#1": "approve it"}}, 0),
+    ],
+)
+async def test_idle_saga_is_explained_once_if_nothing_else_explains_it(
+    states: str, fields: dict[str, Any], notes: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rescind.cli._watch._IDLE_SECONDS", 0)
+    idle = _IdleCheck()
+    polls = [await idle.add_note(build_progress(build_step(state), **fields)) for state in states.split()]
+    assert show(*polls).count(NOTHING_DELAYED) == notes
 
 
 def test_attempt_is_printed_once_unless_it_lacks_a_worker() -> None:
