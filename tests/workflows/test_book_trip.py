@@ -67,7 +67,7 @@ async def test_supplier_without_lookup_is_called_once_and_left_in_doubt(
         "blind": int(fault == "drop_after"),
     }
     (left,) = report.left
-    assert "for hotel=" in str(left.error)
+    assert "hotel=Plaza" in str(left.error)
     assert "hotel=Plaza" in left.summary
     assert "rsc-" in str(left.error)
 

@@ -45,7 +45,7 @@ _USUAL_SUMMARY_VALUES, _MAX_SUMMARY_VALUES = 8, 20
 _MAX_READ_MEMBERS, _MAX_READ_FIELDS = 200, 2_000
 """How much of one object or list, and of the whole request, a summary chooses from."""
 
-_MAX_SEARCH_VALUES, _MAX_SEARCH_VALUE_CHARS = 8, 60
+_MAX_SEARCH_CHARS = 180
 
 _MAX_RESULT_FIELD_CHARS, _MAX_RESULT_CHARS = 200, 1_000
 
@@ -110,11 +110,7 @@ def format_step_summary(
     secrets = {*secrets, *find_secrets(request, sensitive)} if sensitive else secrets
     # The absence of a sensitive field would reveal its value.
     request = _omit_fields(request, [path for path in omit if set(path.split(".")).isdisjoint(sensitive)])
-    while len(request) == 1 and _is_structure(only := next(iter(request.values()))):
-        if not request.keys().isdisjoint(sensitive):
-            break
-        request = only  # the name of an activity's only parameter would just prefix every field
-    leaves, is_complete = _list_leaves(request, sensitive)
+    leaves, is_complete = _list_leaves(_unwrap_parameter(request, sensitive), sensitive)
     pairs = [
         f"{_shorten(''.join(leaf.path), secrets)}={_shorten(leaf.value, secrets)}"
         for leaf in sorted(_select_leaves(leaves), key=lambda leaf: leaf.position)
@@ -156,15 +152,24 @@ def format_result(result: JsonValue, sensitive: Collection[str], secrets: Collec
 
 
 def format_search_values(request: JsonValue, sensitive: Collection[str]) -> str:
-    """Return a request's least nested short values. Each is whole, because a search for half an ID finds nothing."""
-    leaves, _ = _list_leaves(request if isinstance(request, dict) else {}, sensitive)
-    secrets = set(find_secrets(request, sensitive))
-    pairs = [
-        f"{_shorten(leaf.path[-1].lstrip('.'), secrets)}={_shorten(leaf.value, secrets, _MAX_SEARCH_VALUE_CHARS)}"
-        for leaf in leaves
-        if leaf.value != MASK and 0 < len(str(leaf.value)) <= _MAX_SEARCH_VALUE_CHARS
-    ]
-    return " ".join(pairs[:_MAX_SEARCH_VALUES])
+    """Return as many of a request's values as fit. Each is whole, because a search for half an ID finds nothing."""
+    fields = _unwrap_parameter(request, sensitive) if isinstance(request, dict) else {}
+    leaves, is_complete = _list_leaves(fields, sensitive)
+    secrets, text = set(find_secrets(request, sensitive)), ""
+    for leaf in (each for each in leaves if each.value != "" and not isinstance(each.value, bool)):
+        pair = f"{_shorten(''.join(leaf.path), secrets)}={_shorten(leaf.value, secrets, _MAX_SEARCH_CHARS)}"
+        fits = len(pair) <= min(_MAX_SEARCH_CHARS // 2, _MAX_SEARCH_CHARS - len(text))
+        text, is_complete = (f"{text} {pair}".lstrip(), is_complete) if fits else (text, False)
+    return text if is_complete or not text else f"{text} and the call's other arguments"
+
+
+def _unwrap_parameter(request: dict[str, JsonValue], sensitive: Collection[str]) -> dict[str, JsonValue]:
+    """Leave out the name of an activity's only parameter, which would just prefix every field."""
+    while len(request) == 1 and _is_structure(only := next(iter(request.values()))):
+        if not request.keys().isdisjoint(sensitive):
+            break
+        request = only
+    return request
 
 
 def _omit_fields(

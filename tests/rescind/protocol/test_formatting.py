@@ -235,7 +235,16 @@ def test_number_of_approvers_is_shown() -> None:
     assert [format_approver_count(number) for number in (1, 2)] == ["1 approver", "2 different approvers"]
 
 
-def test_search_values_are_nested_whole_and_not_sensitive():
-    reference = "order-" + "7" * 50
-    request = {"stay": {"hotel": "Grand", "ref": reference, "card": "4242424242", "wishes": "quiet " * 20}}
-    assert format_search_values(request, ["card"]) == f"hotel=Grand ref={reference}"
+@pytest.mark.parametrize(
+    ("arguments", "text"),
+    [
+        ({"stay": {"hotel": "Grand", "card": "4242424242"}}, "hotel=Grand card=•••"),
+        ({"retry": False, "ref": "7" * 64}, f"ref={'7' * 64}"),
+        ({"source": {"id": "A"}, "target": {"id": "B"}}, "source.id=A target.id=B"),
+        ({"text": "word " * 30, "to": "ada"}, "to=ada and the call's other arguments"),
+        (dict.fromkeys("abc", "7" * 70), f"a={'7' * 70} b={'7' * 70} and the call's other arguments"),
+        ({"text": "word " * 30}, ""),
+    ],
+)
+def test_search_values_are_whole_and_masked(arguments, text):
+    assert format_search_values(arguments, ["card"]) == text
