@@ -1,6 +1,7 @@
 """Builds the worker's command line: its flags, the local services, start-up checks and graceful shutdown."""
 
 import asyncio
+import gc
 import os
 import sys
 from collections.abc import Awaitable, Callable
@@ -191,7 +192,7 @@ def _use_local_services(
     stack: ExitStack, directory: Path, ui_port: int | None, *, start: bool
 ) -> Description | None:
     """Point this process at the local services. Without `start`, only if they run and no server is configured."""
-    shell = dict(os.environ)
+    shell, client_notes = dict(os.environ), _list_early_client_notes()
     try:
         if start:
             services: Description | None = _start_local_services(stack, directory, ui_port)
@@ -199,19 +200,25 @@ def _use_local_services(
             services = use_running(directory, named=profile().address)
     except StandInError as error:
         raise Stopped(str(error), ExitCode.UNREACHABLE) from None
-    for note in _list_local_notes(services, shell) if services else _list_provider_notes():
+    if services:
+        notes = [*services.notes, *list_ignored_settings_notes(shell, os.environ), *client_notes]
+    else:
+        notes = _list_provider_notes()
+    for note in notes:
         Console().print(Text(note), soft_wrap=True)
     return services
 
 
-def _list_local_notes(services: Description, shell: dict[str, str]) -> list[str]:
-    notes = [*services.notes, *list_ignored_settings_notes(shell, os.environ)]
-    if getattr(sys.modules.get("boto3"), "DEFAULT_SESSION", None):
-        notes.append(
-            "WARNING: a module created a boto3 client when it was imported, before the local services were set up. "
-            "That client still uses your own AWS settings. Create it inside a function, or use `make up`."
-        )
-    return notes
+def _list_early_client_notes() -> list[str]:
+    """Warn if a boto3 client already exists. boto3 keeps no list of its sessions, so this searches the heap."""
+    module = sys.modules.get("botocore.client")
+    if not module or not any(issubclass(type(each), module.BaseClient) for each in gc.get_objects()):
+        return []
+    note = (
+        "WARNING: a module created a boto3 client when it was imported, before the local services were set up. "
+        "That client still uses your own AWS settings. Create it inside a function, or use `make up`."
+    )
+    return [note]
 
 
 def _list_provider_notes() -> list[str]:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import boto3
 import pytest
 import typer
 
 from command_line.starter_app import workflow_command
-from command_line.worker_app import _list_provider_notes
+from command_line.worker_app import _list_early_client_notes, _list_provider_notes
 from embedded import environment
 from embedded._ignored_settings import list_ignored_settings_notes
 from embedded.environment import only
@@ -61,6 +62,12 @@ def test_worker_on_local_services_names_ignored_settings_without_values(
         output = read_until(worker, "polls the task queue")
     assert [name for name in own if name in output] == ["RESCIND_SMTP", "SMTP_PASSWORD"]
     assert "hidden" not in output
+    assert "boto3" not in output
+
+
+def test_client_of_any_boto3_session_gets_a_warning() -> None:
+    _client = boto3.Session("test", "test", region_name="us-east-1").client("s3")
+    assert _list_early_client_notes()
 
 
 def test_shell_without_own_settings_gets_no_note(
