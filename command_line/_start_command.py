@@ -3,7 +3,7 @@
 import asyncio
 import json
 from collections.abc import Callable, Iterable
-from functools import partial
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any, NoReturn
 
@@ -15,12 +15,9 @@ from temporalio.client import WorkflowFailureError, WorkflowHandle
 from command_line._workflow_arguments import read_arguments
 from command_line.connection import COMMAND, connect_to_server, find_local_services
 from command_line.workflow_options import TaskQueueOption
-from rescind._core.contract._errors import get_cause_message
-from rescind._core.protocol._formatting import quote_text
 from rescind._operator._connection import RPC_TIMEOUT
-from rescind._operator._saga_result import FinishedSaga, wait_for_saga_result
 from rescind._temporal_compat import get_workflow_name, get_workflow_run_method, is_dynamic_workflow
-from rescind.cli import Again, ExitCode, Server, Stopped
+from rescind.cli import Again, ExitCode, Stopped
 from rescind.cli._start import start_and_follow
 from rescind.cli._terminal import Text
 from rescind.parsing import nearest
@@ -77,58 +74,24 @@ def _find_run_method(name: str, workflows: Iterable[type]) -> Callable[..., Any]
     return get_workflow_run_method(known[name])
 
 
-class _EndedWithoutStepsError(Exception):
-    """Ends the watch before it prints a report, which would describe a saga that does not exist."""
-
-
 async def _run_workflow(
     name: str, arguments: list[JsonValue], workflow_id: str, task_queue: str, *, again: bool
 ) -> ExitCode:
     server, console = await connect_to_server(), Console()
-    results: list[object] = []
+    handle: WorkflowHandle[Any, Any] = server.client.get_workflow_handle(workflow_id)
 
-    async def wait_for_result(server: Server, handle: WorkflowHandle[Any, Any]) -> FinishedSaga:
-        finished = await wait_for_saga_result(server, handle)
-        has_report = finished.report.steps or finished.code is ExitCode.NOT_CLEAN
-        try:
-            results.append(await handle.result())
-        except WorkflowFailureError as error:
-            if not has_report:
-                raise _build_failure_error(server, workflow_id, error) from None
-        if not has_report and finished.code is ExitCode.DONE:
-            raise _EndedWithoutStepsError
-        return finished
-
-    try:
-        code = await start_and_follow(
-            server,
-            partial(
-                server.client.start_workflow,
-                name,
-                args=arguments,
-                id=workflow_id,
-                task_queue=task_queue,
-                rpc_timeout=RPC_TIMEOUT,
-            ),
-            console,
-            workflow_id=workflow_id,
-            task_queue=task_queue,
-            again=again,
-            command=COMMAND,
-            closing=wait_for_result,
+    async def start() -> WorkflowHandle[Any, Any]:
+        nonlocal handle  # the result must be this run's, even if the ID is used again
+        handle = await server.client.start_workflow(
+            name, args=arguments, id=workflow_id, task_queue=task_queue, rpc_timeout=RPC_TIMEOUT
         )
-    except _EndedWithoutStepsError:
-        console.print("done: the workflow completed, without saga steps of its own", style="green")
-        code = ExitCode.DONE
-    for result in results:
-        text = json.dumps(result, indent=2, ensure_ascii=False, default=repr)
-        console.print(Text(f"\nResult: {text}"), soft_wrap=True)
-    return code
+        return handle
 
-
-def _build_failure_error(server: Server, workflow_id: str, error: WorkflowFailureError) -> Stopped:
-    return Stopped(
-        f"{workflow_id} failed: {quote_text(get_cause_message(error))}\nIt has no saga steps of its own, so whatever "
-        f"its activities did remains. Check its history at {server.page(workflow_id) or server.where}",
-        ExitCode.UNDONE,
+    code = await start_and_follow(
+        server, start, console, workflow_id=workflow_id, task_queue=task_queue, again=again, command=COMMAND
     )
+    if code is not ExitCode.INTERRUPTED:
+        with suppress(WorkflowFailureError):  # it is already reported
+            text = json.dumps(await handle.result(), indent=2, ensure_ascii=False, default=repr)
+            console.print(Text(f"\nResult: {text}"), soft_wrap=True)
+    return code

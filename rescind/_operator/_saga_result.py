@@ -23,7 +23,11 @@ from rescind._core.protocol._report import Outcome, SagaReport, with_outcome, wi
 from rescind._core.protocol._states import RecordState
 from rescind._core.recovery._history import parse_or_none, read_steps_from_history
 from rescind._core.recovery._payloads import UNDO_REFUSED
-from rescind._core.recovery._saga_report import FAILURE_TYPES_WITH_REPORT, get_refreshed_report
+from rescind._core.recovery._saga_report import (
+    FAILURE_TYPES_WITH_REPORT,
+    get_refreshed_report,
+    get_saga_report,
+)
 from rescind._core.recovery._waits import Wait, fetch_waits
 from rescind._core.worker._workflow_status import describe_workflow
 from rescind._operator._connection import Server, fetch_namespace_id
@@ -53,11 +57,15 @@ _QUERY_TIMEOUT = timedelta(seconds=3)
 
 @dataclass(frozen=True, slots=True)
 class FinishedSaga:
-    """The report that a command prints at its end, its exit code, and a warning to print above the report."""
+    """The report that a command prints at its end, its exit code, and a warning to print above the report.
+
+    If the workflow opened no saga, `has_saga` is False, and the report only says how the workflow ended.
+    """
 
     report: SagaReport
     code: ExitCode
     remark: str | None = None
+    has_saga: bool = True
 
     @classmethod
     def from_report(cls, report: SagaReport, remark: str | None = None) -> Self:
@@ -76,6 +84,8 @@ async def wait_for_saga_result(server: Server, handle: WorkflowHandle[Any, Any])
     )
     if current := await _load_current_report(server, report, await _find_last_execution(server, report.saga)):
         return FinishedSaga.from_report(current)
+    if not report.steps and not await get_saga_report(handle):
+        return FinishedSaga(with_outcome(report, Outcome.COMPLETED), ExitCode.DONE, has_saga=False)
     if any(step.state is not RecordState.APPLIED for step in report.steps):
         report = (await query_report(handle))[0] or report  # only the workflow knows of a rollback
     is_committed = report.outcome is Outcome.RUNNING
@@ -104,6 +114,8 @@ async def _build_failure_result(
     report.error = report.error or (
         get_cause_message(cause) if isinstance(cause, FailureError) else str(cause)
     )
+    if not found:
+        return FinishedSaga(report, ExitCode.UNDONE, has_saga=False)
     if report.outcome is not Outcome.INCOMPLETE or (report.status.is_alarming and not report.note):
         return FinishedSaga.from_report(report)
     if report.pivot:

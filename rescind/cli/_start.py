@@ -13,11 +13,11 @@ from rescind._core.protocol._formatting import escape_markdown, format_command
 from rescind._core.protocol._payloads import truncate_summary
 from rescind._operator._connection import RPC_TIMEOUT, Server, recheck_unpolled_task_types, server_from_client
 from rescind._operator._errors import ExitCode, Stopped
-from rescind._operator._saga_result import FinishedSaga, wait_for_saga_result
+from rescind._operator._saga_result import FinishedSaga
 from rescind.cli._next_commands import format_commands_after_run
 from rescind.cli._rerun_guard import confirm_rerun
 from rescind.cli._terminal import Text
-from rescind.cli._watch import UNREACHABLE_STATUSES, ResultWaiter, follow_saga
+from rescind.cli._watch import UNREACHABLE_STATUSES, follow_saga
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +99,6 @@ async def start_and_follow(
     task_queue: str,
     again: bool | None,
     command: str,
-    closing: ResultWaiter = wait_for_saga_result,
 ) -> ExitCode:
     """Like `start`, for a caller that makes the `Client.start_workflow` call itself, with this ID and task queue."""
     watch_command = format_watch_command(command, workflow_id)
@@ -118,9 +117,7 @@ async def start_and_follow(
         raise _build_start_error(server, error, watch_command) from None
     console.print(Text(f"Started {handle.id} on the task queue {task_queue!r}."), soft_wrap=True)
     ended: list[FinishedSaga] = []
-    code = await follow_saga(
-        server, handle, console, watch_command, closing=closing, command=command, on_end=ended.append
-    )
+    code = await follow_saga(server, handle, console, watch_command, command=command, on_end=ended.append)
     if code is ExitCode.NOT_CLEAN and not ended[0].report.pivot:  # a pivot's report has its own command
         console.print(
             Text(await format_commands_after_run(server, ended[0].report.saga, command)), soft_wrap=True

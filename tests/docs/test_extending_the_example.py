@@ -77,7 +77,7 @@ def test_new_workflows_run_with_and_without_a_saga(checkout: Path, idle_applicat
     )
     environment, queue = idle_application.environment | {"PYTHONPATH": str(ROOT)}, idle_application.task_queue
     lines = re.findall(r"(?m)^\$ python (.*)", RUNNING)
-    lines += [lines[1], "starter.py start Plain", "starter.py start Plain --input true"]
+    lines += [lines[1], "starter.py start Plain", "starter.py start Plain --input true --workflow-id plain"]
     command = [sys.executable, "-u", "worker.py", "--task-queue", queue]
     with kill_on_exit(start(command, environment, cwd=checkout)) as worker:
         read_until(worker, "polls the task queue")
@@ -91,8 +91,11 @@ def test_new_workflows_run_with_and_without_a_saga(checkout: Path, idle_applicat
         )
     assert "--again" in repeated
     assert plain.endswith("Result: null\n")
-    assert "out of paper" in failed
-    assert "rolled back" not in failed
+    watched = idle_application.starter("watch", "plain")
+    assert watched.code == 1
+    for output in (failed, watched.out):
+        assert "out of paper" in output
+        assert "rolled back" not in output
 
 
 @pytest.mark.release
