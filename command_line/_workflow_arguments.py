@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass, is_dataclass, replace
 from functools import cached_property
 from pathlib import Path
-from typing import Any, get_type_hints
+from typing import Any, cast, get_type_hints
 
 import typer
 from pydantic import (
@@ -159,9 +159,9 @@ def _describe_input(name: str, model: type[BaseModel]) -> str:
     )
     if len(fields) == 1:
         kind: Any = next(iter(fields.values())).annotation
-        is_model = hasattr(kind, "model_fields") and not issubclass(kind, RootModel)
+        is_model = hasattr(kind, "model_fields") and RootModel not in kind.__mro__
         if is_model or is_dataclass(kind):
-            names = inspect.signature(kind).parameters
+            names = inspect.signature(cast("type", kind)).parameters
             return f"The input of {name} is an object with the fields {', '.join(names)}."
         return f"The input of {name} is the value of its parameter {listed}, without that name around it."
     return f"{name} has the parameters {listed}. Pass an object with those names, or an array in that order."
