@@ -11,6 +11,7 @@ from rescind._core.contract._sentences import FAILED_WITH_PREFIX, LAST_ATTEMPT_P
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
+from rescind._core.protocol._payloads import has_lookup, parse_origin
 from rescind._core.protocol._remains import get_compensation_name
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
 from rescind._operator._bulk_run import BulkResult, BulkRun, BulkTarget
@@ -64,6 +65,8 @@ async def list_retry_targets(ledger: Ledger, namespace_id: str, tool: str) -> li
 
 def format_retry_title(tool: str, targets: Sequence[RetryTarget]) -> str:
     """Name what is repeated, because "Retry charge" would hide that it is a refund."""
+    if _are_in_doubt_without_lookup(targets):
+        return f"{format_tool_name(tool)} ran without a lookup"
     if targets and all(target.effect.state is RecordState.IN_DOUBT for target in targets):
         return f"Retry the lookup of {format_tool_name(tool)}"
     names = _format_compensations(targets)
@@ -72,6 +75,11 @@ def format_retry_title(tool: str, targets: Sequence[RetryTarget]) -> str:
 
 def describe_retry(targets: Sequence[RetryTarget]) -> str:
     """Say which calls a retry of these steps makes."""
+    if _are_in_doubt_without_lookup(targets):
+        return (
+            "Check each step with the provider, and then decide it with confirm or absent. A retry can help only if "
+            "you have since declared a lookup. In a rollback, it then undoes each effect that it finds."
+        )
     in_doubt = [target for target in targets if target.effect.state is RecordState.IN_DOUBT]
     stuck = [target for target in targets if target.effect.state is not RecordState.IN_DOUBT]
     sentences: list[str] = []
@@ -84,6 +92,15 @@ def describe_retry(targets: Sequence[RetryTarget]) -> str:
         undo = _format_compensations(undone) or "the undo"
         sentences.append(f"In a rollback, {undo} is then called for each effect that is found.")
     return " ".join(sentences)
+
+
+def _are_in_doubt_without_lookup(targets: Sequence[RetryTarget]) -> bool:
+    return bool(targets) and all(
+        target.effect.state is RecordState.IN_DOUBT
+        and (origin := parse_origin(target.effect.origin))
+        and not has_lookup(origin.undo)
+        for target in targets
+    )
 
 
 def _format_compensations(targets: Sequence[RetryTarget]) -> str:

@@ -83,7 +83,11 @@ def parse_result_option(text: str | None, label: str = "--result") -> JsonValue:
     try:
         return None if text is None else parse_document(text, is_json=True).plain
     except Unreadable as error:
-        raise Stopped(f"Invalid {label}: {error}. Nothing was sent.", ExitCode.BAD_INPUT) from None
+        raise Stopped(
+            f"Invalid {label}: {error}. Nothing was sent. Replace each placeholder in capitals with the "
+            "provider's value, and put double quotes around text.",
+            ExitCode.BAD_INPUT,
+        ) from None
 
 
 def reject_placeholder(decision: OperatorInput, effect: OpenEffect) -> None:
