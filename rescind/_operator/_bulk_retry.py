@@ -78,7 +78,7 @@ def describe_retry(targets: Sequence[RetryTarget]) -> str:
     if _are_in_doubt_without_lookup(targets):
         return (
             "Check each step with the provider, and then decide it with confirm or absent. A retry can help only if "
-            "you have since declared a lookup. In a rollback, it then undoes each effect that it finds."
+            "you have since declared a lookup or undo_if_unsure. In a rollback, it can then call the compensation."
         )
     in_doubt = [target for target in targets if target.effect.state is RecordState.IN_DOUBT]
     stuck = [target for target in targets if target.effect.state is not RecordState.IN_DOUBT]

@@ -124,7 +124,7 @@ def test_non_empty_bucket_alerts_and_retry_deletes_it_once_emptied(
     [
         (None, 0, "all steps are applied", "confirmed", 1),
         (("mail.rcpt", "refuse"), 1, "550", "on_hold", 0),
-        (("mail.end", "drop_after"), 3, "subject=", "on_hold", 1),
+        (("mail.end", "drop_after"), 3, "to=", "on_hold", 1),
     ],
     ids=["sent", "rejected", "in-doubt"],
 )

@@ -156,7 +156,8 @@ def format_search_values(request: JsonValue, sensitive: Collection[str]) -> str:
     fields = _unwrap_parameter(request, sensitive) if isinstance(request, dict) else {}
     leaves, is_complete = _list_leaves(fields, sensitive)
     secrets, text = set(find_secrets(request, sensitive)), ""
-    for leaf in (each for each in leaves if each.value != "" and not isinstance(each.value, bool)):
+    useful = [leaf for leaf in leaves if leaf.value not in ("", MASK) and not isinstance(leaf.value, bool)]
+    for leaf in sorted(useful, key=lambda each: " " in str(each.value)):  # IDs and addresses before prose
         pair = f"{_shorten(''.join(leaf.path), secrets)}={_shorten(leaf.value, secrets, _MAX_SEARCH_CHARS)}"
         fits = len(pair) <= min(_MAX_SEARCH_CHARS // 2, _MAX_SEARCH_CHARS - len(text))
         text, is_complete = (f"{text} {pair}".lstrip(), is_complete) if fits else (text, False)

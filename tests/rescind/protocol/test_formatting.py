@@ -238,7 +238,8 @@ def test_number_of_approvers_is_shown() -> None:
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        ({"stay": {"hotel": "Grand", "card": "4242424242"}}, "hotel=Grand card=•••"),
+        ({"stay": {"hotel": "Grand", "card": "4242424242"}}, "hotel=Grand"),
+        ({"subject": "Your order", "to": "ada"}, "to=ada subject=Your order"),
         ({"retry": False, "ref": "7" * 64}, f"ref={'7' * 64}"),
         ({"source": {"id": "A"}, "target": {"id": "B"}}, "source.id=A target.id=B"),
         ({"text": "word " * 30, "to": "ada"}, "to=ada and the call's other arguments"),
