@@ -43,7 +43,7 @@ def test_its_own_exit_code() -> None:
     [
         ("--help", 0, ["Usage"]),
         ("nonsense", 2, ["Usage"]),
-        ("break-down", 70, ["KeyError: 'a bug'", "Please report"]),
+        ("break-down", 70, ["KeyError: 'a bug'", "keeps running"]),
     ],
 )
 def test_process_exits_with_code_of_its_command(
