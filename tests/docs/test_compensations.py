@@ -59,7 +59,10 @@ def test_compensations_of_a_page_are_simply_retried(page: str, tmp_path: Path) -
         )
     for path in list_quoted_samples(page):
         (tmp_path / Path(path).stem).write_text(text(path))
-    write_files(page, tmp_path)
+    if page == "docs/example.md":  # its files go into the packages of the example application
+        (tmp_path / "reports.py").write_text(dict(find_blocks(page, "file"))["activities/reports.py"])
+    else:
+        write_files(page, tmp_path)
     assert list_unretried(tmp_path, "*.py") == set(EXCEPTIONS.get(page, ()))
 
 
