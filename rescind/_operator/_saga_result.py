@@ -28,7 +28,8 @@ from rescind._core.recovery._saga_report import (
     get_refreshed_report,
     get_saga_report,
 )
-from rescind._core.recovery._waits import Wait, fetch_waits
+from rescind._core.recovery._wait_reader import fetch_waits
+from rescind._core.recovery._waits import Wait
 from rescind._core.worker._workflow_status import describe_workflow
 from rescind._operator._connection import Server, fetch_namespace_id
 from rescind._operator._errors import ExitCode, Stopped

@@ -19,16 +19,13 @@ from rescind._core.reconciliation._alerts import SweepFinding
 from rescind._core.recovery import _sweep_alerts
 from rescind._core.recovery._saga_work import SagaWork
 from rescind._core.recovery._sweep_workflow import Sweeping
-from rescind._core.recovery._waits import (
-    Wait,
-    WaitKind,
-    WaitState,
+from rescind._core.recovery._wait_reader import (
     add_ledger_facts,
     add_running_children,
-    count_seconds_since,
     read_waits,
     select_open_runs,
 )
+from rescind._core.recovery._waits import Wait, WaitKind, WaitState, count_seconds_since
 from rescind._core.worker._presence import TaskType, has_workers
 from rescind._core.worker._workflow_status import describe_workflow_or_none
 

@@ -11,7 +11,8 @@ from rescind._core.ledger._report import build_report_from_ledger
 from rescind._core.protocol._locks import OnceResult
 from rescind._core.protocol._system_workflows import undo_id
 from rescind._core.recovery._history import read_steps_from_history
-from rescind._core.recovery._waits import WaitKind, fetch_waits
+from rescind._core.recovery._wait_reader import fetch_waits
+from rescind._core.recovery._waits import WaitKind
 from rescind._core.saga import _interceptor
 from rescind._core.worker import _isolation
 from rescind._core.worker._saga_history import read_saga_history

@@ -15,7 +15,7 @@ from rescind._core._timings import TIMINGS
 from rescind._core.ledger._recovery import Extent
 from rescind._core.recovery._sweep_activity import Sweeper
 from rescind._core.recovery._sweep_workflow import SWEEP_ACTIVITY, SweepInput, SweepResult
-from rescind._core.recovery._waits import fetch_waits
+from rescind._core.recovery._wait_reader import fetch_waits
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._workflow_status import is_workflow_open
 from rescind.ledger import EffectAddress

@@ -8,7 +8,8 @@ from temporalio.api.workflow.v1 import PendingActivityInfo
 from temporalio.api.workflowservice.v1 import DescribeWorkflowExecutionResponse
 
 from rescind._core.recovery._saga_work import SagaWork
-from rescind._core.recovery._waits import Wait, _RunReader
+from rescind._core.recovery._wait_reader import _RunReader
+from rescind._core.recovery._waits import Wait
 
 LONG_AGO, SOON = datetime.now(UTC) - timedelta(days=1), datetime.now(UTC) + timedelta(days=1)
 NOTE = {"saga": "w/r", "workflow_id": "w", "cause": "c", "advice": "a", "step": "pay#1", "activity_id": "own"}

@@ -14,7 +14,8 @@ from rescind import RescindPlugin, Retries, Saga, undoable
 from rescind._core.ledger._recovery import StalledSaga
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._system_workflows import RETRY_NOW_SIGNAL, reconciliation_id
-from rescind._core.recovery._waits import Wait, WaitKind, fetch_waits
+from rescind._core.recovery._wait_reader import fetch_waits
+from rescind._core.recovery._waits import Wait, WaitKind
 from rescind._core.worker._presence import has_workers
 from rescind.ledger import Ledger
 from tests.rescind.recovery.bank import TOOLS, ScriptedOrder
