@@ -81,15 +81,18 @@ def check_unrepeated_undos(
     An automatic retry can drop the compensation just before an operator's decision arrives, which then answers that
     alert.
     """
-    bodies = (line.body for line in journal if isinstance(line.body, dict))
+    bodies = [line.body for line in journal if isinstance(line.body, dict)]
     once_undone = {body["key"] for body in bodies if body.get("effect", {}).get("state") == "undone"}
+    stuck = [body["key"] for body in bodies if body.get("effect", {}).get("state") == "stuck"]
     for row in rows:
         alerts, is_required, is_allowed = len(provider.unrepeated.get(row.key, ())), False, False
         is_answered = bool(alerts) and row.state is RecordState.RESOLVED and row.key in once_undone
         for name in find_step_names(row.request)[:1]:
             step, has_ended = provider.scenario.steps[name], row.state is RecordState.UNDONE or is_answered
             is_required = has_ended and _must_be_listed(provider, step)
-            is_allowed = _may_be_listed(provider, step, row.undo_try, has_ended=has_ended)
+            is_allowed = _may_be_listed(
+                provider, step, row.undo_try, has_ended=has_ended, was_stuck_again=stuck.count(row.key) > 1
+            )
         if is_required and not alerts:
             yield Violation(Rule.UNREPORTED, f"the compensation of {row.key} was dropped without an alert")
         elif alerts > is_allowed:
@@ -117,10 +120,13 @@ def _must_be_listed(provider: Provider, step: Step) -> bool:
     return bool(step.has_lookup and is_dropped and _was_removed(provider, step) and not is_explained)
 
 
-def _may_be_listed(provider: Provider, step: Step, attempts: int, *, has_ended: bool) -> bool:
+def _may_be_listed(
+    provider: Provider, step: Step, attempts: int, *, has_ended: bool, was_stuck_again: bool
+) -> bool:
     """The provider cannot see that a worker has lost a response, so an answered call can count as unanswered.
 
     That needs a further attempt which was not allowed to repeat the call. A `Tool` repeats it while it has attempts.
+    The automatic retry of a stuck step has only one, even if a conflict left the others unused.
     """
     if not step.has_lookup:
         return False
@@ -134,7 +140,7 @@ def _may_be_listed(provider: Provider, step: Step, attempts: int, *, has_ended: 
         return is_dropped and effect.is_manual
     limit = TOOLS[step.kind].undo_retries.policy().maximum_attempts
     may_be_lost = has_ended and provider.had_outage and attempts > limit
-    return was_removed and (may_be_lost or (is_dropped and attempts >= limit))
+    return was_removed and (may_be_lost or (is_dropped and (attempts >= limit or was_stuck_again)))
 
 
 def find_unlisted_calls(provider: Provider, saga: SagaProgram, view: SagaView) -> Iterator[str]:

@@ -209,3 +209,12 @@ async def test_step_is_listed_only_if_nothing_explains_its_absence(fields, event
         row(RecordState.UNDONE), request={"step": STEP}, undo_try=attempts, is_unrepeated=is_listed
     )
     assert {each.rule for each in check_unrepeated_undos(provider, [undone])} == {rule} - {None}
+
+
+@pytest.mark.parametrize(("times_stuck", "rules"), [(1, [Rule.WRONG_ALERT]), (2, [])])
+async def test_tool_with_unused_attempts_is_listed_only_after_a_failed_retry(times_stuck, rules):
+    provider = await _play(Step(name=STEP, kind="checked", undo_faults=["lost response"]), "remove")
+    provider.unrepeated = {"k": {"0"}}
+    undone = replace(row(RecordState.UNDONE), request={"step": STEP}, undo_try=2, is_unrepeated=True)
+    line = JournalLine(1, datetime.now(UTC), "undo_finish", {"key": "k", "effect": {"state": "stuck"}})
+    assert [each.rule for each in check_unrepeated_undos(provider, [undone], [line] * times_stuck)] == rules
