@@ -100,11 +100,12 @@ async def _run_when_registered(
                     raise
                 has_plugin = GENERIC_SETTLE_ACTIVITY in str(error.cause)  # the SDK lists the activities
                 note = _describe_unregistered(context, record, error, has_plugin=has_plugin)
+                identity = error.identity
             attempt = next(attempts)
             if attempt == 1:
                 workflow.logger.warning(f"{record.step} waits, because {note.cause}. {note.advice}")
             if attempt >= (_MAX_ATTEMPTS if has_plugin else _PROMPT_ATTEMPTS) or context.closed:
-                await _give_up(context, record, note)
+                await _give_up(context, record, note, identity)
             store_note(note)
             delay = timedelta(seconds=1) if attempt < _PROMPT_ATTEMPTS else TIMINGS.deploy_retry_interval
             timer = asyncio.create_task(
@@ -114,7 +115,7 @@ async def _run_when_registered(
                 await context.in_flight.wait_for_step(record.step, timer)
             except asyncio.CancelledError:
                 raise_if_evicted()
-                await _give_up(context, record, note)
+                await _give_up(context, record, note, identity)
 
 
 def _describe_unregistered(
@@ -144,10 +145,15 @@ def _is_unregistered(error: ActivityError) -> bool:
     )
 
 
-async def _give_up(context: SagaContext, record: Record, note: RetryNote) -> NoReturn:
+async def _give_up(context: SagaContext, record: Record, note: RetryNote, identity: str) -> NoReturn:
     """Fail the step. The ledger knows whether another worker started an attempt, in which case it is settled."""
     state = await _fence_step(context, record, f"give up: {record.summary}")
-    message = f"{note.cause}, which did not call it. {note.advice}"
+    message = (  # a running workflow may have quoted the earlier text in a request that awaits approval
+        f"{note.cause}, which did not call it. {note.advice}"
+        if Patch.NOTE_RETRIES.is_active_for(context.key)
+        else f"the worker {identity} cannot run {record.step} as a step, and did not call it. Give that worker the "
+        "plugin and the `undoable` declaration, or declare the call with `undoable_remote`"
+    )
     details = FailedAttempt(state=state).model_dump(mode="json")
     cause = ApplicationError(message, details, type="StepNotRegistered", non_retryable=True)
     raise make_activity_error(

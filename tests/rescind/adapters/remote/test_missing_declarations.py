@@ -9,6 +9,7 @@ from temporalio.worker import Worker
 from rescind import ToolRefused
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS, undoable_remote
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind._core.saga._patches import Patch
 from rescind.evidence._exception_utils import iter_causes
 from tests.rescind.adapters.remote.checkout import CallByName
 from tests.rescind.plugin.layout_workflows import Depot
@@ -41,6 +42,26 @@ async def test_remote_step_on_worker_without_plugin_fails_as_unregistered(
     with pytest.raises(WorkflowFailureError) as failed:
         await call(Worker(plain, task_queue=f"{task_queue}-depot", activities=depot.activities))
     assert (failed.value.cause.cause.type, depot.log) == ("StepNotRegistered", [])
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("began_on_0_8", [True, False])
+async def test_unregistered_step_keeps_its_message_in_an_older_run(
+    call, stack_environment, task_queue, monkeypatch, began_on_0_8
+):
+    """An approval applies to a request's exact text, which may quote this error."""
+    monkeypatch.setattr("rescind._core.saga._step._PROMPT_ATTEMPTS", 1)
+    if began_on_0_8:
+        monkeypatch.setattr(Patch.NOTE_RETRIES, "is_active_for", lambda _key: False)
+    plain = await Client.connect(stack_environment["TEMPORAL_ADDRESS"], identity="depot")
+    with pytest.raises(WorkflowFailureError) as failed:
+        await call(Worker(plain, task_queue=f"{task_queue}-depot", activities=Depot().activities))
+    released = (
+        "the worker depot cannot run hold_crate#1 as a step, and did not call it. Give that worker the plugin "
+        "and the `undoable` declaration, or declare the call with `undoable_remote`"
+    )
+    error = failed.value.cause.cause
+    assert (error.type, error.message == released) == ("StepNotRegistered", began_on_0_8), error.message
 
 
 @pytest.mark.release
