@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
+from datetime import datetime
 from typing import Any
 
 from temporalio.api.history.v1 import HistoryEvent
@@ -20,6 +21,8 @@ from tests.system.model.reference_model import find_unnoted_repeats
 from tests.system.model.scenarios import Outcome, SagaProgram, Scenario, find_step_names
 
 _POLL_SECONDS = 0.5
+_VERIFY_SECONDS = 60
+"""The manual's default for `verify_within`."""
 
 
 def _may_stop_saga(event: HistoryEvent) -> bool:
@@ -75,6 +78,31 @@ def has_refused_undo(provider: Provider, view: SagaView) -> bool:
         was_refused = "error" in step.undo_faults and provider.calls["remove", name]
         was_incomplete = effect and not 0 < effect.confirmed_at <= provider.decided[name]
         if was_refused and was_incomplete and can_fail_in_part(step):
+            return True
+    return False
+
+
+def has_unverified_rollback(provider: Provider, saga: SagaProgram, view: SagaView) -> bool:
+    """Return whether a savepoint undid a remote step, whose lookup then timed out until `verify_within` had passed.
+
+    That lookup needs a workflow for each run, which a busy machine can delay. This reads the journal, because a later
+    lookup clears the row, although the block has ended.
+    """
+    steps = (step for group in saga.groups if group.is_savepoint for step in group.steps)
+    undone = {step.name for step in steps if step.kind == "remote"} & provider.answered_undos
+    keys = {row.key for row in view.effects if undone.intersection(find_step_names(row.request))}
+    began: dict[str, datetime] = {}
+    errors: dict[str, str] = {}
+    for line in view.journal:
+        body: Any = line.body
+        if (key := body.get("key")) not in keys:
+            continue
+        changes = body.get("effect") or {}
+        errors[key] = changes.get("error", errors.get(key)) or ""
+        if changes.get("state") == "undoing":
+            began.setdefault(key, line.at)
+        is_overdue = (line.at - began.get(key, line.at)).total_seconds() >= _VERIFY_SECONDS
+        if changes.get("state") == "stuck" and is_overdue and "lookup failed: TimeoutError" in errors[key]:
             return True
     return False
 
@@ -178,7 +206,9 @@ class PivotDriver(Driver):
         has_failed = not self._saga.can_commit or can_reject_retry(self._saga.pivot)
         if is_interrupted or has_failed or self.operator.has_rejected:
             return True
-        return has_refused_undo(self.provider, view)
+        return has_refused_undo(self.provider, view) or has_unverified_rollback(
+            self.provider, self._saga, view
+        )
 
     def _count_interruptions(self) -> int:
         return self.disruptions["cancel"] + self.disruptions["terminate"]

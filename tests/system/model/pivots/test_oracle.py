@@ -8,7 +8,11 @@ import pytest
 from rescind import RecordState
 from rescind.reconciliation import Alert, OpenLine, Question, Severity
 from tests.system.model.oracle import Rule
-from tests.system.model.pivots.driver import has_refused_undo, has_run_without_undone_step
+from tests.system.model.pivots.driver import (
+    has_refused_undo,
+    has_run_without_undone_step,
+    has_unverified_rollback,
+)
 from tests.system.model.pivots.oracle import End, find_pivot_violations
 from tests.system.model.provider import Provider, ProviderCall
 from tests.system.model.scenarios import Group, Program, SagaProgram, Scenario, Step
@@ -174,3 +178,41 @@ async def test_approval_may_stop_the_block_only_if_a_needed_undo_is_refused(
             await provider.handle(ProviderCall(action=action, step=step.name, key="bill"))
     view = Mock(effects=[Mock(request={"step": step.name}, state=state)])
     assert has_refused_undo(provider, view) == is_cause
+
+
+@pytest.mark.parametrize(
+    ("change", "is_cause"),
+    [
+        ({}, True),
+        ({"seconds": 59}, False),
+        ({"error": "the lookup still finds the effect"}, False),
+        ({"error": "the lookup failed: TypeError"}, False),
+        ({"state": "undoing"}, False),
+        ({"kind": "tool"}, False),
+        ({"group": "sequence"}, False),
+        ({"calls": "apply"}, False),
+    ],
+)
+async def test_slow_lookup_may_stop_the_block_only_if_a_remote_rollback_is_overdue(
+    change: dict, is_cause: bool
+) -> None:
+    case = {"kind": "remote", "group": "savepoint", "calls": "apply remove", "state": "stuck", "seconds": 60}
+    case |= {"error": "the lookup failed: TimeoutError: the lookup timed out after 20 s"} | change
+    step = Step(name="n1-a-0-2", kind=case["kind"])
+    groups = [Group(kind="sequence", members=[_STEPS["ship"]]), Group(kind=case["group"], members=[step])]
+    saga = SagaProgram(name="n1-a-0", groups=groups, ending="commit", pivot=_STEPS["ship"])
+    provider = Provider(Scenario(name="n1", first=Program(shape="one saga", layout="single", sagas=[saga])))
+    for action in case["calls"].split():
+        await provider.handle(ProviderCall(action=action, step=step.name, key="book"))
+    changes = {
+        0: {"state": "undoing"},
+        58: {"error": case["error"]},
+        case["seconds"]: {"state": case["state"]},
+        120: {"state": "undone", "error": None},
+    }
+    journal = [
+        Mock(at=datetime.fromtimestamp(at, UTC), body={"key": "book", "effect": effect})
+        for at, effect in changes.items()
+    ]
+    view = Mock(effects=[Mock(key="book", request={"step": step.name})], journal=journal)
+    assert has_unverified_rollback(provider, saga, view) == is_cause
