@@ -15,7 +15,7 @@ from temporalio.client import Client, WorkflowContinuedAsNewError, WorkflowFailu
 from temporalio.exceptions import TimeoutError as WorkflowTimeoutError
 from temporalio.service import RPCError
 
-from rescind import RecordState
+from rescind import RecordState, Repeat
 from rescind.ledger import EffectView
 from tests.rescind.sagas import Handle
 from tests.system.model.scenarios import find_step_names
@@ -113,10 +113,22 @@ def _remove_version(result: Any) -> Any:
     )
 
 
+def _is_repeat(answer: Any, row: EffectView) -> bool:
+    """Of two overlapping attempts, the ledger keeps the first result, and the history that of the last attempt.
+
+    The deduplicated one returns `changed=False`. Both must still count the step itself as a change.
+    """
+    stored = _remove_version(row.result)
+    if row.repeat is not Repeat.DEDUPLICATED or row.attempt <= 1 or not isinstance(stored, dict):
+        return False
+    is_same_effect = stored | {"changed": True} == answer["result"] | {"changed": True}
+    return is_same_effect and row.changed and answer["changed"]
+
+
 def _answered(key: str, answer: Any, row: EffectView | None) -> Iterator[str]:
     if row is None or row.state in {RecordState.INTENDED, RecordState.ABSENT}:
         yield f"{key} took effect by its history, and the ledger has it as {row.state.value if row else 'nothing'}"
-    elif answer["result"] not in (None, _remove_version(row.result)):
+    elif answer["result"] not in (None, _remove_version(row.result)) and not _is_repeat(answer, row):
         yield f"{key} has the result {row.result}, and its history {answer['result']}"
 
 

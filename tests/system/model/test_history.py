@@ -6,7 +6,7 @@ from typing import Any, TypeAlias
 import pytest
 from pydantic import JsonValue
 
-from rescind import RecordState
+from rescind import RecordState, Repeat
 from tests.system.model.history import Histories
 from tests.system.model.test_reference_model import row
 
@@ -99,3 +99,30 @@ def test_ledger_must_have_the_whole_result(result: JsonValue, agrees: bool) -> N
         found.add(each)
     on_record = replace(row(RecordState.APPLIED), key=KEY, request=REQUEST, result=result)
     assert (not list(found.wrong([on_record], committed=True, taken_over=False))) == agrees
+
+
+@pytest.mark.parametrize("has_last_acted", [False, True])
+@pytest.mark.parametrize(
+    ("in_row", "in_answer", "agrees"),
+    [
+        ({}, {}, True),
+        ({}, {"changed": False}, False),
+        ({}, {"result": {"name": "s1", "changed": True}}, False),
+        ({"changed": False}, {}, False),
+        ({"attempt": 1}, {}, False),
+        ({"repeat": Repeat.NEVER}, {}, False),
+        ({"result": None}, {}, False),
+    ],
+)
+def test_deduplicated_attempts_may_differ_only_in_which_one_acted(
+    in_row: dict[str, Any], in_answer: dict[str, Any], agrees: bool, has_last_acted: bool
+) -> None:
+    """A history that takes the step for a no-op is wrong, because a repair from it would skip the undo."""
+    found = Histories()
+    answer = {"state": "applied", "result": {"name": "s0", "changed": has_last_acted}, "changed": True}
+    found.add(("make_thing#1", ORDER, answer | in_answer))
+    stored: JsonValue = {"name": "s0", "changed": not has_last_acted}
+    repeated = replace(
+        row(RecordState.APPLIED), key=KEY, result=stored, repeat=Repeat.DEDUPLICATED, attempt=2
+    )
+    assert (not list(found.wrong([replace(repeated, **in_row)], committed=False, taken_over=False))) == agrees
