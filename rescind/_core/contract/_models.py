@@ -50,7 +50,8 @@ class Result(FrozenModel, extra="forbid", strict=True):
     """Base class of tool results.
 
     Attributes:
-        changed: False if the external state already matched the request. Such a step is a no-op and is never undone.
+        changed: False if the external state already matched the request. Such a step is a no-op and is not undone.
+            Return True if this step's own earlier attempt made the change.
     """
 
     changed: bool = True

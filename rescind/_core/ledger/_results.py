@@ -270,6 +270,7 @@ class RecordedStep:
     found: bool
     tries: int
     call_failures: StoredJson = None
+    changed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
