@@ -106,7 +106,8 @@ class PlanOptions(_StrictModel):
     Attributes:
         goal: The plan's purpose, in natural language.
         parallel: Maximum number of concurrent steps.
-        points_of_no_return: Maximum number of irreversible steps. If several, one may fail after another is applied.
+        points_of_no_return: Maximum number of irreversible steps that are not retriable. If there are several, one may
+            fail after another is applied.
         undo_within: Seconds for which the completed plan must stay undoable. None sets no requirement.
     """
 

@@ -32,7 +32,7 @@ class ToolSettings(BaseModel):
         s3_endpoint: S3 endpoint. Overrides boto3's configuration.
         ecs_endpoint: ECS endpoint. Overrides boto3's configuration.
         ec2_endpoint: EC2 endpoint. Overrides boto3's configuration.
-        aws_shown_within: Seconds after a write during which these three may return stale reads. Defaults to minutes for
+        aws_shown_within: Seconds after a write during which S3 and ECS may return stale reads. Defaults to minutes for
             AWS, which guarantees no bound, and to zero for a custom endpoint.
         docker_host: Docker Engine address. Overrides DOCKER_HOST.
         webhooks: Event webhook URLs by alias. The URLs are secrets.

@@ -76,8 +76,9 @@ async def check_saga(
     needs no changes. A run passes if all effects are applied, none remain, or each remaining effect raises an
     alert or is listed in `leftovers`. A run that repeats the input of a committed one must not undo that one's work.
 
-    Two runs without faults discover the steps, including those in child workflows. Timestamps and the parts of the
-    state that differ between them are not compared, but the amount by which a number changed is. A note in the saga's
+    Two runs without faults discover the steps, including those in child workflows. For a run that completes,
+    timestamps and the parts of the state that differ between those two are not compared, but the amount by which a
+    number changed is. A run that is rolled back must restore the initial state exactly. A note in the saga's
     report, such as residue, raises no alert and excuses no effect. A run also fails if its fault never triggered.
     Retry delays and the waits for the sweeper and for remote calls are shortened. A run that repeats an input may renew
     a value that `SagaCheck.varying` lists, such as an etag, and a step that stays applied may replace a value.
