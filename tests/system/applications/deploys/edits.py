@@ -155,7 +155,10 @@ NO_EDIT = "No edit"
 EDITS = {
     NO_EDIT: [
         Edit(
-            "none", [], [], f"{MAIN} rejected failed_resume recovered approved paid after_commit loop agent"
+            "none",
+            [],
+            [],
+            f"{MAIN} rejected failed_resume recovered approved approved_early paid after_commit loop agent",
         ),
         Edit("none", [], [], vary("approval pivot recovered", "tool", "remote")),
         Edit(
@@ -188,7 +191,7 @@ EDITS = {
             [],
             FIELD,
             f"{MAIN} approved rejected unwanted {vary(f'{DECISIONS} sleeping', 'tool', 'remote')} "
-            f"{vary('sleeping approval pivot', *SIDE_BY_SIDE)} sleeping:revert",
+            f"{vary('sleeping approval pivot', *SIDE_BY_SIDE)} sleeping:revert approved_early:tool",
         ),
         Edit("remove_field", FIELD, [], "sleeping retrying pivot committed committed:tool"),
         Edit("add_result_field", [], RESULT_FIELD, "sleeping pivot committed sleeping:tool"),

@@ -9,6 +9,7 @@ from datetime import timedelta
 from temporalio.api.enums.v1 import EventType, WorkflowTaskFailedCause
 from temporalio.client import ScheduleOverlapPolicy
 
+from rescind._core.contract._sentences import APPROVAL_TIMER_PREFIX
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._system_workflows import RETRY_NOW_SIGNAL, reconciliation_id
 from rescind.ledger import OpenEffect, OpenGate
@@ -110,6 +111,13 @@ class Order:
     async def wait_for_request(self) -> None:
         await poll(self.fetch_request)
         self.reviewed = await self.fetch_request()
+
+    async def wait_for_timer(self) -> None:
+        """The ledger shows a request before its activity returns. Its timer proves that the workflow has it too."""
+        async for event in self.handle.fetch_history_events(wait_new_event=True):
+            if APPROVAL_TIMER_PREFIX.encode() in event.user_metadata.summary.data:
+                return
+        raise CommandFailed(await wait_for_outcome(self.handle))
 
     async def wait_for_retry(self) -> None:
         async def has_failed() -> bool:

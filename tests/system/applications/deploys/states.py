@@ -28,6 +28,7 @@ RATE_LIMITED = Fault(build_response(429, {}), is_delivered=False)
 DOWN, LOST = FAULTS["503 before"], FAULTS["lost response"]
 
 ASLEEP = [Order.wait_for_sleep]
+REQUESTED = [Order.wait_for_request, Order.wait_for_timer]
 ESCALATED = [Order.wait_for_end, Order.wait_for_alert]
 WAITING = [Order.wait_for_request, Order.wait_for_alert]
 WAKE = [Order.repair_provider, Order.wake]
@@ -36,9 +37,7 @@ RETRY = [Order.repair_provider, Order.retry]
 AUTOMATIC_RETRY = [Order.repair_provider, Order.retry_automatically]
 SALE, TRANSFER = (100, 70), (100, 70, 5)
 
-APPROVAL = State(
-    "pay_seller", [Order.wait_for_request], [Order.approve, Order.wake], SALE, None, [Order.try_to_approve]
-)
+APPROVAL = State("pay_seller", REQUESTED, [Order.approve, Order.wake], SALE, None, [Order.try_to_approve])
 PIVOT = State("transfer", WAITING, RESUME, TRANSFER, ("5", DECLINED), [Order.try_to_resume])
 FAILED_RESUME = [Order.try_to_resume, Order.give_up_again]
 REJECTED = replace(PIVOT, before=[*WAITING, Order.reject], before_revert=FAILED_RESUME)
@@ -60,7 +59,8 @@ STATES = {
     # The payout needs an approval.
     "approval": APPROVAL,
     "unwanted": replace(APPROVAL, after=[Order.reject], kept=()),
-    "approved": State("pay_seller", [Order.wait_for_request, Order.approve, *ASLEEP], WAKE, SALE),
+    "approved": State("pay_seller", [*REQUESTED, Order.approve, *ASLEEP], WAKE, SALE),
+    "approved_early": State("pay_seller", [Order.wait_for_request, Order.approve, *ASLEEP], WAKE, SALE),
     # The saga is past its pivot. In two states, only a corrected argument can finish it.
     "pivot": PIVOT,
     "rejected": REJECTED,

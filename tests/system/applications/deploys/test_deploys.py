@@ -53,7 +53,11 @@ LIMITS_OF_OLD_HISTORIES = {
     f"{cell}{kind}": Verdict.REPLAY
     for cell in ("add_lookup/doubt_pivot", "add_lookup/doubt_loop", "remove_lookup/recovered")
     for kind in ("", ":tool", ":remote")
-} | {"add_keys/doubt_pivot": Verdict.REPLAY, "add_undo_key/lost_refund": Verdict.WRONG}
+} | {
+    "add_field/approved_early:tool": Verdict.REPLAY,
+    "add_keys/doubt_pivot": Verdict.REPLAY,
+    "add_undo_key/lost_refund": Verdict.WRONG,
+}
 """The cells that depart from the table if they began on 0.7.0, as `docs/upgrading.md` explains."""
 
 

@@ -10,8 +10,9 @@ from datetime import timedelta
 from importlib import import_module
 from pathlib import Path
 
+from temporalio import activity
 from temporalio.client import Client
-from temporalio.worker import Worker
+from temporalio.worker import ActivityInboundInterceptor, ExecuteActivityInput, Interceptor, Worker
 
 import rescind
 from rescind.cli import connect
@@ -39,12 +40,31 @@ PLUGIN = rescind.RescindPlugin(
 )
 
 
+class HoldRequests(Interceptor):
+    """In the state `approved_early`, a request's activity returns only once the workflow has accepted the decision."""
+
+    def intercept_activity(self, inner: ActivityInboundInterceptor) -> ActivityInboundInterceptor:
+        return _HeldRequest(inner)
+
+
+class _HeldRequest(ActivityInboundInterceptor):
+    async def execute_activity(self, call: ExecuteActivityInput) -> object:
+        result, info = await super().execute_activity(call), activity.info()
+        if info.workflow_id.endswith("-approved_early") and info.activity_id.endswith("/ask"):
+            handle = activity.client().get_workflow_handle(info.workflow_id)
+            async for event in handle.fetch_history_events(wait_new_event=True):
+                if event.HasField("workflow_execution_update_accepted_event_attributes"):
+                    break
+        return result
+
+
 def create_worker(client: Client, queue: str) -> Worker:
     return Worker(
         client,
         task_queue=queue,
         workflows=[] if queue == "remote" else [ORDERS[name] for name in PACKAGES[queue]],
         activities=[notify, *(each for name in PACKAGES[queue] for each in STEPS[name].ACTIVITIES)],
+        interceptors=[HoldRequests()],
         max_cached_workflows=0 if queue == "shared" else 1000,  # either version may get each task
         disable_eager_activity_execution=queue == "shared",
         graceful_shutdown_timeout=timedelta(seconds=10),
