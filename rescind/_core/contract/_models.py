@@ -50,8 +50,8 @@ class Result(FrozenModel, extra="forbid", strict=True):
     """Base class of tool results.
 
     Attributes:
-        changed: False if the external state already matched the request. Such a step is a no-op and is not undone.
-            Return True if this step's own earlier attempt made the change.
+        changed: False if the external state already matched the request. Such a step is a no-op, and is undone only
+            if an earlier attempt may have taken effect. Return True if such an attempt made the change.
     """
 
     changed: bool = True

@@ -270,7 +270,6 @@ class RecordedStep:
     found: bool
     tries: int
     call_failures: StoredJson = None
-    changed: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -97,7 +97,7 @@ class Record(BaseModel):
         request: The request as JSON.
         reversal: How to settle and undo the step, or None if the worker does not have its tool.
         result: The result as JSON.
-        changed: False for a no-op, which is never undone.
+        changed: False for a no-op, which needs no undo.
         recovered: True if the result came from the lookup.
         restoration: The result of the compensation.
         error: The last error message of the step or its undo.

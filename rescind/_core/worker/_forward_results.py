@@ -14,7 +14,7 @@ from rescind._core.contract._models import Call, Result
 from rescind._core.contract._sentences import POSSIBLE_DUPLICATE_MESSAGE
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._errors import LedgerError, LedgerUnavailable
-from rescind._core.ledger._results import EffectAddress, Finished
+from rescind._core.ledger._results import Finished
 from rescind._core.ledger._views import fetch_possible_duplicate
 from rescind._core.protocol._payloads import (
     MAX_PAYLOAD_BYTES,
@@ -28,7 +28,6 @@ from rescind._core.worker import _failures
 from rescind._core.worker._attempt import AttemptContext
 from rescind._core.worker._forward_state import ForwardState, retry_ledger_call
 from rescind._core.worker._isolation import build_step_isolation
-from rescind._core.worker._ledger import WorkerLedger
 from rescind._core.worker._lookup import (
     compute_fingerprint,
     detect_fingerprint,
@@ -95,22 +94,26 @@ async def record_success(state: ForwardState, applied: AppliedCall) -> StepResul
     step_result = build_step_result(
         state, serialized, changed=applied.changed, recovered=applied.recovered, undone_by=finished.undone_by
     )
-    is_only_effect = step_result.changed and not finished.unproven
-    return step_result if is_only_effect else await note_other_attempts(state, step_result)
+    if not step_result.changed and await _has_recorded_change(state):
+        step_result = step_result.model_copy(update={"changed": True})
+    return await note_possible_duplicate(state, step_result) if finished.unproven else step_result
 
 
-async def correct_no_op(ledger: WorkerLedger, address: EffectAddress, result: StepResult) -> StepResult:
-    """Count a no-op as a change if the ledger does, because another attempt may have made that change.
+async def _has_recorded_change(state: ForwardState) -> bool:
+    """Return whether an overlapping attempt has reported a change, which a repair from the history must also see.
 
-    A repair takes this flag from the history, so it would otherwise rebuild a step that is never undone.
+    This reads the stored result. The ledger's own flag is also set if another attempt only may have made a change.
     """
-    recorded = None if result.changed else await ledger.fetch_step(address)
-    return result.model_copy(update={"changed": True}) if recorded and recorded.changed else result
+    if state.attempt_number == 1:
+        return False
+    recorded = await retry_ledger_call(state.runtime.ledger.fetch_step, state.address)
+    return (
+        recorded is not None and isinstance(recorded.result, dict) and recorded.result.get("changed") is True
+    )
 
 
-async def note_other_attempts(state: ForwardState, result: StepResult) -> StepResult:
-    """Add what the ledger knows of other attempts. Workflows of earlier releases read a duplicate from `why`."""
-    result = await retry_ledger_call(correct_no_op, state.runtime.ledger, state.address, result)
+async def note_possible_duplicate(state: ForwardState, result: StepResult) -> StepResult:
+    """Add the ledger's answer to a result. Workflows of earlier releases read it from `why`."""
     if not await retry_ledger_call(fetch_possible_duplicate, state.runtime.ledger, state.address):
         return result
     return result.model_copy(update={"why": POSSIBLE_DUPLICATE_MESSAGE, "has_possible_duplicate": True})
