@@ -14,14 +14,13 @@ import pytest
 
 TIERS = ("fast", "ci", "release", "soak")
 _MODEL = "tests/system/model/test_random_scenarios.py"
-# The restore drill is long too, but its worker shares a process with its commands, and times out beside these.
+# The restore drill and the incident are long too, but their single worker times out beside these.
 _LONGEST_TRIALS = (
     "tests/system/model/cuts/test_cuts.py",
     "tests/rescind/worker/search/test_search.py",
     "tests/system/applications/deploys/test_deploys.py",
     "tests/system/applications/test_trial.py",
     "tests/system/pivot/test_transfers.py",
-    "tests/system/operations/test_incident.py",
     "tests/system/conversations/test_conversations.py",
     "tests/system/model/pivots/test_random_series.py",
     "tests/system/chaos/test_chaos.py",
