@@ -16,6 +16,9 @@ NOT_OUR_UNDO_SUFFIX = ", but Rescind did not undo it"
 UNREPEATED_MARK = "It never returned, so check that it did all of its work"
 """A repair finds this in a result, because workflows reject a `Restoration` with a new field."""
 
+NOT_STARTED_MARK = " was not started: "
+"""Tells a repair that the ledger rejected an attempt before its call."""
+
 OPERATOR_TIMER_PREFIX = "wait for an operator: "
 APPROVAL_TIMER_PREFIX = "wait for approval: "
 """These two labels tell `resume` that a timer is Rescind's own, and only makes the workflow read the ledger."""

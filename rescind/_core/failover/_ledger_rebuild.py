@@ -104,7 +104,10 @@ class LedgerRebuilder:
         ]
 
     async def _restore_pivot(self, activity: SagaActivity) -> None:
-        if await self._ledger.restore_pivot(self._address(activity)):
+        at = self._address(activity)
+        if not activity.has_succeeded:
+            await call_function(self._ledger, bool, "assume_pivot", at.saga, at.key)
+        elif await self._ledger.restore_pivot(at):
             self.restored.add(activity.saga)
 
     async def _restore_saga_write(self, activity: SagaActivity) -> None:

@@ -8,13 +8,14 @@ outcome, the replay stops and hands the step to an operator. For example, a `con
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
 from pydantic import JsonValue
 
-from rescind._core.contract._errors import truncate_and_escape
-from rescind._core.contract._sentences import UNREPEATED_MARK
+from rescind._core.contract._errors import TAKEN_OVER_FAILURE_TYPE, truncate_and_escape
+from rescind._core.contract._sentences import NOT_STARTED_MARK, UNREPEATED_MARK
 from rescind._core.contract._tool import Risk
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.failover._ledger_calls import REPAIR_EPOCH, RestoredStep
@@ -365,6 +366,25 @@ def _was_blocked(activity: SagaActivity) -> bool:
     return failure is not None and failure.application_failure_info.type == BLOCKED_FAILURE_TYPE
 
 
+def _keeps_earlier_request(call: SagaActivity, earlier: dict[str, Any]) -> bool:
+    """Return whether the provider received the `earlier` input, although a reset may have given `call` other arguments.
+
+    That needs proof that the ledger never admitted the call. A rejected retry may follow an attempt that was admitted.
+    """
+    failure = call.failure
+    kind = failure.application_failure_info.type if failure else ""
+    if kind == "KeyReused":
+        return True
+    # The ledger reports `intended` only for an equal request. A takeover can also stop an attempt that has begun.
+    is_refused = kind == "RefusedByLedger" and call.reported_state is not RecordState.INTENDED
+    is_too_late = (
+        failure is not None and kind == TAKEN_OVER_FAILURE_TYPE and NOT_STARTED_MARK in failure.message
+    )
+    return "request" in earlier and (
+        not call.attempts or (call.attempts == 1 and (is_refused or is_too_late))
+    )
+
+
 def _describe(activity: SagaActivity) -> str:
     what = "an undo" if _is_undo(activity) else "the call" if activity.role is Role.FORWARD else "a check"
     what = activity.params["verb"] if _is_decision(activity) else what
@@ -405,11 +425,13 @@ def _start_step(activity: SagaActivity) -> RestoredStep:
 
 def _fold_calls(calls: Sequence[SagaActivity]) -> RestoredStep | None:
     """Return what the results of forward and settle activities prove. A timeout or a cancellation proves nothing."""
-    step = None
+    step, params = None, None
     for activity in calls:
         failure, result, is_forward = activity.failure, activity.result, activity.role is Role.FORWARD
         if step is None or (is_forward and step.state in (RecordState.INTENDED, RecordState.ABSENT)):
-            step = _start_step(activity)
+            if params is None or not _keeps_earlier_request(activity, params):
+                params = activity.params
+            step = _start_step(replace(activity, params=params))
         match state := activity.reported_state:
             case RecordState.APPLIED if not failure:
                 step.state, step.result, step.changed = state, result["result"], result["changed"]

@@ -16,6 +16,7 @@ from rescind._core.contract._errors import (
     mask_and_escape,
     truncate_and_escape,
 )
+from rescind._core.contract._sentences import NOT_STARTED_MARK
 from rescind._core.ledger._errors import IllegalTransition, TakenOver
 from rescind._core.ledger._results import LedgerRefusal, Refusal
 from rescind._core.protocol._locks import BLOCKED_FAILURE_TYPE
@@ -196,7 +197,7 @@ def ledger_rejection_error(refused: LedgerRefusal, step: str) -> ApplicationErro
     state = refused.state if isinstance(refused.state, RecordState) else None
     state_name = refused.state.value.replace("_", " ")
     cause = f"{refused.hold.who} has held it" if refused.hold else refused.why.sentence
-    message = f"{step} was not started: {cause} (state: {state_name})"
+    message = f"{step}{NOT_STARTED_MARK}{cause} (state: {state_name})"
     if refused.why is Refusal.NOT_FITTING:  # an operator's decision keeps the undo from starting
         state, reason = (
             RecordState.STUCK,

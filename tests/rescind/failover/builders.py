@@ -152,7 +152,7 @@ class RecordingLedger(Ledger):
 
 CHANGED, UNCHANGED = {"changed": True}, {"changed": False}
 _GATE = {"answer": "gate", "state": "waiting", "people": 1, "given": [], "refused": None, "left": 1}
-_WORDS = {"ask": "ask", "restore_locks": "locks", "restore_pivot": "pivot"}
+_WORDS = {"ask": "ask", "restore_locks": "locks", "restore_pivot": "pivot", "assume_pivot": "pivot"}
 
 
 @dataclass

@@ -351,12 +351,51 @@ PIVOT = activity(DECLARE_PIVOT_ACTIVITY.name, None, None)
     "item, places",
     {
         "completed": (PIVOT, [[3]]),
-        "running": (unfinished(PIVOT), [[3]]),
+        "running": (unfinished(PIVOT), []),
         "rejected": (failed(PIVOT, None), []),
     },
 )
-async def test_announcement_of_a_pivot_is_restored_unless_it_failed(item, places):
+async def test_announcement_of_a_pivot_is_restored_if_it_completed(item, places):
     assert [each.place for each in (await repair([item])).calls_to("restore_pivot")] == places
+
+
+async def test_running_announcement_is_assumed_but_proves_no_loss():
+    done = await repair([unfinished(PIVOT)])
+
+    assert [each.effect_key for each in done.calls_to("assume_pivot")] == [KEY]
+    assert not done.rebuilder.restored
+
+
+NEW_REQUEST = REQUEST | {"cents": 700}
+NEW_CALL = after_reset(with_input(call(), request=NEW_REQUEST))
+TOO_LATE = failed(NEW_CALL, None, "SagaTakenOver")
+TOO_LATE.failure.message = "charge#1 was not started: the saga was taken over"
+
+
+@table(
+    "later, expected",
+    {
+        "rejected for its arguments": (failed(NEW_CALL, "applied", "KeyReused"), REQUEST),
+        "rejected for a doubt": (failed(NEW_CALL, "in_doubt", "RefusedByLedger"), REQUEST),
+        "never started": (replace(timed_out(NEW_CALL), attempts=0), REQUEST),
+        "rejected after a takeover": (TOO_LATE, REQUEST),
+        "stopped by a takeover": (failed(NEW_CALL, None, "SagaTakenOver"), NEW_REQUEST),
+        "rejected only at its retry": (replace(TOO_LATE, attempts=2), NEW_REQUEST),
+        "rejected with the ledger's request": (failed(NEW_CALL, "intended", "RefusedByLedger"), NEW_REQUEST),
+        "returned": (NEW_CALL, NEW_REQUEST),
+        "raised": (failed(NEW_CALL, "intended"), NEW_REQUEST),
+    },
+)
+async def test_call_after_a_reset_replaces_the_request_only_if_it_was_admitted(later, expected):
+    assert_fields((await repair([LOST, later, settle("applied")])).step, request=expected)
+
+
+@table(
+    "kind, expected", {"refused": ("RefusedByLedger", NEW_REQUEST), "other arguments": ("KeyReused", None)}
+)
+async def test_rejected_call_supplies_a_missing_request_unless_it_is_known_to_differ(kind, expected):
+    calls = [settle("intended"), failed(NEW_CALL, "in_doubt", kind), settle("applied")]
+    assert_fields((await repair(calls)).step, request=expected)
 
 
 async def test_declared_lock_is_restored_for_its_requester():

@@ -422,6 +422,11 @@ class Script:
         at = self._get_address()
         await self.ledger._call_function(bytes, "withdraw_attempt", at.saga, at.key, at.call_id)
 
+    async def assume_pivot(self) -> bool:
+        """Add the announcement of an activity that has not succeeded."""
+        at = self._get_address()
+        return await call_function(self.ledger, bool, "assume_pivot", at.saga, at.key)
+
     async def fail_over(self) -> None:
         """Make the recorded timeline differ from the server's, as after the promotion of a standby."""
         await self._call("watch_timeline", "worker")
