@@ -377,7 +377,7 @@ TOO_LATE.failure.message = "charge#1 was not started: the saga was taken over"
     {
         "rejected for its arguments": (failed(NEW_CALL, "applied", "KeyReused"), REQUEST),
         "rejected for a doubt": (failed(NEW_CALL, "in_doubt", "RefusedByLedger"), REQUEST),
-        "never started": (replace(timed_out(NEW_CALL), attempts=0), REQUEST),
+        "never started": (replace(unfinished(NEW_CALL), attempts=0), REQUEST),
         "rejected after a takeover": (TOO_LATE, REQUEST),
         "stopped by a takeover": (failed(NEW_CALL, None, "SagaTakenOver"), NEW_REQUEST),
         "rejected only at its retry": (replace(TOO_LATE, attempts=2), NEW_REQUEST),
