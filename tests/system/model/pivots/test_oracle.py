@@ -191,13 +191,15 @@ async def test_approval_may_stop_the_block_only_if_a_needed_undo_is_refused(
         ({"kind": "tool"}, False),
         ({"group": "sequence"}, False),
         ({"calls": "apply"}, False),
+        ({"reported": "undone"}, False),
     ],
 )
 async def test_slow_lookup_may_stop_the_block_only_if_a_remote_rollback_is_overdue(
     change: dict, is_cause: bool
 ) -> None:
     case = {"kind": "remote", "group": "savepoint", "calls": "apply remove", "state": "stuck", "seconds": 60}
-    case |= {"error": "the lookup failed: TimeoutError: the lookup timed out after 20 s"} | change
+    case |= {"error": "the lookup failed: TimeoutError: the lookup timed out after 20 s", "reported": "stuck"}
+    case |= change
     step = Step(name="n1-a-0-2", kind=case["kind"])
     groups = [Group(kind="sequence", members=[_STEPS["ship"]]), Group(kind=case["group"], members=[step])]
     saga = SagaProgram(name="n1-a-0", groups=groups, ending="commit", pivot=_STEPS["ship"])
@@ -211,8 +213,11 @@ async def test_slow_lookup_may_stop_the_block_only_if_a_remote_rollback_is_overd
         120: {"state": "undone", "error": None},
     }
     journal = [
-        Mock(at=datetime.fromtimestamp(at, UTC), body={"key": "book", "effect": effect})
+        Mock(at=datetime.fromtimestamp(at, UTC), body={"key": "run/book#1", "effect": effect})
         for at, effect in changes.items()
     ]
-    view = Mock(effects=[Mock(key="book", request={"step": step.name})], journal=journal)
+    row = Mock(key="run/book#1", request={"step": step.name})
+    view = Mock(
+        effects=[row], journal=journal, report={"steps": [{"step": "book#1", "state": case["reported"]}]}
+    )
     assert has_unverified_rollback(provider, saga, view) == is_cause
