@@ -348,22 +348,22 @@ PIVOT = activity(DECLARE_PIVOT_ACTIVITY.name, None, None)
 
 
 @table(
-    "item, places",
+    "item, restored, assumed",
     {
-        "completed": (PIVOT, [[3]]),
-        "running": (unfinished(PIVOT), []),
-        "rejected": (failed(PIVOT, None), []),
+        "completed": (PIVOT, [[3]], []),
+        "running": (unfinished(PIVOT), [], [KEY]),
+        "rejected": (failed(PIVOT, None), [], []),
     },
 )
-async def test_announcement_of_a_pivot_is_restored_if_it_completed(item, places):
-    assert [each.place for each in (await repair([item])).calls_to("restore_pivot")] == places
+async def test_announcement_of_a_pivot_is_restored_or_assumed_unless_it_failed(item, restored, assumed):
+    done = await repair([item])
+
+    assert [each.place for each in done.calls_to("restore_pivot")] == restored
+    assert [each.effect_key for each in done.calls_to("assume_pivot")] == assumed
 
 
-async def test_running_announcement_is_assumed_but_proves_no_loss():
-    done = await repair([unfinished(PIVOT)])
-
-    assert [each.effect_key for each in done.calls_to("assume_pivot")] == [KEY]
-    assert not done.rebuilder.restored
+async def test_running_announcement_proves_no_loss():
+    assert not (await repair([unfinished(PIVOT)])).rebuilder.restored
 
 
 NEW_REQUEST = REQUEST | {"cents": 700}
