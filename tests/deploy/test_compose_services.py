@@ -242,7 +242,7 @@ async def test_stories_of_the_hosted_job_leave_only_the_trip(deployment: Deploym
     deployment.runner.execute("worker", "sh", "-c", (ROOT / ".ci/stories").read_text())
     assert deployment.list_environment("pink") == []
     async with connect_fake_providers(deployment.environment) as providers:
-        assert (await providers.order("O-1002"))["status"] == "pending"
+        assert (await providers.order("O-1002"))["status"] == "new"
         assert len(await providers.list_active_bookings("hotels", "Lin")) == 1
 
 
