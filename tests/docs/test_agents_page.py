@@ -39,6 +39,9 @@ FRAMEWORKS = {
     ),
 }
 
+# On a busy machine, a framework's imports can pass for a deadlock.
+NO_DEADLOCK_CHECK = {"TEMPORAL_DEBUG": "1"}
+
 
 def write_agent_project(folder: Path) -> None:
     """Write the generated project, apply the page's diff to it, and add the page's files."""
@@ -83,7 +86,7 @@ def test_agent_transcript_commits_approved_order_and_undoes_rejected_one(
 ) -> None:
     """Each `ask.py` waits until a later command decides on its shipment."""
     write_agent_project(project)
-    environment = stack_environment | {"PYTHONUNBUFFERED": "1"}
+    environment = stack_environment | NO_DEADLOCK_CHECK | {"PYTHONUNBUFFERED": "1"}
 
     def to_arguments(command: str) -> list[str]:
         return [str(python), *shlex.split(re.sub("^rescind", "python -m rescind", command))[1:]]
@@ -131,9 +134,11 @@ def test_agent_sample_commits_on_success_and_rolls_back_on_failure(
             calls(("activity-reserve", {"order": "3", "item": "bed"})),
             Http(400),
         ]
-        environment = {"PATH": os.environ["PATH"]} | stack_environment | model.environment()
-        with kill_on_exit(start([str(python), "agent_worker.py"], environment, cwd=project)) as worker:
-            read_until(worker, "Ctrl-C")
+        environment = (
+            {"PATH": os.environ["PATH"]} | stack_environment | model.environment() | NO_DEADLOCK_CHECK
+        )
+        # The worker's log goes to pytest. An unread pipe would hide it, and block the worker once it is full.
+        with kill_on_exit(subprocess.Popen([python, "agent_worker.py"], cwd=project, env=environment)):
             printed = [
                 run_command(
                     python,
@@ -157,8 +162,7 @@ def reserve_chairs(count: int, project: Path, stack_environment: dict[str, str])
     with serve_endpoint() as endpoint:
         turns = ([("activity-reserve", {"order": str(order), "item": "chair"})] for order in range(count))
         endpoint.script = [*turns, OUTCOME]
-        # On a busy machine, a framework's imports can pass for a deadlock.
-        environment = stack_environment | endpoint.environment() | {"TEMPORAL_DEBUG": "1"}
+        environment = stack_environment | endpoint.environment() | NO_DEADLOCK_CHECK
         with kill_on_exit(
             subprocess.Popen([sys.executable, "agent_worker.py"], cwd=project, env=environment)
         ):
