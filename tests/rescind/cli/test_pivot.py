@@ -195,12 +195,12 @@ def list_commands(text: str) -> dict[str, str]:
 async def test_declined_capture_is_called_again_and_never_presented_as_an_approval(
     views: Views, caplog: pytest.LogCaptureFixture
 ) -> None:
-    order = await Order.start(views, "order-1", capture=DeclinedError("card 4711 has expired"))
+    order = await Order.start(views, "order-1", capture=DeclinedError("card VISA-4711 has expired"))
     alert, texts = await order.wait_for_alert("resume"), await order.read_views()
-    assert (PAST in alert.headline, "4711" in alert.text, "order-1" in alert.text) == (True, False, False)
+    assert (PAST in alert.headline, "VISA" in alert.text, "order-1" in alert.text) == (True, False, False)
     for name, text in texts.items():
         assert PAST in text, (name, text)
-        assert ("4711" in text, "approval" in text.lower()) == (name != "list", False), (name, text)
+        assert ("VISA" in text, "approval" in text.lower()) == (name != "list", False), (name, text)
     choices, usual = list_commands(texts["show"]), list_commands(alert.text)
     assert list(choices) == ["hold", "resume", "approve", "confirm", "reject"]
     assert usual == {verb: choices[verb] for verb in ("hold", "confirm", "resume")} | {"show": usual["show"]}
