@@ -132,7 +132,7 @@ def test_agent_sample_commits_on_success_and_rolls_back_on_failure(
             calls(("activity-reserve", {"order": "2", "item": "table"})),
             report_outcome(success=False, summary="Only one table is left."),
             calls(("activity-reserve", {"order": "3", "item": "bed"})),
-            Http(400),
+            *[Http(400)] * 3,  # a request beyond the script would get a 500, and be retried for half an hour
         ]
         environment = (
             {"PATH": os.environ["PATH"]} | stack_environment | model.environment() | NO_DEADLOCK_CHECK
@@ -152,7 +152,7 @@ def test_agent_sample_commits_on_success_and_rolls_back_on_failure(
                 for goal, code in (("chair", 0), ("tables", 1), ("bed", 1))
             ]
     assert [line.partition(":")[0] for line in printed] == ["The chair is yours.\n", "undone", "undone"]
-    assert "400" in printed[2]
+    assert ("400" in printed[2], len(model.asked)) == (True, 7)
     assert run_python(project, stack_environment, "shop.py") == "order 1 (chair): reservation-1\n"
     assert model.heard() == ['{"value":"reservation-3"}']
 
