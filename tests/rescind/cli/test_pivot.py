@@ -197,7 +197,9 @@ async def test_declined_capture_is_called_again_and_never_presented_as_an_approv
 ) -> None:
     order = await Order.start(views, "order-1", capture=DeclinedError("card VISA-4711 has expired"))
     alert, texts = await order.wait_for_alert("resume"), await order.read_views()
-    assert (PAST in alert.headline, "VISA" in alert.text, "order-1" in alert.text) == (True, False, False)
+    assert PAST in alert.headline
+    assert "VISA" not in alert.text
+    assert "order-1" not in alert.text
     for name, text in texts.items():
         assert PAST in text, (name, text)
         assert ("VISA" in text, "approval" in text.lower()) == (name != "list", False), (name, text)
