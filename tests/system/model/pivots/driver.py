@@ -85,12 +85,11 @@ def has_refused_undo(provider: Provider, view: SagaView) -> bool:
 def has_unverified_rollback(provider: Provider, saga: SagaProgram, view: SagaView) -> bool:
     """Return whether a savepoint undid a remote step, whose lookup then timed out until `verify_within` had passed.
 
-    That lookup needs a workflow for each run, which a busy machine can delay. The last run must itself have reported
-    the step as stuck. The cause comes from the journal, because a later lookup clears the row, although the block has
-    ended.
+    That lookup needs a workflow for each run, which a busy machine can delay. The stored report must list the step as
+    not undone. The cause comes from the journal, because a later lookup clears the row, although the block has ended.
     """
     report: Any = view.report or {"steps": []}
-    stuck = tuple(f"/{step['step']}" for step in report["steps"] if step["state"] == "stuck")
+    left = tuple(f"/{step['step']}" for step in report["steps"] if step["state"] in ("stuck", "undoing"))
     steps = (step for group in saga.groups if group.is_savepoint for step in group.steps)
     undone = {step.name for step in steps if step.kind == "remote"} & provider.answered_undos
     keys = {row.key for row in view.effects if undone.intersection(find_step_names(row.request))}
@@ -98,7 +97,7 @@ def has_unverified_rollback(provider: Provider, saga: SagaProgram, view: SagaVie
     errors: dict[str, str] = {}
     for line in view.journal:
         body: Any = line.body
-        if (key := body.get("key")) not in keys or not key.endswith(stuck):
+        if (key := body.get("key")) not in keys or not key.endswith(left):
             continue
         changes = body.get("effect") or {}
         errors[key] = changes.get("error", errors.get(key)) or ""

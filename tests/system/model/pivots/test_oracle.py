@@ -191,6 +191,7 @@ async def test_approval_may_stop_the_block_only_if_a_needed_undo_is_refused(
         ({"kind": "tool"}, False),
         ({"group": "sequence"}, False),
         ({"calls": "apply"}, False),
+        ({"reported": "undoing"}, True),
         ({"reported": "undone"}, False),
     ],
 )
