@@ -16,6 +16,7 @@ from rescind._core.adapters._declines import (
     OwnError,
     classify_call_error,
     describe_for_advice,
+    find_statuses,
     format_advice,
     format_rejected_undo_advice,
     format_stall_advice,
@@ -24,6 +25,8 @@ from rescind._core.adapters._declines import (
     is_interruption,
     is_lost_response,
     is_own_failure,
+    is_timeout,
+    needs_lookup,
 )
 from rescind._core.adapters._remote import find_remote_declaration
 from rescind._core.protocol._remains import read_advice
@@ -423,6 +426,10 @@ def test_stalled_call_gets_no_advice_unless_it_may_have_been_declined(errors: li
         (RuntimeError("status = StatusCode.DEADLINE_EXCEEDED"), False),
         (ApplicationError("the provider returned HTTP 504"), False),
         (ERRORS["wrapped_json"](), False),
+        (ERRORS["http_409"](), True),
+        (ERRORS["http_408"](), False),
+        (ERRORS["http_303"](), False),
+        (ERRORS["http_500"](), False),
     ],
 )
 def test_error_is_the_activitys_own_unless_it_can_stand_for_a_lost_response(error, is_own):
@@ -437,3 +444,47 @@ def test_denial_is_recognized_without_a_status():
         "410 Client Error: gone",
     ]
     assert [is_denial(RuntimeError(each)) for each in messages] == [True, True, True, False]
+
+
+def test_only_401_403_and_429_turn_the_caller_away():
+    statuses = (401, 402, 403, 409, 410, 429, 503)
+    assert [status for status in statuses if is_denial(ERRORS[f"http_{status}"]())] == [401, 403, 429]
+
+
+def test_only_the_status_of_an_unsuccessful_response_is_found():
+    errors = (define("ApiError", status_code=status)() for status in (200, 299, 300, 599, 600))
+    assert [find_statuses(error) for error in errors] == [set(), set(), {300}, {599}, set()]
+
+
+@pytest.mark.parametrize(
+    ("error", "expected"),
+    [
+        ("read_timeout", True),
+        ("gave_up", True),
+        ("http_504", True),
+        ("wrapped_504", True),
+        ("unsent", False),
+        ("lost", False),
+        ("http_502", False),
+        ("http_402", False),
+    ],
+)
+def test_timeout_needs_a_request_that_was_sent_and_then_abandoned(error, expected):
+    assert is_timeout(ERRORS[error]()) is expected
+
+
+@pytest.mark.parametrize(
+    ("error", "is_required", "is_optional"),
+    [
+        ("read_timeout", True, False),
+        ("http_504", True, True),
+        ("http_503", False, True),
+        ("http_402", False, False),
+    ],
+)
+def test_catch_all_needs_the_lookup_after_a_lost_response_and_tries_it_after_a_5xx(
+    error, is_required, is_optional
+):
+    tool, raised = declare_step("undoable +rejects_all +lookup_by_key"), ERRORS[error]()
+    assert needs_lookup(tool, raised) is is_required
+    assert needs_lookup(tool, raised, is_optional=True) is is_optional

@@ -156,6 +156,35 @@ async def test_step_gets_only_the_outcome_that_its_activities_prove(history, exp
     assert done.rebuilder.restored == {SAGA}
 
 
+@table(
+    "item, expected",
+    {
+        "a history of 0.8.0": (call(), {"recorded_version": None, "fingerprint": None, "result": "ch_1"}),
+        "an unfinished call has the workflow's version": (
+            with_input(LOST, version=2),
+            {"recorded_version": 2},
+        ),
+        "so has a result without one": (with_input(call(), version=2), {"recorded_version": 2}),
+        "the ledger's version takes precedence": (
+            with_input(call(recorded={"version": 3}), version=2),
+            {"recorded_version": 3},
+        ),
+        "a declared effect ID": (call(recorded={"fingerprint": "id"}), {"fingerprint": "id"}),
+        "the version of a result": (
+            call(result={"id": "ch_1"}, recorded={"result_version": 3}),
+            {"result": {"id": "ch_1", "rescind.version": 3}},
+        ),
+    },
+)
+async def test_step_gets_the_versions_and_the_effect_id_that_its_history_recorded(item, expected):
+    assert_fields((await repair([item])).step, **expected)
+
+
+async def test_later_result_without_recorded_facts_keeps_the_earlier_ones():
+    history = [call(recorded={"version": 3, "fingerprint": "id"}), settle("applied")]
+    assert_fields((await repair(history)).step, recorded_version=3, fingerprint="id")
+
+
 async def test_rebuilt_step_is_masked_and_not_repeated_until_its_tool_is_known():
     done = await repair([with_input(call(), sensitive=["card"], labels={"workflow_type": "Order"})])
 

@@ -12,6 +12,7 @@ from pydantic import BaseModel, JsonValue
 
 from rescind import Request, Sensitive
 from rescind._core.contract._default_fields import find_default_fields
+from rescind._core.contract._sensitive import MASK
 from rescind._core.protocol._formatting import (
     escape_control_characters,
     escape_markdown,
@@ -245,6 +246,9 @@ def test_number_of_approvers_is_shown() -> None:
         ({"text": "word " * 30, "to": "ada"}, "to=ada and the call's other arguments"),
         (dict.fromkeys("abc", "7" * 70), f"a={'7' * 70} b={'7' * 70} and the call's other arguments"),
         ({"text": "word " * 30}, ""),
+        ({"card": "4242424242", "note": "by 4242424242"}, f"note=by {MASK}"),
+        ({"card": "4242424242", "limits": {"4242424242": 5}}, f"limits.{MASK}=5"),
+        (None, ""),
     ],
 )
 def test_search_values_are_whole_and_masked(arguments, text):

@@ -67,6 +67,7 @@ class Run:
         self.timers: dict[float, asyncio.Future] = {}
         self.markers: list[str] = []
         self.children: list[_alert_dispatch.SweepAlertInput] = []
+        self.child_ids: list[str] = []
         self.first_run, self.is_patched, self.has_news = "first", True, False
         self.time = datetime(2026, 1, 1, tzinfo=UTC)
         self.restart()
@@ -89,8 +90,9 @@ class Run:
         while not condition():  # noqa: ASYNC110
             await asyncio.sleep(0)
 
-    async def start_child_workflow(self, _name, params, **_) -> None:
+    async def start_child_workflow(self, _name, params, **options) -> None:
         self.children.append(params)
+        self.child_ids.append(options["id"])
 
     async def sleep(self, seconds: float, **_) -> None:
         await self.timers.setdefault(seconds, asyncio.Future())
@@ -438,6 +440,16 @@ async def test_failed_all_clear_is_left_to_another_workflow_for_a_day(
     assert [(each.alert, each.channels, each.limit, each.task_queue) for each in run.children] == [
         expected
     ] * is_retried
+
+
+async def test_each_late_all_clear_has_its_own_workflow_which_names_the_saga(run: Run) -> None:
+    """With one ID, a second all-clear would be dropped while the first is still being retried."""
+    await run.alert()
+    run.failures["chat"] = DOWN
+    await run.clear()
+    await run.clear()
+    assert len(set(run.child_ids)) == 2
+    assert all(ORDER.saga in each for each in run.child_ids)
 
 
 async def test_alert_names_the_type_of_an_error_once(run: Run) -> None:

@@ -6,8 +6,11 @@ from datetime import UTC, datetime, timedelta
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from temporalio.api.history.v1 import HistoryEvent
 from temporalio.common import WorkflowIDReusePolicy
+from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.exceptions import ApplicationError, RetryState, WorkflowAlreadyStartedError
+from temporalio.service import RPCError, RPCStatusCode
 from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
 
 from rescind._core.ledger._errors import LedgerBehind
@@ -294,3 +297,47 @@ def test_intervals_grow_to_an_hour_only_for_a_message_without_reminders(number, 
     alert = Alert(key="k", number=number, severity="high", reference="r", saga=saga)
     spec = alerts._choose_activity(SweepAlertInput(alert=alert, channels=[], limit=timedelta(hours=hours)))
     assert spec.retry_policy.maximum_interval == timedelta(minutes=minutes)
+
+
+def test_message_that_is_retried_for_a_day_is_sent_about_40_times() -> None:
+    alert = Alert(key="k", number=0, severity="high", reference="r")
+    policy = alerts._choose_activity(
+        SweepAlertInput(alert=alert, channels=[], limit=timedelta(days=1))
+    ).retry_policy
+    waits = [
+        min(policy.initial_interval * policy.backoff_coefficient**n, policy.maximum_interval)
+        for n in range(45)
+    ]
+    assert sum(waits[:37], timedelta()) < timedelta(days=1) < sum(waits, timedelta())
+
+
+async def test_incidents_are_recalled_from_their_last_readable_alert_unless_it_was_an_all_clear() -> None:
+    async def fetch_events(workflow_id):
+        number = {"rescind-ask-stalled": 2, "rescind-ask-held-up": 0}[workflow_id]
+        alert = Alert(key="k", number=number, severity="high", reference="r", questions=[stalled("a")])
+        payloads = await pydantic_data_converter.encode([SweepAlertInput(alert=alert, channels=[], limit=60)])
+        started = {"input": {"payloads": payloads}}
+        yield HistoryEvent(event_time=START, workflow_execution_started_event_attributes=started)
+
+    async def list_workflows(request, **_):
+        assert "STARTS_WITH 'rescind-ask-'" in request.query
+        names = (f"rescind-ask-{kind}" for kind in ("unreadable", "stalled", "held-up"))
+        return Mock(
+            executions=[Mock(execution=Mock(workflow_id=name)) for name in names], next_page_token=b""
+        )
+
+    client = Mock(namespace="default", data_converter=pydantic_data_converter)
+    client.workflow_service.list_workflow_executions = list_workflows
+    client.get_workflow_handle = lambda name: Mock(fetch_history_events=lambda: fetch_events(name))
+
+    due = START + Pace().before_alert(2)
+    assert await alerts.recall_incidents(client, Pace()) == {
+        "stalled": SweepAlertState(open=[stalled("a")], alerts=2, next_alert=due)
+    }
+
+
+@pytest.mark.parametrize("error", [TimeoutError(), RPCError("down", RPCStatusCode.UNAVAILABLE, b"")])
+async def test_sweep_continues_without_incidents_if_temporal_cannot_list_them(error) -> None:
+    client = Mock(namespace="default")
+    client.workflow_service.list_workflow_executions = AsyncMock(side_effect=error)
+    assert await alerts.recall_incidents(client, Pace()) == {}
