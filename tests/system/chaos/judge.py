@@ -2,7 +2,9 @@
 
 from collections import Counter
 from dataclasses import dataclass, field
+from datetime import datetime
 from enum import StrEnum
+from typing import Any, NamedTuple
 
 from rescind import SagaReport
 from tests.support.exemptions import Exemption
@@ -32,6 +34,23 @@ class Verdict(StrEnum):
         return self in (Verdict.COMMITTED, Verdict.UNDONE, Verdict.UNFINISHED, Verdict.ESCALATED)
 
 
+class Entry(NamedTuple):
+    """A journal entry about a step. Its body's `effect` has only the fields that changed."""
+
+    at: datetime
+    event: str
+    body: dict[str, Any]
+
+    def get_change(self, name: str) -> Any:
+        """Return the new value of one of the step's fields, or None."""
+        return (self.body.get("effect") or {}).get(name)
+
+    def reports(self, attempt: int | None, *outcomes: str) -> bool:
+        """Return whether this is that attempt's own report of one of the outcomes."""
+        is_own = self.event == "finish" and self.body.get("attempt") == attempt
+        return is_own and self.body.get("outcome") in outcomes
+
+
 @dataclass(frozen=True)
 class Evidence:
     """What is known about an order at the end. The hand-written saga has no report and no ledger.
@@ -50,6 +69,7 @@ class Evidence:
         alerts: The causes of its own alerts.
         recovered_steps: How many of its steps took their result from a lookup.
         doubted_steps: How many of its steps were in doubt at any time. Every step has a lookup.
+        doubted_entries: The journal of those steps, oldest first.
         has_unrepeated_undo: Whether the ledger lists a compensation that never returned and was not repeated.
     """
 
@@ -66,6 +86,7 @@ class Evidence:
     alerts: set[str] = field(default_factory=set)
     recovered_steps: int = 0
     doubted_steps: int = 0
+    doubted_entries: list[Entry] = field(default_factory=list)
     has_unrepeated_undo: bool = False
 
     @property
@@ -89,6 +110,34 @@ def judge(evidence: Evidence) -> Verdict:
         or _find_false_claim(evidence)
         or _find_unrepeated_undo(evidence)
         or _judge_ending(evidence)
+    )
+
+
+def has_needless_doubt(evidence: Evidence) -> bool:
+    """Return whether a step was ever in doubt, other than for a late attempt that changed nothing and paged nobody."""
+    return evidence.doubted_steps > 0 and not (
+        evidence.doubted_steps == 1
+        and _is_doubt_from_late_attempt(evidence.doubted_entries)
+        and judge(evidence) is Verdict.UNDONE
+        and not evidence.alerts
+        and Exemption.LATE_WORKER.excuse(evidence.order.name)
+    )
+
+
+def _is_doubt_from_late_attempt(entries: list[Entry]) -> bool:
+    """After the undo and its own deadline, an attempt reported an unknown outcome, and then that it had no effect."""
+    changes = [entry for entry in entries if entry.get_change("state")]
+    states = [entry.get_change("state") for entry in changes]
+    if states.count("in_doubt") != 1 or states[-3:] != ["undone", "in_doubt", "absent"]:
+        return False
+    doubt, end = changes[-2:]
+    attempt = doubt.body.get("attempt")
+    deadlines = [at for entry in entries[: entries.index(doubt)] if (at := entry.get_change("landing"))]
+    return (
+        doubt.reports(attempt, "unknown")
+        and end.reports(attempt, "nothing", "refused")
+        and deadlines[-1] != "-infinity"  # no attempt was unaccounted for
+        and datetime.fromisoformat(deadlines[-1]) < doubt.at
     )
 
 

@@ -13,7 +13,7 @@ import pytest
 from sqlalchemy import text
 
 from tests.support.exemptions import count_exemptions
-from tests.system.chaos.judge import Evidence, Verdict, judge
+from tests.system.chaos.judge import Evidence, Verdict, has_needless_doubt, judge
 from tests.system.chaos.providers import BUCKET, Address
 from tests.system.chaos.schedule import (
     INTERRUPTIONS,
@@ -67,7 +67,7 @@ async def test_overlapping_faults_leave_no_saga_wrong_hung_or_in_doubt(seed, tmp
 
     with count_exemptions("chaos orders"):
         assert {each.order.name: judge(each) for each in evidence if not judge(each).is_correct} == {}
-    assert [each.order.name for each in evidence if each.doubted_steps] == []
+        assert [each.order.name for each in evidence if has_needless_doubt(each)] == []
     unverified = [each.order.name for each in evidence if each.is_unverified]
     assert len(unverified) < SAGAS / 200, unverified
     for each in evidence:

@@ -27,7 +27,7 @@ from rescind.ledger import Ledger
 from tests.support.postgres_cluster import WORKER
 from tests.support.real_servers import PASSWORD, USER
 from tests.system.chaos.cluster import Cluster
-from tests.system.chaos.judge import Evidence, Verdict, judge
+from tests.system.chaos.judge import Entry, Evidence, Verdict, judge
 from tests.system.chaos.providers import Providers
 from tests.system.chaos.schedule import ORDERS_PER_SECOND, Order, Schedule
 from tests.system.chaos.servers import Servers, run_servers
@@ -43,6 +43,10 @@ _SAGAS = """
          where saga = s.id and body #>> '{effect,state}' = 'in_doubt'),
         exists (select from effect as e where saga = s.id and is_unrepeated(e))
     from saga as s"""
+_DOUBTED_ENTRIES = """
+    select split_part(saga, '/', 2), at, event, body from history
+    where body ->> 'key' in (select body ->> 'key' from history where body #>> '{effect,state}' = 'in_doubt')
+    order by n"""
 _UNCOMMITTED_SAGAS = """
     select split_part(s.id, '/', 2), saga_status(s) from saga as s where state not in ('committed', 'closed')"""
 
@@ -208,6 +212,8 @@ class Trial:
         assert max(Counter(name for name, *_ in rows).values(), default=1) == 1, "an order has several sagas"
         fields = ("status", "grades", "was_sealed", "recovered_steps", "doubted_steps", "has_unrepeated_undo")
         sagas = {name: dict(zip(fields, values, strict=True)) for name, *values in rows}
+        for name, *entry in await self._query_ledger(_DOUBTED_ENTRIES):
+            sagas[name].setdefault("doubted_entries", []).append(Entry(*entry))
         return [replace(e, alerts=alerts[e.order.name], **sagas.get(e.order.name, {})) for e in evidence]
 
     async def _query_ledger(self, query: str) -> list[Any]:
