@@ -68,6 +68,10 @@ def test_header_is_plain_json_of_at_most_500_kb() -> None:
         SagaCheckpoint(numbers={name: 10}).payload()
 
 
+def test_header_carries_the_whole_checkpoint() -> None:
+    assert SagaCheckpoint.model_validate_json(PARENT.payload().data) == PARENT
+
+
 def test_header_of_an_undeclared_call_has_the_hash_of_its_saga() -> None:
     assert make_untracked_header("order/run", "send_mail") == "rescind-untracked/e01154762ceea89d/send_mail"
 
