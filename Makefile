@@ -63,7 +63,8 @@ down: $(APP_INSTALLED)
 world: $(APP_INSTALLED)
 	@$(BIN)/python -m embedded world
 
-# tests/README.md describes the tiers.
+# tests/README.md describes the tiers. These tests seldom wait, so a fourth set of servers costs more than it saves.
+test: PROCESSES = 3
 test: test-servers
 	@$(PYTEST) --tier fast
 
