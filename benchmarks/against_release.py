@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import psycopg
 from psycopg import sql
 
-LAST_RELEASE = "aead7838"
+LAST_RELEASE = "0360d610"
 CHECKOUT = Path(__file__).resolve().parents[1]
 
 

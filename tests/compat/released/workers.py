@@ -17,7 +17,16 @@ from tests.rescind.ledger.postgres import Server
 
 Handle = WorkflowHandle[Any, Any]
 QUEUE = "warehouse"
-LEDGER_VERSIONS = {"0.2.0": 4, "0.3.0": 5, "0.4.0": 6, "0.5.0": 7, "0.6.0": 8, "0.7.0": 9, "0.8.0": 10}
+LEDGER_VERSIONS = {
+    "0.2.0": 4,
+    "0.3.0": 5,
+    "0.4.0": 6,
+    "0.5.0": 7,
+    "0.6.0": 8,
+    "0.7.0": 9,
+    "0.8.0": 10,
+    "0.9.0": 11,
+}
 
 
 @asynccontextmanager
