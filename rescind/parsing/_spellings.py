@@ -24,6 +24,25 @@ MONEY_NAME = re.compile(
     r"|paid|pay|pence|price|refund|rent|salary|subtotal|sum|tax|tip|total|value)"
 )
 
+_COUNT_OR_ID_WORDS = frozenset(
+    {
+        "count",
+        "quantity",
+        "qty",
+        "id",
+        "ids",
+        "minutes",
+        "hours",
+        "nights",
+        "days",
+        "weeks",
+        "months",
+        "years",
+    }
+)
+_WORD = re.compile(r"[A-Z]+s?(?![a-z])|[A-Z]?[a-z]+|[0-9]+")
+"""Splits `center_id`, `centerId` and `centerID` alike."""
+
 _MONTHS = (
     "january", "february", "march", "april", "may", "june", "july", "august", "september", "october", "november",
     "december",
@@ -49,13 +68,40 @@ _UNITS = {
 _SECONDS = {name: seconds for names, seconds in _UNITS.items() for name in names.split()}
 
 
+def is_count_or_id(name: str) -> bool:
+    """Return whether a name ends in a count or an ID, as `total_nights` does. `price_for_two_nights` is a price."""
+    words = [word.lower() for word in _WORD.findall(name)]
+    if not words or "per" in words or "for" in words:
+        return False
+    if words[-1] == "minors":  # children, but minor units in `amount_minors`
+        return not MONEY_NAME.search(" ".join(words[:-1]))
+    return words[-1] in _COUNT_OR_ID_WORDS
+
+
+def is_float_fraction(value: object, schemas: Sequence[Schema]) -> bool:
+    """Return whether a `float` field has a rate, such as 0.1. A `Decimal` field, which also takes text, has none."""
+    types = {schema.get("type") for schema in schemas}
+    is_float_field = "number" in types and "string" not in types
+    return is_float_field and isinstance(value, float) and abs(value) < 1
+
+
+def suggests_amount(name: str, schemas: Sequence[Schema], *, has_currency: bool) -> bool:
+    """Return whether an integer field may count cents, judging by its name or by a `currency` field beside it."""
+    return bool(MONEY_NAME.search(name)) or (has_currency and not has_small_maximum(schemas))
+
+
+def is_strict(schemas: Sequence[Schema]) -> bool:
+    """Return whether an integer field itself declares that it takes no decimal."""
+    return any(schema.get("strict") for schema in schemas)
+
+
 def respell_scalar(
-    value: JsonValue, typed: str, name: str, schemas: Sequence[Schema], *, has_currency: bool
+    value: JsonValue, typed: str, schemas: Sequence[Schema], *, may_be_amount: bool
 ) -> JsonValue:
-    """Convert a value to the number or boolean that the field `name` takes. `typed` is the value's source text.
+    """Convert a value to the number or boolean that its field takes. `typed` is the value's source text.
 
     An integer field may count cents without declaring it, and 42.00 would then be read as 0.42. A decimal therefore
-    stays as it is if its two places, the field's name or a `currency` field beside it suggest an amount.
+    stays as it is if the field `may_be_amount`, or if its own two places suggest an amount.
     A strict field takes no decimal.
     """
     if isinstance(value, bool) or not isinstance(value, str | float):
@@ -68,10 +114,8 @@ def respell_scalar(
         return float(text)
     if is_number and "integer" in types:
         number, is_decimal = Decimal(text), isinstance(value, float) or "." in text
-        may_be_money = MONEY_NAME.search(name) or (
-            (has_currency or ".00" in text) and not has_small_maximum(schemas)
-        )
-        takes_no_decimal = may_be_money or any(schema.get("strict") for schema in schemas)
+        looks_like_amount = ".00" in text and not has_small_maximum(schemas)
+        takes_no_decimal = may_be_amount or looks_like_amount or is_strict(schemas)
         return value if number != int(number) or (is_decimal and takes_no_decimal) else int(number)
     with suppress(ValueError):
         parsed = from_json(text)

@@ -46,12 +46,19 @@ class AmountError(ValueError):
 class TypedInput:
     """One input, with the original of each value that was converted. A path starts at the input's root.
 
+    Args:
+        document: The input with its source text, if that is known.
+        allow_exemptions: Asked before a count, an ID or a rate is accepted although it looks like an amount.
+
     Attributes:
         decimals: Each decimal that was read as an integer, with that integer if its field has no small maximum.
     """
 
-    def __init__(self, document: Document | None = None) -> None:
+    def __init__(
+        self, document: Document | None = None, allow_exemptions: Callable[[], bool] = lambda: True
+    ) -> None:
         self._document = document
+        self._allow_exemptions = allow_exemptions
         self._originals: dict[ValuePath, JsonValue] = {}
         self._reasons: dict[ValuePath, str] = {}
         self.decimals: dict[ValuePath, int | None] = {}
@@ -132,7 +139,12 @@ class TypedInput:
         name = next((part for part in reversed(path) if isinstance(part, str)), "")
         typed = self._find_text(value, path) or str(value)
         has_currency = _has_currency(model, error, path[-1])
-        result = _spellings.respell_scalar(value, typed, name, schemas, has_currency=has_currency)
+        may_be_amount = _spellings.suggests_amount(name, schemas, has_currency=has_currency)
+        result = _spellings.respell_scalar(value, typed, schemas, may_be_amount=may_be_amount)
+        if type(result) is not int and _spellings.is_count_or_id(name):
+            count = _spellings.respell_scalar(value, typed, schemas, may_be_amount=False)
+            if type(count) is int and self._allow_exemptions():
+                result = count
         if type(result) is int and "." in str(value):
             self.decimals[path] = None if _spellings.has_small_maximum(schemas) else result
         return result
@@ -155,7 +167,10 @@ class TypedInput:
                     money := cause.read(str(value), parent.get("currency"))
                 ):
                     if not parent.get("currency"):
-                        _fill_currency(model, root, parent, _get_parent_location(error, key), money[1])
+                        owner = _get_parent_location(error, key)
+                        _fill_currency(
+                            model, root, parent, owner, money[1], allow_exemptions=self._allow_exemptions
+                        )
                     parent[key] = money[0]
             elif error["type"] in ("list_type", "set_type", "frozen_set_type", "tuple_type"):
                 parent[key] = _spellings.respell_list(value, find_schemas_at(model, (*location, 0)))
@@ -171,11 +186,13 @@ class TypedInput:
             self._originals.setdefault(path, value)
 
 
-def explain_refused_arguments(model: type[BaseModel], value: JsonValue) -> str:
+def explain_refused_arguments(
+    model: type[BaseModel], value: JsonValue, allow_exemptions: Callable[[], bool]
+) -> str:
     """Describe the values that an activity would misread, or return an empty string. The core calls this by name."""
     return "; ".join(
         explain_validation_error(model, error).about(".".join(map(str, error["loc"])))
-        for error in TypedInput().find_refused_arguments(model, value)[:10]
+        for error in TypedInput(None, allow_exemptions).find_refused_arguments(model, value)[:10]
     )
 
 
@@ -207,7 +224,13 @@ def _has_currency(model: type[BaseModel], error: ErrorDetails, key: str | int) -
 
 
 def _fill_currency(
-    model: type[BaseModel], root: JsonValue, parent: Any, location: ValuePath, code: str
+    model: type[BaseModel],
+    root: JsonValue,
+    parent: Any,
+    location: ValuePath,
+    code: str,
+    *,
+    allow_exemptions: Callable[[], bool],
 ) -> None:
     """Set the omitted `currency` field of `parent` to an amount's currency, in the case that the field expects.
 
@@ -219,7 +242,8 @@ def _fill_currency(
     schemas = find_schemas_at(model, field)
     is_default = any(str(schema.get("default")).lower() == code for schema in schemas)
     is_required = any("currency" in schema.get("required", ()) for schema in find_schemas_at(model, location))
-    if not (is_default or is_required) and (other := _find_bare_amount(model, root, parent, location)):
+    changes_default = not (is_default or is_required)
+    if changes_default and (other := _find_bare_amount(model, root, parent, location, allow_exemptions)):
         raise ValueError(
             f"{code.upper()} would also become the currency of {other}. State the currency in the field `currency`"
         )
@@ -256,7 +280,11 @@ def _isolate(
 
 
 def _find_bare_amount(
-    model: type[BaseModel], root: JsonValue, parent: Any, location: ValuePath
+    model: type[BaseModel],
+    root: JsonValue,
+    parent: Any,
+    location: ValuePath,
+    allow_exemptions: Callable[[], bool],
 ) -> str | None:
     """Return the name of an amount in or below `parent` that has no currency of its own, and is not zero.
 
@@ -264,6 +292,14 @@ def _find_bare_amount(
     number and reference is replaced with a fraction, which that validator rejects.
     """
     named: list[str] = []
+
+    def is_named_amount(value: object, path: ValuePath) -> bool:
+        name = str(path[-1])
+        if not _spellings.MONEY_NAME.fullmatch(name.rpartition("_")[2].removesuffix("s")):
+            return False
+        is_rate = _spellings.is_float_fraction(value, find_schemas_at(model, path))
+        is_exempt = is_rate or _spellings.is_count_or_id(name)
+        return not (is_exempt and allow_exemptions())
 
     def probe(value: Any, path: ValuePath) -> Any:
         if isinstance(value, list):
@@ -273,7 +309,7 @@ def _find_bare_amount(
                 isinstance(value, dict) or str(value).lstrip("-").replace(".", "", 1).isdigit()
             ):
                 return cast("Any", value)
-            if _spellings.MONEY_NAME.fullmatch(str(path[-1]).rpartition("_")[2].removesuffix("s")):
+            if is_named_amount(value, path):
                 named.append(".".join(map(str, path[len(location) :])))
             return _PROBE
         fields = {

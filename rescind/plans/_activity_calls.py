@@ -1,7 +1,7 @@
 """Checks the arguments that an activity gets from an agent, an MCP client or a plan's references.
 
-Workflows run these checks. They ask for the patch only where the outcome differs from that of 0.8.0, and leave an
-acceptable request as it is, because a pending approval is bound to its digest.
+Workflows run these checks. They leave an acceptable request as it is, because a pending approval is bound to its
+digest.
 """
 
 from __future__ import annotations
@@ -10,13 +10,17 @@ from typing import cast
 
 from pydantic import BaseModel, JsonValue, ValidationError
 from pydantic_core import ErrorDetails, InitErrorDetails
-from temporalio import workflow
 
-from rescind._core.saga._patches import Patch
+from rescind._core.saga._argument_rules import ArgumentRules
 from rescind.parsing import Document
 from rescind.parsing._activity_arguments import locate_error
+from rescind.parsing._error_messages import find_schemas_at
+from rescind.parsing._spellings import is_strict
 from rescind.parsing._typed_input import TypedInput
 from rescind.plans._plan import Arguments
+
+_EXACT_FLOAT_LIMIT = 2**53
+"""From here on, a float may have lost digits."""
 
 
 def check_call_arguments(model: type[BaseModel], arguments: Arguments, text: str = "") -> Arguments:
@@ -27,8 +31,10 @@ def check_call_arguments(model: type[BaseModel], arguments: Arguments, text: str
     Raises:
         pydantic.ValidationError: The activity would misread a value, or a `WhenNew` rule rejects one.
     """
-    typed = TypedInput(Document(arguments, text, is_json=True) if text else None)
-    if typed.find_refused_arguments(model, arguments) and _is_patched():
+    rules = ArgumentRules()
+    document = Document(arguments, text, is_json=True) if text else None
+    typed = TypedInput(document, rules.allow_exemptions)
+    if typed.find_refused_arguments(model, arguments) and rules.are_enforced():
         arguments = cast("Arguments", typed.normalize(model, arguments, ()))
         if errors := typed.find_refused_arguments(model, arguments):
             raise _build_error(
@@ -37,27 +43,45 @@ def check_call_arguments(model: type[BaseModel], arguments: Arguments, text: str
     return arguments
 
 
-def check_resolved_arguments(model: type[BaseModel], resolved: JsonValue, written: JsonValue) -> None:
+def check_resolved_arguments(
+    model: type[BaseModel], resolved: JsonValue, written: JsonValue, with_defaults: JsonValue = None
+) -> None:
     """Check a step's arguments once its references are resolved, without converting them.
 
     A value that is `written` in the plan was accepted with it, perhaps by an earlier release, and stays accepted unless
     it is a fraction. For example, an upgrade does not roll back a running plan that has `amount: 4200.0`.
 
+    A referenced 4200.0 is that integer whatever the field's name, because nobody can correct it in a running plan.
+    That does not hold for an `otherwise`. `with_defaults` is `written` with those that were used, if there are any.
+
     Raises:
         pydantic.ValidationError: As for `check_call_arguments`.
     """
-    errors = [
-        error
-        for error in TypedInput().find_refused_arguments(model, resolved)
-        if locate_error(written, error) != locate_error(resolved, error)
-        or (isinstance(error["input"], float) and not error["input"].is_integer())
-    ]
-    if errors and _is_patched():
+    rules = ArgumentRules()
+
+    def is_accepted(error: ErrorDetails) -> bool:
+        given = locate_error(resolved, error)
+        if given == locate_error(written, error):
+            return not _is_fraction(error["input"])
+        is_referenced = given != locate_error(with_defaults or written, error)
+        return is_referenced and _is_read_as_integer(model, error) and rules.allow_exemptions()
+
+    refused = TypedInput(None, rules.allow_exemptions).find_refused_arguments(model, resolved)
+    errors = [error for error in refused if not is_accepted(error)]
+    if errors and rules.are_enforced():
         raise _build_error(model, errors)
 
 
-def _is_patched() -> bool:
-    return not workflow.in_workflow() or Patch.CHECKS_ACTIVITY_ARGUMENTS.is_active()
+def _is_fraction(value: object) -> bool:
+    return isinstance(value, float) and not value.is_integer()
+
+
+def _is_read_as_integer(model: type[BaseModel], error: ErrorDetails) -> bool:
+    """Return whether a JSON number is exactly an integer, in a field that declares nothing against decimals."""
+    value = error["input"]
+    if error["type"] != "int_type" or is_strict(find_schemas_at(model, error["loc"])):
+        return False  # `WHOLE` raises another type of error
+    return isinstance(value, float) and value.is_integer() and abs(value) < _EXACT_FLOAT_LIMIT
 
 
 def _build_error(model: type[BaseModel], errors: list[ErrorDetails]) -> ValidationError:

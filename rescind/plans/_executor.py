@@ -20,6 +20,7 @@ from rescind._core.saga._saga import Saga, get_saga_context
 from rescind.plans._activity_calls import check_resolved_arguments
 from rescind.plans._expressions import (
     UnresolvedReferenceError,
+    apply_used_defaults,
     get_dependencies,
     resolve_expressions,
     unwrap_literals,
@@ -180,7 +181,8 @@ class PlanExecutor:
         try:
             data = resolve_expressions(arguments, self._results)
             request: BaseModel = tool.request_type.model_validate_json(to_json(data))
-            check_resolved_arguments(tool.request_type, data, unwrap_literals(arguments))
+            with_defaults = unwrap_literals(apply_used_defaults(arguments, self._results))
+            check_resolved_arguments(tool.request_type, data, unwrap_literals(arguments), with_defaults)
         except (UnresolvedReferenceError, ValidationError) as error:
             message = PLAN_ARGUMENTS_REJECTED.format(step=step.id, tool=tool.name, error=error)
             masked = str(mask_fields(message, (), self._find_secrets()))

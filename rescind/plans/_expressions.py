@@ -181,6 +181,17 @@ def apply_reference_defaults(value: JsonValue) -> JsonValue:
     return _map_expressions(value, use_default)
 
 
+def apply_used_defaults(value: JsonValue, results: Mapping[str, JsonValue]) -> JsonValue:
+    """Replace each reference that finds no value in the results with its `otherwise`."""
+
+    def use_default(expression: Reference | Join | Literal, original: JsonValue) -> JsonValue:
+        if isinstance(expression, Reference) and _look_up(expression, results) is None:
+            return apply_used_defaults(expression.otherwise, results)
+        return original
+
+    return _map_expressions(value, use_default)
+
+
 def _map_expressions(
     value: JsonValue, transform: Callable[[Reference | Join | Literal, JsonValue], JsonValue]
 ) -> JsonValue:
@@ -214,7 +225,7 @@ def resolve_expressions(value: JsonValue, results: Mapping[str, JsonValue]) -> J
             return {key: resolve_expressions(item, results) for key, item in value.items()}
 
 
-def _resolve_reference(reference: Reference, results: Mapping[str, JsonValue]) -> JsonValue:
+def _look_up(reference: Reference, results: Mapping[str, JsonValue]) -> JsonValue:
     value = results.get(reference.step)
     for name in reference.path:
         if isinstance(value, list):
@@ -222,6 +233,11 @@ def _resolve_reference(reference: Reference, results: Mapping[str, JsonValue]) -
             value = value[int(name)] if is_index and int(name) < len(value) else None
         else:
             value = value.get(name) if isinstance(value, dict) else None
+    return value
+
+
+def _resolve_reference(reference: Reference, results: Mapping[str, JsonValue]) -> JsonValue:
+    value = _look_up(reference, results)
     if value is None and reference.has_otherwise:
         return resolve_expressions(reference.otherwise, results)
     if value is None and reference.step not in results:

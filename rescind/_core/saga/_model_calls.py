@@ -28,6 +28,7 @@ from rescind._core.contract._tool import AnyTool
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.protocol._states import RecordState
 from rescind._core.saga._agent_frameworks import model_request_counts
+from rescind._core.saga._argument_rules import ArgumentRules
 from rescind._core.saga._concurrency import is_workflow_cancelled
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._state import SagaContext
@@ -196,10 +197,13 @@ class ModelCall:
             return
         # Workers without agents never load this layer.
         parsing = importlib.import_module("rescind.parsing._typed_input")
+        rules = ArgumentRules(context.key)
         problems = ""
         with suppress(ValueError):  # as above
-            problems = parsing.explain_refused_arguments(tool.request_type, dump_request(request))
-        if problems and Patch.CHECKS_ACTIVITY_ARGUMENTS.is_active_for(context.key):
+            problems = parsing.explain_refused_arguments(
+                tool.request_type, dump_request(request), rules.allow_exemptions
+            )
+        if problems and rules.are_enforced():
             self.is_skipped = True
             raise SagaRefused(f"Invalid arguments; nothing was done: {problems}")
 

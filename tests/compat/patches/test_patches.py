@@ -74,6 +74,11 @@ async def test_history_from_before_a_guard_on_models_replays(patch: str) -> None
     await replay(patch, FOLDER / "before")
 
 
+@pytest.mark.parametrize("name", ["rescind-accepts-whole-decimals", "whole-decimal-in-a-plan"])
+async def test_history_that_refused_a_whole_decimal_replays(name: str) -> None:
+    await replay(name, FOLDER / "before")
+
+
 async def test_settled_step_replays_without_its_lookup(monkeypatch: pytest.MonkeyPatch) -> None:
     scenario = find_scenario_module("rescind-settles-by-one-name")
     monkeypatch.delitem(UNDOABLE_ACTIVITIES, "lose_parcel")

@@ -22,6 +22,7 @@ from rescind.parsing import parse_document, validate_new_input
 from rescind.parsing._typed_input import TypedInput
 from rescind.plans import Checked, check
 from rescind.plans._activity_calls import check_call_arguments, check_resolved_arguments
+from rescind.plans._expressions import apply_used_defaults, resolve_expressions
 from rescind.tools.money import WHOLE, Currency
 
 Cents = Annotated[int, WHOLE]
@@ -108,6 +109,22 @@ def check_plan(hint: Any, text: str) -> Checked:
     return check(parse_document(f"points_of_no_return: 2\n{steps}"), tools)
 
 
+def assert_refused_if_written(hint: Any, value: Any) -> None:
+    (problem,) = check_plan(hint, json.dumps(value)).problems
+    assert problem.place.startswith("/steps/1/on_failure/0/arguments/it")
+    assert check_plan(hint, json.dumps({"$ref": "a.value", "otherwise": value})).problems
+    with pytest.raises(ValidationError):
+        check_call_arguments(define_request(hint), {"it": value})
+
+
+def check_reference(hint: Any, reference: Any, result: Any) -> None:
+    """Check a step that follows one with this result, as a running plan does."""
+    written = {"it": reference}
+    results = {"a": {"value": result}}
+    resolved = resolve_expressions(written, results)
+    check_resolved_arguments(define_request(hint), resolved, written, apply_used_defaults(written, results))
+
+
 @pytest.mark.parametrize(
     ("hint", "value"),
     [
@@ -115,9 +132,9 @@ def check_plan(hint: Any, text: str) -> Checked:
         *((hint, 2.0) for hint in (StrictInt, StrictInt | None, Cents, Cents | None)),
         *((int, value) for value in (True, "42.00", "1.000")),
         *((hint, [1.5]) for hint in (list[int], set[int], tuple[int, ...], tuple[int], Pair)),
-        *((hint, {"amount": 42.0}) for hint in (Stay, Parcel, Line, Line | None, Stay | str, dict[str, int])),
+        (Stay, {"amount": "42.0"}),
+        (int, 2.0**53),
         (dict[str, tuple[Line, ...]], {"a": [{"amount": 1.5}]}),
-        (Line, {"parts": [{"amount": 42.0}]}),
         (tuple[str, StrictInt], ["a", 2.0]),
         (Invoice, {"net": 42.0}),
         (Annotated[Invoice | Estimate, Field(discriminator="kind")], {"kind": "invoice", "net": 42.0}),
@@ -126,14 +143,46 @@ def check_plan(hint: Any, text: str) -> Checked:
     ],
 )
 def test_misread_value_is_refused_from_every_source(hint: Any, value: Any) -> None:
-    (problem,) = check_plan(hint, json.dumps(value)).problems
-    assert problem.place.startswith("/steps/1/on_failure/0/arguments/it")
-    assert check_plan(hint, json.dumps({"$ref": "a.value", "otherwise": value})).problems
-    with pytest.raises(ValidationError):
-        check_call_arguments(define_request(hint), {"it": value})
+    assert_refused_if_written(hint, value)
     with pytest.raises(ValidationError):
         check_resolved_arguments(define_request(hint), {"it": value}, {"it": {"$ref": "a.value"}})
     assert define_request(hint)(it=value).it == value  # as a stored request
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        *((hint, {"amount": 42.0}) for hint in (Stay, Parcel, Line, Line | None, Stay | str, dict[str, int])),
+        (Line, {"parts": [{"amount": 42.0}]}),
+        (make_dataclass("Bill", [("net", int), ("currency", str)]), {"net": 42.0, "currency": "eur"}),
+    ],
+)
+def test_whole_decimal_in_a_likely_amount_is_accepted_only_from_a_reference(hint: Any, value: Any) -> None:
+    assert_refused_if_written(hint, value)
+    default = {"$ref": "a.missing", "otherwise": value}
+    check_reference(hint, {"$ref": "a.value", "otherwise": value}, value)
+    check_reference(hint, {"$ref": "a.missing", "otherwise": {"$ref": "a.value"}}, value)
+    with pytest.raises(ValidationError):
+        check_reference(hint, default, value)
+
+
+@pytest.mark.parametrize(
+    "name", ["total_nights", "rental_days", "minors", "center_id", "centerID", "quantity"]
+)
+def test_count_or_id_takes_a_written_whole_decimal_beside_a_currency(name: str) -> None:
+    hint = make_dataclass("Sale", [(name, int), ("currency", str, "eur")])
+    assert check_plan(hint, json.dumps({name: 2.0})).problems == []
+    check_call_arguments(define_request(hint), {"it": {name: 2.0}})
+    check_reference(hint, {"$ref": "a.missing", "otherwise": {name: 2.0}}, None)
+    assert_refused_if_written(hint, {name: 2.5})
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["amount_due", "price_per_night", "fee_for_two_nights", "amount_paid", "discount", "amount_minors"],
+)
+def test_name_that_only_resembles_a_count_refuses_a_written_whole_decimal(name: str) -> None:
+    assert_refused_if_written(make_dataclass("Sale", [(name, int)]), {name: 42.0})
 
 
 @pytest.mark.parametrize(
@@ -246,6 +295,10 @@ def test_bare_parameters_take_an_amount_with_its_currency() -> None:
     [
         ({}, {}, "usd"),
         ({"nights": int}, {"nights": 2}, "usd"),
+        ({"minors": int}, {"minors": 2}, "usd"),
+        ({"discount": float}, {"discount": 0.1}, "usd"),
+        ({"discount": (float | None, 0.1)}, {}, "usd"),
+        ({"discount": Decimal}, {"discount": 0.1}, None),
         ({"net": Cents}, {"net": "2.00 USD"}, "usd"),
         ({"net": Cents}, {"net": 200, "currency": "usd"}, "usd"),
         ({"net": Cents, "currency": (str, "USD")}, {"net": 200}, "USD"),

@@ -1,0 +1,40 @@
+"""Says which release's rules judge the arguments that a model or a plan gives to an activity."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import cached_property
+from weakref import WeakKeyDictionary
+
+from temporalio import workflow
+
+from rescind._core.saga._patches import Patch
+
+_old_calls_by_run = WeakKeyDictionary[asyncio.AbstractEventLoop, int]()
+
+
+class ArgumentRules:
+    """The rules for one call. Ask only where the releases differ, because an answer can write a marker."""
+
+    def __init__(self, saga_key: str = "") -> None:
+        self._saga_key = saga_key
+
+    def are_enforced(self) -> bool:
+        """Return False if a call with refused arguments runs nevertheless, as it did before 0.9.0."""
+        if not workflow.in_workflow():
+            return True
+        return Patch.CHECKS_ACTIVITY_ARGUMENTS.is_active_for(self._saga_key) or self._is_new_call
+
+    def allow_exemptions(self) -> bool:
+        """Return False if a count, a rate or a referenced number can be taken for an amount, as in 0.9.0."""
+        return not workflow.in_workflow() or self._is_new_call
+
+    @cached_property
+    def _is_new_call(self) -> bool:
+        """A run remembers a patch's first answer, so it asks under a new ID after each call of an earlier release."""
+        run = asyncio.get_running_loop()
+        old_calls = _old_calls_by_run.get(run, 0)
+        if Patch.ACCEPT_WHOLE_DECIMALS.is_active(f"-{old_calls}" if old_calls else ""):
+            return True
+        _old_calls_by_run[run] = old_calls + 1
+        return False

@@ -1,0 +1,98 @@
+"""What an activity receives when a running plan or an agent supplies its arguments."""
+
+import asyncio
+import uuid
+from collections import defaultdict
+from typing import Any
+
+import pytest
+from temporalio import activity, workflow
+from temporalio.client import Client
+from temporalio.worker import UnsandboxedWorkflowRunner
+
+from rescind import undoable
+from rescind._core.saga._patches import Patch
+from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
+from tests.rescind.conftest import NewWorker
+from tests.support.app import define_client
+
+BOOKS: dict[str, list[Any]] = defaultdict(list)
+QUOTE_STARTED: dict[str, asyncio.Event] = defaultdict(asyncio.Event)
+QUOTE_RELEASED: dict[str, asyncio.Event] = defaultdict(asyncio.Event)
+
+
+@activity.defn
+async def quote_fare(owner: str, *rest: Any) -> dict[str, Any]:
+    """Quote as a service whose numbers are doubles. With a further argument, wait for the test."""
+    if rest:
+        QUOTE_STARTED[owner].set()
+        await QUOTE_RELEASED[owner].wait()
+    return {"cents": 4200.0, "euros": 42.5}
+
+
+@activity.defn
+async def collect_fare(owner: str, amount: int) -> dict[str, Any]:
+    BOOKS[owner].append(amount)
+    return {}
+
+
+@activity.defn
+async def void_fare(made: dict[str, Any]) -> None: ...
+
+
+TOOLS = [undoable(each, undo=void_fare, idempotent=True) for each in (quote_fare, collect_fare)]
+client = define_client(TOOLS, scope="module")
+
+
+def quote(owner: str, name: str, **more: Any) -> dict[str, Any]:
+    return {"id": name, "tool": "activity.quote_fare", "arguments": {"owner": owner, **more}}
+
+
+def collect(owner: str, name: str, reference: str) -> dict[str, Any]:
+    arguments = {"owner": owner, "amount": {"$ref": reference, "otherwise": 0}}
+    return {
+        "id": name,
+        "tool": "activity.collect_fare",
+        "arguments": arguments,
+        "on_failure": [{"action": "skip"}],
+    }
+
+
+@pytest.mark.parametrize(
+    ("missing", "books"),
+    [
+        ([], [4200, 4200]),
+        ([Patch.ACCEPT_WHOLE_DECIMALS], [4200]),
+        ([Patch.ACCEPT_WHOLE_DECIMALS, Patch.CHECKS_ACTIVITY_ARGUMENTS], [4200, 4200]),
+    ],
+    ids=["new", "from 0.9.0", "from 0.8.0"],
+)
+async def test_plan_takes_a_referenced_whole_decimal_but_no_fraction_after_an_upgrade(
+    client: Client,
+    new_worker: NewWorker,
+    task_queue: str,
+    monkeypatch: pytest.MonkeyPatch,
+    missing: list[Patch],
+    books: list[int],
+) -> None:
+    owner = str(uuid.uuid4())
+    steps = [
+        quote(owner, "early"),
+        collect(owner, "before", "early.value.cents"),
+        quote(owner, "late", rest=["wait"]) | {"needs": ["before"]},
+        collect(owner, "after", "late.value.cents"),
+        collect(owner, "fraction", "late.value.euros"),
+    ]
+    order = ExecutePlanInput(plan=Plan.model_validate({"steps": steps}))
+    patched = workflow.patched
+    prefixes = tuple(patch.value for patch in missing)
+    async with new_worker(workflows=[ExecutePlan], workflow_runner=UnsandboxedWorkflowRunner()):
+        with monkeypatch.context() as old_release:
+            old_release.setattr(
+                workflow, "patched", lambda name: not name.startswith(prefixes) and patched(name)
+            )
+            handle = await client.start_workflow(ExecutePlan.run, order, id=owner, task_queue=task_queue)
+            await QUOTE_STARTED[owner].wait()
+        QUOTE_RELEASED[owner].set()
+        await handle.result()
+    assert repr(BOOKS[owner]) == repr(books)
