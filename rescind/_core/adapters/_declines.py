@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import takewhile
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from pydantic import JsonValue
 from temporalio.exceptions import ApplicationError
@@ -20,7 +20,7 @@ from rescind._core.adapters._catch_alls import (
     is_client_error,
     is_for_the_model,
 )
-from rescind._core.adapters._step_kind import TOOL_KIND, get_step_kind
+from rescind._core.adapters._step_kind import TOOL_KIND, get_step_kind, is_remote_tool
 from rescind._core.contract._sentences import ADVICE_PREFIX
 from rescind._core.contract._tool import AnyTool
 from rescind.evidence._classification import Evidence, run_classifier
@@ -70,6 +70,22 @@ _LOST_MESSAGE = re.compile(
 )
 """Further lost responses, as `Type: message`: gRPC's, PostgreSQL's, and an own error that quotes a gateway's status."""
 
+_LOST_COMMIT = re.compile(
+    r"(ProtocolViolation|Connection(Failure|DoesNotExist)|(StatementCompletion|TransactionResolution)Unknown)(Error)?"
+)
+"""What PostgreSQL's drivers raise if a pooler has lost its server. PgBouncer reports a `ProtocolViolation`."""
+
+_POSTGRES_PACKAGES = ("psycopg", "psycopg2", "asyncpg")
+
+_POOLER_REFUSAL = re.compile(r"query_wait_timeout|no more connections|login has been failing|cannot connect")
+"""PgBouncer uses the same SQLSTATE for a statement that it never passed on."""
+
+_GRPC_CODE = re.compile(r"(?:StatusCode\.|\(<Status\.)([A-Z_]+)")
+"""How grpcio, Temporal's client and grpclib name a status."""
+
+_STATUS_ATTRIBUTES = ("status_code", "status", "http_status")
+"""Where clients keep an HTTP status. `code` is left out, because SMTP's 550 is a real decline."""
+
 _AWS_DENIAL = re.compile(r"\((AccessDenied|UnauthorizedOperation|ExpiredToken|UnrecognizedClient|Throttling)")
 """Many AWS services send these codes with a 400."""
 
@@ -81,6 +97,15 @@ _MAX_ADVISED_TYPES, _MAX_TYPE_CHARS = 3, 100
 
 _LISTING_MARK = "!"
 """Precedes a recorded type that needs a listing. Workers of 0.7.0 could not read a third item."""
+
+_GENERAL_TYPE = "ApplicationError"
+"""Recorded in place of a class that must not be listed. Every release reads it as a catch-all without a classifier."""
+
+_STATUS_CAVEAT = (
+    " (but never list a client's class that carries an HTTP status, which also covers lost responses; raise an "
+    "exception of your own for the decline)"
+)
+"""Follows the advice to list a type of which only the name is known."""
 
 _INTERNAL_TYPES = ("NothingHappened", "TooLate", "LookupFailed", "InFlight", "NotFoundError")
 """Rescind or Temporal raises these in place of a call, or the step has already classified them."""
@@ -116,6 +141,8 @@ def describe_for_advice(
     """
     if not _can_be_advised(error):
         return None
+    if any(map(_covers_any_status, _iter_same_type(error))):
+        own = own._replace(type=_GENERAL_TYPE)
     is_open = is_classified or is_inconclusive(error, has_lookup=False)
     return own._replace(type=_LISTING_MARK + own.type) if is_open else own
 
@@ -126,11 +153,23 @@ def _can_be_advised(error: BaseException) -> bool:
     return not (is_interruption(error) or _may_be_unread_response(error)) and (is_wrapped_500 or not statuses)
 
 
+def _covers_any_status(error: BaseException) -> bool:
+    """Return whether an unknown client's class may stand for a 502 as well as for the decline that it now carries.
+
+    A class that fixes its status, as in `class SoldOut: status = 409`, stands for one answer.
+    """
+    is_fixed = any(
+        isinstance(getattr(type(error), name, None), int) and name not in vars(error)
+        for name in _STATUS_ATTRIBUTES
+    )
+    return bool(_read_own_statuses(error)) and not (is_fixed or is_client_error(error))
+
+
 def classify_call_error(tool: AnyTool, error: BaseException) -> Evidence | None:
     """Apply the declaration to an error of the step's call, as opposed to its lookup or compensation."""
     kind = get_step_kind(tool)
     evidence: Evidence | None = tool.proves(error) if tool.proves else None
-    if evidence and kind.is_caught_by_catch_all(error) and needs_lookup(tool, error):
+    if evidence and doubts_listing(tool, error, is_catch_all=kind.is_caught_by_catch_all(error)):
         return replace(evidence, nothing_happened=False)
     # Without `from`, the tool may have made another request since the error that it was handling.
     if (
@@ -145,8 +184,28 @@ def classify_call_error(tool: AnyTool, error: BaseException) -> Evidence | None:
     return evidence
 
 
+def doubts_listing(tool: AnyTool, error: BaseException, *, is_catch_all: bool) -> bool:
+    """Return whether the lookup decides about a listed error, because its class covers a lost response.
+
+    For example, an SDK raises one class for every status, and the author has listed it for a 422.
+    """
+    return (is_catch_all or carries_lost_response(error)) and needs_lookup(tool, error)
+
+
+def carries_lost_response(error: BaseException) -> bool:
+    """Return whether the error's own status is a 502, a 504 or gRPC's deadline.
+
+    Its cause does not count: `raise Declined from gateway_error` is the author's verdict.
+    """
+    for each in _iter_same_type(error):
+        is_grpc_error = type(each).__module__.startswith("grpc")
+        if _read_own_statuses(each) & {502, 504} or (is_grpc_error and _is_grpc_deadline(each)):
+            return True
+    return False
+
+
 def needs_lookup(tool: AnyTool, error: BaseException, *, is_optional: bool = False) -> bool:
-    """Return whether the lookup decides about an error that only a catch-all lists.
+    """Return whether the lookup decides about an error that only a general class lists.
 
     Without a lookup by key, the declaration stands: a preliminary read that times out would otherwise need an operator.
     A lost response always needs the lookup. After any other 5xx it `is_optional`, and decides only if it can answer.
@@ -161,13 +220,44 @@ def needs_lookup(tool: AnyTool, error: BaseException, *, is_optional: bool = Fal
 
 def is_lost_response(error: BaseException) -> bool:
     """Return whether an error is, or was raised from, a timeout after sending, a lost connection, a 502 or a 504."""
-    names = [_get_type_name(each) for each in _iter_chain(error)]
-    later = list(takewhile(lambda name: not _UNSENT.match(name), names))
+    if not _find_server_statuses(error).isdisjoint((502, 504)):
+        return True
+    chain = list(_iter_chain(error))
+    later = list(takewhile(lambda each: not _is_unsent(each), chain))
+    if len(later) == len(chain):
+        return is_interruption(error)
     # A failure to connect explains its own wrappers and causes, but not another request's error.
-    is_cut_short = (
-        is_interruption(error) if later == names else "TimeoutError" in later or any(map(_SENT.search, names))
+    has_later_timeout = any(
+        _get_type_name(each) == "TimeoutError" or _is_like_timeout(each) for each in later
     )
-    return is_cut_short or not _find_server_statuses(error).isdisjoint((502, 504))
+    return has_later_timeout or any(_SENT.search(_get_type_name(each)) for each in chain)
+
+
+def _is_unsent(error: BaseException) -> bool:
+    return bool(_UNSENT.match(_get_type_name(error)))
+
+
+def _is_like_timeout(error: BaseException) -> bool:
+    """Return whether a client has stopped waiting for an answer, although its error's name does not say so."""
+    return _is_grpc_deadline(error) or _is_lost_commit(error)
+
+
+def _is_grpc_deadline(error: BaseException) -> bool:
+    """Only the first code counts, because a server's `UNKNOWN` may quote the error of another call."""
+    status = None
+    with suppress(Exception):  # a client's property may raise anything
+        status = repr(getattr(error, "status", None))
+    code = _GRPC_CODE.search(f"{status} {error_message(error)}")
+    return code is not None and code[1] == "DEADLINE_EXCEEDED"
+
+
+def _is_lost_commit(error: BaseException) -> bool:
+    """An application's own `ProtocolViolation` is none. Of another service's error, only the name is known."""
+    package = type(error).__module__.partition(".")[0]
+    may_be_drivers = package in _POSTGRES_PACKAGES or isinstance(error, ApplicationError)
+    if not (may_be_drivers and _LOST_COMMIT.fullmatch(_get_type_name(error))):
+        return False
+    return not _POOLER_REFUSAL.search(error_message(error))
 
 
 def is_own_failure(error: BaseException) -> bool:
@@ -189,7 +279,9 @@ def is_own_failure(error: BaseException) -> bool:
 
 def is_timeout(error: BaseException) -> bool:
     """Return whether the client or a gateway stopped waiting for a request that had been sent."""
-    has_timeout = any("Timeout" in _get_type_name(each) for each in _iter_chain(error))
+    has_timeout = any(
+        "Timeout" in _get_type_name(each) or _is_like_timeout(each) for each in _iter_chain(error)
+    )
     return (has_timeout and is_lost_response(error)) or 504 in find_statuses(error)
 
 
@@ -220,6 +312,7 @@ def is_interruption(error: BaseException | None) -> bool:
         isinstance(each, TimeoutError | ExceptionGroup)
         or not isinstance(each, Exception)
         or _INTERRUPTION.search(_get_type_name(each))
+        or _is_like_timeout(each)
         for each in _iter_chain(error)
     )
 
@@ -233,14 +326,20 @@ def find_statuses(error: BaseException | None) -> set[int]:
     found: list[Any] = []
     for each in _iter_chain(error):
         found += [int(match[1] or match[2]) for match in _STATUS_MESSAGE.finditer(error_message(each))]
-        # A client's property may raise anything, and only botocore's response is a mapping.
-        with suppress(Exception):
-            response: Any = getattr(each, "response", None)
-            # `code` is left out, because SMTP's 550 is a real decline.
-            for name in ("status_code", "status", "http_status"):
-                found += [getattr(each, name, None), getattr(response, name, None)]
-            found.append(response["ResponseMetadata"]["HTTPStatusCode"])
+        found += _read_own_statuses(each)
+        with suppress(Exception):  # only botocore's response is a mapping
+            found.append(cast("Any", each).response["ResponseMetadata"]["HTTPStatusCode"])
     return {int(status) for status in found if status in range(300, 600)}
+
+
+def _read_own_statuses(error: BaseException) -> set[int]:
+    """Return the HTTP statuses in the attributes of the error and its response. Slack's errors have a 200."""
+    found: list[Any] = []
+    with suppress(Exception):  # a client's property may raise anything
+        response = getattr(error, "response", None)
+        for name in _STATUS_ATTRIBUTES:
+            found += [getattr(error, name, None), getattr(response, name, None)]
+    return {int(status) for status in found if status in range(200, 600)}
 
 
 def _may_be_unread_response(error: BaseException | None) -> bool:
@@ -273,6 +372,11 @@ def _iter_chain(error: BaseException | None) -> Iterator[BaseException]:
         seen.add(id(error))
         yield error
         error = error.__cause__ or error.__context__
+
+
+def _iter_same_type(error: BaseException) -> Iterator[BaseException]:
+    """Yield the error, and the causes whose type it has kept, as in `ApplicationError(..., type="SdkError")`."""
+    return (each for each in _iter_chain(error) if _get_type_name(each) == _get_type_name(error))
 
 
 def _get_type_name(error: BaseException) -> str:
@@ -314,6 +418,8 @@ def _format_declaration(tool: AnyTool, errors: Sequence[OwnError]) -> str:
         types = ", ".join(error.name for error in others)
         own = f"raise rescind.evidence.{name} instead of {types} (or declare classify_error=)"
     remedies = [f"{own} if such errors always mean that the call had no effect"] if own else []
+    if is_remote_tool(tool.name) and (final or others):
+        remedies[0] += _STATUS_CAVEAT
     replacement = kind.format_replacement(tool, general, is_open=any(error.needs_listing for error in errors))
     return "; also ".join([*remedies, replacement] if general else remedies)
 
@@ -338,7 +444,7 @@ def format_stall_advice(error: str, *, is_remote: bool = False) -> str:
     remedy = (
         format_replacement({}, option="rejected", can_classify=False)
         if is_general
-        else f"declare rejected={json.dumps([name])} and not `refused`"
+        else f"declare rejected={json.dumps([name])} and not `refused`{_STATUS_CAVEAT}"
     )
     other = (
         "A Nexus step lists it in `refused` instead, and its handler must end the retries"

@@ -8,6 +8,7 @@ from typing import Any
 import httpx
 import pytest
 from temporalio.exceptions import ApplicationError
+from temporalio.service import RPCError, RPCStatusCode
 
 from rescind import undoable_remote
 from rescind._core.adapters._catch_alls import find_catch_alls
@@ -121,6 +122,32 @@ def test_interruption_is_known_by_its_name_however_it_is_wrapped(names: str) -> 
         error = chain("PaymentFailed", RuntimeError(), name)
         assert is_lost_response(error), name
         assert is_inconclusive(error, has_lookup=False), name
+
+
+@pytest.mark.parametrize(
+    ("error", "is_lost"),
+    [
+        (ERRORS["lost_commit"](), True),
+        (define("ProtocolViolationError", module="asyncpg.exceptions")("server conn crashed?"), True),
+        (define("StatementCompletionUnknown", module="psycopg2.errors")(), True),
+        (chain("ProtocolViolation"), True),
+        (ERRORS["pool_full"](), False),
+        (define("ProtocolViolation")("the patient has missed a dose"), False),
+        (ERRORS["grpc_deadline"](), True),
+        (RPCError("Timeout expired", RPCStatusCode.DEADLINE_EXCEEDED, b""), True),
+        (Exception("(<Status.DEADLINE_EXCEEDED: 4>, 'Deadline exceeded', None)"), True),
+        (ERRORS["grpc_unknown"](), False),
+        (Exception("StatusCode.UNKNOWN: Exception calling application: StatusCode.DEADLINE_EXCEEDED"), False),
+        (Exception("DEADLINE_EXCEEDED: the booking has closed"), False),
+    ],
+)
+def test_lost_commit_and_grpc_deadline_count_wherever_a_timeout_does(error, is_lost):
+    for check in (is_interruption, is_lost_response, is_timeout):
+        assert check(error) is is_lost, check
+
+
+def test_failure_to_connect_does_not_explain_a_later_deadline():
+    assert is_lost_response(chain(ERRORS["grpc_deadline"](), "ConnectError"))
 
 
 def test_interruption_is_also_known_by_its_class() -> None:
@@ -266,6 +293,9 @@ def test_error_stays_unclassified(step: str, error: str) -> None:
         pytest.param(["HTTPError"], chain("HTTPError", TimeoutError()), Unproven, id="as a failure type"),
         pytest.param([httpx.HTTPError], ERRORS["http_402"](), Refused, id="a decline in a catch-all"),
         pytest.param([httpx.ReadTimeout], ERRORS["read_timeout"](), Refused, id="a specific type"),
+        pytest.param(["TrackerError"], ERRORS["sdk_502"](), Unproven, id="a listed class with a 502"),
+        pytest.param(["TrackerError"], ERRORS["sdk_503"](), Refused, id="the same with a 503"),
+        pytest.param([], ERRORS["sdk_502"](), None, id="a 502 that is not listed"),
         pytest.param([], ModelRetry(), Refused, id="its own answer to the model"),
         pytest.param([], ERRORS["model_timeout"](), None, id="an answer that wraps an error"),
         pytest.param([], ERRORS["model_after_404"](), None, id="an answer while it handles an error"),
@@ -312,6 +342,25 @@ def test_lost_response_needs_no_lookup_if_the_classifier_rules_out_an_effect() -
 )
 def test_only_a_possible_decline_is_recorded_for_advice(error: Exception, recorded: str | None) -> None:
     assert describe_for_advice(error, OwnError("Own", is_final=True)) == (recorded and (recorded, True))
+
+
+@pytest.mark.parametrize(
+    ("error", "recorded"),
+    [
+        pytest.param(ERRORS["sdk_422"](), "ApplicationError", id="an SDK's only class"),
+        pytest.param(chain("TrackerError", ERRORS["sdk_422"]()), "ApplicationError", id="under its name"),
+        pytest.param(
+            define("SlackApiError", response=SimpleNamespace(status_code=200))(),
+            "ApplicationError",
+            id="Slack",
+        ),
+        pytest.param(chain("Declined", ERRORS["sdk_422"]()), "Own", id="the author's verdict"),
+        pytest.param(define("SoldOut", status=409)(), "Own", id="a class for one status"),
+        pytest.param(define("Declined", status="failed")(), "Own", id="no HTTP status"),
+    ],
+)
+def test_unknown_class_that_carries_a_status_is_recorded_as_a_catch_all(error, recorded):
+    assert describe_for_advice(error, OwnError("Own", is_final=False)).name == recorded
 
 
 def test_error_that_the_classifier_leaves_open_is_recorded_as_needing_a_listing() -> None:

@@ -13,6 +13,7 @@ from json import JSONDecodeError
 from typing import Any
 
 import httpx
+import psycopg
 from botocore.exceptions import ClientError
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
@@ -64,6 +65,22 @@ class EntityAlreadyExistsException(ClientError):
     """Like the class that boto3 generates for IAM."""
 
 
+class TrackerError(Exception):
+    """The only class of an SDK that Rescind does not know."""
+
+    def __init__(self, status: int) -> None:
+        self.status = status
+
+
+class RpcError(Exception):
+    """Stands in for grpcio's, and has its wording."""
+
+    __module__ = "grpc._channel"
+
+    def __init__(self, code: str) -> None:
+        super().__init__(f"<_InactiveRpcError of RPC that terminated with:\n\tstatus = StatusCode.{code}>")
+
+
 def _tell_model(cause: Exception, *, link: str = "__cause__") -> Exception:
     setattr(error := ModelRetry("failed"), link, cause)
     return error
@@ -88,6 +105,14 @@ ERRORS = {
         f"http_{status}": functools.partial(_build_http_error, status)
         for status in (303, 401, 402, 403, 408, 409, 410, 429, 500, 502, 503, 504, 524)
     },
+    **{f"sdk_{status}": functools.partial(TrackerError, status) for status in (409, 422, 500, 502, 503, 504)},
+    "renamed_502": lambda: _wrap(TrackerError(502), "TrackerError"),
+    "grpc_deadline": lambda: RpcError("DEADLINE_EXCEEDED"),
+    "grpc_unknown": lambda: RpcError("UNKNOWN"),
+    "wrapped_deadline": lambda: _wrap(RpcError("DEADLINE_EXCEEDED")),
+    "wrapped_unknown": lambda: _wrap(RpcError("UNKNOWN")),
+    "lost_commit": lambda: _wrap(psycopg.errors.ProtocolViolation("server conn crashed?")),
+    "pool_full": lambda: _wrap(psycopg.errors.ProtocolViolation("query_wait_timeout")),
     "read_timeout": lambda: httpx.ReadTimeout(""),
     "unsent": lambda: httpx.ConnectTimeout(""),
     "model_404": lambda: _tell_model(_build_http_error(404)),
@@ -278,6 +303,8 @@ SHORTHANDS = {
     "rejects_name": {"rejected": ["HTTPError", "ModelRetry"]},
     "rejects_all": {"rejected": [Exception, "PermissionError"]},
     "refuses_http": {"refused": [httpx.HTTPError]},
+    "rejects_sdk": {"rejected": [TrackerError, RpcError]},
+    "refuses_sdk": {"refused": ["TrackerError"]},
     "http": {"classify_error": http.proves},
     "aws": {"classify_error": aws.proves},
 }
