@@ -291,6 +291,18 @@ def is_denial(error: BaseException) -> bool:
     return is_aws or not find_statuses(error).isdisjoint((401, 403, 429))
 
 
+def is_temporary_refusal(error: BaseException, evidence: Evidence) -> bool:
+    """Return whether the provider cannot take the request for now, so that a later one may work.
+
+    A 500 or a 409 is none, because a provider may give that answer to every repeat of a call that worked.
+    """
+    statuses = find_statuses(error)
+    if statuses & {409, 500} or is_lost_response(error):
+        return False
+    is_declared = evidence.nothing_happened and evidence.try_again
+    return is_declared or bool(statuses & {429, 503}) or any(map(_is_unsent, _iter_chain(error)))
+
+
 def is_inconclusive(error: BaseException | None, *, has_lookup: bool) -> bool:
     """Return whether an error leaves open what the provider did, even if it is labelled non-retryable.
 

@@ -124,8 +124,8 @@ def decide(declared: Declared, facts: Facts) -> Action:
     call is idempotent, rule 4 unless the lookup finds the effect, and rule 12 if there is a lookup.
 
     A provider may reject the repeat of a call that worked. So if the lookup finds the effect, rule 2 stops applying
-    after four failed attempts or a non-retryable error. While the first attempt's own error recurs, it applies for up
-    to five minutes.
+    after four failed attempts or a non-retryable error. If adopting the result would alert, it applies for up to five
+    minutes while the first attempt's own error recurs, or the provider refuses the call for now.
 
     An overlapping call is the workflow's own call to the compensation that may have undone some of the step. It does
     not count with `undoes_remainder`. With `undo_if_unsure`, rule 9 applies only after an overlapping call.

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import NoReturn
 
 from pydantic import JsonValue
+from temporalio import activity
 from temporalio.exceptions import ApplicationError, RetryState, TimeoutType
 
 from rescind._core.adapters._declines import (
@@ -162,9 +163,12 @@ def _add_failure(
         and not (evidence.nothing_happened or is_interruption(error))
     ):
         changes["answered_attempt"] = state.attempt_number
+    may_be_first_effect = state.is_first_call or state.sighting.finding is Finding.NOTHING
+    if may_be_first_effect and not earlier.own_error:
+        changes["since"] = activity.info().started_time.timestamp()
     state.failures = earlier.model_copy(update=changes).add(
         error,
-        may_have_acted=not evidence.nothing_happened,
+        evidence,
         is_first=state.is_first_call,
         is_repeat=not (state.is_first_call or was_absent),
     )

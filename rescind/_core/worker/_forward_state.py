@@ -95,7 +95,7 @@ class ForwardState:
 
     @property
     def own_retry_seconds(self) -> float:
-        """For how much longer a recurring error is retried before the step adopts what its lookup finds."""
+        """For how much longer the call is retried before the step adopts what its lookup finds."""
         return 0 if self.sighting.is_complete or self.tool.undo_if_unsure else self.failures.retry_seconds
 
     def has_timed_out(self) -> bool:
