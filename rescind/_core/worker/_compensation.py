@@ -17,7 +17,13 @@ from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import ExplicitUndoCall, ProvidedKey
-from rescind._core.adapters._declines import find_statuses, is_denial, is_inconclusive, is_timeout
+from rescind._core.adapters._declines import (
+    carries_lost_response,
+    find_statuses,
+    is_denial,
+    is_inconclusive,
+    is_timeout,
+)
 from rescind._core.adapters._lookup import Baseline, parse_baseline
 from rescind._core.adapters._signature import encode_value, get_payload_converter
 from rescind._core.adapters._step_kind import TOOL_KIND, can_duplicate, get_step_kind, states_sharing
@@ -166,8 +172,17 @@ def _is_rejection(tool: AnyTool, error: Exception) -> bool:
 
 def _is_final_answer(tool: AnyTool, error: Exception) -> bool:
     """Return whether a rejection is about the effect, unlike a 403, or a 500 that a catch-all lists."""
-    is_outage = get_step_kind(tool).is_caught_by_catch_all(error) and is_inconclusive(error, has_lookup=True)
-    return _is_rejection(tool, error) and not (is_outage or is_denial(error))
+    return _is_rejection(tool, error) and not (_is_listed_outage(tool, error) or is_denial(error))
+
+
+def _is_listed_outage(tool: AnyTool, error: Exception) -> bool:
+    return get_step_kind(tool).is_caught_by_catch_all(error) and is_inconclusive(error, has_lookup=True)
+
+
+def _proves_no_effect(tool: AnyTool, error: Exception) -> bool:
+    """Return whether the declaration clears the error, and not just through a class that covers lost responses."""
+    is_doubtful = _is_listed_outage(tool, error) or carries_lost_response(error)
+    return classify_error(error, tool.proves).nothing_happened and not is_doubtful
 
 
 def _has_unknown_outcome(tool: AnyTool, error: Exception) -> bool:
@@ -600,12 +615,7 @@ class Compensation:
         is_unknown = _has_unknown_outcome(self._tool, error)
         if is_unknown:
             await self._record_unknown_call(facts, error)
-        # "Expired" answers for a reservation that no lookup has seen, unless a call of ours may have released it. A
-        # `Tool` is not looked up first, so its 400 may come from the refund that follows its cancellation.
-        is_unchecked = facts.finding is Finding.NO_LOOKUP and find_statuses(error).isdisjoint((404, 410))
-        may_have_removed = facts.sees_effect or self._stored.was_seen_last or is_unchecked
-        if may_have_removed or not _is_final_answer(self._tool, error):
-            await self._record_last_sighting(was_seen=False)
+        await self._record_possible_removal(facts, error)
         if facts.is_blind or not (facts.was_seen or facts.sees_effect):
             return
         # After the escalation, a booking that this call has cancelled would pass for an operator's manual undo.
@@ -623,6 +633,23 @@ class Compensation:
             await self._calls.record_fact("may_be_half_undone", value=True)
         elif has_no_answer and not is_unknown:
             await self._record_unknown_call(facts, error)
+
+    async def _record_possible_removal(self, facts: UndoFacts, error: Exception) -> None:
+        """Record that the failed call may be why the lookup finds nothing later.
+
+        "Expired" answers for a reservation that no lookup has seen, unless a call of ours may have released it.
+        """
+        # A `Tool` is not looked up first, so its 400 may come from the refund that follows its cancellation.
+        is_unchecked = facts.finding is Finding.NO_LOOKUP and find_statuses(error).isdisjoint((404, 410))
+        may_have_removed = facts.sees_effect or self._stored.was_seen_last or is_unchecked
+        if _is_final_answer(self._tool, error) and not may_have_removed:
+            return
+        was_already_gone = facts.is_gone and not facts.was_seen
+        if may_have_removed or not (was_already_gone and _proves_no_effect(self._tool, error)):
+            await self._record_last_sighting(was_seen=False)
+        elif _is_rejection(self._tool, error):
+            # A 403 leaves no doubt about a later answer. But if this attempt closes the step, nobody has answered.
+            self._stored = self._stored.model_copy(update={"was_seen_last": False})
 
     async def _record_last_sighting(self, *, was_seen: bool | None) -> None:
         if self._tool.lookup and self._stored.was_seen_last is not was_seen:
