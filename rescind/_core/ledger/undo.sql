@@ -249,6 +249,9 @@ declare
         when 'unknown_undo' then with_unknown_undo(was, clock_timestamp(), fact_value)
         else with_facts(was, jsonb_build_object(fact, fact_value)) end;
 begin
+    if fact = 'undo' and fact_value = 'null' then  -- the compensation returned before the provider showed the effect
+        become.facts := was.facts - 'undo';
+    end if;
     if fact = 'was_seen_last' and current_hold(was) is not null then  -- as if the hold had come just after the attempt
         become := was;
     end if;

@@ -209,6 +209,23 @@ def decide_undo(facts: UndoFacts) -> Action:
     return Action.WAIT if action is Action.COMPENSATE and must_wait else action
 
 
+def has_appeared_late(facts: UndoFacts) -> bool:
+    """Return whether a rollback's lookup finds an effect that it did not show before the compensation returned.
+
+    For example, a cloud did not know a new machine yet, and the compensation took "not found" for success.
+    """
+    returned = facts.stored.undo
+    was_unseen = returned is not None and not returned.was_seen
+    return was_unseen and facts.sees_effect and not (facts.is_explicit or facts.was_escalated)
+
+
+def can_start_over(facts: UndoFacts) -> bool:
+    """Return whether an undo that would be escalated starts over instead, for an effect that appeared late."""
+    if not (facts.declared.undoes_remainder and has_appeared_late(facts)):
+        return False
+    return interpret_undo(facts).finding in (Finding.OWN_EFFECT, Finding.PARTIAL_EFFECT)
+
+
 def _get_unsafe_call(facts: UndoFacts) -> UnknownCompensation | None:
     """Return the earlier call of the compensation with an unknown outcome, unless a repeat of it is harmless."""
     return None if facts.is_repeat_harmless else facts.stored.unknown_undo
@@ -354,6 +371,8 @@ def _compare_with_compensated(facts: UndoFacts, returned: ReturnedCompensation) 
         return Finding.UNCLEAR_OWNER
     if facts.is_unchanged:
         return Finding.EARLIER_EFFECT
+    if facts.has_twin and has_appeared_late(facts):  # another saga has added the member again
+        return Finding.INCONCLUSIVE
     other_effect = Finding.UNCLEAR_OWNER if facts.stored.is_early_retry else Finding.INCONCLUSIVE
     return other_effect if is_another and facts.has_effect_id else facts.finding
 

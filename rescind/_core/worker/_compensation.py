@@ -8,7 +8,7 @@ import time
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, NoReturn
 
 from pydantic import JsonValue
 from temporalio import activity
@@ -43,9 +43,11 @@ from rescind._core.protocol._payloads import (
 )
 from rescind._core.protocol._undo_rules import (
     UndoFacts,
+    can_start_over,
     compute_repeat_wait,
     decide_undo,
     grade_undo,
+    has_appeared_late,
     has_overruled_lookup,
     has_refuted_guess,
     interpret_undo,
@@ -144,6 +146,11 @@ class PossibleDuplicate(Refused):
             f"the compensation ran once, but {POSSIBLE_DUPLICATE_MESSAGE}. Check the provider, remove any duplicate "
             "and run `rescind resolve`. To avoid this, declare `idempotent` or a lookup by idempotency key"
         )
+
+
+def _build_ledger_wait(error: LedgerUnavailable) -> EffectRemains:
+    message = f"the undo is not confirmed yet, because the ledger is unavailable: {error}"
+    return EffectRemains(message, timedelta(seconds=TIMINGS.min_verify_poll_seconds))
 
 
 def is_non_retryable(tool: AnyTool, error: Exception) -> bool:
@@ -287,8 +294,7 @@ class UndoCalls:
                 return await self.runtime.ledger.has_neighbour(address)
             return await _lookup.has_twin(self.runtime, address, receipt.result)
         except LedgerUnavailable as error:  # the next attempt repeats only the verification
-            message = f"the undo is not confirmed yet, because the ledger is unavailable: {error}"
-            raise EffectRemains(message, timedelta(seconds=TIMINGS.min_verify_poll_seconds)) from error
+            raise _build_ledger_wait(error) from error
 
     async def record_fact(self, name: str, value: JsonValue) -> bool:
         """Record a member of `StepFacts`. Return False during an outage, after which the store sends it again."""
@@ -345,7 +351,7 @@ class Compensation:
         sighting = await self._calls.check_system(self._receipt.call) or await self._look_up()
         await self._check_new_name(sighting)
         while True:
-            facts = self._collect_facts(sighting)
+            facts = await self._add_twin(self._collect_facts(sighting), sighting)
             action = decide_undo(facts)
             await self._record_key_use(sighting, facts)
             if sighting.error:
@@ -368,8 +374,13 @@ class Compensation:
                     message = f"the compensation was not called, because {sighting.reason}"
                     raise RuntimeError(message) from sighting.error
                 case _:
-                    await self._record_last_sighting(was_seen=facts.is_found or self._stored.was_seen_last)
-                    raise self._build_escalation(sighting, facts)
+                    await self._escalate(sighting, facts)
+
+    async def _escalate(self, sighting: Sighting, facts: UndoFacts) -> NoReturn:
+        if can_start_over(facts):
+            await self._start_over(facts)
+        await self._record_last_sighting(was_seen=facts.is_found or self._stored.was_seen_last)
+        raise self._build_escalation(sighting, facts)
 
     async def _check_new_name(self, sighting: Sighting) -> None:
         """End the attempt if its conflict may be with a removed effect, whose name the step has used again."""
@@ -468,6 +479,34 @@ class Compensation:
             reason=sighting.reason,
         )
 
+    async def _add_twin(self, facts: UndoFacts, sighting: Sighting) -> UndoFacts:
+        """Add whether an effect that appeared late may be another saga's, unless the lookup searches by key."""
+        if not (has_appeared_late(facts) and facts.before and isinstance(sighting.result, Applied)):
+            return facts
+        ledger, params = self._calls.runtime.ledger, self._calls.params
+        try:
+            conflict = await ledger.conflict_of(params.key)
+            equal_calls = await ledger.list_equal_calls(self._calls.runtime.effect_address(params))
+        except LedgerUnavailable as error:
+            raise _build_ledger_wait(error) from error
+        # Without `acts_on`, two steps conflict only if they share an effect.
+        is_shared = conflict is not None and not self._tool.acts_on
+        own = self._receipt.result.value
+        is_unique = all(isinstance(other, dict) and other.get("value") != own for other in equal_calls)
+        finds_own_result = is_unique and sighting.result.result.value == own
+        return replace(facts, has_twin=is_shared or (bool(equal_calls) and not finds_own_result))
+
+    async def _start_over(self, facts: UndoFacts) -> NoReturn:
+        """Withdraw the compensation's return, because it came before the provider showed the effect.
+
+        The next attempt is then an ordinary one, which checks for conflicts and is retried if it fails. Its lookup has
+        seen the effect, so the undo starts over only once.
+        """
+        await self._record_sighting(facts)
+        await self._calls.record_fact("undo", None)
+        message = "the effect appeared only after its compensation had returned, so that is called once more"
+        raise EffectRemains(message, timedelta(seconds=TIMINGS.min_verify_poll_seconds))
+
     def _believes_catch_all(self, sighting: Sighting) -> bool:
         """Return whether a catch-all clears the earlier attempts, because the lookup has not shown a second effect."""
         failures = CallFailures.model_validate((self._admission.facts or {}).get("call_failures") or {})
@@ -517,12 +556,21 @@ class Compensation:
 
     def _compute_wait(self) -> float:
         wait = _late_requests.compute_undo_wait(self._tool, self._admission)
-        # The provider may reject the undo of what it does not show yet.
-        if self._rejection and self._is_adapted and not self._stored.was_seen:
-            info = activity.info()
-            undoing_for = (info.started_time - info.scheduled_time).total_seconds()
-            return max(wait, _late_requests.compute_default_wait(self._tool, undoing_for))
+        if lags_since := self._find_start_of_lag():
+            elapsed = (activity.info().started_time - lags_since).total_seconds()
+            return max(wait, _late_requests.compute_default_wait(self._tool, elapsed))
         return wait
+
+    def _find_start_of_lag(self) -> datetime | None:
+        """Return since when the provider may be hiding an effect that its lookup has never shown, if that matters."""
+        if not self._is_adapted or self._stored.was_seen:
+            return None
+        if self._rejection:  # the provider may reject the undo of what it does not show yet
+            return activity.info().scheduled_time
+        # Or it may accept that undo, and do nothing.
+        returned = self._stored.undo
+        may_appear = returned is not None and not (returned.was_seen or returned.was_blind)
+        return self._stored.returned_at if may_appear and not self._is_explicit else None
 
     def _build_wait(self, facts: UndoFacts) -> EffectRemains:
         # Either a request of the step or an earlier call of the compensation may still arrive.

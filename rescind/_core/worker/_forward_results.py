@@ -28,6 +28,7 @@ from rescind._core.worker import _failures
 from rescind._core.worker._attempt import AttemptContext
 from rescind._core.worker._forward_state import ForwardState, retry_ledger_call
 from rescind._core.worker._isolation import build_step_isolation
+from rescind._core.worker._late_requests import describe_return
 from rescind._core.worker._lookup import (
     compute_fingerprint,
     detect_fingerprint,
@@ -76,6 +77,8 @@ async def describe_applied(
     is_declared = fingerprint and is_keyless and state.tool.effect_id
     if is_declared and (detected := detect_fingerprint(state.tool, call.request, result)):
         facts["detected"] = detected
+    if not recovered:
+        facts |= describe_return(state.tool, state.now())
     changed = not isinstance(result, Result) or result.changed
     return AppliedCall(serialized, changed, recovered, fingerprint, facts or None)
 

@@ -6,10 +6,12 @@ import functools
 import math
 import time
 from contextlib import suppress
+from datetime import datetime, timedelta
 from typing import Unpack
 
 import stamina
 from pydantic import JsonValue
+from temporalio import activity
 from temporalio.exceptions import TimeoutType
 
 from rescind._core.adapters._activity_context import ProvidedKey
@@ -77,6 +79,7 @@ class ForwardState:
         self.system: str | None = None
         self.step_version, self.call_ends_at = tool.version, math.inf
         self.earlier_undo: EarlierUndo | None = None
+        self._started = time.monotonic()
 
     @property
     def was_called(self) -> bool:
@@ -97,6 +100,10 @@ class ForwardState:
     def own_retry_seconds(self) -> float:
         """For how much longer the call is retried before the step adopts what its lookup finds."""
         return 0 if self.sighting.is_complete or self.tool.undo_if_unsure else self.failures.retry_seconds
+
+    def now(self) -> datetime:
+        """Return the time by the clock of Temporal's server, which all workers share."""
+        return activity.info().started_time + timedelta(seconds=time.monotonic() - self._started)
 
     def has_timed_out(self) -> bool:
         """Return whether Temporal would have timed out the call, had it run outside a saga."""

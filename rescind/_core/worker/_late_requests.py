@@ -7,7 +7,11 @@ default only delays what would follow from "not found", so that a lookup which f
 from __future__ import annotations
 
 import math
+from datetime import datetime
 
+from pydantic import JsonValue
+
+from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._sentences import WAIT_SUFFIX
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._results import UndoGo
@@ -32,6 +36,18 @@ def compute_undo_wait(tool: AnyTool, admission: UndoGo) -> float:
     """
     copy_wait = admission.copy_wait if get_activity_state().can_be_late else 0
     return max(copy_wait, compute_default_wait(tool, admission.unanswered_for))
+
+
+def describe_return(tool: AnyTool, returned_at: datetime) -> dict[str, JsonValue]:
+    """Return the facts from which an undo learns for how long the lookup may still miss the call's effect.
+
+    A stated delay needs none, because the ledger records its end for every call.
+    """
+    kind = get_step_kind(tool)
+    is_default = tool.provider_delay != tool.late_for
+    may_lag = kind.lookup is not None and not kind.is_transactional
+    facts: dict[str, JsonValue] = {"returned_at": returned_at.isoformat()}
+    return facts if is_default and may_lag else {}
 
 
 def get_repeat_delay(tool: AnyTool) -> float:
