@@ -36,7 +36,10 @@ from rescind.plans._redaction import redact_secrets_in_text
 
 _MAX_ERROR_CHARS = 300
 _MAX_PROSE_CHARS = 2_000
-_BUSY_STATUSES = frozenset({408, 429, 502, 503, 504, 524, 529})
+_BUSY_CLIENT_STATUSES = frozenset({408, 429})
+_FIRST_GATEWAY_STATUS = 502
+"""Gateways report an outage with statuses of their own, such as Cloudflare's 520, so every higher one counts too."""
+
 _CONFIG_ERROR_STATUSES = frozenset({401, 403, 404})
 
 
@@ -184,10 +187,13 @@ def _classify_http_error(model: str, error: ModelHTTPError) -> ApplicationError:
 def _is_busy(error: ModelAPIError) -> bool:
     if isinstance(error, ModelQuotaExceededError):  # OpenAI reports an empty account as HTTP 429
         return False
-    has_busy_status = isinstance(error, ModelHTTPError) and error.status_code in _BUSY_STATUSES
-    return has_busy_status or isinstance(
-        error, ModelRateLimitError | ModelUnavailableError | ModelConnectionError
-    )
+    if isinstance(error, ModelRateLimitError | ModelUnavailableError | ModelConnectionError):
+        return True
+    return isinstance(error, ModelHTTPError) and _is_busy_status(error.status_code)
+
+
+def _is_busy_status(status: int) -> bool:
+    return status in _BUSY_CLIENT_STATUSES or status >= _FIRST_GATEWAY_STATUS
 
 
 def make_model_error(

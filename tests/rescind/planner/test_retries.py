@@ -67,7 +67,7 @@ def retry(model, monkeypatch):
 @pytest.mark.parametrize(
     "answers",
     [
-        *([Http(status)] for status in (408, 429, 502, 503, 504, 529)),
+        *([Http(status)] for status in (408, 429, 502, 503, 504, 505, 520, 522, 529, 530, 599)),
         [Http(429, wait="1")],
         [Http(429, wait="3600")],
         [HANG],
@@ -79,7 +79,8 @@ async def test_busy_provider_is_retried_for_about_five_minutes(retry, answers):
 
 
 @pytest.mark.parametrize(
-    ("answer", "attempts"), [(QUOTA, 5), (Http(500), 5), (Http(400), 1), (Http(401), 1), (Http(403), 1)]
+    ("answer", "attempts"),
+    [(QUOTA, 5), (Http(500), 5), (Http(501), 5), (Http(400), 1), (Http(401), 1), (Http(403), 1)],
 )
 async def test_other_errors_get_no_more_attempts_after_a_step(retry, answer, attempts):
     assert await retry(answer) == await retry(answer, limit=5) == (attempts, 2 ** (attempts - 1) - 1)
