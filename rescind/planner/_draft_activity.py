@@ -21,6 +21,7 @@ from rescind.plans._model_retries import PLAN_ATTEMPTS, TURN_ATTEMPTS, limit_ret
 from rescind.plans._payloads import ASK_MODEL, PlanDraftResult, Question, list_unfinished_steps
 from rescind.plans._permanent_steps import mark_model_steps
 from rescind.plans._preview import validate_replan
+from rescind.plans._repeats import list_repeats
 
 
 def planner_activities(tools: Iterable[Tool[Any, Any]]) -> list[Callable[..., Any]]:
@@ -78,6 +79,7 @@ def validate_draft(
     problems = list(_check_extra_fields(draft))
     checked = _validate_draft_steps(draft.get("steps"), params, allowed)
     respellings = [each for each in checked.warnings if each.fault is ProblemCode.WRONG_TYPE]
+    kept_repeats = list_repeats(checked.warnings)
     if checked.plan and not checked.problems:
         # A replan's pre-approved step needs no mark, which a worker of 0.8.0 would reject. A plan may be run later.
         unapproved = (tool for tool in allowed if not (params.stand and tool.name in params.ask.pre_approved))
@@ -87,8 +89,10 @@ def validate_draft(
             checked = _validate_draft_steps(marked.model_dump(mode="json")["steps"], params, allowed)
     problems += checked.problems
     if problems or checked.plan is None:
-        return PlanDraftResult(draft=dict(draft), problems=problems[:MAX_DRAFT_PROBLEMS])
-    return PlanDraftResult(plan=checked.plan, warnings=respellings[:MAX_DRAFT_PROBLEMS])
+        return PlanDraftResult(
+            draft=dict(draft), problems=problems[:MAX_DRAFT_PROBLEMS], warnings=kept_repeats
+        )
+    return PlanDraftResult(plan=checked.plan, warnings=[*kept_repeats, *respellings[:MAX_DRAFT_PROBLEMS]])
 
 
 def _validate_draft_steps(steps: JsonValue, params: Question, allowed: Iterable[Tool[Any, Any]]) -> Checked:

@@ -77,6 +77,7 @@ class PlanProgress(FrozenModel):
         sensitive: The names of the arguments that the model must not see. Results are already masked.
         waits_for_approval: Whether every irreversible tool that the request does not pre-approve would wait. If the
             saga pre-approves more tools, new steps may use only the request's, so that none runs unapproved.
+        told_repeats: The repeats of finished writes that the model was told of, and has kept in each answer since.
     """
 
     frame: PlanOptions
@@ -85,6 +86,7 @@ class PlanProgress(FrozenModel):
     not_begun: list[Step]
     sensitive: tuple[str, ...] = ()
     waits_for_approval: bool = False
+    told_repeats: list[Problem] = Field(default=[])
 
 
 def list_unfinished_steps(progress: PlanProgress) -> list[Step]:
@@ -117,7 +119,7 @@ class PlanDraftResult(FrozenModel):
         declined: The model's reason for proposing no plan. Untrusted and only displayed.
         draft: The rejected draft, if it is small enough to send back.
         problems: The first validation errors.
-        warnings: See `Proposal`.
+        warnings: See `Proposal`. A rejected draft has only its repeats here.
     """
 
     plan: Plan | None = None
@@ -135,7 +137,8 @@ class Proposal(FrozenModel):
         declined: The model's reason for proposing no plan.
         problems: Validation errors in the last draft.
         answers: Number of model responses used.
-        warnings: The decimals that were read as integers, which `check` can no longer find in the plan.
+        warnings: The decimals that were read as integers, which `check` can no longer find in the plan, and the
+            repeats of finished writes that the model kept after it was told of them.
     """
 
     plan: Plan | None = None

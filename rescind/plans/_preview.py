@@ -21,7 +21,7 @@ from rescind.plans._graph import from_bitset, to_bitset
 from rescind.plans._payloads import PlanProgress
 from rescind.plans._permanent_steps import count_step_approvers
 from rescind.plans._plan import Arguments, Retry, Skip, Step
-from rescind.plans._repeats import reject_repeats
+from rescind.plans._repeats import check_repeats
 from rescind.plans._validate import Checked, check
 
 _CAN_LEAVE_RESIDUE = (
@@ -272,7 +272,7 @@ def validate_replan(
     checked = check(
         data, tools, pre_approved=None if progress.waits_for_approval else pre_approved, done=done
     )
-    return reject_repeats(checked, progress, tools)
+    return check_repeats(checked, progress, tools)
 
 
 def format_replan(
@@ -287,7 +287,8 @@ def format_replan(
         output.append(f"{step.step}: {step.tool}")
         output += [f"  {line}" for line in _format_step_json(arguments[step.step])]
         output += [f"  {line}" for line in format_step_preview(step)]
-    output += [f"Note: {warning}" for warning in checked.warnings]
+    # The workflow adds the planner's warnings, which include the repeats.
+    output += [f"Note: {warning}" for warning in checked.warnings if warning not in progress.told_repeats]
     return escape_control_characters("\n".join(output))
 
 

@@ -1,6 +1,10 @@
-"""Rejects a replan's step that repeats a finished write.
+"""Tells a replan's repeat that is meant from one that is a slip.
 
-A model often returns the whole plan again. Told only that an ID is taken, it renames the step and books twice.
+A model often returns the whole plan again. Told only that an ID is taken, it renames the step and books twice. But
+equal calls can also be new work, as when maintenance mode is turned on a second time. So the model is asked.
+
+The workflow carries what the model was told from one validation to the next, so no answer can claim it. Each request
+shows the model only its last answer. A repeat that this answer lacks is therefore asked about again.
 """
 
 from __future__ import annotations
@@ -17,6 +21,7 @@ from pydantic_core import to_json
 
 from rescind._core.adapters._signature import build_declared_model, get_field_types
 from rescind._core.contract._sensitive import MASK
+from rescind._core.contract._sentences import REPEAT_MESSAGE, REPEAT_REMEDY
 from rescind._core.contract._serialization import dump_request
 from rescind._core.contract._tool import AnyTool
 from rescind.parsing._string_checks import iter_strings
@@ -30,38 +35,81 @@ from rescind.plans._payloads import PlanProgress, list_unfinished_steps
 from rescind.plans._plan import Problem, ProblemCode, Step, ValuePath, make_problem
 from rescind.plans._validate import Checked
 
-_REPEAT_REMEDY = (
-    "Leave it out, and refer to the finished step instead. If the goal needs it again, for example because a repeated "
-    "read now returns something else, decline"
+_WHOLE_PLAN_REMEDY = (
+    f"{REPEAT_REMEDY}. An answer that repeats every finished write, as this one does, is always refused. If the goal "
+    "needs all of them again, decline"
 )
 _MASK_REMEDY = (
     "If this step is done, leave it out. Otherwise take the value from the goal or a reference, or decline"
 )
-_TAKEN_ID_REMEDY = "If that step is done, leave it out. Use a new ID only for different work"
+_TAKEN_ID_REMEDY = (
+    "Use a new ID only for different work, or for work that must happen again. Otherwise leave it out"
+)
 
 
-def reject_repeats(checked: Checked, progress: PlanProgress, tools: Iterable[AnyTool]) -> Checked:
-    """Add a problem for each repeat beyond those that the accepted plan still had to make."""
-    finished = _FinishedCalls(progress, tools)
-    allowed = Counter(
-        call for writes in finished.list_writes(list_unfinished_steps(progress)) for call in writes
-    )
+def check_repeats(checked: Checked, progress: PlanProgress, tools: Iterable[AnyTool]) -> Checked:
+    """Add a warning for each repeat that the model was told of, and a problem for each other one."""
     steps = checked.plan.steps if checked.plan else []
-    problems = list(_check_masks(steps)) if progress.sensitive else []
+    finished = _FinishedCalls(progress, tools)
+    repeats = list(_find_repeats(steps, progress, finished))
+    if repeats and finished.has_every_write(steps):
+        kept = []
+        refused = [repeat.model_copy(update={"remedy": _WHOLE_PLAN_REMEDY}) for repeat in repeats]
+    else:
+        kept = _select_told(repeats, progress.told_repeats)
+        refused = [repeat for repeat in repeats if repeat not in kept]
+    masks = _check_masks(steps) if progress.sensitive else ()
+    problems = [*masks, *refused, *_correct_id_advice(checked.problems, refused)]
+    stages = [] if problems else checked.stages
+    return checked.model_copy(
+        update={"problems": problems, "warnings": [*checked.warnings, *kept], "stages": stages}
+    )
+
+
+def list_repeats(findings: Iterable[Problem]) -> list[Problem]:
+    """Return those of a validation's problems or warnings that ask the model about a repeat."""
+    same_steps = (each for each in findings if each.fault is ProblemCode.SAME_STEP)
+    return [each for each in same_steps if each.remedy.startswith(REPEAT_REMEDY)]
+
+
+def note_told_repeats(progress: PlanProgress, findings: Iterable[Problem]) -> PlanProgress:
+    """Return the progress under which the repeats among a validation's findings, and no others, are accepted."""
+    return progress.model_copy(update={"told_repeats": list_repeats(findings)})
+
+
+def _find_repeats(
+    steps: Sequence[Step], progress: PlanProgress, finished: _FinishedCalls
+) -> Iterator[Problem]:
+    """Yield each repeat beyond those that the accepted plan still had to make."""
+    unfinished = finished.list_writes(list_unfinished_steps(progress))
+    allowed = Counter(call for writes in unfinished for call in writes)
     for index, writes in enumerate(finished.list_writes(steps)):
         for call, subpath in writes.items():
             allowed[call] -= 1
             if call in finished.steps and allowed[call] < 0:
-                message = f"this call is already done, by the step {finished.steps[call]}"
-                path = ("steps", index, *subpath)
-                problems.append(make_problem(ProblemCode.SAME_STEP, path, message, _REPEAT_REMEDY))
-    repeated_ids = {f"{problem.place}/id" for problem in problems}
-    for problem in checked.problems:
+                message = REPEAT_MESSAGE.format(step=finished.steps[call])
+                yield make_problem(ProblemCode.SAME_STEP, ("steps", index, *subpath), message, REPEAT_REMEDY)
+
+
+def _select_told(repeats: Iterable[Problem], told: Iterable[Problem]) -> list[Problem]:
+    """Match by the finished step that the message names, because a correction may move or rename the new one."""
+    remaining = Counter(each.message for each in told)
+    selected: list[Problem] = []
+    for repeat in repeats:
+        if remaining[repeat.message]:
+            remaining[repeat.message] -= 1
+            selected.append(repeat)
+    return selected
+
+
+def _correct_id_advice(problems: Iterable[Problem], refused: Iterable[Problem]) -> Iterator[Problem]:
+    """Replace the usual advice to take another ID. A refused repeat has its own."""
+    repeated_ids = {f"{repeat.place}/id" for repeat in refused}
+    for problem in problems:
         if problem.fault is not ProblemCode.DUPLICATE or not problem.place.endswith("/id"):
-            problems.append(problem)
+            yield problem
         elif problem.place not in repeated_ids:
-            problems.append(problem.model_copy(update={"remedy": _TAKEN_ID_REMEDY}))
-    return checked.model_copy(update={"problems": problems, "stages": []}) if problems else checked
+            yield problem.model_copy(update={"remedy": _TAKEN_ID_REMEDY})
 
 
 def _check_masks(steps: Sequence[Step]) -> Iterator[Problem]:
@@ -80,6 +128,7 @@ class _FinishedCalls:
     def __init__(self, progress: PlanProgress, tools: Iterable[AnyTool]) -> None:
         self._tools = {tool.name: tool for tool in tools}
         done = [item for item in progress.executed if not item.skipped]
+        self._done = [item.step for item in done]
         self._results = {item.step.id: item.result for item in done}
         self.steps = {
             self._identify(item.step.tool, item.step.arguments, self._results): item.step.id for item in done
@@ -91,14 +140,9 @@ class _FinishedCalls:
         A read that repeats a finished one is given that one's result, so that the write after it can be compared.
         """
         results = dict(self._results)
-        reads = {step.id: step for step in steps if self._is_read(step.tool)}
-        with suppress(CycleError):  # `check` has reported it
-            for name in TopologicalSorter(
-                {name: get_dependencies(step) for name, step in reads.items()}
-            ).static_order():
-                step = reads.get(name)
-                if step and (earlier := self.steps.get(self._identify(step.tool, step.arguments, results))):
-                    results[name] = self._results[earlier]
+        for step in _sort_by_dependencies(step for step in steps if self._is_read(step.tool)):
+            if earlier := self.steps.get(self._identify(step.tool, step.arguments, results)):
+                results[step.id] = self._results[earlier]
         return [
             {
                 self._identify(tool, arguments, results): path
@@ -107,6 +151,27 @@ class _FinishedCalls:
             }
             for step in steps
         ]
+
+    def has_every_write(self, steps: Sequence[Step]) -> bool:
+        """Return whether the steps copy each finished write of a tool that the model may use.
+
+        A reference to a copy counts as one to its original, or the payment for a repeated booking would look new.
+        """
+        first_steps: dict[str, str] = {}
+        originals: dict[str, str] = {}
+        missing: set[str] = set()
+        for step in self._done:
+            call = self._identify(step.tool, _rename_references(step.arguments, originals), self._results)
+            originals[step.id] = first_steps.setdefault(call, step.id)
+            if step.tool in self._tools and not self._is_read(step.tool):
+                missing.add(call)
+        for step in _sort_by_dependencies(steps):
+            for _, tool, arguments in step.tries():
+                call = self._identify(tool, _rename_references(arguments, originals), self._results)
+                missing.discard(call)
+                if call in first_steps:
+                    originals.setdefault(step.id, first_steps[call])
+        return not missing
 
     def _is_read(self, tool: str) -> bool:
         return tool in self._tools and self._tools[tool].read_only
@@ -119,6 +184,27 @@ class _FinishedCalls:
             if first == second:  # a random default would make every call look new
                 arguments = first
         return json.dumps([tool, arguments], sort_keys=True)
+
+
+def _sort_by_dependencies(steps: Iterable[Step]) -> list[Step]:
+    by_id = {step.id: step for step in steps}
+    sorter = TopologicalSorter({name: get_dependencies(step) for name, step in by_id.items()})
+    try:
+        return [by_id[name] for name in sorter.static_order() if name in by_id]
+    except CycleError:  # `check` has reported it
+        return []
+
+
+def _rename_references(value: JsonValue, names: Mapping[str, str]) -> JsonValue:
+    if isinstance(value, list):
+        return [_rename_references(item, names) for item in value]
+    if not isinstance(value, dict) or "$literal" in value:
+        return value
+    renamed = {key: _rename_references(item, names) for key, item in value.items()}
+    if isinstance(target := value.get("$ref"), str):
+        step, dot, path = target.partition(".")
+        renamed["$ref"] = f"{names.get(step, step)}{dot}{path}"
+    return renamed
 
 
 def _normalize(model: type[BaseModel], arguments: JsonValue) -> JsonValue:

@@ -29,6 +29,7 @@ from rescind.plans._executor import PlanExecutor
 from rescind.plans._model_retries import PLAN_ATTEMPTS, choose_retry_policy
 from rescind.plans._plan import Problem, Step
 from rescind.plans._redaction import has_redaction_marker
+from rescind.plans._repeats import note_told_repeats
 from rescind.plans._replan_tool import REPLAN_TOOL, ReplanRequest
 
 SCHEDULE_TO_START_TIMEOUT = timedelta(seconds=20)
@@ -60,8 +61,19 @@ async def request_proposal(
             return _payloads.Proposal(
                 plan=response.plan, declined=response.declined, answers=number, warnings=response.warnings
             )
-        request = request.model_copy(update={"last": response.draft, "problems": response.problems})
+        request = _build_correction_request(request, response)
     return _payloads.Proposal(problems=response.problems, answers=_payloads.ANSWERS)
+
+
+def _build_correction_request(
+    request: _payloads.Question, rejected: _payloads.PlanDraftResult
+) -> _payloads.Question:
+    progress = request.stand
+    if progress is not None:
+        progress = note_told_repeats(progress, [*rejected.problems, *rejected.warnings])
+    return request.model_copy(
+        update={"stand": progress, "last": rejected.draft, "problems": rejected.problems}
+    )
 
 
 async def _run_model_activity(
@@ -147,6 +159,7 @@ class Replanner:
             proposal = await request_proposal(request, name=name, queue=options.task_queue, saga=self._saga)
             if proposal.plan is None:
                 return _make_empty_replan(_explain_missing_plan(proposal))
+            progress = note_told_repeats(progress, proposal.warnings)
             params = _payloads.ValidateReplanInput(plan=proposal.plan, stand=progress, ask=options.ask)
             summary = "validate the new plan"
             activity_id = f"go-on-{self._replan_count}/check_rest"

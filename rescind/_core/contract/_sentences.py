@@ -16,6 +16,13 @@ NOT_OUR_UNDO_SUFFIX = ", but Rescind did not undo it"
 UNREPEATED_MARK = "It never returned, so check that it did all of its work"
 """A repair finds this in a result, because workflows reject a `Restoration` with a new field."""
 
+REPEAT_MESSAGE = "this call repeats the finished step {step}"
+REPEAT_REMEDY = (
+    "Keep the step only if the work must happen again, for example to set a value back, and then give it an ID of its "
+    "own. Otherwise omit it, and refer to the finished step"
+)
+"""What a model is told of a replan's repeat. The next validations recognize by these two that it was told."""
+
 NOT_STARTED_MARK = " was not started: "
 """Tells a repair that the ledger rejected an attempt before its call."""
 

@@ -399,3 +399,13 @@ async def test_replan_outlasts_a_rate_limit_and_repeats_no_finished_write(
     model.answers = [*[Http(429, wait="1")] * 4, repeat, {"steps": [plans.make("d")]}]
     done = await agent.done(*await failing(plans))
     assert (list(done.steps), dict(plans.world.makes)) == (["a", "d"], {"a": 1, "d": 1})
+
+
+async def test_replan_repeats_a_write_that_the_model_keeps(
+    agent: Agent, plans: Plans, model: Scripted
+) -> None:
+    plans.world.make("a", "wanted")  # otherwise the second call conflicts with the first
+    model.answers = [{"steps": [plans.named("again", "a")]}] * 2
+    done = await agent.done(plans.make("first"), *await failing(plans))
+    assert (set(done.steps), len(model.asked)) == ({"first", "a", "again"}, 2)
+    assert plans.world.log.count("make a") == 2
