@@ -24,7 +24,7 @@ from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._connection import call_function
 from rescind._core.ledger._facts import FACTS
 from rescind._core.ledger._operator_calls import LookupFinding
-from rescind._core.ledger._results import EffectAddress, StepIsolation
+from rescind._core.ledger._results import EffectAddress, LedgerRefusal, StepIsolation, Wait
 from rescind._core.ledger._values import JsonDocument, truncate_message
 from rescind._core.protocol._keys import get_application_queue, make_effect_key
 from rescind._core.protocol._locks import BLOCKED_FAILURE_TYPE
@@ -40,7 +40,7 @@ from rescind._core.protocol._saga_activities import (
     RECORD_EXPLICIT_UNDO_ACTIVITY,
     UNDONE_AFTER_COMMIT,
 )
-from rescind._core.protocol._states import CLEARED_STATES, GateState, OperatorAction, RecordState
+from rescind._core.protocol._states import CLEARED_STATES, GateState, OperatorAction, RecordState, SagaState
 from rescind._core.reconciliation._activities import VERDICT_BY_ACTION
 from rescind._core.reconciliation._payloads import (
     OPERATOR_ACTION_ACTIVITY,
@@ -95,7 +95,7 @@ class StepTimeline:
         """Return the writes that may be missing."""
         writes, calls = list(self._list_votes()), list[SagaActivity]()
         seen, is_closed, undos = self._seen, self._is_closed, list(filter(_is_undo, self._all))
-        for item in self._activities:
+        for item in _drop_absence_after_undo(self._activities):
             if item.role in (Role.FORWARD, Role.SETTLE):
                 calls.append(item)
                 is_closed &= item.reported_state is not RecordState.APPLIED
@@ -268,6 +268,9 @@ class StepTimeline:
             seconds=left,
             corrects=result.was_disputed,
         )
+        # The undo stands, although the ledger may have lost the late attempt's doubt, which no history shows.
+        if action.verb is Action.ABSENT and _get_state(state) is RecordState.UNDONE:
+            return isinstance(state, RecordState)
         is_accepted = isinstance(state, RecordState) and (is_hold or state is result.state)
         # A hold that was released may have expired by now.
         return is_accepted or (left != 0 and await self._hand_over_unless())
@@ -328,6 +331,13 @@ def get_start(activity: SagaActivity) -> datetime:
     return activity.scheduled_at or activity.last_active
 
 
+def _get_state(answer: RecordState | LedgerRefusal | Wait) -> RecordState | SagaState | None:
+    """Return the state of a step after a decision, whether or not the ledger has accepted it."""
+    if isinstance(answer, Wait):
+        return None
+    return answer.state if isinstance(answer, LedgerRefusal) else answer
+
+
 def _get_time(activity: SagaActivity) -> datetime:
     """A decision or a claim wakes other workflows, whose next activity can end before its own does."""
     is_early = _is_decision(activity) or activity.name == CLAIM_SAGA_ACTIVITY.name
@@ -358,6 +368,16 @@ def _is_undo(activity: SagaActivity) -> bool:
         activity.name == RECORD_EXPLICIT_UNDO_ACTIVITY.name and activity.reported_state is RecordState.UNDONE
     )
     return is_recorded or activity.role in (Role.UNDO, Role.MARK_STUCK)
+
+
+def _drop_absence_after_undo(activities: Sequence[SagaActivity]) -> Iterator[SagaActivity]:
+    """Up to 0.9.0, a lookup that ruled out a late attempt reported the step as absent, even after its undo."""
+    is_undone = False
+    for item in activities:
+        is_undone |= _is_undo(item) and item.reported_state is RecordState.UNDONE
+        is_absence = item.role is Role.SETTLE and item.reported_state is RecordState.ABSENT
+        if not (is_undone and is_absence):
+            yield item
 
 
 def _was_blocked(activity: SagaActivity) -> bool:

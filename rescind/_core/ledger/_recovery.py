@@ -170,12 +170,16 @@ class EffectFilter(TypedDict, total=False):
 
 @dataclass(frozen=True, slots=True)
 class WorkflowEffect(OutstandingEffectRow):
-    """An effect in any state, with its saga and the values from which its compensation's arguments are built."""
+    """An effect in any state, with its saga and the values from which its compensation's arguments are built.
+
+    An effect that was undone stays so here, even while its step `is_in_doubt` because of a late attempt.
+    """
 
     saga: str
     request: StoredJson
     result: StoredJson
     grade: Grade | None = None
+    is_in_doubt: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -45,13 +45,23 @@ begin
         order by last_turn desc limit 1);
 end $$;
 
+-- The turn at which a step was undone. A late attempt's doubt and its end do not move it, because a saga that began
+-- after the undo would take it for the removal of its own effect.
+create or replace function choose_undo_turn(e effect) returns bigint language plpgsql as $$
+begin
+    return coalesce(
+        (select max(last_turn) from resource_use where key = e.key and saga is not null and last_turn > e.last_turn),
+        case when e.state = 'undone' then nextval('turn') else e.last_turn end);
+end $$;
+
 -- The caller has locked the saga's row, and so its groups.
 create or replace function index_resources(e effect) returns void language plpgsql as $$
 declare
     is_running boolean := e.state in ('intended', 'undoing');
     removed resource_use;
     added resource_use := row(
-        e.key, null, case when is_running then 9223372036854775807 when e.state = 'undone' then nextval('turn') else e.last_turn end,
+        e.key, null,
+        case when is_running then 9223372036854775807 when known_state(e) = 'undone' then choose_undo_turn(e) else e.last_turn end,
         case when not is_running then e.saga end, e.state in ('absent', 'undone'), false);
     latest resource_use;
 begin
@@ -143,7 +153,7 @@ begin
     return (
         select blocked('in_flight', e.saga) from uses_since(saga_id, paths, after) as e
         where (e.detects_conflicts or e.fingerprint is not null) and e.conflict_saga is null and e.undo_try > 0
-          and (e.state = 'undone' or (e.state = 'undoing' and e.undo_landing > clock_timestamp()))
+          and (known_state(e) = 'undone' or (e.state = 'undoing' and e.undo_landing > clock_timestamp()))
         limit 1);
 end $$;
 
@@ -172,7 +182,7 @@ end $$;
 -- The undone effects that had the same request and fingerprint, with the turn at which they were undone, if recorded.
 create or replace function undone_equal_calls(e effect) returns table (turn bigint, step effect) language sql stable as $$
     select (facts ->> 'undone_turn')::bigint, other from effect as other
-    where state = 'undone' and restoration is not null  -- as in the index
+    where known_state(other) = 'undone' and restoration is not null  -- as in the index
       and digest || coalesce(fingerprint, '') = e.digest || coalesce(e.fingerprint, '')
 $$;
 
@@ -193,7 +203,7 @@ begin
     end if;
     foreach cleared in array '{t,f}'::boolean[] loop  -- an undone match bounds the search of the other uses
         loop  -- groups overlap in time, so the first match need not be the latest
-            select last_turn, case when (step).state = 'undone' then (step).saga end as saga into later
+            select last_turn, case when known_state(step) = 'undone' then (step).saga end as saga into later
             from uses_of_path(null, (used_paths(e))[cardinality(used_paths(e))], latest_turn, cleared)
             where (step).key <> effect_key and (step).fingerprint = wanted and is_same_effect(e, step)
               and (may_be_applied(step) or ((step).undo_try > 0 and (step).restoration ->> 'grade' <> 'nothing'))
@@ -243,8 +253,9 @@ create or replace function is_baseline_stale(e effect) returns boolean language 
 begin
     if is_declared_id(e.fingerprint) then
         return exists (
-            select from uses_of_path(e.saga, id_path(e.saga, e.digest, e.fingerprint), e.first_turn, true)
-            where (step).state = 'undone' and ((step).facts ->> 'undone_turn')::bigint > e.first_turn
+            select from unnest('{t,f}'::boolean[]) as cleared,  -- a step in doubt is not cleared
+                uses_of_path(e.saga, id_path(e.saga, e.digest, e.fingerprint), e.first_turn, cleared)
+            where known_state(step) = 'undone' and ((step).facts ->> 'undone_turn')::bigint > e.first_turn
               and (step).fingerprint = e.fingerprint);
     end if;
     return exists (

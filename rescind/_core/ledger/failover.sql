@@ -451,7 +451,7 @@ begin
         return note_loss(split_part(saga_id, '/', 1), e.attempt <> was.attempt);
     -- A later lookup has settled a step in doubt.
     elsif e.state = 'intended' or (
-        e.state = 'in_doubt' and e.undo_try = 0 and e.request is not null and case step ->> 'state'
+        e.state = 'in_doubt' and not has_had_undo(e) and e.request is not null and case step ->> 'state'
             when 'applied' then is_new or (select goes_forward(s) from saga as s where id = saga_id)
             when 'absent' then is_new end)
     then
@@ -556,7 +556,7 @@ begin
         return '{"state": null}';
     end if;
     become.error := why;
-    become.restoration := null;
+    become.restoration := case when become.state = 'in_doubt' then was.restoration end;  -- see `cleared_state`
     become.facts := become.facts - 'is_disputed' - 'is_unrepeated' - 'is_declared_absent';
     perform store_reopened(entered, was, with_facts(become, '{"was_with_operator": true}'),
         jsonb_build_object('who', 'the repair', 'word', word, 'is_handed_over', true));

@@ -117,7 +117,8 @@ async def _iter_overlapped_keys(
 
     def compare(effect: WorkflowEffect) -> Overlap:
         is_repeat = effect.state is RecordState.UNDONE and effect.key.startswith(params.undone_prefixes)
-        if not (is_repeat or effect.state in OUTSTANDING_STATES) or (has_match and effect.key not in matches):
+        may_be_applied = effect.state in OUTSTANDING_STATES or effect.is_in_doubt
+        if not (is_repeat or may_be_applied) or (has_match and effect.key not in matches):
             return Overlap.NONE
         if (declared := declarations.get(effect.tool)) is None:
             return Overlap.PRESUMED

@@ -13,6 +13,7 @@ from tests.rescind.failover.builders import (
     SAGA_ID,
     STEP,
     VERIFIED,
+    accepted,
     activity,
     assert_fields,
     call,
@@ -24,6 +25,7 @@ from tests.rescind.failover.builders import (
     repair,
     settle,
     timed_out,
+    undo,
     unfinished,
     with_input,
 )
@@ -249,3 +251,18 @@ async def test_changed_request_belongs_to_the_run_that_found_the_change():
     done = await repair([request(), DECLINED, found])
 
     assert (done.writes, done.calls_to("ask")[0].asking_run) == ("start absent ask reject", "reset-run")
+
+
+async def test_lookup_of_an_earlier_release_does_not_restore_an_undone_step_as_absent():
+    assert (await repair([call(), undo(), settle("absent")])).writes == "start applied undone check check"
+
+
+@pytest.mark.parametrize("recorded", ["absent", "undone"])
+@pytest.mark.parametrize(
+    "answer", [accepted("undone"), {"answer": "refused", "why": "not_fitting", "state": "undone"}]
+)
+async def test_step_that_is_declared_absent_after_its_undo_stays_undone(recorded, answer):
+    history = [call(), undo(), decision("absent", recorded)]
+    assert (
+        await repair(history, "applied undoing undone", resolve=[answer])
+    ).writes == "start applied absent"

@@ -60,6 +60,7 @@ STATES = {
     "dirty": "given overtaken; finish applied attempt=1",
     "undoing": "given applied; undo_begin",
     "undone": "given applied; undo",
+    "doubted_undo": "given overtaken; undo; finish unknown attempt=1",  # in doubt because of a late attempt
     "stuck": "given applied; undo conflict",
     "resolved": "given stuck; resolve done",
     "waived": "given stuck; resolve waive",

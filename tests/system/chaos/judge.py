@@ -120,7 +120,6 @@ def has_needless_doubt(evidence: Evidence) -> bool:
         and _is_doubt_from_late_attempt(evidence.doubted_entries)
         and judge(evidence) is Verdict.UNDONE
         and not evidence.alerts
-        and Exemption.LATE_WORKER.excuse(evidence.order.name)
     )
 
 
@@ -128,7 +127,7 @@ def _is_doubt_from_late_attempt(entries: list[Entry]) -> bool:
     """After the undo and its own deadline, an attempt reported an unknown outcome, and then that it had no effect."""
     changes = [entry for entry in entries if entry.get_change("state")]
     states = [entry.get_change("state") for entry in changes]
-    if states.count("in_doubt") != 1 or states[-3:] != ["undone", "in_doubt", "absent"]:
+    if states.count("in_doubt") != 1 or states[-3:] != ["undone", "in_doubt", "undone"]:
         return False
     doubt, end = changes[-2:]
     attempt = doubt.body.get("attempt")

@@ -5,7 +5,6 @@ from datetime import UTC, datetime
 import pytest
 
 from rescind import Outcome, SagaReport
-from tests.support.exemptions import Exemption, count_exemptions
 from tests.system.chaos.judge import Entry, Evidence, Verdict, has_needless_doubt, judge
 from tests.system.chaos.providers import Write
 from tests.system.chaos.schedule import Order
@@ -17,7 +16,7 @@ UNDONE_REPORT = {"report": SagaReport(saga="order/run", outcome=Outcome.UNDONE)}
 RETRIED = "begin:intended:1, finish:applied:2:applied"
 UNDONE = f"{RETRIED}, undo_begin:undoing, undo_finish:undone"
 DOUBT = "finish:in_doubt:1:unknown"
-NO_EFFECT = "finish:absent:1:nothing"
+NO_EFFECT = "finish:undone:1:nothing"
 LATE = f"{UNDONE}, {DOUBT}, {NO_EFFECT}"
 
 
@@ -72,7 +71,8 @@ def test_judge_compares_writes_with_claims(writes, workflow, status, others, exp
     ("journal", "others", "is_excused"),
     [
         (LATE, {}, True),
-        (f"{UNDONE}, {DOUBT}, finish:absent:1:refused", {}, True),
+        (f"{UNDONE}, {DOUBT}, finish:undone:1:refused", {}, True),
+        (f"{UNDONE}, {DOUBT}, finish:absent:1:nothing", {}, False),
         (LATE, {"deadline": "1970-01-01T00:00:04.5+00:00"}, False),
         (LATE, {"deadline": "-infinity"}, False),
         (LATE, ALERT, False),
@@ -82,9 +82,9 @@ def test_judge_compares_writes_with_claims(writes, workflow, status, others, exp
         (LATE, {"writes": parse_writes("+stock -stock +stock -stock")}, False),
         (f"{UNDONE}, {DOUBT}", {}, False),
         (f"{UNDONE}, {DOUBT}, finish:applied:1:applied, undo_finish:undone", {}, False),
-        (f"{UNDONE}, {DOUBT}, finish:absent:3:nothing", {}, False),
-        (f"{UNDONE}, {DOUBT}, settle:absent", {}, False),
-        (f"{UNDONE}, {DOUBT}, resolve:absent", {}, False),
+        (f"{UNDONE}, {DOUBT}, finish:undone:3:nothing", {}, False),
+        (f"{UNDONE}, {DOUBT}, settle:undone", {}, False),
+        (f"{UNDONE}, {DOUBT}, resolve:undone", {}, False),
         (f"{UNDONE}, repair:in_doubt, {NO_EFFECT}", {}, False),
         (f"{RETRIED}, undo_begin:undoing, undo_finish:in_doubt, {NO_EFFECT}", {}, False),
         (f"begin:intended:1, settle:absent, {DOUBT}, {NO_EFFECT}", {}, False),
@@ -102,12 +102,8 @@ def test_only_a_late_attempt_without_effect_may_put_a_step_in_doubt(journal, oth
     entries[0].body["effect"]["landing"] = fields.pop("deadline", "1970-01-01T00:00:00.5+00:00")
     evidence = make_evidence("+stock -stock", "CANCELED", "undone", fields | {"doubted_entries": entries})
 
-    with count_exemptions(None) as excused:
-        assert has_needless_doubt(evidence) is not is_excused
-    assert excused == ({(Exemption.LATE_WORKER, "order")} if is_excused else set())
+    assert has_needless_doubt(evidence) is not is_excused
 
 
-def test_order_that_was_never_in_doubt_needs_no_exemption() -> None:
-    with count_exemptions(None) as excused:
-        assert not has_needless_doubt(make_evidence("+stock -stock", "CANCELED", "undone", {}))
-    assert not excused
+def test_order_that_was_never_in_doubt_has_no_needless_doubt() -> None:
+    assert not has_needless_doubt(make_evidence("+stock -stock", "CANCELED", "undone", {}))

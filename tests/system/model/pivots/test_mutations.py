@@ -164,8 +164,8 @@ CASES = {
     ),
     "a pending pivot counts as declined": Case(
         "settle",
-        "become.state := verdict;",
-        "become.state := case when saga_id ~ %s then 'absent' else verdict end;",
+        "else verdict end;",
+        "else case when saga_id ~ %s then 'absent' else verdict end end;",
         Rule.WRONGFUL_UNDO,
         keys=("a",),
         pivot=_PENDING,
