@@ -153,7 +153,7 @@ class Timings:
     unswept_namespace_age: timedelta = timedelta(hours=1)
     """Another namespace with unfinished sagas is reported if it has not been swept for this long."""
     own_reconciliation_seconds: float = 30
-    """How long a running workflow has to start its own reconciliation, which carries the business reference."""
+    """How long a running workflow has to start its own reconciliation, which a rollback does only at its end."""
 
     # Failover
     failover_poll_seconds: float = 2.0

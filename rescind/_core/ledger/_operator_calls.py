@@ -116,7 +116,8 @@ class OpenEffect:
 class OpenSaga:
     """A saga's unresolved effects. `effects` holds the newest ones first, and `total` counts them all.
 
-    `error` and `failed_at` come from the saga's stored report. `pivot` and `has_stopped` are as in `SagaView`.
+    `error` and `failed_at` come from the saga's stored report, or from the reason for its rollback while it
+    `is_rolling_back`, which means that an undo has further steps to go. `pivot` and `has_stopped` are as in `SagaView`.
     `unsettled` has the steps that were running when a workflow stopped past its pivot, and can no longer report.
     """
 
@@ -132,6 +133,7 @@ class OpenSaga:
     pivot: str | None = None
     has_stopped: bool = False
     unsettled: tuple[OpenEffect, ...] = ()
+    is_rolling_back: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -60,6 +60,7 @@ class Unfinished:
         pivot: The step that the saga has to go forward from, if it is past its pivot.
         was_left: Whether a run has left the saga's block past its pivot. A reset may have continued it since.
         lookup_outage_age: Seconds since a lookup first failed for a step that has not changed state since, if one did.
+        escalation_age: Seconds since a rollback that is still running left a step to an operator, if it did.
     """
 
     saga: str
@@ -83,6 +84,7 @@ class Unfinished:
     pivot: str | None = None
     was_left: bool = False
     lookup_outage_age: float | None = field(default=None, compare=False)
+    escalation_age: float | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -195,6 +195,39 @@ begin
             then is_conflict_cleared(e) end);
 end $$;
 
+-- The newest position that a rollback of the saga, or a partial undo, has yet to finish. Null if none is under way.
+-- A workflow that has stored its report has finished, even if a late attempt has applied a step since.
+create or replace function rollback_position(s saga) returns int[] language plpgsql stable as $$
+begin
+    if s.state = 'unwinding' and (s.epoch > 0 or s.report is null) then
+        return (select max(seq) from newest_effects(s.id, '{active}', '{}', null, 1));
+    elsif s.state in ('sealed', 'committed') and s.part <> '{}' then
+        return (select max(seq) from effect as e where key = any (s.part) and stage_of(e) = 'active');
+    end if;
+    return null;
+end $$;
+
+-- The seconds for which a rollback has gone on since it left a step to an operator, or null. A step that was unresolved
+-- before the rollback counts only once its turn has passed, because the rollback may still undo it.
+create or replace function escalation_age(s saga) returns float8 language plpgsql stable as $$
+declare
+    reached int[] := rollback_position(s);
+    began timestamptz;
+begin
+    if reached is null then
+        return null;
+    end if;
+    select at into began from journal
+    where saga = s.id and (event = 'claim' or body -> 'saga' ? 'state') order by n desc limit 1;
+    return (
+        select extract(epoch from clock_timestamp() - min(greatest(escalated.at, began)))::float8
+        from effect as e join (
+            select body ->> 'key' as key, max(at) as at from journal
+            where saga = s.id and body #>> '{effect,state}' in ('stuck', 'in_doubt') group by 1) as escalated using (key)
+        where e.saga = s.id and e.stage = 'unresolved' and not is_conflict_cleared(e)
+          and (escalated.at > began or e.seq > reached));
+end $$;
+
 -- The state and effect counts that the sweeper needs for these sagas.
 create or replace function looked_at(ids text[], options jsonb) returns jsonb language sql stable as $$
     select jsonb_build_object('sagas', coalesce(jsonb_agg(found order by found.saga collate "C"), '[]'))
@@ -208,6 +241,7 @@ create or replace function looked_at(ids text[], options jsonb) returns jsonb la
                 and (e.state in ('intended', 'undoing') or (e.state = 'applied' and not is_no_op(e)))) as undoable,
             count(e.key) filter (where e.state in ('stuck', 'in_doubt') or (s.pivots is not null and holds_up_saga(s, e)))
                 as needs_person,
+            case when bool_or(e.stage = 'unresolved') then escalation_age(s) end as escalation_age,
             pivot_step(s) as pivot, s.state = 'open' and s.report is not null as was_left,
             seconds_until(coalesce(max(greatest(e.landing, e.undo_landing)), '-infinity')) as in_flight,
             coalesce(bool_or(e.origin #> '{undo,quick}' = 'true'), false) as has_quick_step,

@@ -82,6 +82,19 @@ def _can_postpone(saga: Unfinished, owner: OwnerWorkflowStatus) -> bool:
     return bool(is_retrying or run.pending_children or saga.is_stalled or saga.needs_person)
 
 
+def _is_reconciliation_overdue(saga: Unfinished) -> bool:
+    """Return whether a running workflow has had time to start the reconciliation that its saga needs.
+
+    A rollback starts it only at its end, which a slow compensation can put off for hours.
+    """
+    limit = TIMINGS.own_reconciliation_seconds
+    if saga.escalation_age is not None and saga.escalation_age > limit:
+        return True
+    has_unwound = saga.state is SagaState.UNWINDING and not saga.undoable
+    has_ended = not saga.epoch and (has_unwound or saga.state in (SagaState.SEALED, SagaState.COMMITTED))
+    return bool((has_ended or saga.pivot) and saga.needs_person and saga.quiet > limit)
+
+
 @dataclass(slots=True)
 class _SweepTally:
     scanned: int = 0
@@ -301,13 +314,7 @@ class Sweeper:
 
     async def _handle_running(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> SweepFinding | None:
         self.tally.running += 1
-        has_unwound = saga.state is SagaState.UNWINDING and not saga.undoable
-        has_ended = not saga.epoch and (has_unwound or saga.state in (SagaState.SEALED, SagaState.COMMITTED))
-        if (
-            (has_ended or saga.pivot)
-            and saga.needs_person
-            and saga.quiet > TIMINGS.own_reconciliation_seconds
-        ):
+        if _is_reconciliation_overdue(saga):
             self._count_outcome(saga, await self._recovery.ensure_reconciliation(saga, owner))
         return await ProgressCheck(self.client, self.runtime.ledger, self.params.sweeping, saga).find_stall(
             owner.run, self._recovery.reconciliations.pop(saga.saga, None)

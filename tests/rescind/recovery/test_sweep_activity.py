@@ -190,6 +190,22 @@ async def test_missing_reconciliation_is_started_once(stage: Stage, monkeypatch,
     assert (await sweep(stage)).reconciling == [saga.name]
 
 
+@pytest.mark.parametrize("is_swept", [False, True])
+async def test_long_rollback_gets_its_reconciliation_early(stage: Stage, monkeypatch, is_swept: bool) -> None:
+    saga = await stage.add("applied stuck", "unwinding", "terminated" if is_swept else "running")
+    if is_swept:
+        assert (await sweep(stage)).undoing == [saga.name]
+        await stage.ledger.claim(saga.id, 0, undo_id(saga.name))
+    monkeypatch.setattr(TIMINGS, "own_reconciliation_seconds", LONG.total_seconds())
+    assert summarize(await sweep(stage)) == "running"
+
+    monkeypatch.setattr(TIMINGS, "own_reconciliation_seconds", 0)
+    assert summarize(await sweep(stage)) == "running reconciling"
+    assert summarize(await sweep(stage)) == "running"
+    assert (await stage.read_input(reconciliation_id(saga.name)))["task_queue"] == UNSERVED_QUEUE
+    assert await stage.read(saga) == f"unwinding {int(is_swept)}: applied stuck"
+
+
 @pytest.mark.parametrize(("change", "expected"), [("seal", "promoted"), ("claim", "")])
 async def test_saga_that_changes_during_the_sweep_is_read_again(stage, on_describe, change, expected) -> None:
     saga = await stage.add(owner="completed")
