@@ -13,11 +13,16 @@ FOLDER = Path(__file__).parent
 _REQUIRED = ("required", "POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD", "KEYWORD_ONLY")
 
 
+def parse_version(version: str) -> tuple[int, ...]:
+    """Return a value that sorts 0.10.0 after 0.9.0."""
+    return tuple(int(part) for part in version.split("."))
+
+
 def list_releases(sample: str) -> list[str]:
     """Return the versions whose folders have a file with this name, oldest first."""
     versions = [path.parent.name for path in FOLDER.glob(f"*/{sample}")]
     assert versions, f"no release has {sample}"
-    return sorted(versions, key=lambda version: [int(part) for part in version.split(".")])
+    return sorted(versions, key=parse_version)
 
 
 def load_snapshot(name: str) -> dict[str, Any]:

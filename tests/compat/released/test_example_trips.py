@@ -7,7 +7,7 @@ import pytest
 from temporalio.client import Client
 
 from tests.compat.discovery import ROOT
-from tests.compat.released.compare import FOLDER, list_releases
+from tests.compat.released.compare import FOLDER, list_releases, parse_version
 from tests.compat.released.workers import create_environment, run_worker
 from tests.rescind.ledger.conftest import server
 from tests.rescind.ledger.postgres import Server
@@ -26,7 +26,7 @@ STEPS = {1: ["book_flight#1", "book_room#1"], 2: ["book_seats#1", "book_stay#1"]
 CASES = [
     (release, version)
     for release in list_releases("application.zip")
-    for version in ((1,) if release < "0.5" else (1, 2))
+    for version in ((1,) if parse_version(release) < (0, 5) else (1, 2))
 ]
 
 

@@ -11,7 +11,7 @@ import pytest
 from rescind._core.ledger import _install as installer
 from rescind._core.ledger._search import SagaSearch
 from rescind.ledger import EffectAddress, Ledger, install
-from tests.compat.released.compare import list_releases
+from tests.compat.released.compare import list_releases, parse_version
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.schema import describe_schema, list_differences
 from tests.rescind.ledger.steps import undone
@@ -92,7 +92,7 @@ async def test_concurrent_upgrades_read_no_large_table_under_their_locks(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     restore_large(dsn, release)
-    if release < "0.5.0":
+    if parse_version(release) < (0, 5):
         run_sql(dsn, "update effect set changed = false where key = 'ns/1/run'")
     check = f"do $$ begin assert {ROWS_READ} < {ROWS}, {ROWS_READ}; end $$;"
     scripts = installer.load_sql_scripts() | {"check": check}
