@@ -19,11 +19,19 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 from sqlalchemy import URL
+from temporalio.client import Client
 
 from rescind.ledger import install
 from rescind.testing import own_temporal
 from tests.compat.discovery import ROOT
-from tests.compat.released.workers import create_environment
+from tests.compat.released.compare import FOLDER
+from tests.compat.released.workers import (
+    QUEUE,
+    create_environment,
+    run_worker,
+    start_saga,
+    wait_for_approval_request,
+)
 from tests.docs.conftest import project
 from tests.docs.pages import replace_text, run_pytest, run_python
 from tests.docs.test_database_samples import CHECK_TENANTS
@@ -32,6 +40,7 @@ from tests.docs.test_scenarios import assert_scenarios_pass
 from tests.docs.test_webhooks_page import assert_responses
 from tests.rescind.ledger.conftest import server
 from tests.rescind.ledger.postgres import Server
+from tests.rescind.sagas import until
 from tests.support.forked import kill_on_exit, read_until, start
 from tests.support.polling import wait_until
 from tests.support.stack_fixture import server_binary_variables
@@ -202,3 +211,31 @@ def test_released_program_passes_its_own_tests(program: str, tmp_path: Path) -> 
     selection = ["-k", "test_refund_undoes_charge"] if is_shortened else []
     result = run_pytest(tmp_path, *selection, **server_binary_variables())
     assert result.returncode == 0, result.stdout + result.stderr
+
+
+@pytest.mark.timeout(600)
+def test_workflow_added_to_the_example_passes_its_own_test(tmp_path: Path) -> None:
+    for package in ("activities", "workflows"):
+        shutil.copytree(ROOT / package, tmp_path / package)
+    shutil.copy(ROOT / "pyproject.toml", tmp_path)
+    shutil.copytree(PROGRAMS / "report_0_9", tmp_path, dirs_exist_ok=True)
+    result = run_pytest(tmp_path, "test_publish_report.py", **server_binary_variables())
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
+async def test_deploy_check_replays_a_waiting_saga(own_environment: dict[str, str], tmp_path: Path) -> None:
+    shutil.copytree(PROGRAMS / "replay_0_9", tmp_path, dirs_exist_ok=True)
+    shutil.copy(FOLDER / "warehouse.py", tmp_path)
+    (tmp_path / "worker.py").write_text(
+        "from warehouse import SHIP, STORE, HandleItems, RescindPlugin\n\n"
+        "PLUGIN, WORKFLOWS = RescindPlugin([STORE, SHIP]), [HandleItems]\n"
+    )
+    client = await Client.connect(own_environment["TEMPORAL_ADDRESS"])
+    async with run_worker("warehouse.py", QUEUE, own_environment, ROOT, tmp_path):
+        await wait_for_approval_request(await start_saga(client, "waiting", "packed", "shipped"))
+
+    async def is_listed() -> bool:
+        return (await client.count_workflows("WorkflowId = 'waiting'")).count == 1
+
+    await until(is_listed)
+    assert run_python(tmp_path, own_environment, "replay.py", QUEUE).endswith(": 1, broken: 0\n")

@@ -1,0 +1,12 @@
+from langchain_core.tools import tool
+from langgraph.prebuilt import ToolNode
+from langgraph.types import interrupt
+
+
+@tool
+async def ask_user(question: str) -> str:
+    """Ask the user a question, and return the answer."""
+    return interrupt(question)
+
+
+ASKING = {"tool_node": ToolNode([ask_user]), "tool_node_options": {"execute_in": "workflow"}}
