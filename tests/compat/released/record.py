@@ -27,6 +27,7 @@ from tests.compat.released.samples import dump_database, write_compressed
 from tests.compat.released.samples.mcp_folder import record_mcp_folder
 from tests.compat.released.samples.record_alerts import record_alerts
 from tests.compat.released.samples.record_auction import AuctionSession
+from tests.compat.released.samples.record_cinema import CinemaSession
 from tests.compat.released.samples.record_examples import record_examples
 from tests.compat.released.samples.record_ferry import FerrySession
 from tests.compat.released.samples.record_gallery import record_gallery
@@ -84,6 +85,13 @@ def archive_sdk(archive: Path) -> None:
             )
 
 
+def archive_fake_services(folder: Path) -> None:
+    """Archive the package that writes the data folder of `make up`."""
+    subprocess.run(
+        ["git", "archive", "-o", folder / "fake_services.zip", "HEAD", "embedded"], cwd=ROOT, check=True
+    )
+
+
 def prepare_processes() -> None:
     """Make this process and its children anonymous, and make the children import the same code."""
     anonymous = FOLDER / "samples/anonymous"
@@ -115,6 +123,8 @@ def record_release(folder: Path) -> None:
         "ferry_ledger.sql.gz": FerrySession.record,
         "auction_ledger.sql.gz": AuctionSession.record,
         "alert_webhook.json": record_alerts,
+        "cinema_ledger.sql.gz": CinemaSession.record,
+        "fake_services.zip": archive_fake_services,
     }
     for name, record in samples.items():
         if not (folder / name).exists():

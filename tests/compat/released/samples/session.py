@@ -51,6 +51,7 @@ class FileSession(ABC):
         session = await cls.create(server, address, state)
         async with session.run_worker():
             await session.run_sagas()
+            await session.save_payloads(target)
         await save_histories(session.client, target / f"{cls.name}_histories.json.gz")
         (target / f"{cls.name}_commands.json").write_text(json.dumps(session.commands, indent=1) + "\n")
         (target / f"{cls.name}_logs.json").write_text(json.dumps(session.read_logs(), indent=1) + "\n")
@@ -59,6 +60,9 @@ class FileSession(ABC):
     @abstractmethod
     async def run_sagas(self) -> None:
         """Run every saga of the recording."""
+
+    async def save_payloads(self, target: Path) -> None:  # noqa: B027  (most sessions have none)
+        """Save what only a running worker can tell, or what a test reads without a server."""
 
     def run_worker(self, release: Path = ROOT) -> AbstractAsyncContextManager[None]:
         return run_worker(f"samples/{self.name}.py", self.name, self.environment, release, self.folder)

@@ -14,6 +14,7 @@ from tests.compat.discovery import find_product_workflows
 from tests.compat.released.compare import FOLDER, list_releases, load_snapshot
 from tests.compat.released.samples import TEST_KEYS, read_compressed
 from tests.compat.released.samples.auction import SellLot
+from tests.compat.released.samples.cinema import HOLD, Admit
 from tests.compat.released.samples.ferry import Cross
 from tests.compat.released.samples.gallery import PAINT, Exhibit
 from tests.compat.released.samples.pantry import Cook
@@ -27,6 +28,7 @@ PLUGIN_OPTIONS: dict[str, dict[str, Any]] = {
     "pantry": {"keys": TEST_KEYS},
     "ferry": {"quick_steps": True},
     "auction": {},
+    "cinema": {"tools": [HOLD]},
     "mcp": {"keys": TEST_KEYS},
 }
 LAST_RELEASE = list_releases("gallery_histories.json.gz")[-1]
@@ -63,6 +65,7 @@ async def test_recorded_histories_replay(release: str, session: str) -> None:
         "Cook": Cook,
         "Cross": Cross,
         "SellLot": SellLot,
+        "Admit": Admit,
     }
     workflows = [classes[name] for name in list_workflow_types(release, session)]
     plugin = RescindPlugin(**PLUGIN_OPTIONS[session], ledger="dbname=never_opened")
