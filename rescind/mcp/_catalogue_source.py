@@ -13,11 +13,19 @@ from temporalio.testing import ActivityEnvironment
 from rescind import Call, Catalogue, Result, Tool
 from rescind.contract import find_secrets, find_sensitive_names, mask_fields
 from rescind.ledger import EffectView
-from rescind.mcp._responses import CallRejected, JsonObject, ToolCall, build_result, format_call
+from rescind.mcp._responses import (
+    CallRejected,
+    JsonObject,
+    ToolCall,
+    build_result,
+    build_text_block,
+    format_call,
+)
 from rescind.mcp._sources import SourceIdentity, parse_request
 from rescind.mcp._upstream import describe_error
 from rescind.mcp._workflows import ChangeInput
 from rescind.plans import entry_of, mcp_tools, redact_secrets
+from rescind.plans._activity_calls import explain_ignored_fields
 
 
 class CatalogueSource:
@@ -65,7 +73,8 @@ class CatalogueSource:
         except Exception as error:  # noqa: BLE001  (every tool error is returned to the client)
             message = _hide_secrets(tool, describe_error(error), call.arguments)
             raise CallRejected(f"{call.name} failed: {message}") from None
-        return build_result(_hide_secrets(tool, result.model_dump(mode="json"), call.arguments))
+        reply = build_result(_hide_secrets(tool, result.model_dump(mode="json"), call.arguments))
+        return self.add_warnings(call, reply)
 
     def plan_irreversible(self, call: ToolCall) -> None:
         """Return None: a tool's own refusal is final."""
@@ -80,6 +89,13 @@ class CatalogueSource:
         """See `ToolSource`."""
         tool = self._catalogue.get(name)
         return build_result(_hide_secrets(tool, result, {})) if tool else None
+
+    def add_warnings(self, call: ToolCall, reply: JsonObject) -> JsonObject:
+        """See `ToolSource`. The structured content stays as it is, because it must match the output schema."""
+        warning = ActivityEnvironment().run(explain_ignored_fields, self._served[call.name], call.arguments)
+        if not warning:
+            return reply
+        return reply | {"content": [*reply["content"], build_text_block(warning)]}
 
     def describe_call(self, tool: str, request: JsonObject) -> str:
         """See `ToolSource`."""

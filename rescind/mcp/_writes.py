@@ -224,7 +224,10 @@ class WriteRunner:
         if reply is None:
             message = f"The call took effect as change {write.change}, but its response was lost."
             return build_error(f"{message} {_DO_NOT_REPEAT}", change=write.change)
-        if isinstance(reply, Exception) or reply.get("isError") or not result.get("changed"):
+        if isinstance(reply, Exception) or reply.get("isError"):
+            return reply
+        reply = self._source.add_warnings(write.call, reply)
+        if not result.get("changed"):
             return reply
         caveat = "" if write.irreversible_arguments is None else " It cannot be undone."
         return add_note(reply, f"Recorded as change {write.change}.{caveat}", write.change)

@@ -76,6 +76,24 @@ def find_suspect_arguments(model: type[BaseModel], value: JsonValue) -> list[Err
     return list({locate_error(value, error)[0]: error for error in errors}.values())
 
 
+def find_empty_arguments(model: type[BaseModel], value: JsonValue) -> list[ValuePath]:
+    """Return the path of each None that an activity would receive although its annotation takes none."""
+    if not build_declared_model(model):
+        return []
+    empty = (error for error in list_declared_errors(model, value) if error["input"] is None)
+    located = (locate_error(value, error) for error in empty)
+    paths = dict.fromkeys(path for path, given in located if given is None)
+    return [path for path in paths if not _takes_none(model, path)]
+
+
+def _takes_none(model: type[BaseModel], path: ValuePath) -> bool:
+    """Another member of a union may take it, and `nights: int = None` does so by its default."""
+    return any(
+        schema.get("type") == "null" or schema.get("default", ...) is None
+        for schema in find_schemas_at(model, path)
+    )
+
+
 def _is_coerced(model: type[BaseModel], root: JsonValue, error: ErrorDetails) -> bool:
     """A value that a validator has replaced, or that another member of a union takes as it is, is not coerced."""
     value = error["input"]

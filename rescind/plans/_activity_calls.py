@@ -11,10 +11,12 @@ from typing import cast
 from pydantic import BaseModel, JsonValue, ValidationError
 from pydantic_core import ErrorDetails, InitErrorDetails
 
+from rescind._core.contract._tool import AnyTool
 from rescind._core.saga._argument_rules import ArgumentRules
 from rescind.parsing import Document
 from rescind.parsing._activity_arguments import locate_error
 from rescind.parsing._error_messages import find_schemas_at
+from rescind.parsing._ignored_fields import find_ignored_fields, format_ignored_fields
 from rescind.parsing._spellings import is_strict
 from rescind.parsing._typed_input import TypedInput
 from rescind.plans._plan import Arguments
@@ -41,6 +43,24 @@ def check_call_arguments(model: type[BaseModel], arguments: Arguments, text: str
                 model, [typed.quote(each, locate_error(arguments, each)[0]) for each in errors]
             )
     return arguments
+
+
+def explain_ignored_fields(tool: AnyTool, arguments: Arguments, *, is_queued: bool = False) -> str:
+    """Return what a model must know after a call that ignored some of its fields, or else an empty string."""
+    ignored = find_ignored_fields(tool.request_type, arguments)
+    if not ignored:
+        return ""
+    if is_queued:
+        advice = "The call is queued nevertheless. Roll back past it before you repeat it, or both will run."
+    elif tool.read_only:
+        advice = "The call ran nevertheless. It only reads, so you can repeat it."
+    elif tool.is_reversible and not tool.stands(arguments):
+        advice = (
+            "The call ran nevertheless. It must be undone before you repeat it, or it takes effect twice."
+        )
+    else:
+        advice = "The call ran nevertheless, and cannot be undone. If you repeat it, it takes effect twice."
+    return f"{format_ignored_fields(ignored)} {advice}"
 
 
 def check_resolved_arguments(

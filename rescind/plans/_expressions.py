@@ -192,6 +192,21 @@ def apply_used_defaults(value: JsonValue, results: Mapping[str, JsonValue]) -> J
     return _map_expressions(value, use_default)
 
 
+def keep_written_values(value: JsonValue) -> JsonValue:
+    """Replace each expression with its `$literal` or its `otherwise`, or with an empty object if it has neither."""
+
+    def use_written(expression: Reference | Join | Literal, _: JsonValue) -> JsonValue:
+        match expression:
+            case Literal(value=literal):
+                return literal
+            case Reference(has_otherwise=True, otherwise=otherwise):
+                return keep_written_values(otherwise)
+            case _:
+                return {}
+
+    return _map_expressions(value, use_written)
+
+
 def _map_expressions(
     value: JsonValue, transform: Callable[[Reference | Join | Literal, JsonValue], JsonValue]
 ) -> JsonValue:

@@ -1,8 +1,10 @@
 """What an activity receives when a running plan or an agent supplies its arguments."""
 
 import asyncio
+import json
 import uuid
 from collections import defaultdict
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
@@ -10,8 +12,10 @@ from temporalio import activity, workflow
 from temporalio.client import Client
 from temporalio.worker import UnsandboxedWorkflowRunner
 
-from rescind import undoable
+from rescind import Saga, undoable
 from rescind._core.saga._patches import Patch
+from rescind.agents import AgentCalls, Limits, RunAgent, RunAgentInput, undoable_tool
+from rescind.agents._payloads import MODEL_TURN_ACTIVITY, ModelToolCall, ModelTurnInput, ModelTurnResult
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
 from tests.rescind.conftest import NewWorker
 from tests.support.app import define_client
@@ -40,7 +44,32 @@ async def collect_fare(owner: str, amount: int) -> dict[str, Any]:
 async def void_fare(made: dict[str, Any]) -> None: ...
 
 
-TOOLS = [undoable(each, undo=void_fare, idempotent=True) for each in (quote_fare, collect_fare)]
+@dataclass
+class Fare:
+    """A misspelt `currency` leaves the default."""
+
+    owner: str
+    currency: str = "eur"
+
+
+@activity.defn
+async def pay_fare(fare: Fare) -> dict[str, Any]:
+    BOOKS[fare.owner].append(fare.currency)
+    return {"receipt": "r" * 100}
+
+
+async def note_fare(fare: Fare, copies: int = 1) -> str:
+    BOOKS[fare.owner].append(fare.currency * copies)
+    return "noted"
+
+
+async def drop_note(fare: Fare) -> None: ...
+
+
+TOOLS = [
+    *(undoable(each, undo=void_fare, idempotent=True) for each in (quote_fare, collect_fare, pay_fare)),
+    undoable_tool(note_fare, undo=drop_note, failed_if=lambda _: False),
+]
 client = define_client(TOOLS, scope="module")
 
 
@@ -96,3 +125,65 @@ async def test_plan_takes_a_referenced_whole_decimal_but_no_fraction_after_an_up
         QUOTE_RELEASED[owner].set()
         await handle.result()
     assert repr(BOOKS[owner]) == repr(books)
+
+
+@workflow.defn(sandboxed=False)
+class PayWithTypos:
+    """A hand-written loop."""
+
+    @workflow.run
+    async def run(self, owner: str) -> list[str]:
+        async with Saga() as saga:
+            typo = {"fare": {"owner": owner, "curency": "usd"}}
+            calls = AgentCalls(saga, TOOLS)
+            outputs = [
+                await calls.call("activity-pay_fare", {"fare": {"owner": owner, "currency": "usd"}}),
+                await calls.call("activity-pay_fare", typo),
+                await AgentCalls(saga, TOOLS, limits=Limits(max_output_bytes=20)).call(
+                    "activity-pay_fare", typo
+                ),
+                await calls.call("note_fare", typo),
+            ]
+            await saga.commit(final=True)
+        return outputs
+
+
+async def test_call_with_an_ignored_field_runs_and_keeps_its_value(
+    client: Client, new_worker: NewWorker, task_queue: str
+) -> None:
+    owner = str(uuid.uuid4())
+    async with new_worker(workflows=[PayWithTypos], max_cached_workflows=1):
+        *outputs, bare = await client.execute_workflow(
+            PayWithTypos.run, owner, id=owner, task_queue=task_queue
+        )
+    correct, misspelt, shortened = map(json.loads, outputs)
+    assert BOOKS[owner] == ["usd", "eur", "eur", "eur"]
+    assert "fare.curency" in misspelt.pop("rescind_warning")
+    assert misspelt == correct == {"value": {"receipt": "r" * 100}}
+    assert shortened.keys() == {"shortened", "rescind_warning"}
+    assert bare == "noted"
+
+
+async def test_built_in_loop_tells_the_model_what_a_function_ignored(
+    client: Client, new_worker: NewWorker, task_queue: str
+) -> None:
+    owner = str(uuid.uuid4())
+    outputs: list[Any] = []
+
+    @activity.defn(name=MODEL_TURN_ACTIVITY)
+    async def answer(params: ModelTurnInput) -> ModelTurnResult:
+        outputs.extend(json.loads(result.words) for turn in params.turns for result in turn.heard)
+        script = [
+            ("note_fare", {"fare": {"owner": owner, "curency": "usd"}}),
+            ("finish", {"summary": "", "success": True}),
+        ]
+        function, arguments = script[len(params.turns)]
+        call = ModelToolCall(call="1", function=function, arguments=json.dumps(arguments))
+        return ModelTurnResult(said=None, words="", calls=[call])
+
+    order = RunAgentInput(goal="Note the fare", model="a:b", tools=["function.note_fare"])
+    async with new_worker(workflows=[RunAgent], activities=[answer], max_cached_workflows=1):
+        await client.execute_workflow(RunAgent.run, order, id=owner, task_queue=task_queue)
+    (output,) = outputs
+    assert output["value"] == "noted"
+    assert "fare.curency" in output["rescind_warning"]

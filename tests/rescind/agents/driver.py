@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Literal
 
@@ -240,9 +241,16 @@ def save_note(world: str, name: str) -> str:
     return {"id": name}  # type: ignore[return-value]
 
 
-def hand_back(world: str, name: str):
+@dataclass
+class Finish:
+    """A nested argument."""
+
+    colour: str = "made"
+
+
+def hand_back(world: str, name: str, finish: Finish | None = None):
     """Make a thing, and return the value that the test has planned for it."""
-    toy.WORLDS[world].make(name, "made")
+    toy.WORLDS[world].make(name, (finish or Finish()).colour)
     return toy.WORLDS[world].plan[f"return {name}"][0]
 
 

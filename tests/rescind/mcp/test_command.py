@@ -11,12 +11,15 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from pydantic import BaseModel
+from temporalio import activity
 
-from rescind import Risk, Tool
+from rescind import Call, Request, Result, Risk, Tool
 from rescind.evidence import NothingHappened
 from rescind.mcp._catalogue_source import CatalogueSource
 from rescind.mcp._identity import HistoryOptions, identify_catalogue, identify_upstream
 from rescind.mcp._records import StartCommand, UpstreamFolder, list_upstream_ids
+from rescind.mcp._responses import ToolCall
 from rescind.mcp._upstream import Upstream, UpstreamConfig
 from tests.rescind.encryption import vault
 from tests.rescind.mcp.proxies import notes_command
@@ -199,6 +202,27 @@ def test_history_of_a_catalogue() -> None:
     test, live = (identify_catalogue({"STRIPE_KEY": key}, HistoryOptions()) for key in ("test", "live"))
 
     assert test.upstream_id != live.upstream_id
+
+
+async def test_catalogue_names_an_ignored_field_beside_the_result() -> None:
+    class Query(BaseModel):
+        currency: str = "eur"
+
+    class Search(Request):
+        query: Query
+
+    @activity.defn
+    async def search(_: Call[Search]) -> Result:
+        return Result()
+
+    tool = Tool(name="shop.search", description="Search.", forward=search, read_only=True)
+    source = CatalogueSource([tool], None, identify_catalogue({}, HistoryOptions()))
+
+    correct = await source.read(ToolCall({"name": tool.name, "arguments": {"query": {"currency": "usd"}}}, 0))
+    misspelt = await source.read(ToolCall({"name": tool.name, "arguments": {"query": {"curency": "usd"}}}, 0))
+
+    assert "query.curency" in misspelt["content"].pop()["text"]
+    assert misspelt == correct
 
 
 def test_sensitive_fields_of_a_catalogue_are_masked() -> None:
