@@ -7,7 +7,7 @@ import dataclasses
 import json
 import time
 from collections.abc import Generator, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, fields, is_dataclass
 from datetime import timedelta
 from typing import Any, cast
@@ -100,8 +100,36 @@ def add_defaults(tool: AnyTool, params: ForwardInput, call: Call[Any]) -> JsonVa
     request = _rename_parameters(tool, params.request, params.parameters)
     defaults = get_step_kind(tool).encode_defaults()
     if defaults is not None and isinstance(request, dict):
+        if _has_nested_values(request):
+            with suppress(Exception):  # the call itself reports an argument that cannot be decoded
+                return defaults | _pin_members(request, get_step_kind(tool).decode_request(call.request))
         return defaults | request
     return _add_missing_fields(request, dump_request(call.request), call.request)
+
+
+def _has_nested_values(request: dict[str, JsonValue]) -> bool:
+    return any(isinstance(value, dict | list) for value in request.values())
+
+
+def _pin_members(sent: dict[str, JsonValue], parsed: object) -> dict[str, JsonValue]:
+    """Add each default beside a key that the call ignores. The undo would take the two for a renamed field."""
+    members, defaulted, aliases = _list_members(parsed, sent)
+    ignored = sent.keys() - members.keys() - aliases
+    pinned = {name: _pin_defaults(value, members.get(name)) for name, value in sent.items()}
+    for name in sorted(defaulted):
+        if any(_can_replace(members[name], sent[key]) for key in ignored):
+            alias = type(parsed).model_fields[name].alias if isinstance(parsed, BaseModel) else None
+            pinned[alias or name] = to_jsonable_python(members[name])
+    return pinned
+
+
+def _pin_defaults(sent: JsonValue, parsed: object) -> JsonValue:
+    if isinstance(sent, dict):
+        return _pin_members(sent, parsed)
+    if isinstance(sent, list) and isinstance(parsed, list | tuple):
+        items = cast("Sequence[object]", parsed)
+        return list(map(_pin_defaults, sent, items)) if len(sent) == len(items) else sent
+    return sent
 
 
 def _add_missing_fields(sent: JsonValue, complete: JsonValue, parsed: object) -> JsonValue:

@@ -63,7 +63,8 @@ async def note_fare(fare: Fare, copies: int = 1) -> str:
     return "noted"
 
 
-async def drop_note(fare: Fare) -> None: ...
+async def drop_note(fare: Fare) -> None:
+    BOOKS[fare.owner].remove(fare.currency)
 
 
 TOOLS = [
@@ -164,7 +165,7 @@ async def test_call_with_an_ignored_field_runs_and_keeps_its_value(
     assert bare == "noted"
 
 
-async def test_built_in_loop_tells_the_model_what_a_function_ignored(
+async def test_model_is_told_of_an_ignored_field_and_can_undo_and_repeat_the_call(
     client: Client, new_worker: NewWorker, task_queue: str
 ) -> None:
     owner = str(uuid.uuid4())
@@ -172,9 +173,12 @@ async def test_built_in_loop_tells_the_model_what_a_function_ignored(
 
     @activity.defn(name=MODEL_TURN_ACTIVITY)
     async def answer(params: ModelTurnInput) -> ModelTurnResult:
-        outputs.extend(json.loads(result.words) for turn in params.turns for result in turn.heard)
+        outputs[:] = [result.words for turn in params.turns for result in turn.heard]
         script = [
+            ("savepoint", {}),
             ("note_fare", {"fare": {"owner": owner, "curency": "usd"}}),
+            ("undo_to", {"savepoint": "savepoint-1"}),
+            ("note_fare", {"fare": {"owner": owner, "currency": "usd"}}),
             ("finish", {"summary": "", "success": True}),
         ]
         function, arguments = script[len(params.turns)]
@@ -184,6 +188,7 @@ async def test_built_in_loop_tells_the_model_what_a_function_ignored(
     order = RunAgentInput(goal="Note the fare", model="a:b", tools=["function.note_fare"])
     async with new_worker(workflows=[RunAgent], activities=[answer], max_cached_workflows=1):
         await client.execute_workflow(RunAgent.run, order, id=owner, task_queue=task_queue)
-    (output,) = outputs
+    output = json.loads(outputs[1])
+    assert BOOKS[owner] == ["usd"]
     assert output["value"] == "noted"
     assert "fare.curency" in output["rescind_warning"]

@@ -103,7 +103,7 @@ async def test_model_is_told_of_an_ignored_field_beside_any_value(agent, model, 
     if agent is AGENTS["pydantic-ai"]:
         values += [BinaryContent(PNG, media_type="image/png"), ToolReturn("saved", content="a remark")]
     request = await hand_back(values, agent, model, world, sagas, finish={"color": "red"})
-    assert request.count("finish.color") == len(values)
+    assert json.dumps(model.asked[1]["messages"]).count("finish.color") == len(values)
     assert PRIVATE not in request
 
 
