@@ -80,8 +80,8 @@ _POSTGRES_PACKAGES = ("psycopg", "psycopg2", "asyncpg")
 _POOLER_REFUSAL = re.compile(r"query_wait_timeout|no more connections|login has been failing|cannot connect")
 """PgBouncer uses the same SQLSTATE for a statement that it never passed on."""
 
-_GRPC_CODE = re.compile(r"(?:StatusCode\.|\(<Status\.)([A-Z_]+)")
-"""How grpcio, Temporal's client and grpclib name a status."""
+_GRPC_CODE = re.compile(r"(?:StatusCode\.|\(<Status\.|rpc error: code = )(\w+)")
+"""How grpcio, Temporal's client, grpclib and a service in Go name a status."""
 
 _STATUS_ATTRIBUTES = ("status_code", "status", "http_status")
 """Where clients keep an HTTP status. `code` is left out, because SMTP's 550 is a real decline."""
@@ -248,7 +248,7 @@ def _is_grpc_deadline(error: BaseException) -> bool:
     with suppress(Exception):  # a client's property may raise anything
         status = repr(getattr(error, "status", None))
     code = _GRPC_CODE.search(f"{status} {error_message(error)}")
-    return code is not None and code[1] == "DEADLINE_EXCEEDED"
+    return code is not None and code[1] in ("DEADLINE_EXCEEDED", "DeadlineExceeded")
 
 
 def _is_lost_commit(error: BaseException) -> bool:
@@ -297,10 +297,12 @@ def is_temporary_refusal(error: BaseException, evidence: Evidence) -> bool:
     A 500 or a 409 is none, because a provider may give that answer to every repeat of a call that worked.
     """
     statuses = find_statuses(error)
-    if statuses & {409, 500} or is_lost_response(error):
+    if statuses & {409, 500}:
         return False
-    is_declared = evidence.nothing_happened and evidence.try_again
-    return is_declared or bool(statuses & {429, 503}) or any(map(_is_unsent, _iter_chain(error)))
+    if evidence.nothing_happened:
+        return evidence.try_again
+    is_turned_away = bool(statuses & {429, 503}) or any(map(_is_unsent, _iter_chain(error)))
+    return is_turned_away and not is_lost_response(error)
 
 
 def is_inconclusive(error: BaseException | None, *, has_lookup: bool) -> bool:

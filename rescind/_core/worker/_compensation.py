@@ -19,6 +19,7 @@ from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import ExplicitUndoCall, ProvidedKey
 from rescind._core.adapters._declines import (
     carries_lost_response,
+    doubts_listing,
     find_statuses,
     is_denial,
     is_inconclusive,
@@ -194,7 +195,10 @@ def _proves_no_effect(tool: AnyTool, error: Exception) -> bool:
 
 def _has_unknown_outcome(tool: AnyTool, error: Exception) -> bool:
     """Return whether a compensation that raised may nevertheless have finished, as after a lost response."""
-    return not (classify_error(error, tool.proves).nothing_happened or _is_rejection(tool, error))
+    if _is_rejection(tool, error):
+        return False
+    is_cleared = classify_error(error, tool.proves).nothing_happened
+    return not is_cleared or doubts_listing(tool, error, is_catch_all=False)
 
 
 class UndoCalls:

@@ -136,6 +136,7 @@ def test_interruption_is_known_by_its_name_however_it_is_wrapped(names: str) -> 
         (ERRORS["grpc_deadline"](), True),
         (RPCError("Timeout expired", RPCStatusCode.DEADLINE_EXCEEDED, b""), True),
         (Exception("(<Status.DEADLINE_EXCEEDED: 4>, 'Deadline exceeded', None)"), True),
+        (ApplicationError("rpc error: code = DeadlineExceeded desc = context deadline exceeded"), True),
         (ERRORS["grpc_unknown"](), False),
         (Exception("StatusCode.UNKNOWN: Exception calling application: StatusCode.DEADLINE_EXCEEDED"), False),
         (Exception("DEADLINE_EXCEEDED: the booking has closed"), False),

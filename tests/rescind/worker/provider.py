@@ -47,6 +47,11 @@ def _wrap(cause: Exception, error_type: str | None = None) -> Exception:
     return error
 
 
+def _raise_from(error: Exception, cause: Exception) -> Exception:
+    error.__cause__ = cause
+    return error
+
+
 def _leave_open(cause: Exception) -> Exception:
     error = Unproven("a later request failed")
     error.__cause__ = cause
@@ -128,6 +133,9 @@ ERRORS = {
     "timeout": lambda: TimeoutError("listed in the retry policy"),
     "odd": lambda: ValueError("not declared"),
     "declined": lambda: PermissionError("listed in `rejected`"),
+    "database_down": lambda: _raise_from(
+        BlockingIOError("listed in `refused`"), psycopg.OperationalError("refused")
+    ),
     "throttled": lambda: BlockingIOError("listed in `refused`"),
     "reserved": lambda: ApplicationError("has a failure type of Rescind's", type="ContractBroken"),
     "exit": SystemExit,
