@@ -559,22 +559,24 @@ class Compensation:
         return await self._look_up()
 
     def _compute_wait(self) -> float:
+        """Return for how long "not found" proves nothing."""
+        return max(self._compute_request_wait(), self._compute_appearance_wait())
+
+    def _compute_request_wait(self) -> float:
         wait = _late_requests.compute_undo_wait(self._tool, self._admission)
-        if lags_since := self._find_start_of_lag():
-            elapsed = (activity.info().started_time - lags_since).total_seconds()
-            return max(wait, _late_requests.compute_default_wait(self._tool, elapsed))
+        # The provider may reject the undo of what it does not show yet.
+        if self._rejection and self._is_adapted and not self._stored.was_seen:
+            return max(wait, _late_requests.compute_lag(self._tool, activity.info().scheduled_time))
         return wait
 
-    def _find_start_of_lag(self) -> datetime | None:
-        """Return since when the provider may be hiding an effect that its lookup has never shown, if that matters."""
-        if not self._is_adapted or self._stored.was_seen:
-            return None
-        if self._rejection:  # the provider may reject the undo of what it does not show yet
-            return activity.info().scheduled_time
-        # Or it may accept that undo, and do nothing.
+    def _compute_appearance_wait(self) -> float:
+        """The provider may also accept the undo of what it does not show yet, and do nothing."""
         returned = self._stored.undo
-        may_appear = returned is not None and not (returned.was_seen or returned.was_blind)
-        return self._stored.returned_at if may_appear and not self._is_explicit else None
+        if returned is None or self._is_explicit:
+            return 0
+        if returned.was_seen or returned.was_blind:
+            return 0
+        return _late_requests.compute_lag(self._tool, self._stored.returned_at)
 
     def _build_wait(self, facts: UndoFacts) -> EffectRemains:
         # Either a request of the step or an earlier call of the compensation may still arrive.
@@ -693,15 +695,25 @@ class Compensation:
         """
         # A `Tool` is not looked up first, so its 400 may come from the refund that follows its cancellation.
         is_unchecked = facts.finding is Finding.NO_LOOKUP and find_statuses(error).isdisjoint((404, 410))
-        may_have_removed = facts.sees_effect or self._stored.was_seen_last or is_unchecked
-        if _is_final_answer(self._tool, error) and not may_have_removed:
+        if facts.sees_effect or self._stored.was_seen_last or is_unchecked:
+            await self._record_last_sighting(was_seen=False)
+        elif _is_final_answer(self._tool, error):
             return
-        was_already_gone = facts.is_gone and not facts.was_seen
-        if may_have_removed or not (was_already_gone and _proves_no_effect(self._tool, error)):
+        elif not (self._was_already_gone(facts) and _proves_no_effect(self._tool, error)):
             await self._record_last_sighting(was_seen=False)
         elif _is_rejection(self._tool, error):
-            # A 403 leaves no doubt about a later answer. But if this attempt closes the step, nobody has answered.
+            # A 403 can end this attempt like an answer, and must then alert. It is not stored, so that the next
+            # attempt can still believe "expired".
             self._stored = self._stored.model_copy(update={"was_seen_last": False})
+
+    def _was_already_gone(self, facts: UndoFacts) -> bool:
+        """Return whether the lookup has never seen the effect, although the provider's delay has passed.
+
+        Before that, the call's first request may have cancelled a booking that the lookup did not show yet.
+        """
+        lag = _late_requests.compute_lag(self._tool, self._stored.returned_at)
+        may_be_hidden = lag > 0 or facts.may_land
+        return facts.is_gone and not (facts.was_seen or may_be_hidden)
 
     async def _record_last_sighting(self, *, was_seen: bool | None) -> None:
         if self._tool.lookup and self._stored.was_seen_last is not was_seen:

@@ -10,6 +10,7 @@ import math
 from datetime import datetime
 
 from pydantic import JsonValue
+from temporalio import activity
 
 from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._sentences import WAIT_SUFFIX
@@ -48,6 +49,12 @@ def describe_return(tool: AnyTool, returned_at: datetime) -> dict[str, JsonValue
     may_lag = kind.lookup is not None and not kind.is_transactional
     facts: dict[str, JsonValue] = {"returned_at": returned_at.isoformat()}
     return facts if is_default and may_lag else {}
+
+
+def compute_lag(tool: AnyTool, since: datetime | None) -> float:
+    """Return for how long after this attempt's start the default delay lets a lookup miss an effect."""
+    elapsed = None if since is None else (activity.info().started_time - since).total_seconds()
+    return compute_default_wait(tool, elapsed)
 
 
 def get_repeat_delay(tool: AnyTool) -> float:
