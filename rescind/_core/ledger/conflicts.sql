@@ -158,7 +158,8 @@ begin
 end $$;
 
 -- Whether another saga compensated an ID while a step of this saga that returned it was running. That undo saw no
--- conflict, because the ID was not recorded yet.
+-- conflict, because the ID was not recorded yet. A declared ID is safe from an undo that had only a last look left,
+-- because `find_undone_effect` has made the step prove its effect.
 create or replace function has_lost_shared_effect(saga_id text) returns boolean language plpgsql as $$
 declare
     paths text[] := array(
@@ -176,6 +177,7 @@ begin
         select from effect as e, uses_since(saga_id, array[id_path(e.saga, e.digest, e.fingerprint)], e.first_turn) as other
         where e.saga = saga_id and e.state = 'applied' and used_paths(e) is distinct from e.resources
           and other.undo_try > 0 and other.conflict_saga is null
+          and (is_declared_id(e.fingerprint) and (other.facts ->> 'compensated_turn')::bigint < e.first_turn) is not true
           and other.restoration ->> 'grade' is distinct from 'nothing');
 end $$;
 
@@ -203,7 +205,10 @@ begin
     end if;
     foreach cleared in array '{t,f}'::boolean[] loop  -- an undone match bounds the search of the other uses
         loop  -- groups overlap in time, so the first match need not be the latest
-            select last_turn, case when known_state(step) = 'undone' then (step).saga end as saga into later
+            select last_turn, case
+                when known_state(step) = 'undone' then (step).saga
+                when (step).state = 'undoing' and (step).facts ? 'compensated_turn' then (step).saga
+            end as saga into later
             from uses_of_path(null, (used_paths(e))[cardinality(used_paths(e))], latest_turn, cleared)
             where (step).key <> effect_key and (step).fingerprint = wanted and is_same_effect(e, step)
               and (may_be_applied(step) or ((step).undo_try > 0 and (step).restoration ->> 'grade' <> 'nothing'))

@@ -203,6 +203,9 @@ begin
         become.state := 'undoing';
         become.conflict_saga := other_saga;
         become.facts := become.facts - 'is_unrepeated';  -- each attempt decides that again
+        if was.facts -> 'undo' is null then
+            become.facts := become.facts - 'compensated_turn';
+        end if;
         if isfinite(was.undo_landing) then  -- the previous attempt never reported, as when its worker was killed
             become := with_unknown_undo(become, was.undo_landing, '{"has_timed_out": true}');
             become := with_facts(become, '{"was_seen_last": false}');
@@ -251,6 +254,9 @@ declare
 begin
     if fact = 'undo' and fact_value = 'null' then  -- the compensation returned before the provider showed the effect
         become.facts := was.facts - 'undo';
+    elsif fact = 'compensated_turn' then
+        become := case when was.facts ? 'compensated_turn' then was
+            else with_facts(was, jsonb_build_object('compensated_turn', nextval('turn'))) end;
     end if;
     if fact = 'was_seen_last' and current_hold(was) is not null then  -- as if the hold had come just after the attempt
         become := was;

@@ -128,7 +128,8 @@ def decide(declared: Declared, facts: Facts) -> Action:
     minutes while the first attempt's own error recurs, or the provider refuses the call for now.
 
     If the lookup has never shown the effect, rule 12 also waits until the provider's delay has passed since the call
-    returned. If the effect then appears and stays, `undoes_remainder` gets one more compensation before rule 14.
+    returned. If an effect that is known to be the step's then appears and stays, `undoes_remainder` gets one more
+    compensation before rule 14.
 
     An overlapping call is the workflow's own call to the compensation that may have undone some of the step. It does
     not count with `undoes_remainder`. With `undo_if_unsure`, rule 9 applies only after an overlapping call.

@@ -6,7 +6,7 @@ record the decision in the ledger, and afterwards store the report.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager
 from datetime import timedelta
 from typing import TYPE_CHECKING
@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError
 
-from rescind._core.contract._errors import get_cause_message, raise_if_taken_over
+from rescind._core.contract._errors import get_cause_message, get_failure_type, raise_if_taken_over
 from rescind._core.contract._models import Restoration
-from rescind._core.protocol._payloads import UndoInput
+from rescind._core.protocol._payloads import EFFECT_REMAINS_FAILURE_TYPE, UndoInput
 from rescind._core.protocol._report import Record, sort_newest_first
 from rescind._core.protocol._states import CLEARED_STATES, RecordState
 from rescind._core.saga import _scheduling, _step
@@ -48,39 +48,60 @@ async def run_block(block: SagaBlock) -> AsyncGenerator[None]:
             await block.exit(error)  # seals after a commit, and calls `undo_in_reverse` after a failure
 
 
-async def undo_in_reverse(context: SagaContext, stack: Iterable[Record], *, whole: bool) -> None:
+async def undo_in_reverse(context: SagaContext, stack: Sequence[Record], *, whole: bool) -> None:
     """Undo the steps, last started first. `whole` is False if the saga stays open, as after a savepoint."""
     for record in sort_newest_first(stack):
         if record.state not in CLEARED_STATES:
             await undo_step(context, record, whole=whole)
+    await verify_postponed_steps(context, stack, whole=whole)
 
 
-async def undo_step(context: SagaContext, record: Record, *, whole: bool, allow_local: bool = True) -> None:
+async def verify_postponed_steps(context: SagaContext, stack: Sequence[Record], *, whole: bool) -> None:
+    """Finish each undo that only waits to see whether its effect appears late.
+
+    That wait comes last, because an earlier step may be an order that can be cancelled only for seconds.
+    """
+    for record in sort_newest_first(stack):
+        if record.state is RecordState.UNDOING and record.undoings:
+            await undo_step(context, record, whole=whole, allow_local=False, can_postpone=False)
+
+
+async def undo_step(
+    context: SagaContext, record: Record, *, whole: bool, allow_local: bool = True, can_postpone: bool = True
+) -> None:
     """Undo one step. If that fails, leave the step to an operator and return, so that the loop continues."""
 
     async def settle_and_compensate() -> None:
         if record.state is RecordState.INTENDED:  # the step may or may not have taken effect
             await _step.settle_step(context, record)
         if _step.needs_undo(record, whole=whole):
-            await _run_compensation(context, record, whole=whole, allow_local=allow_local)
+            await _run_compensation(
+                context, record, whole=whole, allow_local=allow_local, can_postpone=can_postpone
+            )
 
     await wait_shielded(lambda: not context.unrecorded_calls)  # one of them may overlap this undo
     try:
         await _step.run_on_step_queue(context, record, settle_and_compensate)
     except ActivityError as error:  # the retries are exhausted, or another attempt could not succeed
         raise_if_taken_over(error)
+        if can_postpone and get_failure_type(error) == EFFECT_REMAINS_FAILURE_TYPE:
+            return
         state = RecordState.IN_DOUBT if record.state is RecordState.INTENDED else RecordState.STUCK
         context.set_state(record, state, error=get_cause_message(error))
     _step.log_undo_result(record)
 
 
-async def _run_compensation(context: SagaContext, record: Record, *, whole: bool, allow_local: bool) -> None:
+async def _run_compensation(
+    context: SagaContext, record: Record, *, whole: bool, allow_local: bool, can_postpone: bool
+) -> None:
     undo, reason = record.reversal, None if whole else context.partial_reason
     params = UndoInput(
         **context.make_step_ref(record).model_dump(),
         whole=whole,
         why=reason,
         was_delivered=None if whole else context.was_delivered(record),
+        # A workflow that has taken the saga over may be undoing a pivot, for which the earlier steps must wait.
+        can_postpone=can_postpone and context.epoch == 0,
     )
     if undo is None or undo.compensate is None:
         await _step.mark_not_undoable(context, record, params)

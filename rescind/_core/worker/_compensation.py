@@ -64,7 +64,12 @@ from rescind._core.worker._isolation import format_conflict
 from rescind._core.worker._key_use import KeyDoubt
 from rescind._core.worker._lookup import NO_SIGHTING, Sighting
 from rescind._core.worker._outages import wait_for_lookup
-from rescind._core.worker._reused_names import describe_new_name, fetch_conflict, list_replaced_steps
+from rescind._core.worker._reused_names import (
+    describe_new_name,
+    fetch_conflict,
+    has_generated_id,
+    list_replaced_steps,
+)
 from rescind._core.worker._runtime import WorkerRuntime, with_fault_injection
 from rescind._core.worker._step_notices import (
     report_overruled_lookup,
@@ -120,11 +125,15 @@ _REPLACED_MESSAGE = (
 
 
 class EffectRemains(Exception):
-    """The lookup does not confirm the undo yet, and is to be repeated after `delay`."""
+    """The lookup does not confirm the undo yet, and is to be repeated after `delay`.
 
-    def __init__(self, message: str, delay: timedelta) -> None:
+    If that `can_be_postponed`, the rollback may undo its other steps first.
+    """
+
+    def __init__(self, message: str, delay: timedelta, *, can_be_postponed: bool = False) -> None:
         super().__init__(message)
         self.delay = delay
+        self.can_be_postponed = can_be_postponed
 
 
 class UndoBlocked(Exception):
@@ -373,7 +382,7 @@ class Compensation:
                         sighting.error and error_if_serializable(sighting.error)
                     )
                 case Action.WAIT:
-                    raise self._build_wait(facts)
+                    await self._wait(facts)
                 case Action.RETRY:
                     message = f"the compensation was not called, because {sighting.reason}"
                     raise RuntimeError(message) from sighting.error
@@ -381,7 +390,7 @@ class Compensation:
                     await self._escalate(sighting, facts)
 
     async def _escalate(self, sighting: Sighting, facts: UndoFacts) -> NoReturn:
-        if can_start_over(facts):
+        if can_start_over(facts) and self._can_tell_own_effect(facts, sighting):
             await self._start_over(facts)
         await self._record_last_sighting(was_seen=facts.is_found or self._stored.was_seen_last)
         raise self._build_escalation(sighting, facts)
@@ -483,9 +492,17 @@ class Compensation:
             reason=sighting.reason,
         )
 
+    def _can_tell_own_effect(self, facts: UndoFacts, sighting: Sighting) -> bool:
+        """Return whether the lookup finds the effect by key or generated ID. Anybody can take a name again."""
+        if facts.before is None:
+            return True
+        finds_result = isinstance(sighting.result, Applied) and sighting.result.result == self._receipt.result
+        finds_id = facts.has_effect_id and facts.identity == facts.own_identity
+        return (finds_result or finds_id) and has_generated_id(self._tool, self._receipt)
+
     async def _add_twin(self, facts: UndoFacts, sighting: Sighting) -> UndoFacts:
-        """Add whether an effect that appeared late may be another saga's, unless the lookup searches by key."""
-        if not (has_appeared_late(facts) and facts.before and isinstance(sighting.result, Applied)):
+        """Add whether another saga accounts for an effect that has appeared late under the step's name."""
+        if not has_appeared_late(facts) or self._can_tell_own_effect(facts, sighting):
             return facts
         ledger, params = self._calls.runtime.ledger, self._calls.params
         try:
@@ -495,10 +512,7 @@ class Compensation:
             raise _build_ledger_wait(error) from error
         # Without `acts_on`, two steps conflict only if they share an effect.
         is_shared = conflict is not None and not self._tool.acts_on
-        own = self._receipt.result.value
-        is_unique = all(isinstance(other, dict) and other.get("value") != own for other in equal_calls)
-        finds_own_result = is_unique and sighting.result.result.value == own
-        return replace(facts, has_twin=is_shared or (bool(equal_calls) and not finds_own_result))
+        return replace(facts, has_twin=is_shared or bool(equal_calls))
 
     async def _start_over(self, facts: UndoFacts) -> NoReturn:
         """Withdraw the compensation's return, because it came before the provider showed the effect.
@@ -578,13 +592,17 @@ class Compensation:
             return 0
         return _late_requests.compute_lag(self._tool, self._stored.returned_at)
 
-    def _build_wait(self, facts: UndoFacts) -> EffectRemains:
+    async def _wait(self, facts: UndoFacts) -> NoReturn:
         # Either a request of the step or an earlier call of the compensation may still arrive.
         waits = [wait for wait in (self._compute_wait(), compute_repeat_wait(facts)) if wait > 0]
         seconds = min(waits, default=0) - (time.monotonic() - self._admitted_at)
         seconds = max(seconds, TIMINGS.min_verify_poll_seconds)
         message = f"the undo is not confirmed yet, because {_late_requests.describe_wait(seconds)}"
-        return EffectRemains(message, timedelta(seconds=seconds))
+        # If only a last look remains, it holds up neither the earlier steps nor a saga that takes the same name.
+        is_last_look = self._compute_appearance_wait() > 0 and self._compute_request_wait() <= 0
+        if is_last_look:
+            await self._calls.record_fact("compensated_turn", value=True)
+        raise EffectRemains(message, timedelta(seconds=seconds), can_be_postponed=is_last_look)
 
     @property
     def _is_verified(self) -> bool:

@@ -86,6 +86,11 @@ async def fetch_conflict(ledger: Ledger, key: str, new_name: JsonValue) -> str |
     return saga
 
 
+def has_generated_id(tool: AnyTool, receipt: Receipt[Any, Any]) -> bool:
+    """Return whether the call returned an ID that a second effect under the same name would not have."""
+    return not _declares_name(tool, receipt) if tool.effect_id else bool(_list_generated_ids(tool, receipt))
+
+
 def _is_keyless(found: Baseline) -> bool:
     return found.is_keyed is False and not found.has_read_key
 

@@ -24,6 +24,7 @@ from rescind._core.own_undo._explicit_undo import ExplicitUndoCalls
 from rescind._core.own_undo._opposite_steps import find_overlap_facts
 from rescind._core.protocol._keys import make_effect_key
 from rescind._core.protocol._payloads import (
+    EFFECT_REMAINS_FAILURE_TYPE,
     ExplicitUndoResult,
     FailedAttempt,
     FailedUndo,
@@ -173,7 +174,11 @@ class _UndoAttempt:
             )
             details = FailedAttempt(state=RecordState.UNDOING)
             raise ApplicationError(
-                str(error), details, type="EffectRemains", next_retry_delay=error.delay
+                str(error),
+                details,
+                type=EFFECT_REMAINS_FAILURE_TYPE,
+                non_retryable=error.can_be_postponed and self.params.can_postpone,
+                next_retry_delay=error.delay,
             ) from error.__cause__
         except UndoBlocked as error:
             await self._mark_stuck_without_call(admission, truncated_message(error), error)

@@ -109,6 +109,21 @@ async def test_step_is_undone_where_it_ran_or_escalated(in_workflow, before, ans
     await in_workflow(check)
 
 
+@pytest.mark.parametrize(("last_answer", "state"), [(UNDONE, "undone"), (fail("Stuck"), "stuck")])
+async def test_wait_for_a_late_effect_follows_the_earlier_steps(in_workflow, last_answer, state):
+    async def check():
+        earlier = make_record("applied")
+        later = make_record("applied")
+        later.step, later.seq = "later#1", (9,)
+        replies = Replies(fail("EffectRemains"), UNDONE, last_answer)
+        await replies.run(undo_in_reverse(make_context(earlier, later), [earlier, later], whole=True))
+        calls = [(call.args[0].step, call.args[0].can_postpone) for call in replies.calls]
+        assert calls == [("later#1", True), (earlier.step, True), ("later#1", False)]
+        assert (earlier.state, later.state) == ("undone", state)
+
+    await in_workflow(check)
+
+
 async def test_step_keeps_the_temporal_options_of_its_call(in_workflow):
     """The timeouts also cover the ledger, which counts the attempts."""
     kept = {"activity_id": "own", "task_queue": "bank", "summary": "s", "priority": Priority(1)}
