@@ -10,7 +10,6 @@ import pytest
 _LOST_WRITES = "backup.md#what-cannot-be-recovered"
 _UNSEEN_EFFECTS = "guarantees.md#effects-that-a-lookup-cannot-see"
 _SEVERAL_WRITES = "guarantees.md#activities-with-several-writes"
-_EARLIER_EFFECTS = "guarantees.md#effects-that-may-have-existed-before"
 _TOOL_LIMITS = "ready-made-tools.md#limits-to-know-first"
 
 
@@ -34,8 +33,6 @@ class Exemption(Enum):
     FORGOTTEN_EFFECT = "a forgotten key closes a stuck undo", _UNSEEN_EFFECTS
     HALF_ADOPTED = "half of a call's work passes for a lost response", _SEVERAL_WRITES
     HIDDEN_WRITE = "a classifier hides a call's first write", _SEVERAL_WRITES
-    LOST_BASELINE = "an undo needs an operator after a restore", _EARLIER_EFFECTS
-    CHANGED_BASELINE = "an effect that appeared between attempts needs an operator", _EARLIER_EFFECTS
 
     SECOND_NOTICE = "a second notice names more calls", "rules.md#when-a-check-is-requested"
     ANSWERED_ALERT = "an alert crosses an operator's decision", "runbook.md#an-undo-that-was-not-repeated"

@@ -1,4 +1,4 @@
-"""Search the lives of one step, replay one of them, or record them for 0.8.0."""
+"""Search the lives of one step, replay one of them, or record them for 0.9.0."""
 
 # ruff: noqa: T201  (this is a command)
 
@@ -29,7 +29,7 @@ def _parse_arguments() -> argparse.Namespace:
         "--depth", type=int, help="The most disturbances. By default one, or two if recommended."
     )
     run.add_argument("--output", type=Path, default=Path("build/lives.jsonl"))
-    record = commands.add_parser("record", help="Search on 0.8.0, and replace its recorded endings.")
+    record = commands.add_parser("record", help="Search on 0.9.0, and replace its recorded endings.")
     replay = commands.add_parser("replay", help="Print the trace of one life.")
     replay.add_argument("life", nargs="+", help="Its name in a report.")
     report = commands.add_parser("report", help="Print one report for the output of several runs.")
@@ -92,7 +92,7 @@ async def _replay(name: str, library: Path | None) -> None:
             life = await explorer.replay(Shape(*shape.split("/")), entries, trace)
         finally:
             print("\n".join(trace))
-    print(f"\nThis run: {life.ending}\n0.8.0: {life.twin}\nA plain saga: {life.plain_books}")
+    print(f"\nThis run: {life.ending}\n0.9.0: {life.twin}\nA plain saga: {life.plain_books}")
     print(f"Violations: {'; '.join(list_violations(life)) or 'none'}")
 
 

@@ -1,4 +1,4 @@
-"""Judges a life by the provider's books and the alerts, against a plain saga and against 0.8.0."""
+"""Judges a life by the provider's books and the alerts, against a plain saga and against 0.9.0."""
 
 from collections.abc import Iterator
 from itertools import dropwhile
@@ -43,7 +43,7 @@ def _check_books(life: Life) -> Iterator[str]:
         return
     was_sound = life.twin and life.twin.books != "unfinished" and not is_silently_wrong(life.twin)
     if was_sound and not _is_excused(life):
-        yield f"silently wrong where 0.8.0 was not: {books}"
+        yield f"silently wrong where 0.9.0 was not: {books}"
 
 
 def _check_alerts(life: Life) -> Iterator[str]:
@@ -66,12 +66,14 @@ def _compare_with_twin(life: Life) -> Iterator[str]:
     ending, twin = life.ending, life.twin
     if twin is None:
         if ending.disturbances <= get_depth(life.declaration, life.shape):
-            yield "the life is not recorded for 0.8.0"
+            yield "the life is not recorded for 0.9.0"
     elif twin.books == "right":
         if ending.books != "right":
-            yield f"the books were right on 0.8.0: {ending.books}"
-        elif ending.result != twin.result and not _may_change_result(life):
-            yield f"the workflow's result was {twin.result} on 0.8.0: {ending.result}"
+            yield f"the books were right on 0.9.0: {ending.books}"
+        elif ending.result not in (twin.result, twin.result.replace("incomplete", "undone")):
+            yield f"the workflow's result was {twin.result} on 0.9.0: {ending.result}"
+        elif life.is_recorded and ending.alerts and not twin.alerts:
+            yield f"the life was quiet on 0.9.0: {ending.alerts[0]}"
 
 
 def _is_adopted_unchecked(life: Life) -> bool:
@@ -96,18 +98,6 @@ def _must_adopt_quietly(life: Life) -> bool:
     calls = life.list_events("call")
     has_errors = "error" in calls or sum(answer in ("500", "503") for answer in calls) > 1
     return not (_is_adopted_unchecked(life) and (has_errors or _has_overruled_error(life)))
-
-
-def _may_change_result(life: Life) -> bool:
-    """A rollback may need an operator less often than before, and more often only if it lacks a baseline."""
-    before, now = life.twin.result, life.ending.result
-    if now == before.replace("incomplete", "undone"):
-        return True
-    if now != before.replace("undone", "incomplete") or life.declaration.lookup != "args":
-        return False
-    if life.declaration.is_idempotent and "ledger#1:restored" in life.script:
-        return Exemption.LOST_BASELINE.excuse(life.name)
-    return _has_hidden_write(life) and Exemption.CHANGED_BASELINE.excuse(life.name)
 
 
 def _is_excused(life: Life) -> bool:

@@ -37,8 +37,8 @@ class Life(NamedTuple):
         events: What happened outside Rescind, such as `call:timeout`, `find:nothing` and `operator:retry`.
         ending: How the life ended.
         plain_books: The books of a plain saga under the same script.
-        twin: How 0.8.0 ends under that script, or None if the recording does not say.
-        is_recorded: 0.8.0 reached every entry of the script.
+        twin: How 0.9.0 ends under that script, or None if the recording does not say.
+        is_recorded: 0.9.0 reached every entry of the script.
     """
 
     declaration: Declaration

@@ -1,4 +1,4 @@
-"""How every life ended on 0.8.0. Each declaration has a file of JSON lines in `recorded/`, which `xzcat` shows.
+"""How every life ended on 0.9.0. Each declaration has a file of JSON lines in `recorded/`, which `xzcat` shows.
 
 Two versions can differ in their attempts and alerts, and so in their scripts. They are therefore compared in both
 directions: every recorded script runs on the current code, and every current script has a twin in the recording.
@@ -14,7 +14,7 @@ from typing import Self
 from tests.rescind.worker.search.declarations import Declaration, Shape
 from tests.rescind.worker.search.life import Ending, Life
 
-RELEASE_ARCHIVE = Path(__file__).parents[3] / "compat" / "released" / "rescind-0.8.0.zip"
+RELEASE_ARCHIVE = Path(__file__).parents[3] / "compat" / "released" / "rescind-0.9.0.zip"
 
 
 def get_recording_path(declaration: Declaration) -> Path:

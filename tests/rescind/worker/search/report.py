@@ -7,7 +7,7 @@ from tests.rescind.worker.search.judge import is_silently_wrong, list_violations
 from tests.rescind.worker.search.life import Life
 from tests.support.exemptions import count_exemptions
 
-_QUIET = "right and quiet on 0.8.0"
+_QUIET = "right and quiet on 0.9.0"
 
 
 class Report:
@@ -29,10 +29,10 @@ class Report:
 
     def _add(self, life: Life) -> None:
         is_wrong = is_silently_wrong(life.ending)
-        # Each life of 0.8.0 counts once, however many new choices follow it.
+        # Each life of 0.9.0 counts once, however many new choices follow it.
         was_quiet = life.is_recorded and life.twin.books == "right" and not life.twin.alerts
         self.counts["lives"] += 1
-        self.counts["recorded for 0.8.0"] += life.is_recorded
+        self.counts["recorded for 0.9.0"] += life.is_recorded
         self.counts[_QUIET] += was_quiet
         self.counts["wrong as a plain saga"] += life.plain_books not in ("right", "unfinished")
         self.counts["silently wrong"] += is_wrong

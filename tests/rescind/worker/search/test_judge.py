@@ -13,7 +13,7 @@ _PAYMENT = "keys/key/keyed first/one/http"
 
 
 def _build_life(events: str = "", name: str = _PAYMENT, *, twin: Ending | None = None, **changes) -> Life:
-    """A plain saga is right, and by default 0.8.0 ends the same way."""
+    """A plain saga is right, and by default 0.9.0 ends the same way."""
     declared, shape, *script = name.split()
     declaration, ending = Declaration.parse(declared), _RIGHT._replace(**changes)
     return Life(
@@ -70,17 +70,14 @@ def test_alert_excuses_only_the_mistake_that_it_names() -> None:
     assert list_violations(_build_life(books="refund missing", alerts=["unguarded-repeat", "failed"]))
 
 
-@pytest.mark.parametrize(
-    ("name", "is_accepted"),
-    [
-        ("named/args/remainder one/one/http ledger#1:restored", True),
-        ("nokeys/args/remainder one/one/http ledger#1:restored", False),
-        ("keys/key/keyed one/one/http ledger#1:restored", False),
-        ("named/args/remainder one/one/http create#1:429", False),
-    ],
-)
-def test_rollback_may_newly_need_an_operator_only_without_a_baseline(name: str, is_accepted: bool) -> None:
-    assert (list_violations(_build_life(name=name, result="incomplete", twin=_RIGHT)) == []) is is_accepted
+def test_rollback_may_need_an_operator_less_often_but_not_more_often() -> None:
+    assert list_violations(_build_life(result="incomplete", twin=_RIGHT))
+    assert not list_violations(_build_life(twin=_RIGHT._replace(result="incomplete")))
+
+
+def test_life_that_was_right_and_quiet_must_not_alert() -> None:
+    assert list_violations(_build_life(alerts=["unrepeated-undo"], twin=_RIGHT))
+    assert not list_violations(_build_life(alerts=["unrepeated-undo"]))
 
 
 def test_alert_does_not_excuse_books_that_were_right() -> None:

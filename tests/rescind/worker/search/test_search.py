@@ -1,4 +1,4 @@
-"""No life of a step is worse than that of a plain saga, or than it was on 0.8.0."""
+"""No life of a step is worse than that of a plain saga, or than it was on 0.9.0."""
 
 import subprocess
 import sys
@@ -68,10 +68,16 @@ def test_whole_search_breaks_no_rule(part: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.release
-def test_released_version_ends_as_recorded_and_shows_its_known_faults(tmp_path: Path) -> None:
+def test_released_version_ends_as_recorded(tmp_path: Path) -> None:
     lives = _search(tmp_path, "--library", RELEASE_ARCHIVE, "--depth", "1", *_SAMPLE)
     changed = [life.name for life in lives if not life.is_recorded or life.ending != life.twin]
     assert not changed, f"The search has changed. Run: python -m {__package__} record"
+
+
+@pytest.mark.release
+def test_search_finds_the_known_faults_of_an_earlier_release(tmp_path: Path) -> None:
+    archive = RELEASE_ARCHIVE.with_name("rescind-0.8.0.zip")
+    lives = _search(tmp_path, "--library", archive, "--depth", "1", *_SAMPLE)
     assert Report(lives).violations.keys() >= {
         "silently wrong where a plain saga is right: half committed",
         "silently wrong where a plain saga is right: effect remains",
