@@ -158,8 +158,8 @@ begin
 end $$;
 
 -- Whether another saga compensated an ID while a step of this saga that returned it was running. That undo saw no
--- conflict, because the ID was not recorded yet. A declared ID is safe from an undo that had only a last look left,
--- because `find_undone_effect` has made the step prove its effect.
+-- conflict, because the ID was not recorded yet. An undo that had only a last look left does not count, because
+-- `find_undone_effect` has made the step prove its effect.
 create or replace function has_lost_shared_effect(saga_id text) returns boolean language plpgsql as $$
 declare
     paths text[] := array(
@@ -177,7 +177,7 @@ begin
         select from effect as e, uses_since(saga_id, array[id_path(e.saga, e.digest, e.fingerprint)], e.first_turn) as other
         where e.saga = saga_id and e.state = 'applied' and used_paths(e) is distinct from e.resources
           and other.undo_try > 0 and other.conflict_saga is null
-          and (is_declared_id(e.fingerprint) and (other.facts ->> 'compensated_turn')::bigint < e.first_turn) is not true
+          and ((other.facts ->> 'compensated_turn')::bigint < e.first_turn) is not true
           and other.restoration ->> 'grade' is distinct from 'nothing');
 end $$;
 
@@ -201,7 +201,13 @@ begin
     e.fingerprint := wanted;
     -- The path of a detected ID can be a resource with a long history, in which a new ID would be sought in vain.
     if not is_declared_id(wanted) and not exists (select from undone_equal_calls(e)) then
-        return '{"saga": null}';
+        if not exists (  -- a step that is being undone has the highest turn
+            select from resource_use
+            where e.resources is null and path = id_path(e.saga, e.digest, wanted) and is_cleared = false and not is_covered
+              and last_turn = 9223372036854775807)
+        then
+            return '{"saga": null}';
+        end if;
     end if;
     foreach cleared in array '{t,f}'::boolean[] loop  -- an undone match bounds the search of the other uses
         loop  -- groups overlap in time, so the first match need not be the latest

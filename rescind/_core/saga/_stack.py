@@ -8,15 +8,16 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
+from temporalio import workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError
 
 from rescind._core.contract._errors import get_cause_message, get_failure_type, raise_if_taken_over
 from rescind._core.contract._models import Restoration
-from rescind._core.protocol._payloads import EFFECT_REMAINS_FAILURE_TYPE, UndoInput
+from rescind._core.protocol._payloads import EFFECT_REMAINS_FAILURE_TYPE, LateLook, UndoInput
 from rescind._core.protocol._report import Record, sort_newest_first
 from rescind._core.protocol._states import CLEARED_STATES, RecordState
 from rescind._core.saga import _scheduling, _step
@@ -61,13 +62,20 @@ async def verify_postponed_steps(context: SagaContext, stack: Sequence[Record], 
 
     That wait comes last, because an earlier step may be an order that can be cancelled only for seconds.
     """
-    for record in sort_newest_first(stack):
-        if record.state is RecordState.UNDOING and record.undoings:
-            await undo_step(context, record, whole=whole, allow_local=False, can_postpone=False)
+    compensated = sort_newest_first(record for record in stack if record.undoings)
+    for record in compensated:
+        if record.state is RecordState.UNDOING:
+            late_look = LateLook.WAIT if record is compensated[-1] else LateLook.AFTER_EARLIER_STEPS
+            await undo_step(context, record, whole=whole, allow_local=False, late_look=late_look)
 
 
 async def undo_step(
-    context: SagaContext, record: Record, *, whole: bool, allow_local: bool = True, can_postpone: bool = True
+    context: SagaContext,
+    record: Record,
+    *,
+    whole: bool,
+    allow_local: bool = True,
+    late_look: LateLook = LateLook.POSTPONE,
 ) -> None:
     """Undo one step. If that fails, leave the step to an operator and return, so that the loop continues."""
 
@@ -76,7 +84,7 @@ async def undo_step(
             await _step.settle_step(context, record)
         if _step.needs_undo(record, whole=whole):
             await _run_compensation(
-                context, record, whole=whole, allow_local=allow_local, can_postpone=can_postpone
+                context, record, whole=whole, allow_local=allow_local, late_look=late_look
             )
 
     await wait_shielded(lambda: not context.unrecorded_calls)  # one of them may overlap this undo
@@ -84,7 +92,7 @@ async def undo_step(
         await _step.run_on_step_queue(context, record, settle_and_compensate)
     except ActivityError as error:  # the retries are exhausted, or another attempt could not succeed
         raise_if_taken_over(error)
-        if can_postpone and get_failure_type(error) == EFFECT_REMAINS_FAILURE_TYPE:
+        if late_look is LateLook.POSTPONE and get_failure_type(error) == EFFECT_REMAINS_FAILURE_TYPE:
             return
         state = RecordState.IN_DOUBT if record.state is RecordState.INTENDED else RecordState.STUCK
         context.set_state(record, state, error=get_cause_message(error))
@@ -92,7 +100,7 @@ async def undo_step(
 
 
 async def _run_compensation(
-    context: SagaContext, record: Record, *, whole: bool, allow_local: bool, can_postpone: bool
+    context: SagaContext, record: Record, *, whole: bool, allow_local: bool, late_look: LateLook
 ) -> None:
     undo, reason = record.reversal, None if whole else context.partial_reason
     params = UndoInput(
@@ -100,8 +108,8 @@ async def _run_compensation(
         whole=whole,
         why=reason,
         was_delivered=None if whole else context.was_delivered(record),
-        # A workflow that has taken the saga over may be undoing a pivot, for which the earlier steps must wait.
-        can_postpone=can_postpone and context.epoch == 0,
+        late_look=late_look,
+        run_ends_at=_find_run_end(),
     )
     if undo is None or undo.compensate is None:
         await _step.mark_not_undoable(context, record, params)
@@ -132,3 +140,9 @@ async def _run_compensation(
     if reason:  # the ledger has it now, so later compensations need not repeat it in the history
         context.partial_reason = record.step
     context.set_state(record, RecordState.UNDONE)
+
+
+def _find_run_end() -> datetime | None:
+    info = workflow.info()
+    timeout = info.run_timeout or info.execution_timeout
+    return info.workflow_start_time + timeout if timeout else None

@@ -36,6 +36,7 @@ from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._results import UndoGo
 from rescind._core.protocol._evidence import Action, Finding
 from rescind._core.protocol._payloads import (
+    LateLook,
     ReturnedCompensation,
     StepFacts,
     UndoInput,
@@ -86,6 +87,9 @@ from rescind.evidence._exception_utils import iter_leaf_errors
 _LEDGER_WRITE_RESERVE = timedelta(seconds=1)
 """Time that follow-up calls in an attempt leave for recording the outcome."""
 
+_RUN_END_RESERVE = timedelta(seconds=10)
+"""Time that the wait for a late effect leaves for a workflow to end before its timeout."""
+
 _MIN_CALL_TIMEOUT = timedelta(milliseconds=100)
 
 _RESOLVE_ADVICE = "Check the provider, undo by hand what the step left, and run `rescind resolve`"
@@ -127,13 +131,13 @@ _REPLACED_MESSAGE = (
 class EffectRemains(Exception):
     """The lookup does not confirm the undo yet, and is to be repeated after `delay`.
 
-    If that `can_be_postponed`, the rollback may undo its other steps first.
+    If that `is_postponed`, the rollback undoes its other steps first.
     """
 
-    def __init__(self, message: str, delay: timedelta, *, can_be_postponed: bool = False) -> None:
+    def __init__(self, message: str, delay: timedelta, *, is_postponed: bool = False) -> None:
         super().__init__(message)
         self.delay = delay
-        self.can_be_postponed = can_be_postponed
+        self.is_postponed = is_postponed
 
 
 class UndoBlocked(Exception):
@@ -501,8 +505,8 @@ class Compensation:
         return (finds_result or finds_id) and has_generated_id(self._tool, self._receipt)
 
     async def _add_twin(self, facts: UndoFacts, sighting: Sighting) -> UndoFacts:
-        """Add whether another saga accounts for an effect that has appeared late under the step's name."""
-        if not has_appeared_late(facts) or self._can_tell_own_effect(facts, sighting):
+        """Add whether another saga accounts for an effect that a lookup by arguments has found late."""
+        if facts.before is None or not has_appeared_late(facts):
             return facts
         ledger, params = self._calls.runtime.ledger, self._calls.params
         try:
@@ -512,7 +516,8 @@ class Compensation:
             raise _build_ledger_wait(error) from error
         # Without `acts_on`, two steps conflict only if they share an effect.
         is_shared = conflict is not None and not self._tool.acts_on
-        return replace(facts, has_twin=is_shared or bool(equal_calls))
+        may_be_theirs = bool(equal_calls) and not self._can_tell_own_effect(facts, sighting)
+        return replace(facts, has_twin=is_shared or may_be_theirs)
 
     async def _start_over(self, facts: UndoFacts) -> NoReturn:
         """Withdraw the compensation's return, because it came before the provider showed the effect.
@@ -590,19 +595,27 @@ class Compensation:
             return 0
         if returned.was_seen or returned.was_blind:
             return 0
-        return _late_requests.compute_lag(self._tool, self._stored.returned_at)
+        lag = _late_requests.compute_lag(self._tool, self._stored.returned_at)
+        if ends_at := self._calls.params.run_ends_at:
+            return min(lag, (ends_at - _RUN_END_RESERVE - activity.info().started_time).total_seconds())
+        return lag
 
     async def _wait(self, facts: UndoFacts) -> NoReturn:
         # Either a request of the step or an earlier call of the compensation may still arrive.
         waits = [wait for wait in (self._compute_wait(), compute_repeat_wait(facts)) if wait > 0]
         seconds = min(waits, default=0) - (time.monotonic() - self._admitted_at)
         seconds = max(seconds, TIMINGS.min_verify_poll_seconds)
-        message = f"the undo is not confirmed yet, because {_late_requests.describe_wait(seconds)}"
-        # If only a last look remains, it holds up neither the earlier steps nor a saga that takes the same name.
         is_last_look = self._compute_appearance_wait() > 0 and self._compute_request_wait() <= 0
-        if is_last_look:
-            await self._calls.record_fact("compensated_turn", value=True)
-        raise EffectRemains(message, timedelta(seconds=seconds), can_be_postponed=is_last_look)
+        if not is_last_look:
+            message = f"the undo is not confirmed yet, because {_late_requests.describe_wait(seconds)}"
+            raise EffectRemains(message, timedelta(seconds=seconds))
+        # A last look holds up neither a saga that takes the same name nor the earlier steps. But an operator may be
+        # undoing a pivot, for which those steps must wait.
+        await self._calls.record_fact("compensated_turn", value=True)
+        is_requested = self._calls.reason is not None and self._calls.reason.kind == "requested"
+        is_postponed = self._calls.params.late_look is LateLook.POSTPONE and not is_requested
+        message = f"the undo is not confirmed yet, because {_late_requests.describe_lag(seconds)}"
+        raise EffectRemains(message, timedelta(seconds=seconds), is_postponed=is_postponed)
 
     @property
     def _is_verified(self) -> bool:
@@ -620,6 +633,8 @@ class Compensation:
             if not self._is_verified:
                 return NO_SIGHTING
             sighting = await self._calls.look_up(self._receipt.call, share=1)
+            if self._calls.params.late_look is LateLook.AFTER_EARLIER_STEPS:
+                sighting = await self._excuse_failed_lookup(sighting)
             return (
                 replace(sighting, before=Baseline(lookup="absent"))
                 if self._stored.undo.was_recreated
@@ -633,6 +648,19 @@ class Compensation:
         if not (self._is_adapted or (looks_first and tool.lookup)):
             return NO_SIGHTING
         return await self._calls.look_up(self._receipt.call, share=1 if params.look_first else 0.5)
+
+    async def _excuse_failed_lookup(self, sighting: Sighting) -> Sighting:
+        """Do without a postponed look that keeps failing, unless the effect has appeared.
+
+        The lookup found nothing right after the compensation. It may now get a 404 because the project is gone.
+        """
+        if isinstance(sighting.result, Applied) and not self._stored.was_seen:
+            await self._calls.record_fact("was_seen", value=True)
+        overdue = -_late_requests.compute_lag(self._tool, self._stored.returned_at)
+        is_worth_repeating = 0 <= overdue < TIMINGS.brief_lookup_retry_seconds
+        if sighting.error is None or self._stored.was_seen or is_worth_repeating:
+            return sighting
+        return replace(sighting, finding=Finding.INCONCLUSIVE, error=None)
 
     @functools.cached_property
     def _own_identity(self) -> str | None:

@@ -68,3 +68,8 @@ def get_repeat_delay(tool: AnyTool) -> float:
 def describe_wait(seconds: float) -> str:
     """Explain why "not found" is not trusted yet."""
     return f"a request of the step may still take effect for up to {math.ceil(seconds)}{WAIT_SUFFIX}"
+
+
+def describe_lag(seconds: float) -> str:
+    """Explain why an effect that was never seen is still looked for."""
+    return f"the lookup has never found the effect, which may still show for up to {math.ceil(seconds)}{WAIT_SUFFIX}"

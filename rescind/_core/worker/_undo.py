@@ -177,7 +177,7 @@ class _UndoAttempt:
                 str(error),
                 details,
                 type=EFFECT_REMAINS_FAILURE_TYPE,
-                non_retryable=error.can_be_postponed and self.params.can_postpone,
+                non_retryable=error.is_postponed,
                 next_retry_delay=error.delay,
             ) from error.__cause__
         except UndoBlocked as error:

@@ -117,8 +117,12 @@ async def test_wait_for_a_late_effect_follows_the_earlier_steps(in_workflow, las
         later.step, later.seq = "later#1", (9,)
         replies = Replies(fail("EffectRemains"), UNDONE, last_answer)
         await replies.run(undo_in_reverse(make_context(earlier, later), [earlier, later], whole=True))
-        calls = [(call.args[0].step, call.args[0].can_postpone) for call in replies.calls]
-        assert calls == [("later#1", True), (earlier.step, True), ("later#1", False)]
+        calls = [(call.args[0].step, call.args[0].late_look) for call in replies.calls]
+        assert calls == [
+            ("later#1", "postpone"),
+            (earlier.step, "postpone"),
+            ("later#1", "after_earlier_steps"),
+        ]
         assert (earlier.state, later.state) == ("undone", state)
 
     await in_workflow(check)

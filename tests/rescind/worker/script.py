@@ -253,7 +253,9 @@ class WorkerScript(Script):
         function = create_generic_settle_activity(self.runtime.with_catalogue(Catalogue([self.declared])))
         return await self._start(function, self._build_input(SettleInput, fields), calls)
 
-    async def compensate(self, *calls: str, **fields: Any) -> Any:
+    async def compensate(self, *calls: str, run_ends_in: float = 0, **fields: Any) -> Any:
+        if run_ends_in:
+            fields["run_ends_at"] = datetime.fromtimestamp(self.clock.seconds + run_ends_in * HOUR, UTC)
         function = create_undo_activity(self.declared, self.runtime)
         return await self._start(function, self._build_input(UndoInput, fields), calls)
 
