@@ -508,10 +508,13 @@ class Compensation:
         """Add whether another saga accounts for an effect that a lookup by arguments has found late."""
         if facts.before is None or not has_appeared_late(facts):
             return facts
-        ledger, params = self._calls.runtime.ledger, self._calls.params
+        if await self._calls.has_twin(self._receipt):  # an equal call has returned the same result
+            return replace(facts, has_twin=True)
+        ledger = self._calls.runtime.ledger
+        address = self._calls.runtime.effect_address(self._calls.params)
         try:
-            conflict = await ledger.conflict_of(params.key)
-            equal_calls = await ledger.list_equal_calls(self._calls.runtime.effect_address(params))
+            conflict = await ledger.conflict_of(self._calls.params.key)
+            equal_calls = await ledger.list_equal_calls(address)
         except LedgerUnavailable as error:
             raise _build_ledger_wait(error) from error
         # Without `acts_on`, two steps conflict only if they share an effect.
