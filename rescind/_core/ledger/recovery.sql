@@ -207,6 +207,12 @@ begin
     return null;
 end $$;
 
+-- Whether the step has just stopped at a conflict with a saga that may still be undone, which would clear the conflict.
+create or replace function may_conflict_clear(e effect, stuck_at timestamptz) returns boolean language sql volatile as $$
+    select stuck_at > clock_timestamp() - interval '5 minutes'
+        and exists (select from saga where id = e.conflict_saga and state in ('open', 'unwinding'))
+$$;
+
 -- The seconds for which a rollback has gone on since it left a step to an operator, or null. A step that was unresolved
 -- before the rollback counts only once its turn has passed, because the rollback may still undo it.
 create or replace function escalation_age(s saga) returns float8 language plpgsql stable as $$
@@ -225,6 +231,7 @@ begin
             select body ->> 'key' as key, max(at) as at from journal
             where saga = s.id and body #>> '{effect,state}' in ('stuck', 'in_doubt') group by 1) as escalated using (key)
         where e.saga = s.id and e.stage = 'unresolved' and not is_conflict_cleared(e)
+          and not may_conflict_clear(e, escalated.at)
           and (escalated.at > began or e.seq > reached));
 end $$;
 
