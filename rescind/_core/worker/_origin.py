@@ -69,6 +69,7 @@ def build_origin(
     system: str | None = None,
     sensitive: Iterable[str] = (),
     request: JsonValue = None,
+    false_renames: tuple[str, ...] = (),
     guessed_lookup: str | None = None,
 ) -> StepOrigin:
     """Describe the current forward activity."""
@@ -100,6 +101,7 @@ def build_origin(
         deployment_version=get_worker_version(),
         priority=get_step_priority(),
         default_fields=tuple(find_default_fields(tool.request_type, request)),
+        false_renames=false_renames,
         guessed_lookup=guessed_lookup,
         has_key=False if tool.lookup and has_no_key_lookup(tool) else None,
     )

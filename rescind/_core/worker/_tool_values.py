@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import copy
 import dataclasses
+import hashlib
 import json
 import time
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Collection, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, fields, is_dataclass
 from datetime import timedelta
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 from pydantic import BaseModel, JsonValue
 from pydantic_core import to_json, to_jsonable_python
@@ -100,36 +101,28 @@ def add_defaults(tool: AnyTool, params: ForwardInput, call: Call[Any]) -> JsonVa
     request = _rename_parameters(tool, params.request, params.parameters)
     defaults = get_step_kind(tool).encode_defaults()
     if defaults is not None and isinstance(request, dict):
-        if _has_nested_values(request):
-            with suppress(Exception):  # the call itself reports an argument that cannot be decoded
-                return defaults | _pin_members(request, get_step_kind(tool).decode_request(call.request))
         return defaults | request
     return _add_missing_fields(request, dump_request(call.request), call.request)
 
 
-def _has_nested_values(request: dict[str, JsonValue]) -> bool:
-    return any(isinstance(value, dict | list) for value in request.values())
+def find_false_renames(tool: AnyTool, request: JsonValue) -> tuple[str, ...]:
+    """Return a checksum for each part of a new request that `read_call` would take for a rename.
+
+    An ignored `curency` beside a defaulted `currency` is one. The request cannot store that default instead, because a
+    compensation may ask which fields were set.
+    """
+    if not _has_nested_values(request):
+        return ()
+    with suppress(Exception):  # the call itself reports an argument that cannot be decoded
+        parsed = parse_stored_model(tool.request_type, request)
+        arguments = get_step_kind(tool).decode_request(parsed)
+        renames = {*_find_possible_renames(request, parsed), *_find_possible_renames(request, arguments)}
+        return tuple(sorted(rename.compute_checksum() for rename in renames))
+    return ()
 
 
-def _pin_members(sent: dict[str, JsonValue], parsed: object) -> dict[str, JsonValue]:
-    """Add each default beside a key that the call ignores. The undo would take the two for a renamed field."""
-    members, defaulted, aliases = _list_members(parsed, sent)
-    ignored = sent.keys() - members.keys() - aliases
-    pinned = {name: _pin_defaults(value, members.get(name)) for name, value in sent.items()}
-    for name in sorted(defaulted):
-        if any(_can_replace(members[name], sent[key]) for key in ignored):
-            alias = type(parsed).model_fields[name].alias if isinstance(parsed, BaseModel) else None
-            pinned[alias or name] = to_jsonable_python(members[name])
-    return pinned
-
-
-def _pin_defaults(sent: JsonValue, parsed: object) -> JsonValue:
-    if isinstance(sent, dict):
-        return _pin_members(sent, parsed)
-    if isinstance(sent, list) and isinstance(parsed, list | tuple):
-        items = cast("Sequence[object]", parsed)
-        return list(map(_pin_defaults, sent, items)) if len(sent) == len(items) else sent
-    return sent
+def _has_nested_values(request: JsonValue) -> bool:
+    return isinstance(request, dict) and any(isinstance(value, dict | list) for value in request.values())
 
 
 def _add_missing_fields(sent: JsonValue, complete: JsonValue, parsed: object) -> JsonValue:
@@ -228,7 +221,10 @@ class UnreadableResultError(UnreadableStepError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredStep:
-    """A step as the ledger returns it. `key` is the effect key and `version` the tool's version at that time."""
+    """A step as the ledger returns it. `key` is the effect key and `version` the tool's version at that time.
+
+    An upgrade moves `origin` to `earlier_origin`, because it describes the request as it was before.
+    """
 
     key: str
     version: int
@@ -236,6 +232,7 @@ class StoredStep:
     result: JsonValue = None
     before: JsonValue = None
     origin: StepOrigin | None = None
+    earlier_origin: StepOrigin | None = None
 
 
 def to_stored_step(key: str, row: UndoGo | Fenced | RecordedStep) -> StoredStep:
@@ -286,9 +283,11 @@ def read_call(tool: AnyTool, stored: StoredStep) -> Call[Any]:
     track_secrets(tool.request_type, stored.request, stored.origin.undo.sensitive if stored.origin else ())
     stored = upgrade_step(tool, stored)
     request = _rename_parameters(tool, stored.request, stored.origin.parameters if stored.origin else ())
+    origin = stored.origin or stored.earlier_origin
+    false_renames = origin.false_renames if origin else ()
     with _explain_failure(tool, "request"):
-        parsed = _parse(tool.request_type, request)
-        _reject_renames(request, get_step_kind(tool).decode_request(parsed))
+        parsed = _parse(tool.request_type, request, false_renames)
+        _reject_renames(request, get_step_kind(tool).decode_request(parsed), false_renames)
         return make_call(tool, stored.key, parsed)
 
 
@@ -318,7 +317,7 @@ def upgrade_step(tool: AnyTool, stored: StoredStep) -> StoredStep:
             upgraded["before"] = LOST_BEFORE_IMAGE
         if result_version == tool.version:
             upgraded["result"] = result
-        return StoredStep(key=stored.key, version=tool.version, origin=None, **upgraded)
+        return StoredStep(key=stored.key, version=tool.version, earlier_origin=stored.origin, **upgraded)
 
 
 @contextmanager
@@ -335,20 +334,34 @@ def _explain_failure(
         ) from error
 
 
-def _parse(model: type[ModelT], stored: JsonValue) -> ModelT:
+def _parse(model: type[ModelT], stored: JsonValue, false_renames: Collection[str] = ()) -> ModelT:
     parsed = parse_stored_model(model, stored)
-    _reject_renames(stored, parsed)
+    _reject_renames(stored, parsed, false_renames)
     return parsed
 
 
-def _reject_renames(stored: JsonValue, parsed: object) -> None:
-    for old, new in _find_possible_renames(stored, parsed):
-        raise ValueError(
-            f"{old!r} was removed and {new!r} was added, so a default may replace a stored value"
-        )
+class _Rename(NamedTuple):
+    """A stored key that the class named `owner` lacks, and a field of that class that got its default."""
+
+    owner: str
+    old: str
+    new: str
+
+    def compute_checksum(self) -> str:
+        """Return the form that the ledger stores, so it must never change."""
+        return hashlib.sha256(json.dumps(self).encode()).hexdigest()[:16]
 
 
-def _find_possible_renames(stored: JsonValue, parsed: object) -> Iterator[tuple[str, str]]:
+def _reject_renames(stored: JsonValue, parsed: object, false_renames: Collection[str] = ()) -> None:
+    known = set(false_renames)
+    for rename in _find_possible_renames(stored, parsed):
+        if rename.compute_checksum() not in known:
+            raise ValueError(
+                f"{rename.old!r} was removed and {rename.new!r} was added, so a default may replace a stored value"
+            )
+
+
+def _find_possible_renames(stored: JsonValue, parsed: object) -> Iterator[_Rename]:
     """Yield each removed field together with a new field whose default may have taken its place."""
     if isinstance(stored, list) and isinstance(parsed, list | tuple):
         for pair in zip(stored, cast("Sequence[object]", parsed), strict=False):
@@ -360,7 +373,9 @@ def _find_possible_renames(stored: JsonValue, parsed: object) -> Iterator[tuple[
     for name in stored.keys() & members.keys():
         yield from _find_possible_renames(stored[name], members[name])
     for old in sorted(stored.keys() - members.keys() - aliases):
-        yield from ((old, new) for new in sorted(added) if _can_replace(members[new], stored[old]))
+        for new in sorted(added):
+            if _can_replace(members[new], stored[old]):
+                yield _Rename(type(parsed).__name__, old, new)
 
 
 def _list_members(
