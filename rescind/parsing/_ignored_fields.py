@@ -2,7 +2,7 @@
 
 A validator or a converter may read a key that the type does not declare. So the value is decoded again without the key,
 and with another value for it, and the key is reported only if neither changes the result. If the value cannot be
-decoded, as with a plan's references, only the type decides.
+decoded, as with a plan's references, or is too large for such a trial, only the type decides.
 """
 
 from __future__ import annotations
@@ -33,7 +33,11 @@ from rescind.parsing._undeclared_keys import KeyFinder, UndeclaredKey
 _MAX_REPORTED = 10
 _MAX_NAME_CHARS = 100
 _MAX_TEXT_CHARS = 1_000
-_MAX_TRIALS = 20
+_TRIAL_BUDGET = 500
+"""How many JSON values the trials of one argument may have in total. Each trial decodes its values four times."""
+
+_MIN_TRIAL_COST = 25
+_CHARS_PER_VALUE = 1_000
 _MAX_TRIAL_ITEMS = 10
 """A trial shortens longer lists, because decoding a large value would stall a workflow."""
 
@@ -97,14 +101,34 @@ def _find_in_value(schema: Schema, value: JsonValue, decode: _Decoder) -> list[I
 def _select_ignored(
     keys: Sequence[UndeclaredKey], value: JsonValue, decode: _Decoder
 ) -> Iterator[UndeclaredKey]:
-    """The same key in the items of a list needs only one trial, unless their types may differ."""
-    verdicts: dict[ValuePath, bool] = {}
+    """The same key in the items of a list or a map needs only one trial, unless their types may differ."""
+    verdicts: dict[object, bool] = {}
+    budget = _TRIAL_BUDGET
     for key in keys:
-        field = tuple(name for name in key.path if type(name) is str) if key.is_certain else key.path
-        if field not in verdicts and len(verdicts) < _MAX_TRIALS:
-            verdicts[field] = _is_ignored(key, value, decode)
-        if verdicts.get(field):
+        field = (key.path[-1], key.known) if key.is_certain else key.path
+        if field not in verdicts and budget >= 0:
+            budget -= _estimate_trial_cost(key, value)
+            if budget >= 0:
+                verdicts[field] = _is_ignored(key, value, decode)
+        if verdicts.get(field, key.is_certain):
             yield key
+
+
+def _estimate_trial_cost(key: UndeclaredKey, value: JsonValue) -> int:
+    shortened = _edit_object(value, key.path[:-1], lambda given: given)
+    return max(_count_values(shortened), _MIN_TRIAL_COST)
+
+
+def _count_values(value: JsonValue) -> int:
+    match value:
+        case dict():
+            return 1 + sum(map(_count_values, value.values()))
+        case list():
+            return 1 + sum(map(_count_values, value))
+        case str():
+            return 1 + len(value) // _CHARS_PER_VALUE
+        case _:
+            return 1
 
 
 def _is_ignored(key: UndeclaredKey, value: JsonValue, decode: _Decoder) -> bool:

@@ -6,12 +6,17 @@ It reads Pydantic's core schema, because a JSON Schema shows only one alias of a
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from pydantic import JsonValue
 
 from rescind.parsing._schema_walker import Schema
 from rescind.parsing._source_map import ValuePath
+
+_MemberT = TypeVar("_MemberT")
+
+_MAX_VISITS = 10_000
+"""The search runs in workflow code, so it ends after this many values."""
 
 _ANY: Schema = {"type": "any"}
 _OPEN_TYPES = ("any", "function-plain")
@@ -55,10 +60,19 @@ class KeyFinder:
     def __init__(self, schema: Schema) -> None:
         self._root = _Type(schema, {}, is_rewritten=False)
         self._definitions = {each["ref"]: each for each in schema.get("definitions", ())}
+        self._visits = 0
 
     def find(self, value: JsonValue) -> Iterator[UndeclaredKey]:
         """Yield the undeclared keys at any depth."""
+        self._visits = 0
         return self._visit(value, [self._root], ())
+
+    def _limit_visits(self, members: Iterable[_MemberT]) -> Iterator[_MemberT]:
+        for member in members:
+            if self._visits >= _MAX_VISITS:
+                return
+            self._visits += 1
+            yield member
 
     def _visit(self, value: JsonValue, types: Sequence[_Type], path: ValuePath) -> Iterator[UndeclaredKey]:
         if not types:
@@ -68,7 +82,7 @@ class KeyFinder:
                 yield from self._visit_object(value, self._expand(types), path)
             case list():
                 members = self._expand(types)
-                for index, item in enumerate(value):
+                for index, item in self._limit_visits(enumerate(value)):
                     items = [
                         each.enter(schema) for each in members if (schema := _get_item(each.schema, index))
                     ]
@@ -81,7 +95,7 @@ class KeyFinder:
     ) -> Iterator[UndeclaredKey]:
         objects = [(each, _list_fields(each), _get_other_values(each)) for each in members]
         closed = [(each, fields) for each, fields, other in objects if _is_record(each) and other is None]
-        for key, item in value.items():
+        for key, item in self._limit_visits(value.items()):
             takers = [
                 each.enter(schema) for each, fields, other in objects if (schema := fields.get(key, other))
             ]

@@ -186,6 +186,28 @@ def test_key_that_only_the_workers_converter_reads_is_not_reported() -> None:
     assert list_ignored(list[Payment], [{"amount": 1, "ccy": "eur", "note": ""}], converter) == ["it/0/note"]
 
 
+@pytest.mark.parametrize("count", [8, 500])
+@pytest.mark.parametrize("shape", ["map", "distinct keys", "nested lists"])
+def test_search_decodes_little_of_a_large_argument(shape: str, count: int) -> None:
+    decoded: list[object] = []
+
+    @dataclass
+    class Line:
+        amount: int
+
+        def __post_init__(self) -> None:
+            decoded.append(self)
+
+    line = {"amount": 1, "label": "x"}
+    hint, value = {
+        "map": (dict[str, Line], {f"sku{n}": line for n in range(count)}),
+        "distinct keys": (dict[str, Line], {f"sku{n}": {"amount": 1, f"x{n}": 1} for n in range(count)}),
+        "nested lists": (list[list[list[Line]]], [[[line] * 10] * 10] * min(count, 10)),
+    }[shape]
+    assert len(list_ignored(hint, value, PayloadConverter.default)) >= 8
+    assert len(decoded) <= 700
+
+
 def test_model_in_a_tools_request_is_checked_too() -> None:
     request = create_model("Pay", __base__=Request, payment=PaymentModel)
     assert [each.path for each in find_ignored_fields(request, {"payment": TYPO})] == [("payment", "curency")]
