@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from functools import cached_property
 from weakref import WeakKeyDictionary
 
 from temporalio import workflow
@@ -18,19 +17,25 @@ class ArgumentRules:
 
     def __init__(self, saga_key: str = "") -> None:
         self._saga_key = saga_key
+        self._is_new_call: bool | None = None
 
     def are_enforced(self) -> bool:
         """Return False if a call with refused arguments runs nevertheless, as it did before 0.9.0."""
         if not workflow.in_workflow():
             return True
-        return Patch.CHECKS_ACTIVITY_ARGUMENTS.is_active_for(self._saga_key) or self._is_new_call
+        return Patch.CHECKS_ACTIVITY_ARGUMENTS.is_active_for(self._saga_key) or self._claim_new_rules()
 
     def allow_exemptions(self) -> bool:
         """Return False if a count, a rate or a referenced number can be taken for an amount, as in 0.9.0."""
-        return not workflow.in_workflow() or self._is_new_call
+        return not workflow.in_workflow() or self._claim_new_rules()
 
-    @cached_property
-    def _is_new_call(self) -> bool:
+    def _claim_new_rules(self) -> bool:
+        """Return False if an earlier release made this call. The first use writes a marker or counts an old call."""
+        if self._is_new_call is None:
+            self._is_new_call = self._mark_or_count_call()
+        return self._is_new_call
+
+    def _mark_or_count_call(self) -> bool:
         """A run remembers a patch's first answer, so it asks under a new ID after each call of an earlier release."""
         run = asyncio.get_running_loop()
         old_calls = _old_calls_by_run.get(run, 0)
