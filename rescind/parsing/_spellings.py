@@ -24,21 +24,11 @@ MONEY_NAME = re.compile(
     r"|paid|pay|pence|price|refund|rent|salary|subtotal|sum|tax|tip|total|value)"
 )
 
-_COUNT_OR_ID_WORDS = frozenset(
-    {
-        "count",
-        "quantity",
-        "qty",
-        "id",
-        "ids",
-        "minutes",
-        "hours",
-        "nights",
-        "days",
-        "weeks",
-        "months",
-        "years",
-    }
+_COUNT_OR_ID_WORDS = frozenset({"count", "quantity", "qty", "id", "ids"})
+_TIME_UNITS = frozenset({"minutes", "hours", "nights", "days", "weeks", "months", "years"})
+_NUMBER_WORD = re.compile(
+    r"[0-9]+|one|two|three|four|five|six|seven|eight|nine|ten|eleven|twelve|[a-z]+teen"
+    r"|(twen|thir|for|fif|six|seven|eigh|nine)ty|hundred"
 )
 _WORD = re.compile(r"[A-Z]+s?(?![a-z])|[A-Z]?[a-z]+|[0-9]+")
 """Splits `center_id`, `centerId` and `centerID` alike."""
@@ -69,12 +59,14 @@ _SECONDS = {name: seconds for names, seconds in _UNITS.items() for name in names
 
 
 def is_count_or_id(name: str) -> bool:
-    """Return whether a name ends in a count or an ID, as `total_nights` does. `price_for_two_nights` is a price."""
+    """Return whether a name ends in a count or an ID, as `total_nights` does. `fee_30_days` is a price."""
     words = [word.lower() for word in _WORD.findall(name)]
     if not words or "per" in words or "for" in words:
         return False
     if words[-1] == "minors":  # children, but minor units in `amount_minors`
         return not MONEY_NAME.search(" ".join(words[:-1]))
+    if words[-1] in _TIME_UNITS:
+        return not any(map(_NUMBER_WORD.fullmatch, words))
     return words[-1] in _COUNT_OR_ID_WORDS
 
 

@@ -141,7 +141,8 @@ class TypedInput:
         has_currency = _has_currency(model, error, path[-1])
         may_be_amount = _spellings.suggests_amount(name, schemas, has_currency=has_currency)
         result = _spellings.respell_scalar(value, typed, schemas, may_be_amount=may_be_amount)
-        if type(result) is not int and _spellings.is_count_or_id(name):
+        is_exempt = type(value) is float and _spellings.is_count_or_id(name)
+        if type(result) is not int and is_exempt:
             count = _spellings.respell_scalar(value, typed, schemas, may_be_amount=False)
             if type(count) is int and self._allow_exemptions():
                 result = count

@@ -175,6 +175,14 @@ def test_count_or_id_takes_a_written_whole_decimal_beside_a_currency(name: str) 
     check_call_arguments(define_request(hint), {"it": {name: 2.0}})
     check_reference(hint, {"$ref": "a.missing", "otherwise": {name: 2.0}}, None)
     assert_refused_if_written(hint, {name: 2.5})
+    assert_refused_if_written(hint, {name: "2.0"})
+
+
+@pytest.mark.parametrize(
+    "name", ["fee_30_days", "rent3Months", "price_seven_nights", "net_30_business_days", "total_minors"]
+)
+def test_price_that_ends_like_a_count_refuses_a_written_whole_decimal(name: str) -> None:
+    assert_refused_if_written(make_dataclass("Sale", [(name, int), ("currency", str, "eur")]), {name: 42.0})
 
 
 @pytest.mark.parametrize(
