@@ -317,7 +317,9 @@ def upgrade_step(tool: AnyTool, stored: StoredStep) -> StoredStep:
             upgraded["before"] = LOST_BEFORE_IMAGE
         if result_version == tool.version:
             upgraded["result"] = result
-        return StoredStep(key=stored.key, version=tool.version, earlier_origin=stored.origin, **upgraded)
+        return StoredStep(
+            key=stored.key, version=tool.version, origin=None, earlier_origin=stored.origin, **upgraded
+        )
 
 
 @contextmanager
