@@ -145,4 +145,5 @@ async def _run_compensation(
 def _find_run_end() -> datetime | None:
     info = workflow.info()
     timeout = info.run_timeout or info.execution_timeout
-    return info.workflow_start_time + timeout if timeout else None
+    # `workflow_start_time` precedes a start delay or a cron's wait, which the timeout does not include.
+    return info.start_time + timeout if timeout else None

@@ -659,8 +659,10 @@ class Compensation:
         """
         if isinstance(sighting.result, Applied) and not self._stored.was_seen:
             await self._calls.record_fact("was_seen", value=True)
+        info = activity.info()
         overdue = -_late_requests.compute_lag(self._tool, self._stored.returned_at)
-        is_worth_repeating = 0 <= overdue < TIMINGS.brief_lookup_retry_seconds
+        looking_for = min(overdue, (info.started_time - info.scheduled_time).total_seconds())
+        is_worth_repeating = overdue >= 0 and looking_for < TIMINGS.brief_lookup_retry_seconds
         if sighting.error is None or self._stored.was_seen or is_worth_repeating:
             return sighting
         return replace(sighting, finding=Finding.INCONCLUSIVE, error=None)

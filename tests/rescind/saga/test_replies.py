@@ -181,3 +181,15 @@ async def test_remote_failure_speaks_only_for_its_attempt(in_workflow, idempoten
         assert sent.non_retryable_error_types == ["Declined"]
 
     await in_workflow(check)
+
+
+async def test_undo_learns_when_a_delayed_run_times_out(in_workflow, monkeypatch):
+    async def check():
+        record, replies, info = make_record("applied"), Replies(UNDONE), workflow.info()
+        delayed = replace(info, workflow_start_time=info.start_time - 2 * HOUR, run_timeout=HOUR)
+        with monkeypatch.context() as patch:
+            patch.setattr(workflow, "info", lambda: delayed)
+            await replies.run(undo_in_reverse(make_context(record), [record], whole=True))
+        assert replies.calls[0].args[0].run_ends_at == info.start_time + HOUR
+
+    await in_workflow(check)
