@@ -310,7 +310,7 @@ def _find_bare_amount(
                 isinstance(value, dict) or str(value).lstrip("-").replace(".", "", 1).isdigit()
             ):
                 return cast("Any", value)
-            if is_named_amount(value, path):
+            if is_named_amount(cast("object", value), path):
                 named.append(".".join(map(str, path[len(location) :])))
             return _PROBE
         fields = {
