@@ -254,7 +254,7 @@ declare
 begin
     if fact = 'undo' and fact_value = 'null' then  -- the compensation returned before the provider showed the effect
         become.facts := was.facts - 'undo';
-    elsif fact = 'compensated_turn' then
+    elsif fact = 'compensated_turn' and fact_value = 'true' then  -- only the ledger knows the turn
         become := case when was.facts ? 'compensated_turn' then was
             else with_facts(was, jsonb_build_object('compensated_turn', nextval('turn'))) end;
     end if;
