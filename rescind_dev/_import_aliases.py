@@ -1,13 +1,15 @@
 """Keeps old import paths working. Each top-level package passes its table to `install_aliases`.
 
+An alias applies only where no real module has its name, so a user's own `activities/mail.py` is imported as usual.
 This module is in `rescind_dev` because `embedded` needs it and may not import the SDK.
 """
 
+import os
 import sys
 from collections.abc import Mapping
 from functools import partial
 from importlib.abc import Loader
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, PathFinder
 from operator import attrgetter
 from types import ModuleType
 from typing import Any
@@ -41,14 +43,35 @@ def _import_target(path: str) -> Any:
 
 def get_aliased_attribute(module: str, name: str) -> Any:
     """Return the object that replaced `module.name`, or raise `AttributeError`."""
-    if target := _TARGETS.get(f"{module}.{name}") or _TARGETS.get(f"{module}:{name}"):
+    submodule = f"{module}.{name}"
+    if submodule in _TARGETS:
+        return _import_target(submodule if _is_real_module(submodule) else _TARGETS[submodule])
+    if target := _TARGETS.get(f"{module}:{name}"):
         return _import_target(target)
     raise AttributeError(f"module {module!r} has no attribute {name!r}")
 
 
+def _is_real_module(name: str) -> bool:
+    """Return True if the parent package has a module, a package or a folder of Python files with this name."""
+    parent_name = name.rpartition(".")[0]
+    parent = sys.modules.get(parent_name)
+    if parent is None or parent.__name__ != parent_name:
+        return False  # The parent is an alias too, so the files in it are its target's.
+    spec = PathFinder.find_spec(name, getattr(parent, "__path__", []))
+    if spec is None:
+        return False
+    return spec.has_location or any(map(_has_python_files, spec.submodule_search_locations or ()))
+
+
+def _has_python_files(folder: str) -> bool:
+    """Return False for a folder of data, or for the `__pycache__` that git leaves of a deleted package."""
+    return any(file.endswith(".py") for _, _, files in os.walk(folder) for file in files)
+
+
 class _AliasImporter(Loader):
     def find_spec(self, name: str, _path: object, _target: object = None, /) -> ModuleSpec | None:
-        return ModuleSpec(name, self) if name in _TARGETS else None
+        is_alias = name in _TARGETS and not _is_real_module(name)
+        return ModuleSpec(name, self) if is_alias else None
 
     def exec_module(self, module: ModuleType) -> None:
         # Python returns this entry instead of the placeholder, so the target keeps its own name and spec.

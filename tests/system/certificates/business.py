@@ -15,11 +15,11 @@ from typing import Any
 
 import httpx
 import psycopg
-from activities.crm_find import FindOrder
 from psycopg.conninfo import make_conninfo
 
 from activities.chat import Notify
 from activities.crm import SetStatus
+from activities.crm.find import FindOrder
 from activities.flights import BookFlight
 from activities.hotels import BookRoom
 from activities.payments import TransferMoney
