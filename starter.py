@@ -23,11 +23,12 @@ from command_line.workflow_options import (
 )
 from rescind.cli import run
 
-# A workflow imports its providers' clients, so each command loads only its own, and operator commands load none.
+# The workflows import their providers' clients, which is slow, so only the commands that start one import them.
 if TYPE_CHECKING:
-    from workflows.book_trip import Booked, BookTrip, Trip
-    from workflows.fulfil_order import CustomerOrder, Fulfilled, FulfilOrder
-    from workflows.provision_environment import Environment, Provisioned, ProvisionEnvironment
+    from workflows.book_trip import BookTrip
+    from workflows.fulfil_order import FulfilOrder
+    from workflows.models import Booked, CustomerOrder, Environment, Fulfilled, Provisioned, Trip
+    from workflows.provision_environment import ProvisionEnvironment
 
 
 def _load_workflows() -> tuple[type, ...]:

@@ -18,9 +18,9 @@ from rescind.cli import Again, read_input, refuse_beside_file, short_name, table
 from rescind.cli._start import format_static_summary
 
 if TYPE_CHECKING:
-    from workflows.book_trip import Trip as TripInput
-    from workflows.fulfil_order import CustomerOrder as OrderInput
-    from workflows.provision_environment import Environment as EnvironmentInput
+    from workflows.models import CustomerOrder as OrderInput
+    from workflows.models import Environment as EnvironmentInput
+    from workflows.models import Trip as TripInput
 else:  # Typer evaluates every annotation, and the workflows are too slow to import for each command.
     EnvironmentInput = OrderInput = TripInput = BaseModel
 
@@ -92,7 +92,7 @@ def parse_provision_flags(
     again: Again = False,
 ) -> tuple[EnvironmentInput, WorkflowOptions]:
     """Return the input and options of `ProvisionEnvironment`."""
-    from workflows.provision_environment import Environment  # noqa: PLC0415  (slow import)
+    from workflows.models import Environment  # noqa: PLC0415  (slow import)
 
     if file is not None:
         refuse_beside_file(context, "workflow_id", "task_queue", "again", "pre_approve", "on")
@@ -140,7 +140,7 @@ def parse_order_flags(
     again: Again = False,
 ) -> tuple[OrderInput, WorkflowOptions]:
     """Return the input and options of `FulfilOrder`."""
-    from workflows.fulfil_order import CustomerOrder  # noqa: PLC0415  (slow import)
+    from workflows.models import CustomerOrder  # noqa: PLC0415  (slow import)
 
     if file:
         refuse_beside_file(context, "workflow_id", "task_queue", "again")
@@ -179,7 +179,7 @@ def parse_trip_flags(
 ) -> tuple[TripInput, WorkflowOptions]:
     """Return the input and options of `BookTrip`."""
     from workflows._compat import NEW_TRIP_FIELDS  # noqa: PLC0415  (slow import)
-    from workflows.book_trip import Trip  # noqa: PLC0415  (slow import)
+    from workflows.models import Trip  # noqa: PLC0415  (slow import)
 
     if file:
         refuse_beside_file(context, "workflow_id", "task_queue", "again")

@@ -11,7 +11,7 @@ from activities.hotels import BOOK_ROOM, BOOK_ROOM_BLIND, RoomBooking
 from rescind import Saga
 
 if TYPE_CHECKING:
-    from workflows.book_trip import Trip
+    from workflows.models import Trip
 
 NEW_TRIP_FIELDS = {"version": 2}
 """What the flags of `starter.py trip` add to the input."""
@@ -42,6 +42,11 @@ def is_earlier_input(trip: TripBase) -> bool:
 
 async def book_with_tools(saga: Saga, trip: "Trip") -> tuple[FlightBooking, list[RoomBooking]]:
     """Book the flight and the rooms with `Tool`s, under the step names that 0.4.0 and earlier stored."""
+    workflow.logger.warning(
+        "The trip %s books with the steps book_flight and book_room of workflows/_compat.py, because its input lacks "
+        '"version": 2. Add that field to the input of a new trip to run book_seats and book_stay instead.',
+        trip.trip,
+    )
     flight = await saga.step(BOOK_FLIGHT, trip.flight, name="book_flight")
     with_lookup = [saga.step(BOOK_ROOM, room, name="book_room") for room in trip.hotels]
     without_lookup = [saga.step(BOOK_ROOM_BLIND, room, name="book_room") for room in trip.blind_hotels]

@@ -1,23 +1,22 @@
-"""Example saga that books a trip with several suppliers, by calling plain activities that are declared undoable."""
+"""Books a flight and rooms, pays for them if the input has a payment, and emails a confirmation."""
 
 import asyncio
 from datetime import timedelta
-from typing import Annotated, Self
 
-from pydantic import BaseModel, Field, ValidationError, model_validator
+from pydantic import ValidationError
 from temporalio import workflow
 from temporalio.common import RetryPolicy
 
 from rescind import Saga
 
 with workflow.unsafe.imports_passed_through():
-    from activities.airline_seats import BookFlight, book_seats
-    from activities.hotel_stays import BookRoom, RoomBooking, book_blind_stay, book_stay
+    from activities.airline_seats import book_seats
+    from activities.hotel_stays import RoomBooking, book_blind_stay, book_stay
     from activities.operations import NOTICES
-    from activities.payments import TRANSFER_MONEY, TransferMoney
-    from activities.smtp_emails import SEND_EMAIL, Address, SendEmail
-    from workflows._compat import TripBase, book_with_tools, is_earlier_input
-    from workflows._input import ValidatedInput
+    from activities.payments import TRANSFER_MONEY
+    from activities.smtp_emails import SEND_EMAIL, SendEmail
+    from workflows._compat import book_with_tools, is_earlier_input
+    from workflows.models import Booked, Trip
 
 OPTIONS = workflow.ActivityConfig(
     start_to_close_timeout=timedelta(seconds=10),
@@ -25,59 +24,14 @@ OPTIONS = workflow.ActivityConfig(
 )
 
 
-class Trip(ValidatedInput, TripBase):
-    """The input of `BookTrip`. To write one by hand, copy `paid_trip.json`, which selects the current booking steps.
-
-    Attributes:
-        trip: The business reference of the trip.
-        email: The recipient of the confirmation.
-        flight: The flight to book.
-        hotels: Rooms to book at the supplier that has a lookup API.
-        blind_hotels: Rooms to book at the supplier that has none.
-        payment: A bank transfer that pays for the bookings. It is the saga's pivot, or point of no return.
-    """
-
-    trip: Annotated[str, Field(pattern=r"^[\w.-]{1,64}$", examples=["trip-17"])]
-    email: Address
-    flight: BookFlight
-    hotels: list[BookRoom] = Field(default_factory=list[BookRoom])
-    blind_hotels: list[BookRoom] = Field(default_factory=list[BookRoom])
-    payment: TransferMoney | None = None
-
-    @model_validator(mode="after")
-    def _require_room(self) -> Self:
-        if not (self.hotels or self.blind_hotels):
-            raise ValueError("at least one room is required in hotels or blind_hotels")
-        return self
-
-
-class Booked(BaseModel):
-    """The result of `BookTrip`: the booking references and the ID of the confirmation email."""
-
-    trip: str
-    flight: str
-    rooms: list[str]
-    message_id: str
-
-
-# Fail the workflow on invalid input instead of retrying the workflow task.
-@workflow.defn(failure_exception_types=[ValidationError])
+@workflow.defn(failure_exception_types=[ValidationError])  # bad input fails the workflow, not just its task
 class BookTrip:
-    """Books a flight and rooms, pays if the input has a payment, and emails a confirmation."""
+    """Books a trip. Any failure undoes an unpaid one. A paid one keeps its bookings and waits for an operator."""
 
     @workflow.run
     async def run(self, trip: Trip) -> Booked:
-        """Book the trip, and notify the operations team if it fails.
-
-        Any failure rolls back an unpaid trip, even an email whose outcome is unknown. A paid trip keeps its bookings
-        and waits for an operator.
-
-        Raises:
-            ActivityError: A booking failed and all other steps were undone.
-            SagaUndone: The same, if the step that failed is a `Tool`.
-            UndoIncomplete: A step failed and some effects may remain. The report lists them.
-        """
-        trip.require()
+        """Each step goes on a stack. Without a commit, the block's `finally` undoes them in reverse, with retries."""
+        trip.require()  # rejects an impossible date or a mistyped IBAN
         async with Saga(
             locks=[("trips", trip.trip)],
             reference=f"Trip {trip.trip}",
@@ -89,21 +43,16 @@ class BookTrip:
             if is_earlier_input(trip):  # it keeps the booking steps that it always had
                 flight, rooms = await book_with_tools(saga, trip)
             else:
+                # undo: cancel_seats
                 flight = await workflow.execute_activity(book_seats, trip.flight, **OPTIONS)
-                rooms = await _book_rooms(trip)
+                rooms = await _book_rooms(trip)  # undo: cancel_stay or cancel_blind_stay
             if trip.payment:
-                await saga.step(TRANSFER_MONEY, trip.payment, name="pay")
-            mail = await saga.step(
-                SEND_EMAIL, _build_confirmation_email(trip, flight.booking, rooms), name="send_email"
-            )
-            # This commit becomes final when the workflow completes. If more work follows, pass `final=True`.
-            await saga.commit()
-        return Booked(
-            trip=trip.trip,
-            flight=flight.booking,
-            rooms=[room.booking for room in rooms],
-            message_id=mail.message_id,
-        )
+                await saga.step(TRANSFER_MONEY, trip.payment, name="pay")  # has no undo
+            email = _build_confirmation_email(trip, flight.booking, rooms)
+            sent = await saga.step(SEND_EMAIL, email, name="send_email")  # undo: correct_email
+            await saga.commit()  # becomes final when the workflow completes
+        bookings = [room.booking for room in rooms]
+        return Booked(trip=trip.trip, flight=flight.booking, rooms=bookings, message_id=sent.message_id)
 
 
 async def _book_rooms(trip: Trip) -> list[RoomBooking]:
@@ -124,3 +73,6 @@ def _build_confirmation_email(trip: Trip, flight: str, rooms: list[RoomBooking])
         text=f"Your trip {trip.trip} is booked.\n\nFlight {trip.flight.flight}: {flight}\nHotels:\n{stays}",
         correction=f"Your trip {trip.trip} is not booked after all: the flight {flight} and the hotels are given back.",
     )
+
+
+__all__ = ["OPTIONS", "BookTrip", "Booked", "Trip"]

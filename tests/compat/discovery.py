@@ -44,7 +44,7 @@ def is_product_class(value: object) -> bool:
 @cache
 def find_product_workflows() -> dict[str, type]:
     """Return the workflow classes of the SDK and the examples, by workflow type."""
-    trees = parse_modules("rescind", "workflows", containing=b"workflow.defn")
+    trees = parse_modules("rescind", "workflows", "command_line", containing=b"workflow.defn")
     modules = [name for name, tree in trees.items() if any(map(_is_workflow_class, tree.body))]
     classes = [value for name in modules for value in vars(importlib.import_module(name)).values()]
     definitions = {cls: workflow._Definition.from_class(cls) for cls in filter(is_product_class, classes)}
@@ -79,7 +79,8 @@ def find_product_patch_ids() -> set[str]:
     """Return every patch ID in the SDK and the example workflows. The prefixes of computed IDs have their own tests."""
     from rescind._core.saga._patches import Marker, Patch  # noqa: PLC0415  (this module also runs on old releases)
 
-    calls = (call for tree in parse_modules("workflows").values() for call in find_patch_calls(tree))
+    trees = parse_modules("workflows", "command_line").values()
+    calls = (call for tree in trees for call in find_patch_calls(tree))
     return find_strings(*calls) | {
         patch.value for patch in (*Patch, *Marker) if not patch.value.endswith("-")
     }

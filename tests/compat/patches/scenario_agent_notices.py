@@ -6,12 +6,12 @@ from temporalio import activity
 from temporalio.client import Client, WorkflowFailureError
 from temporalio.worker import Worker
 
+from command_line._agent_workflows import ExecutePlanWithNotices
 from rescind import FailureNotice, RescindPlugin
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
 from rescind.plans._payloads import PROPOSED_BY_MEMO
 from tests.compat.patches.scenarios import TOOLS, WRITE
 from tests.rescind.sagas import Handle
-from workflows._agent_runs import ExecutePlanWithNotices
 
 SCENARIOS = {"agent-failure-notices": ExecutePlanWithNotices}
 

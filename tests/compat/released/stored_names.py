@@ -32,7 +32,7 @@ from tests.compat.discovery import (
 from tests.compat.released.samples import gallery  # noqa: F401  (declares a remote step)
 from tests.compat.released.sentences import snapshot_sentences
 
-_PACKAGES = ("rescind", "activities", "workflows")
+_PACKAGES = ("rescind", "activities", "workflows", "command_line")
 
 _UNDECLARED_PAYLOADS = {
     "header rescind-saga": "steps numbers gone idle",
