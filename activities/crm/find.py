@@ -23,7 +23,12 @@ class FindOrder(Request):
 
 
 class Order(Result):
-    """The current state of an order. The total is in the currency's smallest unit."""
+    """The current state of an order.
+
+    Attributes:
+        customer: The customer's name, which is not a Stripe customer ID.
+        total: Amount in the currency's smallest unit.
+    """
 
     order: str
     status: str

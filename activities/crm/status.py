@@ -35,7 +35,13 @@ _NEVER_MATCHING_ETAG = '"no-version"'
 
 
 class SetStatus(Request):
-    """Set the status of an order."""
+    """Set the status of an order.
+
+    Attributes:
+        order: Order ID.
+        status: The CRM knows `new`, `pending`, `confirmed`, `on_hold`, `cancelled` and `shipped`. Use `confirmed` to
+            accept or fulfil an order. `shipped` is final, so a rollback could not undo it.
+    """
 
     order: Annotated[str, Field(pattern=r"^[\w.-]{1,64}$", examples=["order-1001"])]
     status: Annotated[str, Field(min_length=1, max_length=64)]

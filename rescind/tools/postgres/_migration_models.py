@@ -26,7 +26,8 @@ class Migrate(Request):
         database: Alias of a database configured on the worker.
         name: Display name. It is not used to decide whether the migration already ran.
         up: Statements that apply the change, run in one transaction, or a whole file with up and down sections.
-        down: Statements that undo the change, tested before `up` is committed. Omit it if `up` has a down section.
+        down: Statements that undo the change, tested before `up` is committed. Required unless `up` has a down
+            section.
         restores: The best grade that the undo can get. `exact` rejects a `down` that leaves anything behind.
             `residue` declares a loss of data, which is approved before the migration is tested.
         difference: What differs or remains after `down`, unless `restores` is `exact`.
