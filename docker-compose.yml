@@ -1,6 +1,13 @@
 # A single-machine deployment of Rescind; see docs/deployment.md. All ports are published on loopback.
-# The default passwords are FOR LOCAL USE ONLY. Copy deploy/example.env to .env and change them before
-# anyone else can reach this machine. Anyone with access to the Docker engine can read them.
+# The default passwords are FOR LOCAL USE ONLY. Copy deploy/example.env to .env and change them before the first `up`,
+# because each database keeps the password that it was created with. Anyone with access to the Docker engine can read
+# them.
+#
+# The services form four groups:
+# - Temporal: temporal, temporal-db, temporal-ui, and the setup jobs temporal-schema and temporal-namespace.
+# - The ledger: ledger-db, and the setup jobs ledger-install and ledger-logins.
+# - The application: worker and console.
+# - The systems that the example's sagas change: app-db, s3, git, and the fakes sandbox, sandbox-db, mail, stripe and ecs.
 #
 # Temporal listens on port 7233, its Web UI on 8233, the console on 8234 and the ledger on 5433. Temporal, its Web UI,
 # the console, git and the fake providers have no authentication or TLS. Before you expose one, put an authenticating
@@ -17,7 +24,7 @@
 #   give one worker a rootless engine on a disposable machine.
 # - AWS: an empty RESCIND_S3_ENDPOINT, RESCIND_ECS_ENDPOINT or RESCIND_EC2_ENDPOINT means the real service. Set
 #   S3_REGION, and prefer a task role. The bundled `s3` service shares the workers' key, so remove it and its
-#   `depends_on` entry before you put a real key in .env.
+#   `depends_on` entry before you put a real key in .env. For the real ECS, set RESCIND_ECS_SUBNETS to your own.
 # - Git over SSH: mount a key and a known_hosts file.
 # - Files: mount a folder and list it in RESCIND_FILE_ROOTS.
 x-database: &database
@@ -368,6 +375,9 @@ services:
       RESCIND_STRIPE_API_KEY: sk_test_stand_in
       RESCIND_S3_ENDPOINT: ${RESCIND_S3_ENDPOINT-http://s3:7070}
       RESCIND_ECS_ENDPOINT: ${RESCIND_ECS_ENDPOINT-http://ecs:5000}
+      RESCIND_ECS_SUBNETS: ${RESCIND_ECS_SUBNETS-subnet-7ca94f3b0d4952379}  # the fake ECS's subnet
+      RESCIND_ECS_SECURITY_GROUPS: ${RESCIND_ECS_SECURITY_GROUPS-}
+      RESCIND_ECS_EXECUTION_ROLE: ${RESCIND_ECS_EXECUTION_ROLE-}
       RESCIND_EC2_ENDPOINT: ${RESCIND_EC2_ENDPOINT-http://ecs:5000}
       AWS_ACCESS_KEY_ID: ${S3_ACCESS_KEY_ID:-local-only}
       AWS_SECRET_ACCESS_KEY: ${S3_SECRET_ACCESS_KEY:-local-only-secret}

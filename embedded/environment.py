@@ -17,6 +17,8 @@ from rescind_dev.isolated import isolated
 from rescind_dev.settings import settings
 
 REGION = "us-east-1"
+SUBNET = "subnet-7ca94f3b0d4952379"
+"""The fake ECS knows this subnet in every region. It is also the first default subnet of the fake EC2."""
 AWS_SHOWN_WITHIN = 0.5
 """Seconds of AWS eventual consistency that the tools tolerate. Fake AWS is stale for half as long."""
 REPEATABLE_READ = "&options=-c%20default_transaction_isolation%3Drepeatable%5C%20read"
@@ -81,6 +83,7 @@ def addresses(stack: Description) -> dict[str, str]:
         "RESCIND_SANDBOX_ADMIN_URL": f"{sandbox}/admin",
         "RESCIND_S3_ENDPOINT": aws,
         "RESCIND_ECS_ENDPOINT": aws,
+        "RESCIND_ECS_SUBNETS": SUBNET,
         "RESCIND_EC2_ENDPOINT": aws,
         "RESCIND_AWS_SHOWN_WITHIN": str(AWS_SHOWN_WITHIN),
         "AWS_ENDPOINT_URL": aws,

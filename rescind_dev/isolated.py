@@ -22,6 +22,7 @@ FOREIGN = ("GPG_AGENT_INFO", "NETRC", "SSLKEYLOGFILE", "TEST_SERVER_MODE")
 _CONNECTION_SUFFIXES = (
     *("_ADDRESS", "_API_BASE", "_DSN", "_ENDPOINT", "_HOST", "_PORT", "_SOCKET", "_URI", "_URL", "_URLS"),
     *("_DATABASES", "_FILE_ROOTS", "_GIT_REMOTES", "_SMTP", "_WEBHOOK", "_WEBHOOKS"),
+    *("_ECS_EXECUTION_ROLE", "_ECS_SECURITY_GROUPS", "_ECS_SUBNETS"),
     *("_KEY", "_PASSWORD", "_SECRET", "_TLS", "_TOKEN", "_USERNAME"),
 )
 # An operator policy needs these credentials to verify decisions. No tool uses them.

@@ -13,16 +13,17 @@ from moto.ec2.models.instances import Instance
 from moto.ec2.responses.instances import InstanceResponse
 from moto.ec2.utils import filter_dict_attribute_mapping
 from moto.ecs.exceptions import EcsClientException, InvalidParameterException
-from moto.ecs.models import ecs_backends
+from moto.ecs.models import Service, ecs_backends
 from moto.moto_api._internal import mock_random
 from moto.s3.models import s3_backends
 
 from embedded._fakes import BROKEN_IMAGE
-from embedded.environment import REGION
+from embedded.environment import REGION, SUBNET
 
 MOTO_DEFAULT_CLIENT_TOKEN = "ABCDE"  # noqa: S105 - moto's default client token, not a password
 _SHUTDOWN_SECONDS = 0.5
 _ENDED_STATES = ("shutting-down", "terminated")
+_MOTO_VALIDATE_NETWORK: Any = Service._validate_network  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  (moto has no hook)
 
 
 def tag_new_bucket(environ: dict[str, Any], body: bytes) -> None:
@@ -55,6 +56,15 @@ def patch_ecs() -> None:
     account: Any = ecs_backends[DEFAULT_ACCOUNT_ID]
     for region in account.regions:  # a worker with a real S3 sends that account's region
         _patch_ecs_region(account[region])
+    setattr(Service, "_validate_network", _validate_network)  # noqa: B010  (mypy rejects assignment to a method)
+
+
+def _validate_network(service: Service, network: dict[str, Any]) -> Any:
+    """Accept `SUBNET` in every region. The IDs of moto's own subnets depend on the region and on its version."""
+    vpc = network["awsvpcConfiguration"]
+    if vpc["subnets"] == [SUBNET] and not vpc.get("securityGroups"):
+        return {"awsvpcConfiguration": {"securityGroups": [], "assignPublicIp": "DISABLED"} | vpc}
+    return _MOTO_VALIDATE_NETWORK(service, network)
 
 
 def _patch_ecs_region(backend: Any) -> None:

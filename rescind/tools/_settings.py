@@ -31,6 +31,9 @@ class ToolSettings(BaseModel):
         git_remotes: Git URLs or paths by alias. If unset, the remotes of the worker's current repository.
         s3_endpoint: S3 endpoint. Overrides boto3's configuration.
         ecs_endpoint: ECS endpoint. Overrides boto3's configuration.
+        ecs_subnets: Comma-separated subnet IDs for a new Fargate service whose request has none.
+        ecs_security_groups: Comma-separated security group IDs for a service that gets `ecs_subnets`.
+        ecs_execution_role: ARN of the execution role for a new Fargate service whose request has none.
         ec2_endpoint: EC2 endpoint. Overrides boto3's configuration.
         aws_shown_within: Seconds after a write during which S3 and ECS may return stale reads. Defaults to minutes for
             AWS, which guarantees no bound, and to zero for a custom endpoint.
@@ -56,6 +59,9 @@ class ToolSettings(BaseModel):
     file_roots: dict[str, Annotated[str, Field(pattern=r"^/")]] = Field(default_factory=dict)
     s3_endpoint: str | None = None
     ecs_endpoint: str | None = None
+    ecs_subnets: str = ""
+    ecs_security_groups: str = ""
+    ecs_execution_role: str | None = None
     ec2_endpoint: str | None = None
     aws_shown_within: float | None = Field(default=None, ge=0)
     docker_host: str = "unix:///var/run/docker.sock"

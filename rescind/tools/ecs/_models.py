@@ -22,9 +22,10 @@ class DeployService(Request):
         memory: MiB per task. Defaults to the current value, or 512.
         tasks: Desired task count for a new service.
         launch_type: Launch type for a new service.
-        subnets: Subnets for a new service. AWS requires them for FARGATE.
-        security_groups: Security groups for a new service.
-        execution_role: ARN of the role that pulls the image, if one is needed.
+        subnets: Subnet IDs for a new service. Omit them unless the goal names some: the worker's settings supply them.
+        security_groups: Security group IDs for a new service. Omit them unless the goal names some.
+        execution_role: ARN of the role that pulls the image. Omit it unless the goal names one: the worker's settings
+            supply it.
         healthy_within: Seconds allowed for the new tasks to become healthy. Draining the old ones may take longer.
     """
 

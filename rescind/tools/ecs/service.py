@@ -25,6 +25,12 @@ from rescind.evidence import Conflict, Refused, before_writing
 from rescind.evidence.aws import proves
 from rescind.tools._aws import ecs_client, identify_ecs
 from rescind.tools._deployment import DeploymentBeforeImage, Unhealthy, roll_back_failed_deployment
+from rescind.tools.ecs._fargate import (
+    ServiceBeforeImage,
+    apply_defaults,
+    needs_subnets_setting,
+    read_defaults,
+)
 from rescind.tools.ecs._images import get_tagged_images, read_running_digests
 from rescind.tools.ecs._models import DeployService
 from rescind.tools.ecs._read import (
@@ -63,7 +69,9 @@ def deploy_service(call: Call[DeployService]) -> DeployedService:
     Raises:
         Refused: The current revision cannot be redeployed, so the step could not be undone.
     """
-    request, client, before = call.request, ecs_client(), remembered(DeploymentBeforeImage)
+    request = call.request
+    client = ecs_client()
+    before = remembered(ServiceBeforeImage)
     with before_writing(proves):
         service = describe_service(client, request.cluster, request.service)
         progress = read_call_progress(client, call, service, before.previous if before else None)
@@ -72,11 +80,13 @@ def deploy_service(call: Call[DeployService]) -> DeployedService:
         raise _roll_back_and_build_error(client, call, before, failure, progress.own_arns[0])
     base_definition, definition, since = None, next(iter(progress.own_arns), None), None
     if service and progress.runs_own:
-        before, since = before or DeploymentBeforeImage(previous=None), get_deployment_start_time(service)
+        before = before or ServiceBeforeImage(previous=None)
+        since = get_deployment_start_time(service)
     else:
         with before_writing(proves):
             base_definition, image = _read_restorable_state(client, request, service)
         before = remember_blocking(image)
+        request = apply_defaults(request, before.defaults)
     try:
         definition = definition or register_task_definition(client, request, call.key, base_definition)
         if since is None:
@@ -171,14 +181,14 @@ DEPLOY_SERVICE = Tool(
 
 def _read_restorable_state(
     client: "ECSClient", request: DeployService, service: "ServiceTypeDef | None"
-) -> "tuple[TaskDefinitionTypeDef | None, DeploymentBeforeImage]":
+) -> "tuple[TaskDefinitionTypeDef | None, ServiceBeforeImage]":
     """Return the running task definition and the before-image.
 
     Raises:
         Refused: An undo could not redeploy what is running, or the step needs approval because that is uncertain.
     """
     if service is None:
-        return None, DeploymentBeforeImage(previous=None, at=datetime.now(UTC))
+        return None, ServiceBeforeImage(previous=None, at=datetime.now(UTC), defaults=read_defaults(request))
     require_service_deployable(service, request)
     running_arn = service.get("taskDefinition", "")
     definition = describe_task_definition(client, running_arn)
@@ -194,7 +204,7 @@ def _read_restorable_state(
             "build that is, so an undo could not bring the build back. To avoid this approval, allow ecs:ListTasks "
             "and ecs:DescribeTasks, or give each build its own tag"
         )
-    return definition, DeploymentBeforeImage(
+    return definition, ServiceBeforeImage(
         previous=running_arn, at=datetime.now(UTC), images=digests, deployment=_get_deployment_id(service)
     )
 
@@ -260,6 +270,10 @@ def _roll_back_and_build_error(
     restored_message = "The previous state was restored" if was_started else "The service is unchanged"
     if was_started and before.previous and before.images is None:
         restored_message = "The previous revision was redeployed, but its builds could not be compared"
+    if needs_subnets_setting(call.request, error):
+        restored_message += (
+            ". Set RESCIND_ECS_SUBNETS to subnets of this account and region, and restart the worker"
+        )
     return roll_back_failed_deployment(
         f"the deployment of {call.request.service!r}",
         error,
