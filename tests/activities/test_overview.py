@@ -47,3 +47,12 @@ def test_overview_and_modules_name_the_activities_that_the_worker_registers(work
             declared = UNDOABLE_ACTIVITIES[step].declared
             assert shown == [declared.do, declared.undo, declared.lookup]
             assert {declared.do, declared.undo} <= set(ACTIVITIES)
+
+
+@each_workflow
+def test_each_step_in_a_workflow_names_its_compensation(workflow: type) -> None:
+    comments = re.findall(r"# (undo: .*|has no undo)", inspect.getsource(inspect.getmodule(workflow)))
+    words = re.findall(r"\w+", " ".join(comments))
+    compensations = [compensation for *_, compensation, _ in read_overview(workflow)]
+    assert {word for word in words if "_" in word} == set(compensations) - {"-"}
+    assert comments.count("has no undo") == compensations.count("-")

@@ -3,7 +3,7 @@
 import pytest
 
 import starter
-from rescind import Outcome, get_saga_report
+from rescind import Outcome
 from tests.rescind.sagas import until
 from tests.support.commands import invoke_async
 from tests.workflows.business import Business, new_paid_trip, new_trip, report_of, states
@@ -129,11 +129,3 @@ async def test_paid_trip_keeps_its_bookings_until_its_mail_is_resumed(business: 
     )
     assert await business.count_bookings(trip) == {"flights": 1, "hotels": 1, "blind": 0}
     assert await count_payments(business, trip) == len(await business.sandbox.mails(trip.email)) == 1
-
-
-async def test_input_without_a_version_keeps_its_fields_and_steps(business: Business) -> None:
-    trip = Trip(**new_trip("Grand").model_dump(exclude={"version"}))
-    assert set(trip.model_dump()) == {"trip", "email", "flight", "hotels", "blind_hotels"}
-    running = await business.start(BookTrip.run, trip)
-    await running.result()
-    assert list(states(await get_saga_report(running))) == ["book_flight#1", "book_room#1", "send_email#1"]

@@ -2,9 +2,12 @@
 
 import uuid
 
+import pytest
+
 from embedded.world import difference
+from rescind import get_saga_report
 from tests.workflows.business import Business, new_environment, new_order, new_trip, report_of, states
-from workflows.book_trip import BookTrip
+from workflows.book_trip import BookTrip, Trip
 from workflows.fulfil_order import FulfilOrder
 from workflows.provision_environment import Environment, ProvisionEnvironment
 
@@ -66,6 +69,19 @@ async def test_trip_books_flight_and_rooms_and_sends_one_mail(business: Business
     assert len(set(done.rooms)) == 3
     (mail,) = await business.sandbox.mails(wanted.email)
     assert all(room in mail["text"] for room in done.rooms)
+
+
+async def test_input_without_a_version_keeps_its_fields_and_steps_and_logs_them(
+    business: Business, caplog: pytest.LogCaptureFixture
+) -> None:
+    trip = Trip(**new_trip("Grand").model_dump(exclude={"version"}))
+    assert set(trip.model_dump()) == {"trip", "email", "flight", "hotels", "blind_hotels"}
+    running = await business.start(BookTrip.run, trip)
+    await running.result()
+    assert list(states(await get_saga_report(running))) == ["book_flight#1", "book_room#1", "send_email#1"]
+    (warning,) = [record for record in caplog.records if record.funcName == "book_with_tools"]
+    assert warning.levelname == "WARNING"
+    assert all(name in warning.getMessage() for name in ("book_flight", "book_room", '"version": 2'))
 
 
 async def test_sold_out_hotel_is_called_once_and_flight_is_cancelled(business: Business) -> None:

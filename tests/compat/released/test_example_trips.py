@@ -1,6 +1,7 @@
-"""The current example continues the trips that a released one started, whichever steps their input selects."""
+"""The current example continues the sagas that a released one started, whichever steps a trip's input selects."""
 
 import uuid
+import zipfile
 from pathlib import Path
 
 import pytest
@@ -8,14 +9,23 @@ from temporalio.client import Client
 
 from tests.compat.discovery import ROOT
 from tests.compat.released.compare import FOLDER, list_releases, parse_version
-from tests.compat.released.workers import create_environment, run_worker
+from tests.compat.released.workers import create_environment, run_worker, wait_for_approval_request
 from tests.rescind.ledger.conftest import server
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import Sagas, until
 from tests.rescind.tools.fake_providers import FakeProviders
-from tests.workflows.business import Business, new_trip, report_of, states
+from tests.workflows.business import (
+    Business,
+    new_environment,
+    new_order,
+    new_paid_trip,
+    new_trip,
+    report_of,
+    states,
+)
 from tests.workflows.conftest import sandbox
+from tests.workflows.test_book_trip import count_payments
 
 __all__ = ["sandbox", "server"]
 
@@ -69,3 +79,45 @@ async def test_trips_of_a_killed_released_worker_are_finished_rolled_back_or_res
         assert await business.count_bookings(trip) == {"flights": 1, "hotels": 1, "blind": 0}
     assert await business.count_bookings(undone) == {"flights": 0, "hotels": 0, "blind": 0}
     assert await business.count_bookings(new) == {"flights": 1, "hotels": 1, "blind": 1}
+
+
+async def test_three_stories_of_the_last_release_finish_after_its_worker_is_killed(
+    sandbox: FakeProviders, server: Server, tmp_path: Path
+) -> None:
+    """The worker dies while a deployment awaits approval, an order sets its status, and a trip is being paid."""
+    release = list_releases("application.zip")[-1]
+    address = sandbox.environment["TEMPORAL_ADDRESS"]
+    client = await Client.connect(address, namespace=await new_namespace(address, "stories"))
+    environment = create_environment(server, uuid.uuid4().hex, address, client.namespace)
+    business = Business(client, sandbox, "stories", "")
+    deployment, order, trip = new_environment(pre_approved=[]), await new_order(sandbox), new_paid_trip()
+
+    async def are_both_calls_under_way() -> bool:
+        calls = [await sandbox.calls(operation) for operation in ("crm.change", "payments.transfer")]
+        return all(any(call["under_way"] for call in each) for each in calls)
+
+    library = tmp_path / "library"  # the git tool runs one of its files as a script
+    with zipfile.ZipFile(FOLDER / f"rescind-{release}.zip") as archive:
+        archive.extractall(library)
+    released = environment | {"APPLICATION": str(FOLDER / release / "application.zip")}
+    async with run_worker("trips.py", "stories", released, library, tmp_path):
+        deploying = await business.start("ProvisionEnvironment", deployment)
+        await wait_for_approval_request(deploying)
+        await sandbox.inject_fault("crm.change", "hang_after", calls=None)
+        await sandbox.inject_fault("payments.transfer", "hang_after", calls=None)
+        ordering = await business.start("FulfilOrder", order.model_dump())
+        booking = await business.start("BookTrip", trip.model_dump())
+        await until(are_both_calls_under_way)
+    await sandbox.clear_faults()
+
+    async with run_worker("trips.py", "stories", environment | {"APPLICATION": str(ROOT)}, ROOT, tmp_path):
+        await deploying.execute_update("approve", {"step": "notify#1", "who": "anna", "note": "checked"})
+        for handle in (deploying, ordering, booking):
+            await handle.result()
+    world = business.world()
+    assert deployment["bucket"]["bucket"] in world.buckets
+    assert [message.text for message in world.messages].count(deployment["notification"]["text"]) == 1
+    assert (await sandbox.order(order.order))["status"] == "confirmed"
+    assert len(await sandbox.invoices(order.customer)) == len(await sandbox.mails(order.email)) == 1
+    assert await business.count_bookings(trip) == {"flights": 1, "hotels": 1, "blind": 0}
+    assert await count_payments(business, trip) == len(await sandbox.mails(trip.email)) == 1

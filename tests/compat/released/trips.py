@@ -22,7 +22,11 @@ async def run_worker(queue: str) -> None:
     async with Worker(
         client,
         task_queue=queue,
-        workflows=[import_module("workflows.book_trip").BookTrip],
+        workflows=[
+            import_module("workflows.book_trip").BookTrip,
+            import_module("workflows.fulfil_order").FulfilOrder,
+            import_module("workflows.provision_environment").ProvisionEnvironment,
+        ],
         activities=import_module("activities.operations").NOTICES,
     ):
         print(Path(sys.modules["rescind"].__file__ or "").parent, flush=True)  # noqa: T201  (signals readiness)

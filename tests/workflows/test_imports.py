@@ -1,0 +1,98 @@
+"""The example is a model to copy: it gains no private import of the library, and copies of it keep working."""
+
+import ast
+import runpy
+import zipfile
+from pathlib import Path
+
+import pytest
+
+import worker
+from tests.compat.released.compare import FOLDER
+from tests.support.forked import ROOT
+from workflows import _agent_runs
+from workflows.models import ValidatedInput
+
+PRIVATE_IMPORTS = {
+    "activities": {
+        "rescind._old_import_paths.install_aliases",
+        "rescind.parsing._aliases.AliasFrom",
+        "rescind.tools._http.get_httpx_verify_option",
+        "rescind.tools._old_import_paths.ALIASES",
+        "rescind.tools._settings.ToolSettings",
+        "rescind.tools._settings.get_configured_entry",
+        "rescind.tools._settings.load_settings",
+        "rescind.tools._settings.read_variables",
+        "rescind.tools._system_names.format_address",
+        "rescind.tools._urls.is_loopback",
+        "rescind.tools.smtp._client.build_email",
+        "rescind.tools.smtp._client.send_via_smtp",
+        "rescind.tools.webhook._client.Webhook",
+        "rescind.tools.webhook._client.identify_webhook_host",
+    },
+    "command_line": {
+        "rescind._core.saga._concurrency.run_shielded",
+        "rescind._core.saga._exit.send_failure_notices",
+        "rescind._operator._connection.RPC_TIMEOUT",
+        "rescind._temporal_compat.get_workflow_name",
+        "rescind._temporal_compat.get_workflow_run_method",
+        "rescind._temporal_compat.is_dynamic_workflow",
+        "rescind.agents._payloads.RUN_AGENT_WORKFLOW",
+        "rescind.cli._input.format_input_path",
+        "rescind.cli._input.parse_input_file",
+        "rescind.cli._input.validate_input",
+        "rescind.cli._run_worker.configure_logging",
+        "rescind.cli._run_worker.run_until_signal",
+        "rescind.cli._start.format_static_summary",
+        "rescind.cli._start.start_and_follow",
+        "rescind.cli._terminal.Text",
+        "rescind.parsing._source_map.SourceMap",
+        "rescind.parsing._source_map.ValuePath",
+        "rescind.plans._payloads.EXECUTE_PLAN_WORKFLOW",
+        "rescind.plans._payloads.PROPOSED_BY_MEMO",
+    },
+}
+"""What the example still takes from the library's private modules. Add nothing: each release freezes these."""
+
+
+def list_private_imports(source: str) -> set[str]:
+    """Return the library's names that the source imports from a private module, or that are private themselves."""
+    names = set()
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.Import):
+            names |= {alias.name for alias in node.names}
+        elif isinstance(node, ast.ImportFrom):
+            names |= {f"{node.module}.{alias.name}" for alias in node.names}
+    return {name for name in names if name.startswith(("rescind.", "rescind_dev.")) and "._" in name}
+
+
+def list_files(part: str) -> list[Path]:
+    return [ROOT / part] if part.endswith(".py") else list((ROOT / part).rglob("*.py"))
+
+
+@pytest.mark.parametrize("part", ["worker.py", "starter.py", "workflows", "activities", "command_line"])
+def test_example_gains_no_private_import(part: str) -> None:
+    files = list_files(part)
+    assert files
+    imported = {name for file in files for name in list_private_imports(file.read_text())}
+    assert imported == PRIVATE_IMPORTS.get(part, set())
+
+
+@pytest.mark.parametrize(
+    "statement",
+    ["import rescind._core.saga", "from rescind.cli import _start", "from rescind.cli._start import follow"],
+)
+def test_each_form_of_a_private_import_is_found(statement: str) -> None:
+    assert len(list_private_imports(f"def load():\n    {statement}")) == 1
+
+
+@pytest.mark.parametrize("story", ["book_trip", "fulfil_order", "provision_environment"])
+def test_copy_of_a_workflow_with_its_own_models_still_loads(story: str, tmp_path: Path) -> None:
+    """The workflows of 0.9.0 import `workflows._input` and `workflows._compat`."""
+    with zipfile.ZipFile(FOLDER / "0.9.0" / "application.zip") as application:
+        copy = application.extract(f"workflows/{story}.py", tmp_path)
+    assert runpy.run_path(copy)["ValidatedInput"] is ValidatedInput
+
+
+def test_worker_of_an_earlier_release_finds_the_workflows_for_plans_and_agents() -> None:
+    assert {_agent_runs.ExecutePlanWithNotices, _agent_runs.RunAgentWithNotices} <= set(worker.WORKFLOWS)
