@@ -38,7 +38,11 @@ from rescind.tools.stripe._refunds import explain_unfinished_refund, find_own_no
 
 
 class Invoice(Result):
-    """A Stripe invoice and its last observed status."""
+    """A Stripe invoice and its last observed status.
+
+    Attributes:
+        number: May be null, so name the invoice in a message by its ID, `invoice`.
+    """
 
     invoice: str
     number: str | None
