@@ -115,7 +115,9 @@ def launch(program: Program, log: Path) -> Leashed:
             start_new_session=True,
         )
     started = Leashed(program, watchdog)
+    assert watchdog.stdin is not None  # noqa: S101 - it is a pipe
     assert watchdog.stdout is not None  # noqa: S101 - it is a pipe
+    os.register_at_fork(after_in_child=watchdog.stdin.close)  # or a forked child keeps the server running
     line = watchdog.stdout.readline()
     watchdog.stdout.close()
     try:

@@ -112,6 +112,7 @@ class Servers(Generic[Found]):
         lock.truncate(0)
         lock.write(f"{os.getpid()}\n")
         lock.flush()
+        os.register_at_fork(after_in_child=lock.close)  # or a forked child keeps the directory locked
         self._lock = lock
 
     def _start_all(self, notes: list[str], port_reservations: ExitStack) -> None:

@@ -8,15 +8,18 @@ import boto3
 import pytest
 import typer
 
+from command_line._local_services import _has_boto3_client
 from command_line.starter_app import workflow_command
-from command_line.worker_app import _list_early_client_notes, _list_provider_notes
+from command_line.worker_app import _list_provider_notes
 from embedded import environment
 from embedded._ignored_settings import list_ignored_settings_notes
 from embedded.environment import only
 from rescind.cli import ExitCode
 from rescind.cli._exit import _run_to_exit_code
+from tests.docs.errors.sockets import get_refused_address
 from tests.support.commands import invoke
 from tests.support.forked import read_until
+from tests.support.own_worker import start_own_worker
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -65,9 +68,35 @@ def test_worker_on_local_services_names_ignored_settings_without_values(
     assert "boto3" not in output
 
 
+@pytest.mark.usefixtures("idle_application")
+def test_caller_in_the_same_process_gets_a_worker_and_a_warning(stack: Description, tmp_path: Path) -> None:
+    wrapper = ("-c", "import worker; worker.run(worker.app)", f"--directory={stack.directory}")
+    with start_own_worker(tmp_path, "", *wrapper) as worker:
+        assert "WARNING" in read_until(worker, f"process {worker.pid} polls the task queue")
+
+
+@pytest.mark.usefixtures("idle_application")
+def test_account_that_a_module_adds_on_import_is_removed_with_a_warning(
+    stack: Description, tmp_path: Path
+) -> None:
+    step = "import os; os.environ.setdefault('SMTP_PASSWORD', 'hidden')"
+    with start_own_worker(tmp_path, step, "worker.py", f"--directory={stack.directory}") as worker:
+        output = read_until(worker, "polls the task queue")
+    assert "SMTP_PASSWORD" in output
+    assert "WARNING" in output
+
+
+def test_server_that_a_module_names_on_import_is_used(stack: Description, tmp_path: Path) -> None:
+    address = get_refused_address()
+    step = f"import os; os.environ.update(TEMPORAL_ADDRESS={address!r}, RESCIND_LEDGER_DSN='host=127.0.0.1 port=9')"
+    with start_own_worker(tmp_path, step, "worker.py", f"--directory={stack.directory}") as worker:
+        read_until(worker, address)
+        assert worker.wait() == ExitCode.UNREACHABLE
+
+
 def test_client_of_any_boto3_session_gets_a_warning() -> None:
     _client = boto3.Session("test", "test", region_name="us-east-1").client("s3")
-    assert _list_early_client_notes()
+    assert _has_boto3_client()
 
 
 def test_shell_without_own_settings_gets_no_note(

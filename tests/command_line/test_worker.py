@@ -1,6 +1,7 @@
 """worker.py as people use it: how it starts, how it stops, and what it says when it can't."""
 
 import json
+import os
 import signal
 import subprocess
 import uuid
@@ -9,10 +10,11 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from embedded import Description, isolated, running
+from embedded import Description, Stack, isolated, running
 from tests.docs.errors.sockets import get_refused_address
 from tests.support.application import Application
 from tests.support.forked import read_until
+from tests.support.own_worker import start_own_worker
 from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.release
@@ -106,6 +108,52 @@ def test_embedded_worker_starts_and_stops_its_own_services(
         rest, _ = worker.communicate(timeout=90)
     assert worker.returncode == 0, rest
     assert running(tmp_path) is None
+
+
+EMBEDDED = ("worker.py", "--embedded", "--ui-port", "0")
+
+
+def test_module_that_binds_a_port_is_imported_once_beside_the_metrics(
+    stack: Description, tmp_path: Path
+) -> None:
+    step = "import socket; SERVER = socket.create_server(('127.0.0.1', 0)); print('bound')"
+    flags = (f"--directory={stack.directory}", "--metrics=127.0.0.1:0")
+    with start_own_worker(tmp_path, step, "-m", "worker", "--embedded", *flags) as worker:
+        said = read_until(worker, f"process {worker.pid} polls the task queue")
+        os.killpg(worker.pid, signal.SIGINT)
+        rest, _ = worker.communicate()
+    assert worker.returncode == 130, rest
+    assert said.splitlines().count("bound") == 1
+    assert "WARNING" not in said
+
+
+@pytest.mark.parametrize("flag", ["--unknown", "--metrics=nowhere"])
+def test_bad_input_starts_no_local_services(flag: str, tmp_path: Path) -> None:
+    with start_own_worker(tmp_path, "", *EMBEDDED, flag) as worker:
+        said, _ = worker.communicate()
+    assert worker.returncode == 2, said
+    assert not (tmp_path / ".rescind").exists()
+
+
+def test_failed_import_stops_the_local_services(tmp_path: Path) -> None:
+    with start_own_worker(tmp_path, "raise ValueError", *EMBEDDED) as worker:
+        said, _ = worker.communicate()
+    assert worker.returncode == 1, said
+    assert not (tmp_path / ".rescind" / "stack.json").exists()
+
+
+def test_sigkill_stops_the_local_services_although_a_module_forked(tmp_path: Path) -> None:
+    step = "import os, signal\nif not os.fork(): signal.pause()"
+    with start_own_worker(tmp_path, step, *EMBEDDED) as worker:
+        try:
+            read_until(worker, "polls the task queue")
+            services = running(tmp_path / ".rescind")
+            worker.kill()
+            wait_until(lambda: len(services.dead()) == len(services.services), 60)
+            with Stack(services.directory, ui_port=0):
+                pass  # the directory is not locked
+        finally:
+            os.killpg(worker.pid, signal.SIGKILL)
 
 
 def test_local_worker_with_a_policy_waits_for_a_signed_approval_despite_pre_approve(

@@ -1,0 +1,158 @@
+"""Points the worker at the local services, before it imports the steps if possible.
+
+A step's module may create a client or a constant from the environment when it is imported. So `worker.py` calls
+`prepare_local_services` first, and this module imports no step. A second process would also protect the steps, but
+would import them twice, once with the accounts of the user's shell.
+"""
+
+import atexit
+import gc
+import os
+import sys
+from collections.abc import Iterable, Mapping
+from contextlib import ExitStack
+from dataclasses import dataclass
+from typing import NoReturn
+
+from rich.console import Console
+from rich.text import Text
+
+from command_line._worker_flags import WorkerFlags, check_settings, parse_flags
+from embedded import AlreadyRunningError, Description, Stack, StandInError, adopt, running
+from embedded._ignored_settings import list_ignored_settings_notes
+from embedded.found import use, use_running
+from rescind.cli import ExitCode, Stopped, profile, run
+from rescind.ledger import install
+from rescind_dev.postgres import LEDGER_LOGIN
+
+OWN_SERVERS = ExitStack()
+"""Stops the servers that this process started."""
+
+_ADVICE = "Create it inside a function, or use `make up`."
+_EARLY_CLIENT_WARNING = (
+    "WARNING: a module created a boto3 client when it was imported, before the local services were set up. "
+    f"That client still uses your own AWS settings. {_ADVICE}"
+)
+_EARLY_IMPORT_WARNING = (
+    "WARNING: the steps were imported while those settings were set. A client or constant that a module created from "
+    f"them on import still uses them. {_ADVICE}"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class _Prepared:
+    """The services that were chosen before the steps were imported, and the environment before and after that."""
+
+    flags: WorkerFlags
+    services: Description
+    shell: Mapping[str, str]
+    isolated: Mapping[str, str]
+
+    def is_still_chosen(self, flags: WorkerFlags) -> bool:
+        """Return False if an imported module has chosen other services, such as by setting RESCIND_DIRECTORY."""
+        if flags.embedded != self.flags.embedded or flags.directory != self.flags.directory:
+            return False
+        return flags.embedded or os.environ.get("TEMPORAL_ADDRESS") == self.isolated["TEMPORAL_ADDRESS"]
+
+    def abandon(self) -> None:
+        """Return to the shell's settings, and keep those that modules have set since."""
+        OWN_SERVERS.close()
+        set_on_import = dict(os.environ.items() - self.isolated.items())
+        adopt({**self.shell, **set_on_import})
+        warning = (
+            f"WARNING: a module chose other servers than those in {self.services.directory} after the steps were "
+            "pointed at them. A client or constant that was created on import still uses them. Choose the servers "
+            "in your shell, or at the very top of worker.py."
+        )
+        print_notes([warning])
+
+
+_prepared: list[_Prepared] = []  # at most one, until the worker's command takes it
+
+
+def prepare_local_services() -> None:
+    """Start or find the local services, if the command line asks for them. Exit as the command would if that fails."""
+    flags = parse_flags()
+    if flags is None:
+        return
+    shell = dict(os.environ)
+    atexit.register(OWN_SERVERS.close)  # an import may raise before the command runs
+    try:
+        if flags.embedded:
+            check_settings(flags)  # start no server for a worker that cannot run
+        services = _switch_to_local_services(flags)
+    except KeyboardInterrupt:
+        sys.exit(ExitCode.INTERRUPTED)
+    except Exception as error:  # noqa: BLE001  (`run` reports it, and chooses the exit code)
+        run(_stop_servers_and_raise(error))
+    if services:
+        _prepared.append(_Prepared(flags, services, shell, dict(os.environ)))
+
+
+async def _stop_servers_and_raise(error: Exception) -> NoReturn:
+    OWN_SERVERS.close()
+    raise error
+
+
+def use_local_services(flags: WorkerFlags) -> Description | None:
+    """Point this process at the local services once the steps are imported. Return None if it uses other servers."""
+    if not _prepared:
+        return _switch_to_local_services(flags)
+    prepared = _prepared.pop()
+    if not prepared.is_still_chosen(flags):
+        prepared.abandon()
+        return _switch_to_local_services(flags)
+    after_imports = dict(os.environ)  # a module may have added accounts, such as with `load_dotenv()`
+    use(prepared.services)
+    print_notes(_list_settings_notes(after_imports))
+    return prepared.services
+
+
+def print_notes(notes: Iterable[str]) -> None:
+    """Print each note on one line."""
+    for note in notes:
+        Console().print(Text(note), soft_wrap=True)
+
+
+def _switch_to_local_services(flags: WorkerFlags) -> Description | None:
+    """Replace the shell's accounts. Without `--embedded`, only if the services run and no server is configured."""
+    shell = dict(os.environ)
+    client_notes = [_EARLY_CLIENT_WARNING] if _has_boto3_client() else []
+    try:
+        if flags.embedded:
+            services: Description | None = _start_local_services(flags)
+        else:
+            services = use_running(flags.directory, named=profile().address)
+    except StandInError as error:
+        raise Stopped(str(error), ExitCode.UNREACHABLE) from None
+    if services:
+        print_notes([*services.notes, *_list_settings_notes(shell), *client_notes])
+    return services
+
+
+def _start_local_services(flags: WorkerFlags) -> Description:
+    """Start the local services for the lifetime of this process, or reuse running ones."""
+    try:
+        services = OWN_SERVERS.enter_context(Stack(flags.directory, ui_port=flags.ui_port)).description
+    except AlreadyRunningError:
+        existing = running(flags.directory)
+        if existing is None:
+            raise
+        services = existing
+    use(services)
+    install(os.environ["RESCIND_LEDGER_ADMIN_DSN"], workers=[LEDGER_LOGIN])
+    return services
+
+
+def _list_settings_notes(before: Mapping[str, str]) -> list[str]:
+    """Name the settings that were just removed or replaced, and warn if a step's module could read them."""
+    notes = list_ignored_settings_notes(before, os.environ)
+    if notes and "activities" in sys.modules:
+        notes.append(_EARLY_IMPORT_WARNING)
+    return notes
+
+
+def _has_boto3_client() -> bool:
+    """Search the heap, since boto3 keeps no list. A client can have an account from `~/.aws` without any variable."""
+    module = sys.modules.get("botocore.client")
+    return module is not None and any(issubclass(type(each), module.BaseClient) for each in gc.get_objects())
