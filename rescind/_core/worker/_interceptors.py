@@ -34,14 +34,17 @@ from rescind._core.protocol._payloads import (
     ForwardInput,
     SettleInput,
     StepRef,
+    ToolInput,
     UndoInput,
     is_permanent_status,
+    is_saga_payload,
 )
 from rescind._core.protocol._remote_calls import UNDECLARED_CALL_HEADER, UNREGISTERED_FAILURE_TYPES
 from rescind._core.worker._admission import admit_attempt
 from rescind._core.worker._application_calls import FIND_WRAPPER_ATTRIBUTE, WrapperInterceptor
 from rescind._core.worker._attempt import HeartbeatRelay, get_activity_state, start_activity_state
 from rescind._core.worker._backoff import correct_backoff
+from rescind._core.worker._failures import contract_broken_error
 from rescind._core.worker._last_error import keep_last_error
 from rescind._core.worker._ledger import AttemptMemory
 from rescind._core.worker._origin import OriginHeaders, get_original_identity
@@ -50,6 +53,9 @@ from rescind._core.worker._shutdown import outlast_shutdown
 from rescind._core.worker._telemetry import continue_trace
 from rescind._temporal_compat import get_activity_name
 from rescind.evidence._exception_utils import error_message, iter_causes
+
+TOOL_WRAPPER_ATTRIBUTE = "rescind_is_tool_wrapper"
+"""Set on the activities that wrap a tool's functions."""
 
 _APPROVAL_INPUTS = (RequestApprovalInput, RecordDecisionInput)
 """An approval belongs to the current run, even if a run before a reset recorded the step."""
@@ -104,6 +110,12 @@ class _OuterInbound(WrapperInterceptor):
 
     async def intercept(self, call: ExecuteActivityInput) -> Any:
         params = call.args[0] if call.args else None
+        if _is_direct_tool_call(call.fn, params):
+            raise contract_broken_error(
+                f"{activity.info().activity_type} belongs to a tool and was not run. Call tools with "
+                "`saga.step(...)`, not execute_activity. Outside a saga, use a regular activity",
+                state=None,
+            )
         current_ticket.set(Ticket())
         is_ours = isinstance(params, StepRef) or activity.info().activity_type.startswith("rescind.")
         with (
@@ -132,6 +144,14 @@ class _OuterInbound(WrapperInterceptor):
             with override_info(info):
                 return await self.proceed(dataclasses.replace(call, headers=headers))
         return await self.proceed(call)
+
+
+def _is_direct_tool_call(function: object, params: object) -> bool:
+    """Return whether a tool's activity was called without a step, and so has no idempotency key or undo."""
+    if isinstance(params, ToolInput):
+        return not params.saga
+    # The SDK ignores the parameter's type for None, for bytes, and for any number of arguments but one.
+    return hasattr(function, TOOL_WRAPPER_ATTRIBUTE) and not is_saga_payload(params)
 
 
 class InnerInterceptor(Interceptor):

@@ -35,7 +35,6 @@ def create_read_only_activity(tool: AnyTool, runtime: _runtime.WorkerRuntime) ->
 async def _run_read_only_tool(
     tool: AnyTool, runtime: _runtime.WorkerRuntime, params: ForwardInput
 ) -> StepResult:
-    _runtime.reject_call_outside_saga(params)
     limit = _runtime.get_call_timeout(tool)
     deadline = _runtime.compute_attempt_deadline(limit)
     attempt = create_read_only_attempt(deadline)

@@ -1,13 +1,15 @@
-"""A tool's activity that a workflow calls as a plain one, without a saga."""
+"""A tool's activity that a workflow calls directly, instead of with `saga.step`."""
 
+import asyncio
 from datetime import timedelta
+from typing import Any
 
 import pytest
 from temporalio import workflow
-from temporalio.exceptions import ActivityError
+from temporalio.common import RetryPolicy
+from temporalio.exceptions import ActivityError, ApplicationError
 
-from rescind import Call
-from rescind._core.contract._errors import get_cause_message
+from rescind import Call, Saga
 from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import World
@@ -15,39 +17,88 @@ from tests.rescind.toy_world import World
 with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy
 
-pytestmark = pytest.mark.ci
+Failure = tuple[str | None, bool, str]
+
+
+async def call_directly(function: Any, args: list[Any], *, is_local: bool) -> Failure:
+    """Return the type of the first attempt's failure, whether it is final, and its message."""
+    execute = workflow.execute_local_activity if is_local else workflow.execute_activity
+    options = {
+        "start_to_close_timeout": timedelta(seconds=60),
+        "retry_policy": RetryPolicy(maximum_attempts=1),
+    }
+    try:
+        await execute(function, args=args, **options)
+    except ActivityError as error:
+        failure = error.cause
+    except ApplicationError as error:
+        failure = error
+    return failure.type, failure.non_retryable, failure.message
 
 
 @workflow.defn
-class CallPlainly:
-    """Call a tool's activities by execute_activity; answer with what comes of each."""
+class CallDirectly:
+    """Calls each kind of activity with each kind of argument."""
 
     @workflow.run
-    async def run(self, world: str) -> list[str]:
-        """Call them."""
-        call = Call[toy.MakeThing](request=toy.MakeThing(world=world, name="a"), key="k", undo_key="u")
-        said: list[str] = []
-        for each in (toy.make_thing, toy.count_things, toy.find_thing):
-            try:
-                await workflow.execute_activity(each, call, start_to_close_timeout=timedelta(seconds=60))
-            except ActivityError as error:
-                said.append(get_cause_message(error))
-        return said
+    async def run(self, world: str, is_in_saga: bool, is_local: bool) -> list[Failure]:
+        request = toy.MakeThing(world=world, name="a")
+        call = Call[toy.MakeThing](request=request, key="k", undo_key="u")
+        values = [request, call, {"name": "a"}, {"saga": "Njal's"}, "a", 1, ["a"], b"a", None]
+        calls = [(toy.make_thing, [value]) for value in values]
+        for function in (toy.make_thing, toy.unmake_thing, toy.find_thing, toy.count_things):
+            calls += [(function, []), (function, [request]), (function, [request, "a"])]
+        failures = (call_directly(function, args, is_local=is_local) for function, args in calls)
+        if not is_in_saga:
+            return await asyncio.gather(*failures)
+        async with Saga() as saga:
+            results = await asyncio.gather(*failures)
+            await saga.commit()
+        return results
 
 
-async def test_tool_called_as_plain_activity_fails_without_running(
-    sagas: Sagas, world: World, new_worker: NewWorker
+@workflow.defn
+class CallAsNewerRelease:
+    """Sends steps in formats that this release does not know."""
+
+    @workflow.run
+    async def run(self) -> list[Failure]:
+        step = {
+            "saga": "order/run",
+            "epoch": 0,
+            "step": "make#1",
+            "seq": "a new format",
+            "tool": "toy.make_thing",
+        }
+        return [
+            await call_directly(toy.make_thing, args, is_local=False) for args in ([step], [step, "more"])
+        ]
+
+
+@pytest.mark.parametrize("is_local", [False, True])
+@pytest.mark.parametrize("is_in_saga", [False, True])
+async def test_direct_call_fails_for_good_without_running_and_names_saga_step(
+    sagas: Sagas, world: World, new_worker: NewWorker, *, is_in_saga: bool, is_local: bool
 ) -> None:
-    """It fails at once with the way to call it, and nothing is done."""
-    async with new_worker(workflows=[CallPlainly]):
-        handle = await sagas.client.start_workflow(
-            CallPlainly.run, world.name, id=f"plainly-{world.name}", task_queue=sagas.task_queue
+    async with new_worker(workflows=[CallDirectly], max_cached_workflows=10):
+        failures = await sagas.client.execute_workflow(
+            CallDirectly.run,
+            args=[world.name, is_in_saga, is_local],
+            id=world.name,
+            task_queue=sagas.task_queue,
         )
-        said = await handle.result()
-    assert [each.partition(" belongs to a tool and was not run")[0] for each in said] == [
-        "make_thing",
-        "count_things",
-        "find_thing",
-    ]
-    assert all("saga.step" in each for each in said)
+    assert {(kind, is_final) for kind, is_final, _ in failures} == {("ContractBroken", True)}
+    assert all("saga.step" in message for _, _, message in failures)
+    names = {message.partition(" belongs to a tool and was not run")[0] for _, _, message in failures}
+    assert names == {"make_thing", "unmake_thing", "find_thing", "count_things"}
     assert world.log == []
+
+
+async def test_step_that_this_release_cannot_read_stays_retryable(
+    sagas: Sagas, new_worker: NewWorker
+) -> None:
+    async with new_worker(workflows=[CallAsNewerRelease]):
+        failures = await sagas.client.execute_workflow(
+            CallAsNewerRelease.run, id=sagas.task_queue, task_queue=sagas.task_queue
+        )
+    assert [is_final for _, is_final, _ in failures] == [False, False]
