@@ -1,7 +1,7 @@
 """Determines a saga's report, waits and exit code: from the ledger, or from its history if there is no ledger."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any, Self
 
@@ -34,6 +34,7 @@ from rescind._core.worker._workflow_status import describe_workflow
 from rescind._operator._connection import Server, fetch_namespace_id
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import open_ledger
+from rescind._operator._plain_calls import format_plain_calls, list_plain_calls
 from rescind._operator._submit import find_failure_type
 from rescind.agents._payloads import AGENT_REFUSED
 from rescind.ledger import SagaStatus, SagaView
@@ -60,7 +61,8 @@ _QUERY_TIMEOUT = timedelta(seconds=3)
 class FinishedSaga:
     """The report that a command prints at its end, its exit code, and a warning to print above the report.
 
-    If the workflow opened no saga, `has_saga` is False, and the report only says how the workflow ended.
+    If the workflow opened no saga, `has_saga` is False. The report then says how the workflow ended, and which calls
+    a failure left in place. It has only the steps of a child workflow's saga.
     """
 
     report: SagaReport
@@ -79,7 +81,9 @@ async def wait_for_saga_result(server: Server, handle: WorkflowHandle[Any, Any])
     try:
         await handle.result()
     except WorkflowFailureError as error:
-        return await _build_failure_result(server, handle, error.cause)
+        return await _add_plain_calls(
+            server, handle, await _build_failure_result(server, handle, error.cause)
+        )
     report = await build_report_from_history(
         handle, await describe_workflow(server.client, handle.id, handle.run_id)
     )
@@ -126,6 +130,34 @@ async def _build_failure_result(
         "them, except after a final commit."
     )
     return FinishedSaga.from_report(report, None if raised else remark)
+
+
+async def _add_plain_calls(
+    server: Server, handle: WorkflowHandle[Any, Any], finished: FinishedSaga
+) -> FinishedSaga:
+    """Correct the result of a failed workflow that made calls without a saga. The exit code stays."""
+    report = finished.report
+    is_own = parse_saga_id(report.saga).workflow_id == handle.id
+    if finished.has_saga and is_own and await _is_saga_confirmed(handle, report):
+        return finished
+    calls = await list_plain_calls(server.client, handle.id, handle.result_run_id or handle.run_id)
+    if not calls:
+        return finished
+    report = report.model_copy(update={"beside": [*dict.fromkeys((*report.beside, *calls))]})
+    if report.steps and report.status is not SagaStatus.UNDONE:  # a child's saga has effects of its own
+        return replace(finished, report=report)
+    report = with_outcome(
+        report, Outcome.INCOMPLETE, status=SagaStatus.NOT_CLEAN, note=format_plain_calls(calls)
+    )
+    return FinishedSaga(report, finished.code, has_saga=False)
+
+
+async def _is_saga_confirmed(handle: WorkflowHandle[Any, Any], report: SagaReport) -> bool:
+    """Return False for the empty saga that `get_saga_report` assumes when no worker can rule one out."""
+    if report.steps or report.outcome is not Outcome.INCOMPLETE:
+        return True
+    queried, _ = await query_report(handle)
+    return queried is not None
 
 
 def _parse_raised_report(cause: BaseException) -> SagaReport | None:
@@ -185,11 +217,14 @@ async def load_ledger_report(dsn: str | None, ledger_id: str) -> SagaReport | No
     return build_report_from_ledger(view) if view else None
 
 
-async def query_report(handle: WorkflowHandle[Any, Any]) -> tuple[SagaReport | None, bool]:
-    """Return the queried report, if any, and whether a worker responded."""
+async def query_report(
+    handle: WorkflowHandle[Any, Any], key: str | None = None
+) -> tuple[SagaReport | None, bool]:
+    """Return the queried report, if any, and whether a worker responded. `key` selects a keyed saga."""
     try:
         return await handle.query(
             QUERY,
+            args=[key] if key else [],
             result_type=SagaReport,
             reject_condition=QueryRejectCondition.NONE,
             rpc_timeout=_QUERY_TIMEOUT,

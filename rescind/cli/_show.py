@@ -9,7 +9,7 @@ from typing import Any
 
 import typer
 from rich.console import Console
-from temporalio.client import WorkflowExecutionDescription, WorkflowHandle
+from temporalio.client import WorkflowExecutionDescription, WorkflowExecutionStatus, WorkflowHandle
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core.ledger._recovery import StalledSaga
@@ -30,6 +30,8 @@ from rescind._operator._connection import Server, ServerConnector, fetch_namespa
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import find_saga, get_short_name, open_ledger
 from rescind._operator._formatting import format_stall, get_stall_label
+from rescind._operator._open_block import find_open_block
+from rescind._operator._plain_calls import format_plain_calls, list_plain_calls
 from rescind._operator._saga_result import FinishedSaga, try_fetch_waits
 from rescind._operator._unresolved import get_step_name
 from rescind.cli._approvals import format_pending_approval
@@ -38,7 +40,13 @@ from rescind.cli._options import HelpPanel, JsonOption, SagaArgument
 from rescind.cli._start import format_watch_command
 from rescind.cli._tables import format_attempts_by_step, render_report
 from rescind.cli._terminal import Text, render_commands
-from rescind.cli._watch import NOTHING_DELAYED, explain_idle_saga, follow_in_ledger, follow_saga
+from rescind.cli._watch import (
+    NOTHING_DELAYED,
+    explain_idle_saga,
+    follow_in_ledger,
+    follow_saga,
+    wait_for_first_step,
+)
 from rescind.ledger import EffectView, Ledger, LedgerError, OpenGate, OpenSaga, SagaView
 
 _MAX_OTHER_SAGAS_LISTED = 5
@@ -163,12 +171,20 @@ async def _explain_missing_saga(server: Server, ledger: Ledger, name: str) -> st
                 f" If it is a child saga, name its root workflow, {run.root_id!r}." if run.parent_id else ""
             )
             if not is_run_open(run):
-                return f"The ledger has no saga {name!r}. {status}; see Temporal's Web UI.{root}"
+                calls = await _explain_plain_calls(server, run)
+                return f"The ledger has no saga {name!r}. {status}; see Temporal's Web UI.{calls or root}"
             waits = await _format_run_waits(server, ledger, run) or (
                 f"{NOTHING_DELAYED} If a step has run, check that this command uses the worker's ledger."
             )
             return f"{status}, but the ledger has no step of {name!r} yet.{root}\n\n{waits}"
     return None
+
+
+async def _explain_plain_calls(server: Server, run: WorkflowExecutionDescription) -> str:
+    if run.status is WorkflowExecutionStatus.COMPLETED:
+        return ""
+    calls = await list_plain_calls(server.client, run.id, run.run_id)
+    return f" {quote_text(format_plain_calls(calls))}" if calls else ""
 
 
 async def _explain_workflow(server: Server, ledger: Ledger, name: str, view: SagaView) -> str:
@@ -274,7 +290,8 @@ async def _watch_saga(
     server, console = await connect(), Console(stderr=as_json)
     server = replace(server, ledger=dsn or server.ledger)
     try:
-        report = await _follow_without_workflow(server, saga, console, command)
+        report = await _follow_open_block(server, saga, console, command)
+        report = report or await _follow_without_workflow(server, saga, console, command)
         handle = await _find_workflow(server, saga, report)
     except asyncio.CancelledError:
         console.print("\nThe saga keeps running.")
@@ -290,10 +307,24 @@ async def _watch_saga(
         with suppress(Stopped):
             async with open_ledger(server.ledger) as ledger:
                 message = await _explain_missing_saga(server, ledger, saga) or message
+        if "~" in saga:
+            message += (
+                "\nNo running workflow reports an open saga with that key. Check the key, and the worker."
+            )
         raise Stopped(message, ExitCode.BAD_INPUT)
     console.print(render_report(report), crop=False)
     print_json(finished := FinishedSaga.from_report(report))
     return finished.code
+
+
+async def _follow_open_block(server: Server, name: str, console: Console, command: str) -> SagaReport | None:
+    """Follow the keyed saga that a running workflow has open. The ledger may have only an earlier one of that name."""
+    block = await find_open_block(server, name)
+    if block is None:
+        return None
+    if await wait_for_first_step(server, block, console):
+        return await _follow_without_workflow(server, str(block.saga), console, command)
+    return await block.read_final_report(server)
 
 
 async def _follow_without_workflow(

@@ -118,7 +118,8 @@ async def start_and_follow(
     console.print(Text(f"Started {handle.id} on the task queue {task_queue!r}."), soft_wrap=True)
     ended: list[FinishedSaga] = []
     code = await follow_saga(server, handle, console, watch_command, command=command, on_end=ended.append)
-    if code is ExitCode.NOT_CLEAN and not ended[0].report.pivot:  # a pivot's report has its own command
+    is_unresolved = code is ExitCode.NOT_CLEAN and ended[0].has_saga
+    if is_unresolved and not ended[0].report.pivot:  # a pivot's report has its own command
         console.print(
             Text(await format_commands_after_run(server, ended[0].report.saga, command)), soft_wrap=True
         )
