@@ -17,6 +17,7 @@ from temporalio.client import Client, WorkflowHandle
 from command_line._model_settings import restore_model_settings
 from command_line._old_names import add_starter_names
 from command_line._start_command import build_start_command
+from command_line._suggestions import FLAGS_BY_PARSER, PLAN_ARGUMENTS, START_ARGUMENTS, build_command_class
 from command_line.connection import COMMAND, connect_to_server, find_local_services, get_ledger_dsn
 from command_line.workflow_options import WorkflowOptions
 from rescind import Tool
@@ -49,12 +50,11 @@ def create_app(load_workflows: Callable[[], Iterable[type]] | None = None) -> ty
         help="Run the example workflows, plans and agents, and manage their sagas.",
     )
     if load_workflows:
-        app.command(rich_help_panel=_EXAMPLES_PANEL, epilog=_EXIT_CODES_HELP)(
-            build_start_command(load_workflows)
-        )
+        _add_example_command(app, "start", build_start_command(load_workflows), START_ARGUMENTS)
     grade_of = load_grade_lookup(CONFORMANCE_REPORTS)
     tools_command(app, _load_tools, grade_of=grade_of)
     plan_command(app, connect_to_server, _load_tools, command=COMMAND, grade_of=grade_of)
+    app.registered_commands[-1].cls = build_command_class(PLAN_ARGUMENTS)
     agent_command(app, connect_to_server, _load_tools_for_agent, command=COMMAND, grade_of=grade_of)
     mcp_command(app, _load_tools_for_worker, command=COMMAND)
     return app
@@ -79,9 +79,17 @@ def workflow_command(
         _hide_return_type(command)
         add_starter_names(start)
         command.__name__, command.__doc__ = start.__name__, start.__doc__
-        return app.command(name, rich_help_panel=_EXAMPLES_PANEL, epilog=_EXIT_CODES_HELP)(command)
+        _add_example_command(app, name, command, FLAGS_BY_PARSER.get(parse))
+        return command
 
     return register
+
+
+def _add_example_command(
+    app: typer.Typer, name: str, command: Callable[..., NoReturn], suggested_arguments: str | None
+) -> None:
+    cls = build_command_class(suggested_arguments)
+    app.command(name, cls=cls, rich_help_panel=_EXAMPLES_PANEL, epilog=_EXIT_CODES_HELP)(command)
 
 
 def _hide_return_type(command: Callable[..., object]) -> None:

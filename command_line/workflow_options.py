@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta
@@ -14,7 +15,15 @@ from pydantic import BaseModel, JsonValue
 
 from command_line.connection import find_local_services
 from rescind._operator._connection import RPC_TIMEOUT
-from rescind.cli import Again, read_input, refuse_beside_file, short_name, table_row, validate_workflow_input
+from rescind.cli import (
+    Again,
+    Stopped,
+    read_input,
+    refuse_beside_file,
+    short_name,
+    table_row,
+    validate_workflow_input,
+)
 from rescind.cli._start import format_static_summary
 
 if TYPE_CHECKING:
@@ -27,6 +36,26 @@ else:  # Typer evaluates every annotation, and the workflows are too slow to imp
 InputT = TypeVar("InputT", bound=BaseModel)
 
 IRREVERSIBLE_TOOL = "chat.notify"
+
+_FIELD_IN_ERROR = re.compile(r"^(  - |The command line: )([\w.]+)", re.MULTILINE)
+_ORDER_FLAGS = {
+    name: f"--{name}" for name in ("order", "customer", "email", "amount", "currency", "description")
+}
+_TRIP_FLAGS = {
+    "trip": "--trip",
+    "email": "--email",
+    "flight.flight": "--flight",
+    "flight.day": "--day",
+    "flight.passenger": "--traveller",
+    "hotels.hotel": "--hotel",
+    "hotels.guest": "--traveller",
+    "hotels.arrival": "--day",
+    "hotels.nights": "--nights",
+    "blind_hotels.hotel": "--blind-hotel",
+    "blind_hotels.guest": "--traveller",
+    "blind_hotels.arrival": "--day",
+    "blind_hotels.nights": "--nights",
+}
 
 TaskQueueOption = Annotated[str, typer.Option(help="The task queue that the workers poll.")]
 InputFileOption = Annotated[
@@ -102,7 +131,7 @@ def parse_provision_flags(
         if pre_approve:
             approved: list[JsonValue] = [*environment.pre_approved, *pre_approve]
             data = environment.model_dump(mode="json") | {"pre_approved": approved}
-            environment = validate_workflow_input(data, Environment, source="The command line")
+            environment = _validate_flags(data, Environment, {"pre_approved": "--pre-approve"})
     elif name is not None:
         fields: dict[str, JsonValue] = {
             "branch": {"remote": remote, "branch": branch or f"env/{name}", "from_ref": from_ref},
@@ -111,11 +140,8 @@ def parse_provision_flags(
             "notification": {"webhook": webhook, "text": text or f"The environment {name} is ready."},
             "pre_approved": list[JsonValue](pre_approve or ()),
         }
-        environment = validate_workflow_input(
-            fields | _build_deployment(on, name, image, network, cluster),
-            Environment,
-            source="The command line",
-        )
+        fields |= _build_deployment(on, name, image, network, cluster)
+        environment = _validate_flags(fields, Environment, _get_provision_flags(context))
     else:
         raise typer.BadParameter("pass --name or --file")
     suffix = name or (short_name(file) if file else "")
@@ -154,7 +180,7 @@ def parse_order_flags(
             "currency": currency,
         }
         data = _drop_unset(options) | {"description": description}
-        params = validate_workflow_input(data, CustomerOrder, source="The command line")
+        params = _validate_flags(data, CustomerOrder, _ORDER_FLAGS)
     summary = f"Fulfil {params.order}: CRM status, invoice and email"
     return _add_options(params, summary, workflow_id or f"order-{params.order}", task_queue, again=again)
 
@@ -191,11 +217,54 @@ def parse_trip_flags(
         "blind_hotels": [stay | {"hotel": name} for name in blind_hotel or ()],
         **NEW_TRIP_FIELDS,
     }
-    params = (
-        read_input(file, Trip) if file else validate_workflow_input(data, Trip, source="The command line")
-    )
+    if not (hotel or blind_hotel):
+        data["hotels"] = [stay]  # so that validation reports --hotel as missing
+    params = read_input(file, Trip) if file else _validate_flags(data, Trip, _TRIP_FLAGS)
     summary = f"Book {params.trip}: flight, hotels and email"
     return _add_options(params, summary, workflow_id or f"trip-{params.trip}", task_queue, again=again)
+
+
+def _validate_flags(data: JsonValue, model: type[InputT], flags: Mapping[str, str]) -> InputT:
+    """Validate the input that flags describe. `flags` has the flag of each field's path, without list indexes."""
+
+    def name_flag(match: re.Match[str]) -> str:
+        path = re.sub(r"\.\d+", "", match[2])
+        return match[1] + flags.get(path, match[2])
+
+    try:
+        return validate_workflow_input(data, model, source="The command line")
+    except Stopped as stopped:
+        lines = _FIELD_IN_ERROR.sub(name_flag, str(stopped)).splitlines()
+        raise Stopped(
+            "\n".join(dict.fromkeys(lines)), stopped.code
+        ) from None  # a flag may fill several fields
+
+
+def _get_provision_flags(context: typer.Context) -> dict[str, str]:
+    """Return the flag of each field of `Environment`."""
+
+    def flag_or_name(option: str) -> str:
+        return f"--{option}" if context.params.get(option) else "--name"
+
+    return {
+        "branch.remote": "--remote",
+        "branch.branch": flag_or_name("branch"),
+        "branch.from_ref": "--from",
+        "bucket.bucket": flag_or_name("bucket"),
+        "migrate.database": "--database",
+        "migrate.name": "--name",
+        "migrate.up": flag_or_name("up"),
+        "migrate.down": flag_or_name("down"),
+        "container.service": "--name",
+        "container.image": "--image",
+        "container.network": "--network",
+        "service.service": "--name",
+        "service.image": "--image",
+        "service.cluster": "--cluster",
+        "notification.webhook": "--webhook",
+        "notification.text": flag_or_name("text"),
+        "pre_approved": "--pre-approve",
+    }
 
 
 def _drop_unset(options: Mapping[str, JsonValue]) -> dict[str, JsonValue]:

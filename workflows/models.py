@@ -136,8 +136,8 @@ class CustomerOrder(ValidatedInput):
         status: The CRM status to set.
     """
 
-    order: Annotated[str, Field(pattern=r"^[\w.-]{1,64}$", examples=["order-1001"])]
-    customer: Annotated[str, Field(pattern=r"^cus_[A-Za-z0-9]+$", examples=["cus_1001"])]
+    order: Annotated[str, Field(pattern=r"^[\w.-]{1,64}$", examples=["O-1001"])]
+    customer: Annotated[str, Field(pattern=r"^cus_[A-Za-z0-9]+$", examples=["cus_ada"])]
     email: Address
     amount: Amount
     currency: Currency = "eur"

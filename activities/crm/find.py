@@ -19,7 +19,7 @@ from rescind.evidence.http import proves
 class FindOrder(Request):
     """Read an order by its ID."""
 
-    order: Annotated[str, Field(pattern=r"^[\w.-]{1,64}$", examples=["order-1001"])]
+    order: Annotated[str, Field(pattern=r"^[\w.-]{1,64}$", examples=["O-1001"])]
 
 
 class Order(Result):

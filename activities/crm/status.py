@@ -43,7 +43,7 @@ class SetStatus(Request):
             accept or fulfil an order. `shipped` is final, so a rollback could not undo it.
     """
 
-    order: Annotated[str, Field(pattern=r"^[\w.-]{1,64}$", examples=["order-1001"])]
+    order: Annotated[str, Field(pattern=r"^[\w.-]{1,64}$", examples=["O-1001"])]
     status: Annotated[str, Field(min_length=1, max_length=64)]
 
 

@@ -213,7 +213,7 @@ def test_invalid_confirm_result_is_rejected_before_sending(result: str, said: st
     ("words", "problems"),
     [
         (("provision",), ["--name"]),
-        (("provision", "--name", "Not a name"), ["branch.branch", "bucket.bucket"]),
+        (("provision", "--name", "Not a name"), ["--name: 'env/Not a name'", "--name: invalid format"]),
         (("provision", "--file", "it.yaml"), ["bucket.size: unknown field", "bucket.bucket: ", "branch: "]),
         (
             ("order", "--order", "A B", "--amount", "0"),
@@ -221,7 +221,7 @@ def test_invalid_confirm_result_is_rejected_before_sending(result: str, said: st
         ),
         (
             ("trip", "--trip", "t", "--day", "tomorrow"),
-            ["email is missing", "flight.flight is missing", "flight.day: "],
+            ["email is missing", "--flight is missing", "--day: "],
         ),
     ],
 )

@@ -20,8 +20,8 @@ class CreateInvoice(Request):
         days_until_due: Days until payment is due.
     """
 
-    customer: Annotated[str, Field(pattern=r"^cus_[A-Za-z0-9]+$", examples=["cus_1001"])]
-    order: Annotated[str, Field(pattern=r"^[\w.-]{1,64}$", examples=["order-1001"])]
+    customer: Annotated[str, Field(pattern=r"^cus_[A-Za-z0-9]+$", examples=["cus_ada"])]
+    order: Annotated[str, Field(pattern=r"^[\w.-]{1,64}$", examples=["O-1001"])]
     amount: Amount
     currency: Currency
     description: Annotated[str, Field(min_length=1, max_length=500)]

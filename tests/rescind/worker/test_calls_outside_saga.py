@@ -5,7 +5,7 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from temporalio import workflow
+from temporalio import activity, workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, ApplicationError
 
@@ -18,6 +18,11 @@ with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy
 
 Failure = tuple[str | None, bool, str]
+
+
+@activity.defn
+async def own_activity() -> None:
+    """Makes the worker poll its task queue, so that no call has to be moved to its companion first."""
 
 
 async def call_directly(function: Any, args: list[Any], *, is_local: bool) -> Failure:
@@ -80,7 +85,7 @@ class CallAsNewerRelease:
 async def test_direct_call_fails_for_good_without_running_and_names_saga_step(
     sagas: Sagas, world: World, new_worker: NewWorker, *, is_in_saga: bool, is_local: bool
 ) -> None:
-    async with new_worker(workflows=[CallDirectly], max_cached_workflows=10):
+    async with new_worker(workflows=[CallDirectly], activities=[own_activity], max_cached_workflows=10):
         failures = await sagas.client.execute_workflow(
             CallDirectly.run,
             args=[world.name, is_in_saga, is_local],
@@ -97,7 +102,7 @@ async def test_direct_call_fails_for_good_without_running_and_names_saga_step(
 async def test_step_that_this_release_cannot_read_stays_retryable(
     sagas: Sagas, new_worker: NewWorker
 ) -> None:
-    async with new_worker(workflows=[CallAsNewerRelease]):
+    async with new_worker(workflows=[CallAsNewerRelease], activities=[own_activity]):
         failures = await sagas.client.execute_workflow(
             CallAsNewerRelease.run, id=sagas.task_queue, task_queue=sagas.task_queue
         )
