@@ -27,7 +27,7 @@ from tests.rescind.adapters.steps.app import (
     then_pause,
 )
 from tests.rescind.adapters.steps.bank import Bank, charge
-from tests.rescind.sagas import Handle, eventually
+from tests.rescind.sagas import Handle, eventually, until
 from tests.support.commands import invoke_async, long_deadlines, point_at
 
 __all__ = ["long_deadlines"]
@@ -259,3 +259,19 @@ async def test_watch_without_worker_exits_2_for_unknown_key_but_keeps_waiting_fo
     await handle.signal(RunBody.resume)
     async with app.serve(*bank.activities):
         assert (await watching)[0] == 0
+
+
+@pytest.mark.ci
+async def test_watch_without_worker_waits_for_step_that_the_history_shows(
+    app: App, bank: Bank, start_watch: Any
+) -> None:
+    async def has_pending_step() -> bool:
+        return bool((await handle.describe()).raw_description.pending_activities)
+
+    async with app.serve(*bank.activities):
+        handle = await app.start_paused(in_keyed_saga(lambda: charge(task_queue=f"{app.queue}-unpolled")))
+        await handle.signal(RunBody.resume)
+        await until(has_pending_step)
+    watching = await start_watch(f"{handle.id}~jan")
+    await handle.terminate()
+    assert (await watching)[0] == 3
