@@ -1,4 +1,4 @@
-"""The steps of the example workflows, with one module per external system.
+"""The steps of the example workflows.
 
 A step has up to three functions. The activity applies an effect, the compensation undoes it, and the lookup finds out
 whether a call took effect when its response was lost. A step in lower case is a plain activity that is declared with
@@ -32,8 +32,8 @@ A row without a number is a variant of the step above it. `NOTIFY` cannot be und
 without a lookup are never repeated after an unknown outcome. `TRANSFER_MONEY` is optional, and is the trip's pivot.
 
 To write a step, copy the one under "Add a workflow" in `docs/example.md`. Add its activity and compensation to
-`ACTIVITIES` in `catalogue.py`, call the activity in a workflow's `Saga` block, and restart the worker. To use a step
-from `rescind.tools`, add it to `TOOLS` instead.
+`ACTIVITIES` in `catalogue.py`, call the activity in a workflow's `Saga` block, and restart the worker. The ready-made
+steps are already in `TOOLS`. Call one as in `await saga.step(CREATE_BUCKET, CreateBucket(bucket=name))`.
 
 `flights.py`, `hotels.py` and `sms.py` have tools for plans and agents, `operations.py` notifies
 operators, and `settings.py` reads the providers' addresses.

@@ -25,11 +25,11 @@ def _validate_date(day: str) -> None:
     try:
         date.fromisoformat(day)
     except ValueError:
-        raise ValueError(f"{day} is not a valid date. Use YYYY-MM-DD, such as 2026-11-30") from None
+        raise ValueError(f"{day} is not a valid date. Use YYYY-MM-DD, such as 2099-01-10") from None
 
 
 IsoDate: TypeAlias = Annotated[
-    str, Field(pattern=r"^\d{4}-\d{2}-\d{2}$", examples=["2026-11-30"]), WhenNew(_validate_date)
+    str, Field(pattern=r"^\d{4}-\d{2}-\d{2}$", examples=["2099-01-10"]), WhenNew(_validate_date)
 ]
 """A date in YYYY-MM-DD format."""
 

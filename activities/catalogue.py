@@ -1,4 +1,4 @@
-"""Everything that the worker registers. Add new steps here."""
+"""The activities and tools that the worker registers. Add new steps here."""
 
 from collections.abc import Callable
 

@@ -12,6 +12,7 @@ from pydantic import JsonValue
 from rich.console import Console
 from temporalio.client import WorkflowFailureError, WorkflowHandle
 
+from command_line._suggestions import withhold_suggestion
 from command_line._workflow_arguments import read_arguments
 from command_line.connection import COMMAND, connect_to_server, find_local_services
 from command_line.workflow_options import TaskQueueOption
@@ -21,6 +22,8 @@ from rescind.cli import Again, ExitCode, Stopped
 from rescind.cli._start import start_and_follow
 from rescind.cli._terminal import Text
 from rescind.parsing import nearest
+
+_EXAMPLE_TYPES = ("ProvisionEnvironment", "FulfilOrder", "BookTrip")
 
 
 def build_start_command(load_workflows: Callable[[], Iterable[type]]) -> Callable[..., NoReturn]:
@@ -48,6 +51,8 @@ def build_start_command(load_workflows: Callable[[], Iterable[type]]) -> Callabl
         """
         find_local_services()  # first, because a module may read its settings when it is imported
         run = _find_run_method(name, load_workflows())
+        if name not in _EXAMPLE_TYPES:
+            withhold_suggestion()  # a command that starts one of ours would not help
         arguments = read_arguments(name, run, [*(texts or ()), *(files or ())])
         workflow_id = workflow_id or f"{name}-{arguments.digest}"
         running = _run_workflow(name, arguments.values, workflow_id, task_queue, again=again)

@@ -1,22 +1,18 @@
 """Finds the Temporal server and the ledger for the starter's commands: configured ones, or the local services."""
 
 import os
-import threading
-from contextvars import ContextVar
 from functools import cache
 from pathlib import Path
 
 import typer
 
+from command_line._suggestions import withhold_suggestion
 from embedded import Description
 from embedded.found import use_running
 from rescind.cli import ExitCode, Server, Stopped, connect, format_server_address, profile
 
 COMMAND = "python starter.py"
 DEFAULT_DIRECTORY = Path(".rescind")
-
-has_connected = ContextVar[threading.Event]("has_connected")
-"""The event that `connect_to_server` sets for the current command, which has accepted its input by then."""
 
 
 def get_data_directory() -> Path:
@@ -38,7 +34,7 @@ def format_address(services: Description | None) -> str:
 
 async def connect_to_server() -> Server:
     """Connect to the configured server, or else the local services, or else localhost:7233."""
-    has_connected.get(threading.Event()).set()
+    withhold_suggestion()  # the command has accepted its input, and a later refusal has advice of its own
     services = find_local_services()
     try:
         client = await connect()

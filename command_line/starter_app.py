@@ -17,9 +17,21 @@ from temporalio.client import Client, WorkflowHandle
 from command_line._model_settings import restore_model_settings
 from command_line._old_names import add_starter_names
 from command_line._start_command import build_start_command
-from command_line._suggestions import FLAGS_BY_PARSER, PLAN_ARGUMENTS, START_ARGUMENTS, build_command_class
+from command_line._suggestions import (
+    ORDER_ARGUMENTS,
+    PLAN_ARGUMENTS,
+    PROVISION_ARGUMENTS,
+    START_ARGUMENTS,
+    TRIP_ARGUMENTS,
+    build_command_class,
+)
 from command_line.connection import COMMAND, connect_to_server, find_local_services, get_ledger_dsn
-from command_line.workflow_options import WorkflowOptions
+from command_line.workflow_options import (
+    WorkflowOptions,
+    parse_order_flags,
+    parse_provision_flags,
+    parse_trip_flags,
+)
 from rescind import Tool
 from rescind.cli import ExitCode, agent_command, create_operator_app, mcp_command, plan_command, tools_command
 from rescind.cli._start import start_and_follow
@@ -31,6 +43,11 @@ Flags = ParamSpec("Flags")
 Starter: TypeAlias = Callable[[Client, InputT, WorkflowOptions], Awaitable[WorkflowHandle[Any, Any]]]
 
 CONFORMANCE_REPORTS = Path(__file__).parents[1] / "docs" / "reports" / "conformance"
+_SUGGESTIONS_BY_PARSER: dict[Callable[..., object], str] = {
+    parse_provision_flags: PROVISION_ARGUMENTS,
+    parse_order_flags: ORDER_ARGUMENTS,
+    parse_trip_flags: TRIP_ARGUMENTS,
+}
 _EXAMPLES_PANEL = "Run example workflows"
 _EXIT_CODES_HELP = (
     "Exit codes: 0 done; 1 undone; 2 invalid input (nothing was started); 3 needs an operator; 4 server or worker "
@@ -79,7 +96,7 @@ def workflow_command(
         _hide_return_type(command)
         add_starter_names(start)
         command.__name__, command.__doc__ = start.__name__, start.__doc__
-        _add_example_command(app, name, command, FLAGS_BY_PARSER.get(parse))
+        _add_example_command(app, name, command, _SUGGESTIONS_BY_PARSER.get(parse))
         return command
 
     return register

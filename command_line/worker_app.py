@@ -16,6 +16,7 @@ from command_line._old_names import add_worker_names
 from command_line._worker_flags import WorkerFlags, add_command, check_settings, read_sweep_config
 from command_line.connection import format_address
 from embedded import Description
+from rescind import ToolRefused
 from rescind.cli import ExitCode, Stopped, connect
 from rescind.cli._run_worker import configure_logging, run_until_signal
 from rescind.recovery import Sweeping
@@ -93,7 +94,13 @@ async def run_until_stopped(worker: Worker, options: WorkerOptions) -> ExitCode:
 
 async def _check_server_and_run(main: WorkerMain, options: WorkerOptions) -> ExitCode:
     await connect()  # reports an unreachable server or a missing namespace within seconds, with the remedy
-    return await main(options)
+    try:
+        return await main(options)
+    except ToolRefused as error:
+        raise Stopped(
+            f"Cannot start the worker: {error}\nEach activity and its undo are registered in activities/catalogue.py.",
+            ExitCode.OUR_BUG,
+        ) from None
 
 
 def _read_ledger_dsn() -> str:

@@ -192,7 +192,7 @@ def parse_trip_flags(
     email: Annotated[str | None, typer.Option(help="Recipient of the confirmation.")] = None,
     traveller: Annotated[str | None, typer.Option(help="Name of the traveller.")] = None,
     flight: Annotated[str | None, typer.Option(help="Flight number, such as LH123.")] = None,
-    day: Annotated[str | None, typer.Option(help="Flight and check-in date, such as 2026-11-30.")] = None,
+    day: Annotated[str | None, typer.Option(help="Flight and check-in date, such as 2099-01-10.")] = None,
     hotel: Annotated[list[str] | None, typer.Option(help="Hotel to book. Repeatable.")] = None,
     blind_hotel: Annotated[
         list[str] | None, typer.Option(help="Hotel to book at the supplier without a lookup API. Repeatable.")

@@ -26,7 +26,7 @@ OPTIONS = workflow.ActivityConfig(
 
 @workflow.defn(failure_exception_types=[ValidationError])  # bad input fails the workflow, not just its task
 class BookTrip:
-    """Books a trip. Any failure undoes an unpaid one. A paid one keeps its bookings and waits for an operator."""
+    """Books a trip. A failed step undoes the bookings, unless they are paid for: then it waits for an operator."""
 
     @workflow.run
     async def run(self, trip: Trip) -> Booked:

@@ -16,7 +16,7 @@ with workflow.unsafe.imports_passed_through():
 
 @workflow.defn(failure_exception_types=[ValidationError])  # bad input fails the workflow, not just its task
 class FulfilOrder:
-    """Fulfils an order. Any failure undoes all steps and notifies the operations team."""
+    """Fulfils an order. A failed step undoes the earlier ones and notifies the operations team."""
 
     @workflow.run
     async def run(self, order: CustomerOrder) -> Fulfilled:

@@ -17,7 +17,7 @@ with workflow.unsafe.imports_passed_through():
 
 @workflow.defn(failure_exception_types=[ValidationError])  # bad input fails the workflow, not just its task
 class ProvisionEnvironment:
-    """Provisions an environment. Any failure undoes all steps, and so does a rejected announcement."""
+    """Provisions an environment. A failed step or a rejected announcement undoes the earlier steps."""
 
     @workflow.run
     async def run(self, environment: Environment) -> Provisioned:

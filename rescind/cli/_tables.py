@@ -228,6 +228,10 @@ def render_report(
             "Undeclared calls:" if report.pivot else "Undeclared calls (not undone):", "yellow"
         )
         parts += [Text(""), untracked_heading, Text(f"  {', '.join(report.beside)}")]
+        if not report.pivot:
+            parts.append(
+                Text("If one of them changed something, undo it by hand, and declare it with `undoable`.")
+            )
     return Group(*parts)
 
 

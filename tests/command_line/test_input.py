@@ -105,7 +105,7 @@ def test_amount_in_different_currency_is_rejected() -> None:
         ),
         ("trip", {**TRIP, "flight": {**FLIGHT, "day": "\u0662\u0660\u0662\u0666-11-30"}}, "flight.day: "),
         ("trip", {**TRIP, "flight": {**FLIGHT, "flight": "lh 123"}}, "Example: LH123"),
-        ("trip", {**TRIP, "flight": {**FLIGHT, "day": "30.11.2026"}}, "Example: 2026-11-30"),
+        ("trip", {**TRIP, "flight": {**FLIGHT, "day": "30.11.2026"}}, "Example: 2099-01-10"),
         (
             "trip",
             {**TRIP, "hotel": []},

@@ -94,6 +94,17 @@ def test_server_that_a_module_names_on_import_is_used(stack: Description, tmp_pa
         assert worker.wait() == ExitCode.UNREACHABLE
 
 
+@pytest.mark.usefixtures("idle_application")
+def test_unregistered_undo_stops_the_worker_without_a_traceback(stack: Description, tmp_path: Path) -> None:
+    step = "import activities.catalogue as listed; listed.ACTIVITIES.remove(listed.cancel_seats)"
+    with start_own_worker(tmp_path, step, "worker.py", f"--directory={stack.directory}") as worker:
+        output = worker.stdout.read()
+        assert worker.wait() == ExitCode.OUR_BUG
+    assert "cancel_seats" in output
+    assert "catalogue.py" in output
+    assert "Traceback" not in output
+
+
 def test_client_of_any_boto3_session_gets_a_warning() -> None:
     _client = boto3.Session("test", "test", region_name="us-east-1").client("s3")
     assert _has_boto3_client()

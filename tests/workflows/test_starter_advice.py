@@ -4,7 +4,9 @@ import re
 import shlex
 
 import pytest
+from temporalio import workflow
 
+from command_line.starter_app import create_app
 from rescind.cli import ExitCode
 from starter import app
 from tests.support.commands import invoke, invoke_async
@@ -72,6 +74,20 @@ def test_example_values_of_an_order_are_those_of_the_suggested_command() -> None
     examples = re.findall(r"such as (\S+)", read_error("order"))
     assert examples
     assert set(examples) <= set(read_suggestion("order"))
+
+
+@workflow.defn
+class OnboardTenant:
+    """A workflow that a user has added."""
+
+    @workflow.run
+    async def run(self, seats: int) -> None: ...
+
+
+@pytest.mark.usefixtures("sandbox")
+def test_input_error_of_a_users_own_workflow_suggests_no_other() -> None:
+    ran = invoke(create_app(lambda: [OnboardTenant]), "start", "OnboardTenant", "--input", '"many"')
+    assert (ran.code, "BookTrip" in ran.err) == (ExitCode.BAD_INPUT, False)
 
 
 async def test_refusal_to_repeat_a_workflow_suggests_no_other(business: Business) -> None:
