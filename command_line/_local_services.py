@@ -1,8 +1,7 @@
 """Points the worker at the local services, before it imports the steps if possible.
 
 A step's module may create a client or a constant from the environment when it is imported. So `worker.py` calls
-`prepare_local_services` first, and this module imports no step. A second process would also protect the steps, but
-would import them twice, once with the accounts of the user's shell.
+`prepare_local_services` first, and this module imports no step.
 """
 
 import atexit
@@ -18,7 +17,7 @@ from rich.console import Console
 from rich.text import Text
 
 from command_line._worker_flags import WorkerFlags, check_settings, parse_flags
-from embedded import AlreadyRunningError, Description, Stack, StandInError, adopt, running
+from embedded import AlreadyRunningError, Description, Stack, StandInError, running
 from embedded._ignored_settings import list_ignored_settings_notes
 from embedded.found import use, use_running
 from rescind.cli import ExitCode, Stopped, profile, run
@@ -28,6 +27,7 @@ from rescind_dev.postgres import LEDGER_LOGIN
 OWN_SERVERS = ExitStack()
 """Stops the servers that this process started."""
 
+_ADDRESS_VARIABLE = "TEMPORAL_ADDRESS"
 _ADVICE = "Create it inside a function, or use `make up`."
 _EARLY_CLIENT_WARNING = (
     "WARNING: a module created a boto3 client when it was imported, before the local services were set up. "
@@ -41,30 +41,30 @@ _EARLY_IMPORT_WARNING = (
 
 @dataclass(frozen=True, slots=True)
 class _Prepared:
-    """The services that were chosen before the steps were imported, and the environment before and after that."""
+    """The services that were chosen before the steps were imported, and the environment before that."""
 
     flags: WorkerFlags
     services: Description
     shell: Mapping[str, str]
-    isolated: Mapping[str, str]
 
-    def is_still_chosen(self, flags: WorkerFlags) -> bool:
-        """Return False if an imported module has chosen other services, such as by setting RESCIND_DIRECTORY."""
-        if flags.embedded != self.flags.embedded or flags.directory != self.flags.directory:
-            return False
-        return flags.embedded or os.environ.get("TEMPORAL_ADDRESS") == self.isolated["TEMPORAL_ADDRESS"]
+    def restart_if_overruled(self, flags: WorkerFlags) -> None:
+        """Start again if an imported module has chosen other servers, such as with `load_dotenv()`.
 
-    def abandon(self) -> None:
-        """Return to the shell's settings, and keep those that modules have set since."""
-        OWN_SERVERS.close()
-        set_on_import = dict(os.environ.items() - self.isolated.items())
-        adopt({**self.shell, **set_on_import})
-        warning = (
-            f"WARNING: a module chose other servers than those in {self.services.directory} after the steps were "
-            "pointed at them. A client or constant that was created on import still uses them. Choose the servers "
-            "in your shell, or at the very top of worker.py."
-        )
-        print_notes([warning])
+        The modules have read the wrong environment by now. The new start is given their choice, so it happens once.
+        """
+        address = os.environ.get(_ADDRESS_VARIABLE)
+        if address and not flags.embedded:
+            _restart([], {**self.shell, _ADDRESS_VARIABLE: address})
+        if flags.directory != self.flags.directory:
+            _restart([f"--directory={flags.directory}"], self.shell)
+
+
+def _restart(further_flags: list[str], environment: Mapping[str, str]) -> NoReturn:
+    print_notes(["A module chose other servers when it was imported, so the worker starts again for those."])
+    OWN_SERVERS.close()
+    sys.stdout.flush()
+    arguments = [sys.executable, *sys.orig_argv[1:], *further_flags]
+    os.execve(sys.executable, arguments, environment)  # noqa: S606  (the same program, under the same PID)
 
 
 _prepared: list[_Prepared] = []  # at most one, until the worker's command takes it
@@ -85,8 +85,13 @@ def prepare_local_services() -> None:
         sys.exit(ExitCode.INTERRUPTED)
     except Exception as error:  # noqa: BLE001  (`run` reports it, and chooses the exit code)
         run(_stop_servers_and_raise(error))
-    if services:
-        _prepared.append(_Prepared(flags, services, shell, dict(os.environ)))
+    if services is None:
+        return
+    _prepared.append(_Prepared(flags, services, shell))
+    if not flags.embedded:
+        del os.environ[
+            _ADDRESS_VARIABLE
+        ]  # until the imports end, since `load_dotenv()` sets only what is missing
 
 
 async def _stop_servers_and_raise(error: Exception) -> NoReturn:
@@ -99,9 +104,7 @@ def use_local_services(flags: WorkerFlags) -> Description | None:
     if not _prepared:
         return _switch_to_local_services(flags)
     prepared = _prepared.pop()
-    if not prepared.is_still_chosen(flags):
-        prepared.abandon()
-        return _switch_to_local_services(flags)
+    prepared.restart_if_overruled(flags)
     after_imports = dict(os.environ)  # a module may have added accounts, such as with `load_dotenv()`
     use(prepared.services)
     print_notes(_list_settings_notes(after_imports))

@@ -84,6 +84,8 @@ class Servers(Generic[Found]):
 
     def stop(self) -> None:
         """Stop the servers that this instance started and wait for them to exit. The data is kept."""
+        if self._lock is not None and self._lock.closed:
+            return  # this is a forked child, and the servers belong to its parent
         for process in self._processes:
             process.let_go()
         for process in self._processes:

@@ -19,7 +19,7 @@ from rescind.cli._exit import _run_to_exit_code
 from tests.docs.errors.sockets import get_refused_address
 from tests.support.commands import invoke
 from tests.support.forked import read_until
-from tests.support.own_worker import start_own_worker
+from tests.support.own_worker import OWN_ACCOUNTS, start_own_worker
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -86,12 +86,22 @@ def test_account_that_a_module_adds_on_import_is_removed_with_a_warning(
     assert "WARNING" in output
 
 
-def test_server_that_a_module_names_on_import_is_used(stack: Description, tmp_path: Path) -> None:
+@pytest.mark.parametrize("setter", ["__setitem__", "setdefault"])  # `load_dotenv()` acts like the second
+def test_server_that_a_module_names_on_import_is_used_with_the_own_accounts(
+    stack: Description, tmp_path: Path, setter: str
+) -> None:
     address = get_refused_address()
-    step = f"import os; os.environ.update(TEMPORAL_ADDRESS={address!r}, RESCIND_LEDGER_DSN='host=127.0.0.1 port=9')"
+    step = f"""
+import os
+os.environ.{setter}("TEMPORAL_ADDRESS", {address!r})
+os.environ.{setter}("RESCIND_LEDGER_DSN", "host=127.0.0.1 port=9")
+with open("read.txt", "w") as file:
+    file.write(os.environ["RESCIND_SMTP"] + " " + os.environ["RESCIND_LEDGER_DSN"])
+"""
     with start_own_worker(tmp_path, step, "worker.py", f"--directory={stack.directory}") as worker:
         read_until(worker, address)
         assert worker.wait() == ExitCode.UNREACHABLE
+    assert (tmp_path / "read.txt").read_text() == f"{OWN_ACCOUNTS['RESCIND_SMTP']} host=127.0.0.1 port=9"
 
 
 @pytest.mark.usefixtures("idle_application")
