@@ -111,11 +111,7 @@ class _OuterInbound(WrapperInterceptor):
     async def intercept(self, call: ExecuteActivityInput) -> Any:
         params = call.args[0] if call.args else None
         if _is_direct_tool_call(call.fn, params):
-            raise contract_broken_error(
-                f"{activity.info().activity_type} belongs to a tool and was not run. Call tools with "
-                "`saga.step(...)`, not execute_activity. Outside a saga, use a regular activity",
-                state=None,
-            )
+            raise _direct_call_error(activity.info())
         current_ticket.set(Ticket())
         is_ours = isinstance(params, StepRef) or activity.info().activity_type.startswith("rescind.")
         with (
@@ -152,6 +148,20 @@ def _is_direct_tool_call(function: object, params: object) -> bool:
         return not params.saga
     # The SDK ignores the parameter's type for None, for bytes, and for any number of arguments but one.
     return hasattr(function, TOOL_WRAPPER_ATTRIBUTE) and not is_saga_payload(params)
+
+
+def _direct_call_error(info: activity.Info) -> ApplicationError:
+    """Fail a first attempt for good, but leave a later one to be retried.
+
+    During a deploy, an older worker may still have a plain activity of this name. Its attempt may have taken effect,
+    and only that worker can finish the call.
+    """
+    advice = "Call tools with `saga.step(...)`, not execute_activity. Outside a saga, use a regular activity"
+    if info.attempt == 1:
+        message = f"{info.activity_type} belongs to a tool and was not run. {advice}"
+        return contract_broken_error(message, state=None)
+    message = f"{info.activity_type} belongs to a tool on this worker, so this attempt was not run. {advice}"
+    return ApplicationError(message)
 
 
 class InnerInterceptor(Interceptor):

@@ -2,16 +2,19 @@
 
 import asyncio
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 import pytest
 from temporalio import activity, workflow
+from temporalio.client import Client
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, ApplicationError
+from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from rescind import Call, Saga
 from tests.rescind.conftest import NewWorker
-from tests.rescind.sagas import Sagas
+from tests.rescind.sagas import Sagas, until
 from tests.rescind.toy_world import World
 
 with workflow.unsafe.imports_passed_through():
@@ -107,3 +110,49 @@ async def test_step_that_this_release_cannot_read_stays_retryable(
             CallAsNewerRelease.run, id=sagas.task_queue, task_queue=sagas.task_queue
         )
     assert [is_final for _, is_final, _ in failures] == [False, False]
+
+
+@workflow.defn
+class CallPlainActivity:
+    """Calls `make_thing` as a workflow did before that activity became a tool's."""
+
+    @workflow.run
+    async def run(self) -> str:
+        retries = RetryPolicy(initial_interval=timedelta(milliseconds=50), backoff_coefficient=1)
+        timeout = timedelta(seconds=60)
+        return await workflow.execute_activity(
+            "make_thing", "a", start_to_close_timeout=timeout, retry_policy=retries
+        )
+
+
+async def test_call_that_an_older_worker_began_is_left_for_that_worker(
+    sagas: Sagas, new_worker: NewWorker
+) -> None:
+    is_provider_up = False
+
+    @activity.defn(name="make_thing")
+    async def make_plainly(name: str) -> str:
+        if not is_provider_up:
+            raise TimeoutError
+        return name
+
+    async def has_failed_with(text: str) -> bool:
+        pending = (await handle.describe()).raw_description.pending_activities
+        return any(text in str(each.last_failure) for each in pending)
+
+    client = await Client.connect(
+        sagas.client.service_client.config.target_host, namespace=sagas.client.namespace
+    )
+    older = partial(Worker, client, task_queue=sagas.task_queue, activities=[make_plainly])
+    async with older(
+        workflows=[CallPlainActivity], workflow_runner=UnsandboxedWorkflowRunner(), max_cached_workflows=0
+    ):
+        handle = await client.start_workflow(
+            CallPlainActivity.run, id=sagas.task_queue, task_queue=sagas.task_queue
+        )
+        await until(lambda: has_failed_with("TimeoutError"))
+    async with new_worker(workflows=[CallPlainActivity], activities=[own_activity]):
+        await until(lambda: has_failed_with("saga.step"))
+    is_provider_up = True
+    async with older(workflows=[CallPlainActivity], workflow_runner=UnsandboxedWorkflowRunner()):
+        assert await handle.result() == "a"
