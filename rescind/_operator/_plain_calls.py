@@ -22,6 +22,7 @@ class _Calls:
 
     names: list[str] = field(default_factory=list[str])
     has_saga: bool = False
+    has_expired_run: bool = False
 
 
 async def list_plain_calls(client: Client, workflow_id: str, run_id: str | None) -> list[str]:
@@ -54,6 +55,7 @@ class _WorkflowReader:
         self._names: list[str] = []
         self._child_starts: list[HistoryEvent] = []
         self._has_saga = False
+        self._has_expired_run = False
 
     async def read(self, run_id: str) -> _Calls:
         run_ids = [run_id]
@@ -62,12 +64,15 @@ class _WorkflowReader:
             if self._has_saga:
                 return _Calls(has_saga=True)
             run_ids += [other for other in related if other and other not in run_ids]
-        calls = _Calls(self._names)
+        calls = _Calls(self._names, has_expired_run=self._has_expired_run)
         for event in self._child_starts:
             started = event.child_workflow_execution_started_event_attributes
             execution = started.workflow_execution
             child = await _WorkflowReader(self._client, execution.workflow_id).read(execution.run_id)
-            calls.names += child.names if child.has_saga else [started.workflow_type.name]
+            if child.has_saga:
+                calls.names += child.names
+            elif child.names or child.has_expired_run:
+                calls.names.append(started.workflow_type.name)
             calls.has_saga |= child.has_saga
         return calls
 
@@ -84,6 +89,7 @@ class _WorkflowReader:
         except RPCError as error:
             if error.status is not RPCStatusCode.NOT_FOUND:
                 raise
+            self._has_expired_run = True
             return []
         return _list_related_runs(run)
 

@@ -319,7 +319,10 @@ async def _watch_saga(
 
 async def _follow_open_block(server: Server, name: str, console: Console, command: str) -> SagaReport | None:
     """Follow the keyed saga that a running workflow has open. The ledger may have only an earlier one of that name."""
-    block = await find_open_block(server, name)
+    try:
+        block = await find_open_block(server, name)
+    except Exception:  # noqa: BLE001  (a codec can raise anything)
+        return None  # the ledger can answer without Temporal, and without the application's codec
     if block is None:
         return None
     if await wait_for_first_step(server, block, console):

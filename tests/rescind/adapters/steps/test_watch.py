@@ -7,10 +7,13 @@ from typing import Any
 
 import pytest
 from temporalio import workflow
+from temporalio.api.common.v1 import Payload
 from temporalio.client import WorkflowContinuedAsNewError
+from temporalio.common import RawValue
 from temporalio.exceptions import ApplicationError, ChildWorkflowError
 
 from rescind import Outcome, Saga, SagaReport
+from rescind._core.saga._registry import QUERY
 from rescind._operator._open_block import OpenBlock
 from rescind.cli._app import app as rescind
 from rescind.ledger import SagaStatus
@@ -138,7 +141,13 @@ async def test_terminated_workflow_without_saga_or_worker_is_not_left_to_the_swe
 
 
 @pytest.mark.parametrize(
-    "body", [do_nothing, in_saga(do_nothing, fail=True), lambda: run_child(in_saga(charge, fail=True))]
+    "body",
+    [
+        do_nothing,
+        in_saga(do_nothing, fail=True),
+        lambda: run_child(do_nothing),
+        lambda: run_child(in_saga(charge, fail=True)),
+    ],
 )
 async def test_failed_workflow_that_left_nothing_is_undone(app: App, bank: Bank, body: Body) -> None:
     async with app.serve(*bank.activities, cache=10):
@@ -210,6 +219,24 @@ async def test_watch_follows_open_block_and_not_earlier_saga_of_that_name(
         await handle.signal(RunBody.resume)
         code, report = await watching
     assert (code, report.saga) == (0, f"{handle.id}/{handle.result_run_id}~jan")
+
+
+async def test_watch_reads_the_ledger_if_it_cannot_decode_the_workflows_answer(app: App, bank: Bank) -> None:
+    """The application has a codec that the command lacks."""
+
+    async def body() -> None:
+        async with Saga(key="jan") as saga:
+            await charge()
+            await saga.commit(final=True)
+        unreadable = Payload(metadata={"encoding": b"binary/own"})
+        workflow.set_query_handler(QUERY, lambda *_: RawValue(unreadable))
+        await pause()
+
+    async with app.serve(*bank.activities, cache=10):
+        handle = await app.start_paused(body)
+        code, report = await watch(f"{handle.id}~jan")
+        await handle.terminate()
+    assert (code, report.outcome) == (0, Outcome.COMPLETED)
 
 
 async def test_watch_follows_open_block_into_next_run(app: App, bank: Bank, start_watch: Any) -> None:
