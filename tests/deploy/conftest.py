@@ -12,8 +12,6 @@ from rescind_dev.postgres import binaries
 from rescind_dev.temporal import find_program
 from tests.support.stack_fixture import fresh_stack
 
-pytestmark = pytest.mark.ci
-
 DEPLOY = Path(__file__).parent.parent.parent / "deploy"
 
 

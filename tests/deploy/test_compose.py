@@ -15,6 +15,8 @@ import yaml
 from activities.catalogue import CATALOGUE
 from tests.support.compose_file import COMPOSE, ROOT, compose, list_outside_providers, services
 
+pytestmark = pytest.mark.ci
+
 TAG = re.compile(r"^[a-z0-9./-]+:v?\d+\.\d+(\.\d+)?$")
 
 

@@ -7,6 +7,8 @@ from activities.settings import settings
 from tests.docs.test_configuration_page import find_variables_in_source
 from tests.support.compose_file import COMPOSE, INTERPOLATED, ROOT, list_outside_providers, services
 
+pytestmark = pytest.mark.ci
+
 
 def example_env() -> dict[str, str]:
     lines = (ROOT / "deploy/example.env").read_text().splitlines()
