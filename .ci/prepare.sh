@@ -23,10 +23,18 @@ install_packages() {
   command -v promtool >/dev/null || missing+=(prometheus)
   command -v npm >/dev/null || missing+=(nodejs npm)
   [ ! -x /usr/bin/python3 ] || /usr/bin/python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
-  if [ "${is_release_check:-}" ]; then  # for the field trial and the counts
+  if [ "${is_release_check:-}" ]; then
+    # For the field trial and the counts.
     command -v redis-server >/dev/null || missing+=(redis-server)
     [ -x /usr/sbin/slapd ] || missing+=(slapd)
     command -v valgrind >/dev/null || missing+=(valgrind)
+    # For tests/deploy/test_compose_up.py, which downloads its own Docker and Compose.
+    [ -x /usr/sbin/debootstrap ] || missing+=(debootstrap)
+    [ -e /usr/share/keyrings/debian-archive-keyring.gpg ] || missing+=(debian-archive-keyring)
+    [ -x /usr/sbin/iptables ] || missing+=(iptables)
+    command -v ip >/dev/null || missing+=(iproute2)
+    command -v runc >/dev/null || missing+=(runc)
+    command -v socat >/dev/null || missing+=(socat)
   fi
   [ ${#missing[@]} -eq 0 ] || apt_install "${missing[@]}"
 

@@ -48,7 +48,7 @@ jobs:
           name: test-results
           path: build/test-results
 
-  # Only this job uses the third-party images and Compose's network. The tests substitute local programs for them.
+  # Only this job pulls the third-party images. The release check builds stand-ins for them.
   compose:
     runs-on: ubuntu-24.04
     timeout-minutes: 30

@@ -1,22 +1,20 @@
-"""Two ways to run the Compose services that use the Dockerfile: as local processes, and in real containers."""
+"""Runs the Compose services that use the Dockerfile as local processes."""
 
-import json
 import os
 import re
 import shlex
 import shutil
-import ssl
 import subprocess
+import time
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from tests.install.environments import CLEAN_ENVIRONMENT, ROOT, VirtualEnv, run_command
-from tests.support.compose_file import compose
-from tests.support.private_docker import own_engine
+from tests.install.environments import ROOT, VirtualEnv, run_command
 
 Services = dict[str, dict[str, Any]]
 _, BUILD_STAGE, FINAL_STAGE = re.split(r"(?m)^FROM ", (ROOT / "Dockerfile").read_text())
+IMAGE_PACKAGES = shlex.split(re.findall(r"pip --python \S+ install (.*)", BUILD_STAGE)[0])
 _PIPED = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
 
 
@@ -57,9 +55,8 @@ class ProcessRunner:
         self.workdir = directory / "app"
         copy_stage_files(BUILD_STAGE, directory / "src")
         copy_stage_files(FINAL_STAGE, self.workdir)
-        (packages,) = re.findall(r"pip --python \S+ install (.*)", BUILD_STAGE)
         self.venv = VirtualEnv(directory / "src")
-        self.venv.install(*shlex.split(packages))
+        self.venv.install(*IMAGE_PACKAGES)
         self.outside_hosts = directory / "outside-hosts"
         self.outside_hosts.touch()
         (site_packages,) = self.venv.bin.parent.glob("lib/*/site-packages")
@@ -94,10 +91,25 @@ class ProcessRunner:
     def read_output(self, name: str) -> str:
         return (self.directory / f"{name}.out").read_text()
 
-    def kill(self, name: str) -> None:
+    def wait_until_healthy(self, name: str) -> None:
+        deadline = time.monotonic() + 120
+        while True:
+            try:
+                self.execute(name, *self.services[name]["healthcheck"]["test"][1:])
+            except AssertionError:
+                if time.monotonic() > deadline:
+                    raise
+                time.sleep(1)
+            else:
+                return
+
+    def restart(self, name: str) -> None:
+        """Kill a service, and start it again."""
         for process in self.processes.pop(name):
             process.kill()
             process.wait()
+        self.start(name)
+        self.wait_until_healthy(name)
 
     def stop(self, name: str) -> list[int]:
         """Send SIGTERM to a service's replicas and return their exit codes."""
@@ -118,79 +130,3 @@ class ProcessRunner:
         image |= {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(self.directory / "bytecode")}
         variables = service.get("environment", {}).items()
         return image | {key: resolve_mounts(value, service, self.directory) for key, value in variables}
-
-
-class ContainerRunner:
-    """Builds the unmodified Dockerfile and runs services with docker-compose on a private Docker engine.
-
-    That engine has no bridge, so the containers use the host's network and service names resolve to loopback.
-    """
-
-    def __init__(self, services: Services, directory: Path, cleanup: ExitStack) -> None:
-        self.services, self.directory = services, directory
-        self.environment = {
-            "PATH": CLEAN_ENVIRONMENT["PATH"],
-            "HOME": str(directory),
-            "DOCKER_HOST": cleanup.enter_context(own_engine()),
-            "DOCKER_BUILDKIT": "0",
-            "COMPOSE_PROJECT_NAME": "rescind",
-        }
-        self._build_base_image()
-        overrides = {
-            "build": {"context": str(ROOT), "network": "host"},
-            "network_mode": "host",
-            "extra_hosts": [f"{name}:127.0.0.1" for name in services],
-            "ports": [],
-            "depends_on": {},
-        }
-        built = {name: service | overrides for name, service in services.items() if "build" in service}
-        (directory / "docker-compose.yml").write_text(
-            json.dumps({"services": built, "volumes": compose()["volumes"]})
-        )
-        for mounted in ("deploy", "plans"):
-            shutil.copytree(ROOT / mounted, directory / mounted)
-        self._run("docker-compose", "build")
-        cleanup.callback(subprocess.run, ["docker-compose", "logs"], cwd=directory, env=self.environment)
-
-    def run_job(self, name: str) -> None:
-        self._run("docker-compose", "run", "--rm", "-T", name)
-
-    def start(self, name: str) -> None:
-        self._run("docker-compose", "up", "--detach", name)
-
-    def execute(self, name: str, *command: str, exit_code: int = 0) -> str:
-        return self._run("docker-compose", "exec", "-T", name, *command, exit_code=exit_code)
-
-    def launch(self, name: str, *command: str) -> subprocess.Popen[str]:
-        """Like `execute`, but return the running command, with its output in one pipe."""
-        command = ("docker-compose", "exec", "-T", name, *command)
-        return subprocess.Popen(command, cwd=self.directory, env=self.environment, **_PIPED)
-
-    def read_output(self, name: str) -> str:
-        return self._run("docker-compose", "logs", name)
-
-    def kill(self, name: str) -> None:
-        self._run("docker-compose", "kill", name)
-
-    def stop(self, name: str) -> list[int]:
-        """Send SIGTERM to a service's replicas and return their exit codes."""
-        containers = self._run("docker-compose", "ps", "--quiet", name).split()
-        self._run("docker-compose", "stop", name)
-        return [int(code) for code in self._run("docker", "wait", *containers).split()]
-
-    def _build_base_image(self) -> None:
-        """Bootstrap the base image's Debian release with Debian's Python, and give it the base image's tag."""
-        tag, root = BUILD_STAGE.split()[0], self.directory / "base"
-        release = tag.rpartition("-")[2]
-        self._run("debootstrap", "--variant=minbase", "--include=python3-venv,ca-certificates", release, root)
-        self._run("chroot", root, "/usr/bin/python3", "-m", "venv", "/usr/local")
-        # Trust the same certificate authorities as the host, which may reach the package index through a mirror.
-        shutil.copy(ssl.get_default_verify_paths().cafile, root / "etc/host-ca.pem")
-        self._run("tar", "--create", "--file=base.tar", "--directory", root, ".")
-        settings = "ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin PIP_CERT=/etc/host-ca.pem"
-        self._run("docker", "import", "--change", settings, "base.tar", tag)
-        shutil.rmtree(root)
-        (self.directory / "base.tar").unlink()
-
-    def _run(self, *command: str | Path, exit_code: int = 0) -> str:
-        return run_command(*command, cwd=self.directory, env=self.environment, exit_code=exit_code)

@@ -1,16 +1,13 @@
 """Runs the manual's walkthrough and the sample plans on the commands and environments of docker-compose.yml.
 
-Rescind's own services run with the files that the Dockerfile copies and the packages that it installs, as processes
-and, with RESCIND_SOAK=1, also in real containers. Only their addresses and mount points are moved. No image is pulled,
-so `SUBSTITUTES` lists what runs instead of each third-party image.
+Rescind's own services run as processes, with the files that the Dockerfile copies and the packages that it installs.
+Only their addresses and mount points are moved. `SUBSTITUTES` lists what runs instead of each third-party image.
+`test_compose_up.py` repeats these tests in containers.
 """
 
 import json
-import os
 import re
-import shutil
 import sys
-import time
 from collections.abc import Container, Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
@@ -27,20 +24,18 @@ from botocore.config import Config
 from embedded import Description, environment
 from rescind_dev.ports import OURS, is_free
 from tests.deploy.conftest import build_job_path
-from tests.deploy.runners import ContainerRunner, ProcessRunner, Services, resolve_command
+from tests.deploy.offline.project import ComposeProject
+from tests.deploy.runners import ProcessRunner, Services, resolve_command
 from tests.docs.test_starter_commands import follow_example_page
 from tests.install.environments import CLEAN_ENVIRONMENT, ROOT, run_command
 from tests.rescind.tools.fake_providers import connect_fake_providers
 from tests.support.compose_file import list_outside_providers, services
 from tests.support.polling import wait_until
-from tests.support.private_docker import why_no_engine
 from tests.support.real_servers import run_minio
 from tests.support.stack_fixture import fresh_stack
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(1800)]
 
-Runner = ProcessRunner | ContainerRunner
-RUNNERS = [ProcessRunner, ContainerRunner] if os.environ.get("RESCIND_SOAK") else [ProcessRunner]
 DATABASE_SERVICES = ("ledger-db", "app-db", "sandbox-db")
 SCRIPT_JOBS = ("temporal-namespace", "ledger-logins")
 SUBSTITUTES = {
@@ -60,17 +55,11 @@ OWN_RESOLVERS = ("temporal", "git", "ledger-db", "app-db", "sandbox-db")
 class Deployment:
     """The running services, and the worker's environment as it applies outside a container."""
 
-    runner: Runner
+    runner: ProcessRunner | ComposeProject
     environment: dict[str, str]
 
     def run_starter(self, *arguments: str, exit_code: int = 0) -> str:
         return self.runner.execute("worker", "python", "starter.py", *arguments, exit_code=exit_code)
-
-    def restart(self, name: str) -> None:
-        """Kill a service, and start it again."""
-        self.runner.kill(name)
-        self.runner.start(name)
-        wait_until_healthy(self.runner, name)
 
     def restart_workers(self) -> None:
         """Temporal remembers the polls of the killed workers, so the health check passes before the new ones run."""
@@ -79,9 +68,10 @@ class Deployment:
             return self.runner.read_output("worker").count("polls the task queue")
 
         replicas = services()["worker"]["scale"]
-        wait_until(lambda: count_starts() == replicas, 300)
-        self.restart("worker")
-        wait_until(lambda: count_starts() == 2 * replicas, 300)
+        wait_until(lambda: count_starts() >= replicas, 300)
+        earlier_starts = count_starts()
+        self.runner.restart("worker")
+        wait_until(lambda: count_starts() == earlier_starts + replicas, 300)
 
     def list_services(self) -> set[str]:
         """Return the names of the services in the fake ECS."""
@@ -166,27 +156,9 @@ def recreate_databases(servers: Description) -> None:
         admin.execute("drop role rescind_ledger_worker")
 
 
-def wait_until_healthy(runner: Runner, name: str) -> None:
-    deadline = time.monotonic() + 120
-    while True:
-        try:
-            runner.execute(name, *runner.services[name]["healthcheck"]["test"][1:])
-        except AssertionError:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(1)
-        else:
-            return
-
-
-@pytest.fixture(scope="module", params=RUNNERS)
-def deployment(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Deployment]:
+@pytest.fixture(scope="module")
+def deployment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployment]:
     """Starts the services in dependency order. Afterwards, both workers must exit with 0 on SIGTERM."""
-    in_containers = request.param is ContainerRunner
-    if in_containers and (why_no_engine() or not all(map(shutil.which, ("debootstrap", "docker-compose")))):
-        pytest.skip("needs root, dockerd, docker-compose and debootstrap")
     # Nothing is started from a file that could reach a real provider.
     assert list_outside_providers(services()) == []
     images = {service["image"].partition(":")[0] for service in services().values() if "build" not in service}
@@ -200,8 +172,8 @@ def deployment(
         recreate_databases(stack.description)
         ports = allocate_ports(stack.description, minio["AWS_ENDPOINT_URL"])
         local = relocate_services(ports, on_loopback=services())
-        moved = relocate_services(ports, on_loopback=() if in_containers else OWN_RESOLVERS)
-        runner = request.param(moved, directory, cleanup)
+        moved = relocate_services(ports, on_loopback=OWN_RESOLVERS)
+        runner = ProcessRunner(moved, directory, cleanup)
         dependencies = {name: service.get("depends_on", {}) for name, service in local.items()}
         for name in TopologicalSorter(dependencies).static_order():
             service = local[name]
@@ -212,10 +184,10 @@ def deployment(
                 runner.run_job(name)
             elif "build" in service:
                 runner.start(name)
-                wait_until_healthy(runner, name)
+                runner.wait_until_healthy(name)
         yield Deployment(runner, local["worker"]["environment"])
         assert runner.stop("worker") == [0, 0]
-        assert in_containers or runner.list_violations() == []
+        assert runner.list_violations() == []
 
 
 def test_walkthrough_prints_documented_output_and_changes_the_systems(deployment: Deployment) -> None:
@@ -229,7 +201,7 @@ def test_walkthrough_prints_documented_output_and_changes_the_systems(deployment
         deployment.restart_workers,
         read_world,
     )
-    deployment.restart("ecs")  # the ledger outlives a restart, so the services must too
+    deployment.runner.restart("ecs")  # the ledger outlives a restart, so the services must too
     left = {name: deployment.list_environment(name) for name in ("red", "blue", "teal", "green")}
     assert left == {"red": ENVIRONMENT, "blue": [], "teal": ENVIRONMENT, "green": []}
     page = httpx.get(
@@ -238,12 +210,17 @@ def test_walkthrough_prints_documented_output_and_changes_the_systems(deployment
     assert {"agent-red", "provision-teal", "trip-rome"} <= set(re.findall(r">([\w-]+)</a>", page))
 
 
-async def test_stories_of_the_hosted_job_leave_only_the_trip(deployment: Deployment) -> None:
+async def check_stories(deployment: Deployment) -> None:
+    """Play the three stories of the hosted job, of which only the trip may remain."""
     deployment.runner.execute("worker", "sh", "-c", (ROOT / ".ci/stories").read_text())
     assert deployment.list_environment("pink") == []
     async with connect_fake_providers(deployment.environment) as providers:
         assert (await providers.order("O-1002"))["status"] == "new"
         assert len(await providers.list_active_bookings("hotels", "Lin")) == 1
+
+
+async def test_stories_of_the_hosted_job_leave_only_the_trip(deployment: Deployment) -> None:
+    await check_stories(deployment)
 
 
 @pytest.mark.parametrize("mail_fails", [False, True], ids=["commit", "rollback"])

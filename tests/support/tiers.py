@@ -18,6 +18,7 @@ _MODEL = "tests/system/model/test_random_scenarios.py"
 _LONGEST_TRIALS = (
     "tests/system/model/cuts/test_cuts.py",
     "tests/rescind/worker/search/test_search.py",
+    "tests/deploy/test_compose_up.py",
     "tests/system/applications/deploys/test_deploys.py",
     "tests/system/applications/test_trial.py",
     "tests/system/pivot/test_transfers.py",
