@@ -8,9 +8,12 @@ import atexit
 import gc
 import os
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from types import TracebackType
 from typing import NoReturn
 
 from rich.console import Console
@@ -27,7 +30,7 @@ from rescind_dev.postgres import LEDGER_LOGIN
 OWN_SERVERS = ExitStack()
 """Stops the servers that this process started."""
 
-_ADDRESS_VARIABLE = "TEMPORAL_ADDRESS"
+_SERVER_VARIABLES = ("TEMPORAL_ADDRESS", "TEMPORAL_PROFILE", "TEMPORAL_CONFIG_FILE")
 _ADVICE = "Create it inside a function, or use `make up`."
 _EARLY_CLIENT_WARNING = (
     "WARNING: a module created a boto3 client when it was imported, before the local services were set up. "
@@ -41,30 +44,55 @@ _EARLY_IMPORT_WARNING = (
 
 @dataclass(frozen=True, slots=True)
 class _Prepared:
-    """The services that were chosen before the steps were imported, and the environment before that."""
+    """The services that were chosen before the steps were imported, and how the process was started.
+
+    Attributes:
+        blank_profile: The empty Temporal configuration file of those services.
+    """
 
     flags: WorkerFlags
     services: Description
+    blank_profile: str
     shell: Mapping[str, str]
+    working_directory: Path
+
+    def let_modules_choose_server(self) -> None:
+        """Give the variables that name a server the shell's values, since `load_dotenv()` sets only missing ones."""
+        for name in _SERVER_VARIABLES:
+            os.environ.pop(name, None)
+        os.environ.update(_get_server_variables(self.shell))
 
     def restart_if_overruled(self, flags: WorkerFlags) -> None:
         """Start again if an imported module has chosen other servers, such as with `load_dotenv()`.
 
         The modules have read the wrong environment by now. The new start is given their choice, so it happens once.
         """
-        address = os.environ.get(_ADDRESS_VARIABLE)
-        if address and not flags.embedded:
-            _restart([], {**self.shell, _ADDRESS_VARIABLE: address})
+        if not flags.embedded and self._has_module_named_server():
+            self._restart([], _get_server_variables(os.environ))
         if flags.directory != self.flags.directory:
-            _restart([f"--directory={flags.directory}"], self.shell)
+            self._restart([f"--directory={flags.directory}"], {})
+
+    def _has_module_named_server(self) -> bool:
+        variables = _get_server_variables(os.environ)
+        if variables == _get_server_variables(self.shell):
+            return False
+        if variables.get("TEMPORAL_CONFIG_FILE") == self.blank_profile:
+            return False  # it chose the same services, with `find_local_services()`
+        return bool(profile().address)
+
+    def _restart(self, further_flags: list[str], further_variables: Mapping[str, str]) -> NoReturn:
+        print_notes(
+            ["A module chose other servers when it was imported, so the worker starts again for those."]
+        )
+        OWN_SERVERS.close()
+        sys.stdout.flush()
+        os.chdir(self.working_directory)
+        arguments = [sys.executable, *sys.orig_argv[1:], *further_flags]
+        os.execve(sys.executable, arguments, {**self.shell, **further_variables})  # noqa: S606  (keeps the PID)
 
 
-def _restart(further_flags: list[str], environment: Mapping[str, str]) -> NoReturn:
-    print_notes(["A module chose other servers when it was imported, so the worker starts again for those."])
-    OWN_SERVERS.close()
-    sys.stdout.flush()
-    arguments = [sys.executable, *sys.orig_argv[1:], *further_flags]
-    os.execve(sys.executable, arguments, environment)  # noqa: S606  (the same program, under the same PID)
+def _get_server_variables(environment: Mapping[str, str]) -> dict[str, str]:
+    return {name: environment[name] for name in _SERVER_VARIABLES if name in environment}
 
 
 _prepared: list[_Prepared] = []  # at most one, until the worker's command takes it
@@ -87,11 +115,24 @@ def prepare_local_services() -> None:
         run(_stop_servers_and_raise(error))
     if services is None:
         return
-    _prepared.append(_Prepared(flags, services, shell))
+    prepared = _Prepared(flags, services, os.environ["TEMPORAL_CONFIG_FILE"], shell, Path.cwd())
+    _prepared.append(prepared)
     if not flags.embedded:
-        del os.environ[
-            _ADDRESS_VARIABLE
-        ]  # until the imports end, since `load_dotenv()` sets only what is missing
+        prepared.let_modules_choose_server()
+    sys.excepthook = partial(_restart_or_report, sys.excepthook)
+
+
+def _restart_or_report(
+    report: Callable[..., object],
+    kind: type[BaseException],
+    error: BaseException,
+    traceback: TracebackType | None,
+) -> None:
+    """Handle a failed import. A module that chose its own server may have missed one of the shell's accounts."""
+    if _prepared and isinstance(error, Exception):
+        prepared = _prepared.pop()
+        prepared.restart_if_overruled(parse_flags() or prepared.flags)
+    report(kind, error, traceback)
 
 
 async def _stop_servers_and_raise(error: Exception) -> NoReturn:

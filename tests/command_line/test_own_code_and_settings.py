@@ -104,6 +104,36 @@ with open("read.txt", "w") as file:
     assert (tmp_path / "read.txt").read_text() == f"{OWN_ACCOUNTS['RESCIND_SMTP']} host=127.0.0.1 port=9"
 
 
+def test_profile_that_a_module_names_is_used_even_if_it_then_needs_an_own_account(
+    stack: Description, tmp_path: Path
+) -> None:
+    address = get_refused_address()
+    (tmp_path / "own.toml").write_text(f"[profile.own]\naddress = '{address}'\n")
+    step = f"""
+import os
+os.environ["TEMPORAL_CONFIG_FILE"] = {str(tmp_path / "own.toml")!r}
+os.environ.setdefault("TEMPORAL_PROFILE", "own")
+os.environ.setdefault("RESCIND_LEDGER_DSN", "host=127.0.0.1 port=9")
+os.chdir("/")
+KEY = os.environ["STRIPE_API_KEY"]
+"""
+    with start_own_worker(tmp_path, step, "worker.py", f"--directory={stack.directory}") as worker:
+        assert "Traceback" not in read_until(worker, address)
+        assert worker.wait() == ExitCode.UNREACHABLE
+
+
+@pytest.mark.usefixtures("idle_application")
+def test_module_that_looks_for_the_local_services_itself_gets_them(
+    stack: Description, tmp_path: Path
+) -> None:
+    step = f"""
+import os, pathlib, embedded.found
+embedded.found.use_running(pathlib.Path({str(stack.directory)!r}), named=None)
+"""
+    with start_own_worker(tmp_path, step, "worker.py", f"--directory={stack.directory}") as worker:
+        assert f"local services in {stack.directory}" in read_until(worker, "polls the task queue")
+
+
 @pytest.mark.usefixtures("idle_application")
 def test_unregistered_undo_stops_the_worker_without_a_traceback(stack: Description, tmp_path: Path) -> None:
     step = "import activities.catalogue as listed; listed.ACTIVITIES.remove(listed.cancel_seats)"
