@@ -14,7 +14,7 @@ AIRLINE = BookingClient("the airline", "flights_url")
 
 
 class BookFlight(Request):
-    """Book seats on a flight. `day` is a date such as 2026-11-30. The flexible rate has no cancellation fee."""
+    """Book seats on a flight. `day` is a date such as 2099-01-10. The flexible rate has no cancellation fee."""
 
     flight: Annotated[str, Field(pattern=r"^[A-Z0-9]{2}[0-9]{1,4}$", examples=["LH123"])]
     day: IsoDate

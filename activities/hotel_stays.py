@@ -15,7 +15,7 @@ BLIND_SUPPLIER = BookingClient("the hotel supplier without idempotency keys", "h
 
 
 class BookRoom(Request):
-    """Book hotel rooms. `arrival` is a date such as 2026-11-30. The flexible rate has no cancellation fee.
+    """Book hotel rooms. `arrival` is a date such as 2099-01-10. The flexible rate has no cancellation fee.
 
     Prefer `hotels.book`, unless the goal asks for the supplier without lookups.
     """

@@ -229,9 +229,7 @@ def render_report(
         )
         parts += [Text(""), untracked_heading, Text(f"  {', '.join(report.beside)}")]
         if not report.pivot:
-            parts.append(
-                Text("If one of them changed something, undo it by hand, and declare it with `undoable`.")
-            )
+            parts.append(Text("If one of them changed something, undo it by hand, and make it a step."))
     return Group(*parts)
 
 

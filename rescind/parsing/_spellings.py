@@ -148,7 +148,7 @@ def _respell_date(text: str) -> str:
     try:
         return date(int(match["year"]), int(month), int(match["day"])).isoformat()
     except ValueError:
-        raise ValueError(f"{text} is not a valid date. Use YYYY-MM-DD, such as 2026-11-30") from None
+        raise ValueError(f"{text} is not a valid date. Use YYYY-MM-DD, such as 2099-01-10") from None
 
 
 def respell_duration(text: str) -> JsonValue:
