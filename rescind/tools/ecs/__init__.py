@@ -3,8 +3,8 @@
 `ecs.deploy` keeps a service's ports, secrets, logging and roles. It rejects a service whose revision is deregistered,
 because the undo could not redeploy it. A step's system is the endpoint, region and account.
 
-A new Fargate service takes what its request omits from the worker's RESCIND_ECS_SUBNETS, RESCIND_ECS_SECURITY_GROUPS
-and RESCIND_ECS_EXECUTION_ROLE. A request with its own subnets does not get the worker's security groups. The tasks have
+The worker's RESCIND_ECS_SUBNETS, RESCIND_ECS_SECURITY_GROUPS and RESCIND_ECS_EXECUTION_ROLE supply what the request for
+a new Fargate service omits. A request with its own subnets does not get the worker's security groups. The tasks have
 no public IP address, so their subnets need a NAT gateway or VPC endpoints to pull the image.
 
 `healthy_within` limits how long the new tasks may take to become healthy. While a load balancer drains the old tasks,
