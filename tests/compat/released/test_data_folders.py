@@ -80,13 +80,14 @@ async def test_waiting_saga_continues_and_its_incident_is_closed(
     with run_servers(released, "rescind dev", data):
         session = await connect_session(data)
         async with session.run_worker(released):
-            await session.run_sagas()
-            await until(is_wait_shown)
+            await session.leave_saga_waiting()
             notes = await session.fetch_agent_notes()
     (opened,) = read_log("alerts", tmp_path)
 
     with run_servers(ROOT, "rescind dev", data):
         session = await connect_session(data)
+        async with session.run_worker(released):  # the current command needs the ledger that is now upgraded
+            await until(is_wait_shown)
         session.environment["DEPLOYED"] = "1"
         async with session.run_worker(), asyncio.timeout(300):
             await session.client.get_workflow_handle("ada").result()

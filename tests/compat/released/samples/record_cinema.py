@@ -40,12 +40,15 @@ class CinemaSession(FileSession):
                 yield
 
     async def run_sagas(self) -> None:
+        await self.leave_saga_waiting()
+        await self.show_waiting_saga()
+
+    async def leave_saga_waiting(self) -> None:
         """Let an agent finish, and leave the saga `ada` waiting for its second step, with an open incident."""
         agent = {"goal": "Seat Ben.", "model": self.environment["RESCIND_MODEL"], "tools": [HOLD.name]}
         await self.client.execute_workflow("rescind.RunAgent", agent, id="agent", task_queue=QUEUE)
         await self._start("ada", "ada")
         await self.sweep_until_alerted("open")
-        await self.show_waiting_saga()
 
     async def show_waiting_saga(self) -> None:
         await self._run_commands("", "show ada")
