@@ -19,7 +19,7 @@ class _Package(ModuleType):
     def __setattr__(self, name: str, value: object) -> None:
         """Python sets a module as an attribute of its package once the module has run."""
         super().__setattr__(name, value)
-        if isinstance(value, ModuleType) and name in ("catalogue", "chat", "operations", "settings"):
+        if isinstance(value, ModuleType) and name in ("catalogue", "chat", "operations"):
             vars(value).setdefault("__getattr__", partial(_get_old_name, value))
 
 
@@ -30,8 +30,6 @@ def _get_old_name(module: ModuleType, name: str) -> object:
             return module.post_plain_text
         case "activities.operations", "notice_in_words":
             return module.format_notice
-        case "activities.settings", "METRICS_VARIABLE" | "QUICK_STEPS_VARIABLE" | "SWEEP_EVERY_VARIABLE":
-            return f"RESCIND_{name.removesuffix('_VARIABLE')}"
         case "activities.catalogue", "CATALOGUE":
             # A worker that was written for 0.4.0 or earlier registers this instead of `TOOLS` and `ACTIVITIES`.
             from activities.airline_seats import BOOK_SEATS  # noqa: PLC0415  (slow import)
