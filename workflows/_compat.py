@@ -43,9 +43,8 @@ def is_earlier_input(trip: TripBase) -> bool:
 async def book_with_tools(saga: Saga, trip: "Trip") -> tuple[FlightBooking, list[RoomBooking]]:
     """Book the flight and the rooms with `Tool`s, under the step names that 0.4.0 and earlier stored."""
     workflow.logger.warning(
-        "The trip %s books with the steps book_flight and book_room of workflows/_compat.py, because its input lacks "
-        '"version": 2. Add that field to the input of a new trip to run book_seats and book_stay instead.',
-        trip.trip,
+        "This trip books with the steps book_flight and book_room of workflows/_compat.py, because its input lacks "
+        '"version": 2. Add that field to the input of a new trip to run book_seats and book_stay instead.'
     )
     flight = await saga.step(BOOK_FLIGHT, trip.flight, name="book_flight")
     with_lookup = [saga.step(BOOK_ROOM, room, name="book_room") for room in trip.hotels]
