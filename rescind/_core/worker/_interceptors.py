@@ -151,7 +151,7 @@ def _is_direct_tool_call(function: object, params: object) -> bool:
 
 
 def _direct_call_error(info: activity.Info) -> ApplicationError:
-    """Fail a first attempt for good, but leave a later one to be retried.
+    """Return an error that is non-retryable on the first attempt, and retryable on a later one.
 
     During a deploy, an older worker may still have a plain activity of this name. Its attempt may have taken effect,
     and only that worker can finish the call.
