@@ -20,6 +20,9 @@ from docs._ext.autodoc_format import convert_markdown_code
 _FIRST_NAMES = ("undoable", "Saga", "idempotency_key", "RescindPlugin")
 """Every program needs these, so they precede the alphabetical list."""
 
+_DOCSTRING_ONLY_MODULES = ("rescind.mcp",)
+"""These export no names, but get a page because the manual refers to their docstrings."""
+
 
 def _import_public_modules() -> Iterator[ModuleType]:
     """Yield the modules whose path has no leading underscore. Old import paths have no file and are left out."""
@@ -107,8 +110,8 @@ def _write_module_pages(app: Sphinx) -> None:
     modules = list(_import_public_modules())
     exports = {(name, id(getattr(module, name))) for module in modules for name in _list_public_names(module)}
     for module in modules:
-        if members := list(_format_members(module, exports, documented)):
-            name = module.__name__
+        name, members = module.__name__, list(_format_members(module, exports, documented))
+        if members or name in _DOCSTRING_ONLY_MODULES:
             blocks = [f"{name}\n{'=' * len(name)}", f".. automodule:: {name}", *members]
             (folder / f"{name}.rst").write_text("\n\n".join(blocks) + "\n", encoding="utf-8")
 

@@ -1,6 +1,38 @@
 """Turns the tools of an MCP server into Rescind tools, with compensations declared in YAML.
 
-This is the reference for declaration files. docs/mcp-declarations.md has an example.
+This is the reference for declaration files. Its examples refer to the CRM's declaration in docs/mcp.md.
+
+**Undo an update**
+
+To undo an update, Rescind needs the old values. Give the tool's rule a `state` section that reads every value that the
+tool changes. Rescind runs these reads before and after each call. For the entry `state.name`, the `undo` gets the old
+value as `$before.name`.
+
+If the state has changed again by the time of the undo, Rescind reports a conflict instead of overwriting it. So keep
+values that change without a write, such as access times, out of `state`.
+
+The rule's key `applied` is a condition that is true if the call took effect. For the tool `rename`, it is
+`$after.name == request.name`: the contact now has the requested name. If the call's response is lost, Rescind uses this
+condition to find out what happened.
+
+**Undo a creation**
+
+If a tool creates a contact and the response is lost, Rescind does not know which ID to delete. So tag each new contact.
+`with: {note: $key}` puts the call's idempotency key in the contact's `note`, and `find` names a call that searches for
+that key. Prefer a field that nobody edits, such as an external ID.
+
+Also declare `exists`, a call that reads the contact by its ID. It lets the undo succeed if a person or an interrupted
+undo has already deleted the contact.
+
+**In workflows and plans**
+
+Your own workflows can call the declared tools as steps, without `rescind mcp`. In the worker, connect to the server,
+load the file with `load_declaration`, and pass the result and the connection to `DeclaredTools`. Pass those tools to
+`RescindPlugin`, and keep the connection open while the worker runs. Run only one worker for each MCP server, because
+workers do not coordinate their writes. docs/mcp.md links to a sample of the worker's code and of a workflow.
+
+A workflow or a plan refers to a tool by the declaration's `name` plus the tool's own name, as in `crm.rename`. To test
+a declared undo, pass one of the loaded tools, such as `tools["rename"]`, to `rescind.testing.check_tool`.
 
 **Top-level keys**
 

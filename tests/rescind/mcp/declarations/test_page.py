@@ -17,7 +17,7 @@ from tests.rescind.mcp.declarations.crm import Crm
 from tests.rescind.mcp.proxies import connect
 from tests.support.app import ConnectApp
 
-PAGE = "docs/mcp-declarations.md"
+PAGE = "docs/mcp.md"
 
 
 def test_package_docstring_documents_every_key_and_function() -> None:
