@@ -1,4 +1,4 @@
-"""The program of the guide to migrations prints what the page shows."""
+"""The migration in the guide to ready-made tools prints what the page shows."""
 
 from pathlib import Path
 
@@ -9,7 +9,7 @@ from tests.rescind.tools.postgres_fixtures import database, server, snapshot
 
 __all__ = ["database", "server"]
 
-PAGE = "docs/migrations.md"
+PAGE = "docs/ready-made-tools.md"
 
 
 def test_failed_releases_leave_database_unchanged(

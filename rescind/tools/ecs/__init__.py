@@ -4,8 +4,10 @@
 because the undo could not redeploy it. A step's system is the endpoint, region and account.
 
 The worker's RESCIND_ECS_SUBNETS, RESCIND_ECS_SECURITY_GROUPS and RESCIND_ECS_EXECUTION_ROLE supply what the request for
-a new Fargate service omits. A request with its own subnets does not get the worker's security groups. The tasks have
-no public IP address, so their subnets need a NAT gateway or VPC endpoints to pull the image.
+a new Fargate service omits. With `RESCIND_ECS_SUBNETS=subnet-0a1,subnet-0b2`, a workflow or a model names only the
+cluster, the service and the image. A request with its own subnets does not get the worker's security groups, which may
+belong to another VPC. An existing service keeps its settings. The tasks have no public IP address, so their subnets
+need a NAT gateway or VPC endpoints to pull the image.
 
 `healthy_within` limits how long the new tasks may take to become healthy. While a load balancer drains the old tasks,
 the step waits for up to twelve minutes from the start of the deployment. A rollback has the same limits.

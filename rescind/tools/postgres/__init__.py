@@ -1,5 +1,6 @@
 """PostgreSQL tools for tables, columns and migrations.
 
+To use several databases, give each an alias in the worker's `RESCIND_DATABASES`, and pass that alias as `database`.
 Without `RESCIND_DATABASES`, the alias `default` exists if `PGDATABASE`, `PGHOST`, `PGHOSTADDR` or `PGSERVICE` is set.
 
 A step's system is the database's name and OID and the cluster's system identifier, which is left out if the role may
@@ -12,7 +13,17 @@ Each change commits with a marker in the schema `rescind_marks`, which shows onl
 never held against `rescind resolve`. If it is missing, the undo is a conflict while the step's objects are still there.
 So is that of a migration which changed only data, unless an earlier attempt of the undo may have committed.
 
-The rest of this text describes `postgres.migrate`.
+The rest of this text describes `postgres.migrate`. docs/ready-made-tools.md has an example and the main warnings.
+
+**File formats.** To run existing migration files, pass their text as `Migrate(up=..., down=...)`. If one file has both
+an up and a down section, pass it as `up` and omit `down`. The tool accepts SQL from Alembic, Prisma, golang-migrate,
+Flyway, Diesel, dbmate, goose, sql-migrate, node-pg-migrate and `pg_dump --schema-only`.
+
+The tool runs only that SQL, so it does not update a table of applied migrations, such as `alembic_version`, unless the
+SQL does. It rejects a script that cannot run in one transaction, such as one with `CREATE INDEX CONCURRENTLY`.
+
+If a migration has no undo, pass `down="SELECT 1"`, because an empty `down` is rejected. Do not set `restores="exact"`.
+A rollback then leaves the migration's changes in place, and reports them as `residue`.
 
 **Scripts.** Matching `BEGIN` and `COMMIT` are accepted, and several blocks become one transaction. The section markers
 are `-- migrate:up`, `-- +goose Up`, `-- +migrate Up`, `-- Up Migration` and their counterparts for down, with
@@ -27,9 +38,28 @@ rejected with their line, before anything is sent:
 - `${placeholders}` outside strings, psql commands, and unclosed quotes or comments.
 - More than 2,097,152 characters, or parentheses or comments nested more than 10,000 levels deep.
 
-**Trial.** Nothing that `up` left in the session reaches `down`, such as a setting, a temporary table or `currval`. The
+**Trial.** Before it commits `up`, the tool runs `down` in the same transaction, and compares the schema and data with
+the original. The result of this trial decides what happens to the migration:
+
+- If `down` restores everything, the migration is committed.
+- If `down` fails, takes over 30 seconds, or would be stopped by a conflict in a real undo, the migration is rejected.
+- If `down` leaves new objects or rows behind, or a sequence was set back, the migration is rejected if you set
+  `restores="exact"`, and is otherwise committed.
+- If `down` does not bring back rows or values that existed before, the migration waits for approval.
+- If the scripts could change values in a table that is too large to compare, the migration waits for approval.
+
+Nothing that `up` left in the session reaches `down`, such as a setting, a temporary table or `currval`. The
 undo uses the trial's search path, time zone and similar settings, and at least its limit on scanned rows. A custom
 setting that `up` made is an empty string in both. `now()` is the same in `up` and the trial, but later in the undo.
+
+**Loss of data.** If the trial finds an unexpected loss of data, the migration waits for a person's approval, even if
+you listed it in `Saga(approved=...)`. The approver sees the loss, such as "all values in the column phone of
+public.client". Nothing is committed or locked meanwhile. If the loss has changed by the time of the approval, Rescind
+asks again. It does not enforce `restores="exact"` for a migration whose loss was approved.
+
+If you expect a migration to lose data, declare that with
+`Migrate(..., restores="residue", difference="drops phone numbers")`. The step then needs approval before the trial,
+either from a person or through `Saga(approved=...)`. That approval covers any loss, even one that you did not describe.
 
 **Comparison.** Schema objects are compared by name and definition. Data is compared by a 64-bit hash of each value, in
 every table that either script writes, including through cascades, triggers, partitions and dynamic SQL. Towards the
@@ -37,11 +67,15 @@ limit on scanned rows, a row counts once per kilobyte of uncompressed text, with
 step scans each table three times and the undo twice, and the worker keeps 8 bytes per value for each scan. The marker
 holds up to about 200 kB of hashes per column, for the data that `down` removes and again for the data that it writes.
 
-**Large tables.** Set `RESCIND_MIGRATION_MAX_ROWS` on the worker to change the limit on scanned rows. The step's timeout
-of ten seconds must cover the scans, so raise it too, with `MIGRATE.model_copy(update={"timeout": ...})`. Above the
-limit, an index, a constraint or a rename needs no approval and is graded as usual. Nor does a new column without a
-backfill need approval; its undo checks the column for data, and is `unverified`. A change to existing data needs
-approval, and its undo is `unverified` and can overwrite later edits.
+**Large tables.** The tables that `up` or `down` writes are locked against writes until the step or undo ends, and also
+against reads if the migration alters them. To keep that time short, the tool scans at most 100,000 rows per migration,
+and fewer if the rows are wide. Set `RESCIND_MIGRATION_MAX_ROWS` on the worker to change the limit. The step's timeout
+of ten seconds must cover the scans, so raise it too, with `MIGRATE.model_copy(update={"timeout": ...})`.
+
+Above the limit, an index, a constraint or a rename needs no approval and is graded as usual. Nor does a new column
+without a backfill need approval; its undo checks the column for data, and is `unverified`. A change to existing data
+needs approval. Its undo is `unverified`, can overwrite later edits, and runs `down` even if someone has already
+restored the data by hand.
 
 **Conflicts.** The undo is a conflict in these cases:
 
@@ -64,16 +98,21 @@ would change the schema is skipped unless a loss was approved.
 dropped. That is `unverified` if the tables have changed in other ways too. A renamed object does not count as dropped.
 Restored data is not recognized in a table that is too large to scan, or for a migration of 0.2.0 or earlier.
 
-**Grades.** The undo is at best `equivalent` if columns changed order, a sequence advanced or a materialized view was
-refreshed. It is `unverified` after a large table, converted later writes, a generated default in later rows, or a rare
-kind of object such as an operator or a role.
+**Grades.** The undo is graded `exact` only if you set `restores="exact"`. It is at best `equivalent` if columns changed
+order, a sequence advanced or a materialized view was refreshed. It is `unverified` after a large table, converted later
+writes, a generated default in later rows, or a rare kind of object such as an operator or a role.
+
+**Enum values.** If `down` uses an enum value that `up` adds, PostgreSQL cannot run `down` before the commit. The
+migration is committed with an untested `down`, and `restores="exact"` is not enforced. It waits for approval if `up`
+changes or removes existing data, but Rescind gives no other warning. You learn only during a real undo whether `down`
+fails, takes too long, causes a conflict or leaves something behind. To have `down` tested, add the enum value in an
+earlier migration.
 
 **Concurrency.** Reading the schema can wait for DDL on any table, so concurrent migrations may need several attempts.
 Writing the marker is DDL and fires the database's event triggers, except those that the migration itself installs.
 
 **Limitations.** If an added column has a generated default such as `now()`, the undo drops its values in later rows,
-even those that a client set. If `down` uses an enum value that `up` adds, PostgreSQL cannot try it, so any change to
-existing data needs approval. So do changes to foreign tables, large objects and rows that the role cannot read.
+even those that a client set. Changes to foreign tables, large objects and rows that the role cannot read need approval.
 Unrelated writes can cause a conflict if a table has no unique key, or if `down` removes over 10,000 values from a
 column. If scanned tables grow to three times the limit on rows, an undo that changes values is a conflict until the
 limit is raised. An `up` that ends by removing all that it created is rejected, because it may contain a down section

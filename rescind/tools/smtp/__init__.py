@@ -9,8 +9,10 @@ only after a worker crash or an operator's `retry`.
 By default, the undo sends a correction in the same thread and reports residue. With `on_undo="leave"`, a later failure
 causes a critical alert instead.
 
-SMTP has no lookup, so an unconfirmed message is in doubt, and neither a copy nor a correction is sent. Search the
-server's log for the Message-ID, which starts with the step's key. Bounces are not detected.
+SMTP has no lookup. If the mail server does not confirm a message within ten minutes, Rescind cannot know whether it was
+sent, and alerts an operator. It sends neither a copy nor a correction, and rolls back the other steps unless the saga
+is past its pivot. Search the server's log for the Message-ID, which starts with the step's key. Bounces are not
+detected.
 """
 
 from rescind.tools._packages import guard_imports
