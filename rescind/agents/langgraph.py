@@ -1,4 +1,35 @@
-"""Runs LangGraph and LangChain tool calls as saga steps, using Temporal's LangGraph integration."""
+"""Runs LangGraph and LangChain tool calls as saga steps, using Temporal's LangGraph integration.
+
+Install Rescind's `langgraph` extra and the package for your model, such as `langchain-openai`. Bind
+`functions(TOOLS)` and `AgentOutcome` to the model, and let `add_tools` add the node that runs the model's calls. In the
+worker, add `LangGraphPlugin(graphs={"orders": graph})` from `temporalio.langgraph` to the client's plugins. Inside the
+saga, run the graph with `run_graph`. The repository has a complete program in `tests/docs/samples/`, in the files
+`order_graph.py.txt` and `with_langgraph.py.txt`.
+
+The model reports success by calling `AgentOutcome`. If it ends with plain text instead, the saga is undone, so ask for
+that call in the model's instructions. If your model supports forced tool calls, also pass `tool_choice="any"` to
+`bind_tools`.
+
+LangGraph's `recursion_limit` counts nodes. Each model request and its tool calls pass through two nodes, so set the
+limit to twice the number of requests that you allow.
+
+The sample uses `ChatOpenAI`. For another model provider, replace it with one of these classes:
+
+- `ChatAnthropic` from `langchain_anthropic`.
+- `ChatGoogleGenerativeAI` from `langchain_google_genai`.
+- `ChatBedrockConverse` from `langchain_aws`. Pass it `timeout=600`, because boto3 waits only a minute by default.
+
+A node's activity sends no heartbeats. If the worker crashes during a model request, Temporal retries the request only
+after its `start_to_close_timeout`.
+
+If you extend the graph, write the functions of conditional edges with `async def`, and keep side effects out of the
+model's node. `add_tools` says how to add further model nodes, and tools that have no undo.
+
+You can also run a LangChain agent instead of your own graph. Build the agent inside the saga with
+`create_agent(model, tools=saga_tools(saga, TOOLS), response_format=AgentOutcome)`, and pass it to `run_graph` in place
+of a graph's name. The agent runs in the workflow, so `model` must make its requests in an activity, as `TemporalModel`
+from `temporalio-deepagents` does.
+"""
 
 from __future__ import annotations
 

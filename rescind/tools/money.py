@@ -131,8 +131,17 @@ def _parse_quoted_integer(value: Any) -> Any:
 WHOLE = WhenNew(_validate_integer_amount, first=True)
 """Validator for a field that holds an amount in the currency's smallest unit, as ISO 4217 defines it.
 
-If the model also has a `currency` field, a plan or an input file may give both as `42.00 EUR`. That is refused if
-it would change the currency of another amount. On an `undoable` activity, it works on a parameter and in its fields.
+`Annotated[int, WHOLE]` accepts `4200` and refuses `42.00`. On an `undoable` activity, or a function that is wrapped
+with `undoable_tool`, it works on a parameter and in the parameter's fields. Rescind enforces it in an activity's calls
+from a plan, an agent or an MCP client, but not in calls from your own workflow code.
+
+Pydantic's `Field(strict=True)` is an alternative that also refuses every decimal. With `activity_as_tool` of OpenAI
+Agents, however, a decimal for a strict field fails the call, and the whole saga rolls back.
+
+If the amount has a `currency` field beside it, a plan or an input file may give both as `42.00 EUR`. If a call has
+several amounts, always state its `currency` argument, which applies to all of them. For example, if `currency` defaults
+to euros, Rescind refuses `amount: 4200, fee: 1.00 USD`, because the fee would turn `amount` into dollars too. Rescind
+recognizes amounts by `WHOLE`, or by names such as `price`. A `float` below 1, such as `discount: 0.1`, counts as a rate.
 """
 
 _WHOLE_AT_STRIPE = WhenNew(partial(_validate_integer_amount, at_stripe=True), first=True)

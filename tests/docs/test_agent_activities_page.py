@@ -183,7 +183,7 @@ async def test_strands_sends_no_receipt_with_a_call_that_fails(
 async def test_turn_limit_rolls_back(framework, project, stack_environment, request) -> None:
     interpreter = request.getfixturevalue("strands_python" if framework == "strands" else "python")
     client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"])
-    edit = ("OPTIONS = {", "MAX_TURNS = 1\nOPTIONS = {")
+    edit = ("OPTIONS = {", "MAX_REQUESTS = 1\nOPTIONS = {")
     with serve_agent(framework, interpreter, project, stack_environment, edit) as model:
         assert await get_outcome(await order(client, project, model, "chair")) == "SagaUndone"
     assert (len(model.asked), run_python(project, stack_environment, "shop.py")) == (1, "")

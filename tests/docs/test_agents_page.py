@@ -204,7 +204,7 @@ def test_pydantic_ai_commits_with_another_provider(provider: str, project: Path,
 @pytest.mark.timeout(900)
 def test_openai_agents_commits_with_chat_completions(project: Path, stack_environment) -> None:
     write_framework_project(project, "with_openai_agents.py")
-    (argument,) = re.findall(r"`(model_provider=.+?)`", text(PAGE))
+    (argument,) = re.findall(r"`(model_provider=.+?)`", text("rescind/agents/openai_agents.py"))
     replace_text(project / "agent_worker.py", "model_params=", f"{argument}, model_params=")
     replace_text(
         project / "agent_worker.py", "from toolbox", "from agents import OpenAIProvider\nfrom toolbox"
@@ -220,7 +220,7 @@ def test_langgraph_asks_another_provider_for_its_outcome(
 ) -> None:
     write_framework_project(project, "with_langgraph.py")
     prefix, _, model = MODELS[provider].partition(":")
-    ((client, module),) = re.findall(rf"`(Chat{prefix.title()}\w*)`\sfrom\s`(\w+)`", text(PAGE))
+    ((client, module),) = re.findall(rf"`(Chat{prefix.title()}\w*)`\sfrom\s`(\w+)`", text("rescind/agents/langgraph.py"))
     replace_text(
         project / "order_graph.py", "langchain_openai import ChatOpenAI", f"{module} import {client}"
     )
