@@ -92,7 +92,7 @@ def serve_agent(
     (project / f"{framework}_activities.py").replace(project / "assistant.py")
     for old, new in edits:
         replace_text(project / "assistant.py", old, new)
-    (plugin,) = re.findall(rf"(?i)`({framework}\w*Plugin\(.+?)`", text(PAGE))
+    (plugin,) = re.findall(rf"(?i)`({framework}\w*Plugin\(.+?)`", (project / "assistant.py").read_text())
     for old, new in (
         ("from pydantic_ai.durable_exec.temporal import PydanticAIPlugin", IMPORTS[framework]),
         (
