@@ -3,6 +3,13 @@
 A validator or a converter may read a key that the type does not declare. So the value is decoded again without the key,
 and with another value for it, and the key is reported only if neither changes the result. If the value cannot be
 decoded, as with a plan's references, or is too large for such a trial, only the type decides.
+
+Fields are found at any depth, but the search ends after an argument's first 10,000 values. There is no warning for an
+alias, for a key that a validator reads, or for a model with `extra="allow"`.
+
+A preview outside a worker does not know the application's payload converter, so it also warns of a key that only the
+converter reads. The same false warning can appear for an argument with several hundred values. In an argument of that
+size, the preview may also miss a misspelt field in a model whose validator sees the raw input.
 """
 
 from __future__ import annotations

@@ -59,7 +59,12 @@ _SECONDS = {name: seconds for names, seconds in _UNITS.items() for name in names
 
 
 def is_count_or_id(name: str) -> bool:
-    """Return whether a name ends in a count or an ID, as `total_nights` does. `fee_30_days` is a price."""
+    """Return whether a name ends in a count or an ID, as `total_nights` does.
+
+    Those endings are `count`, `quantity`, `qty`, `id`, `ids`, `nights`, and the units from `minutes` to `years`. So is
+    `minors`, unless a word for money precedes it, as in `total_minors`. A name with `per` or `for`, or with a number
+    before its unit, is not a count, because `price_for_two_nights` and `fee_30_days` are prices.
+    """
     words = [word.lower() for word in _WORD.findall(name)]
     if not words or "per" in words or "for" in words:
         return False

@@ -1,4 +1,28 @@
-"""Declarative plans: tool metadata, validation, dry runs and the workflow that executes them."""
+"""Declarative plans: tool metadata, validation, dry runs and the workflow that executes them.
+
+A plan may spell a value in another way. If the meaning is clear, Rescind converts the value before it calls the step's
+tool. An ambiguous value is refused: for example, `10/01/2099` could be in January or in October. Rescind does not
+convert another step's result (`$ref`), or data that you mark as `$literal`. These spellings are accepted:
+
+- `needs: payment` is read as `[payment]`.
+- `timeout: 5m` is read as 300 seconds.
+- `10 Jan 2099` is read as `2099-01-10`, if the tool's field has the type `date`.
+- An IBAN with spaces is read without them, if the field has an IBAN among its Pydantic `examples`.
+- `amount: 42.00 EUR` is read as `amount: 4200, currency: eur`, if the field has the annotation
+  `rescind.tools.money.WHOLE` and a `currency` field beside it.
+- `nights: 1.0` is read as 1, if the field has the type `int` and is not likely to hold an amount.
+
+A field is likely to hold an amount if its name has a word for money, as in `amount_due`, or if it is beside a
+`currency`. Such a field refuses a written `42.0` even without `WHOLE`. A name that ends in a count or an ID is exempt,
+so `total_nights: 2.0` is read as 2. The exemption covers only numbers, so `total_nights: "2.0"` is refused.
+
+Any other plain `int` may accept `1200.0`, although its author may have meant 1,200 euros and not 1,200 cents. A plan's
+preview warns about this, unless the field's maximum is below 1,000. An agent's calls have no preview.
+
+A number from another step's result cannot be corrected while the plan runs. If a `$ref` supplies the JSON number
+`4200.0`, an activity therefore receives 4200, unless the field declares `WHOLE` or is strict. The request of a `Tool`
+is always strict. Text such as `"42.00"`, and the value of `otherwise`, are checked like a written value.
+"""
 
 from rescind.plans._catalogue_entry import (
     CatalogueEntry,

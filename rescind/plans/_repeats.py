@@ -3,6 +3,11 @@
 A model often returns the whole plan again. Told only that an ID is taken, it renames the step and books twice. But
 equal calls can also be new work, as when maintenance mode is turned on a second time. So the model is asked.
 
+A new step is a repeat if it has the same tool and arguments as a finished write, and the original plan did not have
+that repeat too. Rescind tells the model to keep the step only if the work must happen again. If the model keeps it, the
+repeat is accepted, and the approval request points it out. An answer that repeats every finished write is refused even
+if the model insists, because it is usually the whole plan again.
+
 The workflow carries what the model was told from one validation to the next, so no answer can claim it. Each request
 shows the model only its last answer. A repeat that this answer lacks is therefore asked about again.
 """

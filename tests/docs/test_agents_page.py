@@ -220,7 +220,9 @@ def test_langgraph_asks_another_provider_for_its_outcome(
 ) -> None:
     write_framework_project(project, "with_langgraph.py")
     prefix, _, model = MODELS[provider].partition(":")
-    ((client, module),) = re.findall(rf"`(Chat{prefix.title()}\w*)`\sfrom\s`(\w+)`", text("rescind/agents/langgraph.py"))
+    ((client, module),) = re.findall(
+        rf"`(Chat{prefix.title()}\w*)`\sfrom\s`(\w+)`", text("rescind/agents/langgraph.py")
+    )
     replace_text(
         project / "order_graph.py", "langchain_openai import ChatOpenAI", f"{module} import {client}"
     )
