@@ -1,4 +1,9 @@
-"""The calls that `Limits.defer` queues until their saga commits. Only the workflow's memory has them."""
+"""The calls that `Limits.defer` queues until their saga commits. Only the workflow's memory has them.
+
+An ordinary irreversible call keeps the model's order and does not wait for later calls, because a response may delete a
+file and then create it again. A deferred call does wait for them, because queueing it has no effect. The queue is not
+in the ledger, because a saga that the sweeper undoes must drop it anyway.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The planning workflow. Model requests are its only side effect."""
+"""The planning workflow. Model requests are its only side effect.
+
+The planner returns a whole plan, so that a person can review it before anything takes effect. In exchange, the model
+cannot inspect anything before it plans. By default, a plan may have only one irreversible step, because a second could
+fail after the first has happened.
+"""
 
 from __future__ import annotations
 

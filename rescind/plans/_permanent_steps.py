@@ -1,6 +1,10 @@
 """A request that matches `stands_if` counts as approved only if a person wrote it.
 
 For example, a model's email with `on_undo="leave"` waits for approval, and the same email in a plan file does not.
+
+The step itself records that a model chose its request. A plan passes through files and users' programs between
+`propose` and `ExecutePlan`, so a memo or an option would be lost on the way, and the model would have approved its own
+step.
 """
 
 from __future__ import annotations
