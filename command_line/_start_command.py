@@ -46,8 +46,15 @@ def build_start_command(load_workflows: Callable[[], Iterable[type]]) -> Callabl
     ) -> NoReturn:
         """Run any workflow of worker.py, and print its result.
 
-        The input is the value of the workflow's parameter. For several parameters, pass an object with their names,
-        or an array. A workflow without a saga exits with 1 if it fails, although nothing is undone.
+        The input is first checked against the parameters of the workflow's run method.
+
+        If the workflow has no parameters, omit both --input and --file.
+
+        For one parameter, pass its value, such as '{"text": "Hello"}' for a dataclass or '"Ada"' for a string.
+
+        For several, pass an object with their names, such as '{"order": "17", "seats": 2}', or an array, '["17", 2]'.
+
+        A workflow without a saga exits with 1 if it fails, although nothing is undone.
         """
         find_local_services()  # first, because a module may read its settings when it is imported
         run = _find_run_method(name, load_workflows())

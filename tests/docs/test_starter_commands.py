@@ -37,13 +37,16 @@ EXIT_CODES = {
 }
 WAITING = ("demo agent red", "provision --name blue", "provision --name teal", "demo graph violet")
 BRANCH = {"remote": "app", "from_ref": "main"}
-(OWN_MODEL,) = re.findall(r"(?ms)^## [^\n]*your own model.*?(?=^## )", text("docs/example.md"))
-(NEW_WORKFLOW,) = re.findall(r"(?ms)^## Add a workflow.*?(?=^## )", text("docs/example.md"))
+EXAMPLE = text("docs/example.md") + text("demo/more-stories.md")
+OWN_MODEL_SECTION = re.compile(r"(?ms)^## [^\n]*your own model.*?(?=^## )")
+OWN_MODEL = "".join(OWN_MODEL_SECTION.findall(EXAMPLE))
+(NEW_WORKFLOW,) = re.findall(r"(?ms)^## Add a workflow.*?(?=^## )", EXAMPLE)
 
 
 def read_page(page: str, *, with_graph: bool) -> str:
     """Omit the sections with their own tests. LangGraph needs packages that the image of Docker Compose lacks."""
-    content = text(page).replace(OWN_MODEL, "").replace(NEW_WORKFLOW, "")
+    content = EXAMPLE if page == "docs/example.md" else text(page)  # the example includes its further stories
+    content = OWN_MODEL_SECTION.sub("", content).replace(NEW_WORKFLOW, "")
     return content if with_graph else re.sub(r"(?ms)^## [^\n]*LangGraph.*?(?=^## )", "", content)
 
 
