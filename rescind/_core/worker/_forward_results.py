@@ -1,4 +1,9 @@
-"""Records a forward call that took effect, and builds the result that its workflow receives."""
+"""Records a forward call that took effect, and builds the result that its workflow receives.
+
+A call can take effect after Rescind has given up on its attempt, if the worker was suspended, was cut off from the
+ledger, or was blocked in an `async def` activity. Its report then reopens a saga that was undone, or alerts an operator
+if the saga has committed. An effect that the worker never reports goes unnoticed.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,13 @@
 A call without an undo names its saga in a header. The history has no headers of a local activity or Nexus operation,
 and none from releases before 0.6.0. If a run has such calls, its workflow is asked which of them belong to the saga.
 Without an answer, every local activity since the run's first step counts.
+
+The list of undeclared calls that is rebuilt for a terminated workflow can therefore be wrong in these ways:
+
+- It is empty if Temporal has already deleted the history.
+- It lacks the calls that a signal or Update handler made before the commit.
+- If no worker answers the query, it may lack the last Nexus operations, and may include local activities from outside
+  the saga.
 """
 
 from __future__ import annotations
