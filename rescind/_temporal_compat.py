@@ -3,6 +3,14 @@
 Importing this module touches nothing private. Hooks that correctness needs are checked by `require_sdk_hooks` when a
 worker is created. Patches that only improve speed apply to the tested SDK versions and are skipped on others. A
 function that replaces one of the SDK's uses its parameter names, and passes on any arguments that a later SDK adds.
+
+An application can notice these changes, which the plugin makes to every worker:
+
+- An open saga rolls back if its workflow fails while decoding a result, or in a `wait_condition` function.
+- If the SDK has run a workflow ahead of its history to answer a query, that workflow is evicted from the cache and
+  replayed.
+- The worker's `patch_activation_callback` is not called for Rescind's own patches.
+- The handlers of `workflow.logger` run outside the sandbox.
 """
 
 import asyncio
@@ -571,6 +579,9 @@ def evict_runs_advanced_by_queries(worker: Any) -> None:
     To answer a query, SDK Core replays the whole history, including the events that no workflow task has handled yet.
     The code that these wake is new, but `is_replaying` is True, so `workflow.patched` returns False. The run stays in
     the cache, and its next workflow task sends that code's commands. After an eviction, that task runs the code itself.
+
+    A marker for the release would not help, because a query's replay would answer it just as wrongly. An eviction
+    changes no history.
 
     Remove this once SDK Core stops a query's replay at the last workflow task, or evicts the run itself.
     """

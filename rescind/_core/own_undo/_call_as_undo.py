@@ -1,4 +1,16 @@
-"""Runs a workflow's own call to a compensation as the undo of its step, with the call's options and errors."""
+"""Runs a workflow's own call to a compensation as the undo of its step, with the call's options and errors.
+
+For example, a workflow calls `refund("pay_2")` in an `except` clause, which is the call that a rollback would make.
+These rules then apply:
+
+- The saga cannot commit until the call has succeeded.
+- Between a pivot and the commit, the call raises `SagaRefused` if it would undo the pivot or an earlier step.
+- The call keeps its retry policy. If a retry may have refunded twice, the report marks the undo as `unverified`.
+- The call's timeout is raised to the step's `undo_timeout` if that is longer.
+- A cancellation or rollback stops the call's retries, but lets a running attempt finish.
+- A call to an activity in another service gets no heartbeat timeout. A Nexus operation gets the step's `undo_timeout`
+  and `undo_retries` instead of the call's options.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,18 @@ or is declared absent counts for nothing, and one that an earlier release made c
 
 The refund and the undo of the charge each record their attempt before they read the other's row. If they run at the
 same time, at least one of them therefore sees the other.
+
+The check covers all sagas of the workflow. Suppose that a rollback would undo the charge with `refund("pay_2")`:
+
+- If the agent's refund took effect or may have, a later rollback does not refund again. An operator decides, unless the
+  lookup shows that the payment is gone.
+- If the charge is undone, the agent's later `refund("pay_2")` fails without running. If the workflow's own code makes
+  that call in the charge's saga, the call is skipped and returns None.
+- If the charge is undone, the agent's later `refund(order)` may or may not mean that payment. The call runs and may
+  refund twice, so an alert asks an operator to check.
+
+Both declarations must name the same `refund` function. The check is skipped if the charge declares
+`undoes_remainder=True`, which says that `refund` pays back only what is left.
 """
 
 from __future__ import annotations

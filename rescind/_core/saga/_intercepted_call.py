@@ -1,4 +1,25 @@
-"""Runs an intercepted call as a step, with the call's options, and gives the caller the errors that it expects."""
+"""Runs an intercepted call as a step, with the call's options, and gives the caller the errors that it expects.
+
+The manual's `differences.md` lists how such a call differs from a plain activity call. These are the rarer cases:
+
+- A `TimeoutError` lacks the previous attempt's error as its cause if the last attempt timed out in a thread, missed a
+  heartbeat or lost its worker.
+- Plain Temporal stops an activity five seconds after its timeout. A step's async activity is cancelled at the timeout,
+  and a synchronous one is interrupted eight seconds after it.
+- An operator must check a failed call if the step's task queue has no worker to run its lookup for about a minute.
+- If a cancellation interrupts the activity midway, an operator must find out what it did, unless the step has a lookup
+  or `undo_if_unsure`. A cancellation interrupts a quick step only if the activity sends heartbeats.
+- The application's activity interceptors also run around the `state` and `system` functions. If an interceptor raises
+  before it calls the next one, the attempt is recorded as having had no effect.
+- If somebody completes a step by hand with `temporal activity complete`, its lookup is asked what happened. If a
+  compensation is completed in that way, an operator must resolve the step.
+- A call that is not a step only gets a header that names its saga. If another task has rolled the saga back, that call
+  waits until the stored report lists it.
+- A call that only the activity's worker declares fails with `UndeclaredStep` if the workflow names the activity as a
+  string, and that worker does not register the workflow. Otherwise it runs without an undo.
+- A remote step never starts eagerly. Its non-retryable error types gain an entry `rescind-first-run:...`, which keeps
+  its idempotency key the same after a reset.
+"""
 
 from __future__ import annotations
 

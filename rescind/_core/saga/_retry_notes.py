@@ -2,6 +2,8 @@
 
 A workflow's description lists no timers, so a saga that retries on one looks like a saga that sleeps. It does include
 the memo. The sweeper therefore needs no further request, and `show` needs neither a worker nor a row in the ledger.
+
+With a payload codec, the memo's entry, such as `rescind_retry_0`, remains afterwards with the value None.
 """
 
 import asyncio

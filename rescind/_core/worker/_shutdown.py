@@ -3,6 +3,11 @@
 The SDK has one grace period for all activities, and it is fixed before any call's timeout is known. A long one would
 delay each deploy of a worker with long activities that are not steps. So the period stays short, and an attempt hears
 of the cancellation that ends it only when its own timeout has passed. The SDK waits for every activity to end.
+
+By default, the grace period is the longest timeout in any step's declaration. Once it has passed, a workflow's
+cancellation or a missed heartbeat can no longer interrupt a step that is still running. If the application sets a
+nonzero `graceful_shutdown_timeout`, steps are cancelled after that time, but compensations and lookups may still
+finish.
 """
 
 import asyncio
