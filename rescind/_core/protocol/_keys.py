@@ -102,6 +102,9 @@ def escape_saga_key(key: str) -> str:
     """Escape a key for a saga ID, so that it needs no shell quoting. A long key ends in `+` and a hash.
 
     An unsafe byte becomes `=XX`. A `%` would reach workflow IDs, which the SDK's loggers put into format strings.
+
+    Only ASCII letters, digits and `_.:-` are safe, so `a/b` becomes `a=2Fb`. A key is long if it has more than 80
+    bytes. Commands and the report query accept both the original and the escaped form.
     """
     encoded = key.encode(errors="surrogatepass")
     escaped = _UNSAFE_KEY_BYTE_PATTERN.sub(lambda match: b"=%02X" % ord(match[0]), encoded).decode()

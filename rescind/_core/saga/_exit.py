@@ -1,4 +1,8 @@
-"""The exit from a saga block: the choice between seal and unwind, the seal, and the failure notices."""
+"""The exit from a saga block: the choice between seal and unwind, the seal, and the failure notices.
+
+Failure notices are ordinary activities and not steps. A saga that is being undone accepts no new steps, and a notice
+that fails must not change the saga's outcome.
+"""
 
 from __future__ import annotations
 
@@ -112,6 +116,10 @@ def should_undo_if_caught(error: BaseException) -> bool:
 
     The block cannot know whether the exception will be caught, so it lets it propagate and starts the undo alongside.
     If nothing catches it, the workflow task fails, Temporal discards the undo's commands, and the workflow pauses.
+
+    The exception counts as caught once the workflow awaits an activity or timer while handling it, even in a `finally`.
+    The result of the Update or workflow waits for the background undo. That result becomes `UndoIncomplete` if the undo
+    leaves an effect and no further saga began.
     """
     if isinstance(error, workflow.ContinueAsNewError) or is_takeover(error):
         return False

@@ -1,4 +1,13 @@
-"""The workflow side of isolation: declared locks, steps that must wait for another saga, and `once`."""
+"""The workflow side of isolation: declared locks, steps that must wait for another saga, and `once`.
+
+Taking the locks of `Saga(locks=...)` costs one activity, and so does the check for `once`. A workflow that entered its
+block before `locks` was added takes the locks at its next step.
+
+A lock covers every name below its own, down to 32 levels. A name that is given as a tuple takes each value literally.
+Empty levels, `.` and a final `*` are ignored, and there are no other wildcards.
+
+A saga with a key does not wait for the stuck and in-doubt steps of earlier sagas with another key.
+"""
 
 from __future__ import annotations
 
