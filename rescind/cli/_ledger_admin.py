@@ -109,6 +109,13 @@ def verify_ledger(
 ) -> None:
     """Check the journal's hash chains and compare every row with the journal. Read-only.
 
+    The journal is the ledger's log of all changes. The check cannot tell that a
+    whole saga was deleted, or that the ledger is an intact but outdated copy.
+
+    With --file, the command detects accidental damage to an exported file. To
+    detect a deliberate rewrite too, keep the SHA-256 that `export` prints in
+    another system, and compare the file with it later.
+
     Exit codes: 0 consistent; 2 invalid input; 3 differences found; 4 ledger
     unreachable or unusable.
     """
@@ -211,6 +218,18 @@ def purge_ledger(
     saga, `show`, `events` and `undo` print its outcome and exit with 2. The API
     reference for `rescind.ledger.PurgeResult` explains why a saga can be kept.
     PostgreSQL reuses the space after a vacuum.
+
+    The tombstone keeps the saga's workflow ID, saga key and final state. So
+    `Saga(once=True)` still refuses to repeat a completed saga, and the checks
+    for conflicts between sagas still work. The command skips sagas that are
+    still needed, and prints the reasons. It does not affect backups or
+    Temporal's histories.
+
+    The command does not check that a saga was exported, so run `export` first,
+    with the same date in --older-than.
+
+    To export and purge from a Python program, use the methods `export` and
+    `purge` of `rescind.ledger.Ledger`.
 
     Exit codes: 0 done; 2 invalid input; 4 ledger unreachable or unusable, or the
     role may not purge.

@@ -1,4 +1,8 @@
-"""Finds the activities in a namespace's histories whose ledger writes a failover or a restore may have lost."""
+"""Finds the activities in a namespace's histories whose ledger writes a failover or a restore may have lost.
+
+The scan can read only the workflows that Temporal lists. It therefore misses a deleted workflow, and can miss one that
+started moments ago, because Temporal updates that list with a delay.
+"""
 
 from __future__ import annotations
 

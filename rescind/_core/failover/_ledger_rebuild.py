@@ -1,4 +1,38 @@
-"""Repeats the ledger writes that Temporal's histories show, in their original order, unless the ledger has them."""
+"""Repeats the ledger writes that Temporal's histories show, in their original order, unless the ledger has them.
+
+The repair restores the records of calls, undos, operators' decisions, pivots, commits, approvals and locks. If it
+cannot rebuild a step, it hands the step to an operator. `rescind unresolved` then lists the step with the last events
+of its history, and Rescind does not undo it in the meantime.
+
+A history has less detail than the ledger, so a rebuilt step can need an operator in these cases:
+
+- The step saved an old value in the ledger, such as an address, before overwriting it. That value is lost, so the
+  compensation cannot restore it, and an operator must undo the step.
+- The step is idempotent, and its lookup searches by arguments, such as an order number. The history does not say
+  whether the effect existed before the call. It may be somebody else's, so an operator decides about its undo.
+- The step ran as a local activity (a quick step), whose arguments the history lacks. `rescind restored` lists these
+  steps. The saga can still commit. If it rolls back, an operator must undo the step and run `rescind resolve`.
+- The step's call had not finished, so its outcome is unknown, as after a worker's crash. Rescind retries the call or
+  asks the lookup. Without a lookup, an operator may have to check the provider, or the step can take effect twice.
+- The activity was cancelled or timed out while it waited for an attempt to start. The repair assumes that an earlier
+  attempt had run, so an operator may have to check the provider, even if the ledger lost nothing.
+- The step created a resource, such as a bucket, with the same ID as a deleted one that a committed saga had created.
+  The proof that the bucket is a new one (see `worker/_reused_names.py`) is lost. The bucket seems to belong to the
+  committed saga too, so an operator decides about the undo.
+
+Locks and conflict checks can be incomplete after a repair:
+
+- The repair knows which resources a step declared in advance. It does not know their old values, or any resource that
+  the step named only while it ran. An undo can therefore overwrite another saga's change unnoticed.
+- A lock that an operator released by force can come back.
+- A second saga can take a lock whose record was lost. If the first saga's call on that resource was interrupted,
+  Rescind does not retry the call.
+
+The record that two sagas share an effect, such as a group membership, can be lost too. One saga's rollback then removes
+the effect without an alert. If the step's declaration has an `effect_id` function, the repair computes the ID again,
+provided that a worker with that declaration is running. The ID is still lost if the step names its provider's account
+with `system=`, and an operator supplied its result with `rescind confirm`.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,10 @@
 Both count the sweeps. Temporal's count is in a payload, which cannot be decoded after a change of the codec. The time
 of the last sweep then takes its place, as it does for a client that may not describe the schedule. While the schedule
 cannot be read, the last sweep is found in the visibility store, which may lag.
+
+A starting worker pauses the sagas if the ledger lacks Temporal's latest sweep. A backup that was taken after that sweep
+passes the check, which is why an operator must always run `rescind restored` after a restore. If neither the schedule
+nor the visibility store can be read, the worker's sagas wait, and an alert is sent after a minute.
 """
 
 import asyncio

@@ -3,6 +3,29 @@
 A ledger that has a decision has everything before it, so the replay begins after the last one in the journal. From
 there, an outcome is missing if the journal has never had its state. If the ledger rejects a missing decision or
 outcome, the replay stops and hands the step to an operator. For example, a `confirm` does not fit an undone step.
+
+If the ledger has lost the record that a call finished, and the history does not show it either, Rescind can make the
+call again. That happens in these cases:
+
+- A step or its compensation ran as a local activity (a quick step), and its worker stopped before the workflow task
+  ended. Temporal records local activities only at the end of the task. The call is repeated with the same idempotency
+  key.
+- A compensation, such as a refund, had started, and its step has no lookup. Nothing shows whether the refund was made,
+  so it runs again.
+- A refund had started, and the lookup was already unable to find the payment before the refund's last recorded attempt.
+  "Not found" then does not prove that the refund was made, so it runs again.
+- A failover lost the record that a refund had started, and the repair sees no sign of any lost write. Rescind takes the
+  next attempt for the first, so the refund can be made twice.
+
+A history does not record every attempt of an activity. If the ledger has lost an attempt that the history does not
+show, that attempt's effect goes unnoticed. That happens in these cases:
+
+- An activity ended, for example by a timeout, but its code kept running and charged the card afterwards.
+- An activity was retried, and was then cancelled or timed out while it waited for a further retry. Only the ledger knew
+  of the retry that ran.
+- A workflow was reset while the outcome of a charge was unknown. The repair can miss that charge if it was a retry, or
+  if the saga had begun to roll back. If the new run called the step with other arguments, such as another amount, the
+  refund can receive those instead of the ones that were charged.
 """
 
 from __future__ import annotations

@@ -8,6 +8,11 @@ step.
 
 Restored steps get the tool version that their history records, the argument defaults of the running release, and the
 journal event `repair`.
+
+Sagas are paused for about 7 seconds, plus the time that it takes to read the histories. Schedule-To-Close, lock and
+approval timeouts keep running during the pause. The repair reads every open or recently closed workflow on the task
+queues whose workers have the plugin, even workflows without a saga. An application can therefore shorten the pause by
+giving its sagas a task queue of their own.
 """
 
 from __future__ import annotations
