@@ -1,4 +1,13 @@
-"""Builds a reconciliation's alerts and sends them to the alert channels."""
+"""Builds a reconciliation's alerts and sends them to the alert channels.
+
+A failed delivery is retried for each channel separately. One that times out is retried too, so a slow server can get a
+message twice. How long the retries last depends on the message:
+
+- An ordinary alert is retried for ten minutes by default. The next reminder then tries again.
+- An alert that is sent once, without reminders, is retried for a day, at intervals that grow to an hour.
+- An all-clear is retried for a day, but it is not sent while the problem is back.
+- A request for approval is retried at growing intervals, until it is decided or expires.
+"""
 
 from __future__ import annotations
 

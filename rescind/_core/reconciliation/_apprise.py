@@ -1,4 +1,18 @@
-"""Sends alerts to chat, email and PagerDuty through Apprise, whose clients block and whose logs have secrets."""
+"""Sends alerts to chat, email and PagerDuty through Apprise, whose clients block and whose logs have secrets.
+
+A chat message has at most 4,000 characters, or 2,000 in Discord and 1,000 in Teams. `_short_alerts.py` shortens a
+longer alert by leaving out lines. Email and PagerDuty get the whole text.
+
+An alert quotes a step's arguments, which may contain text from customers. In Slack, Mattermost and email, that text
+cannot become markup or a mention such as `@channel`. Other services have no such guarantee.
+
+A PagerDuty incident has the alert's first line as its summary, and the whole text as its custom detail `alert`. Its
+group is the alert's cause, and its link is the saga's page in the console, if `RESCIND_CONSOLE_URL` is set. The URL can
+replace the severity, the group and the link, as in `?severity=critical&group=payments&click=URL`.
+
+If one URL has several recipients and one of them fails, each retry can send the others another copy. To avoid that,
+list email recipients under `to=` instead of `cc=` or `bcc=`, and give each Telegram chat its own URL.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,9 @@ workflow sends the alerts, so that a slow channel cannot block sweeps.
 
 Each kind of finding has its own incident, because a pager tells nobody about additions to an acknowledged one. Up to
 0.8.0 all kinds shared an incident. A finding that such a release has reported stays there until it is resolved.
+
+An incident is closed when no finding of its kind is left. It tracks at most 100 findings, and its alert lists the
+newest 30. Any others are reported once some of those 100 are resolved.
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
 """Logs an outage of the ledger, Temporal or a lookup once, instead of once for each attempt that it fails.
 
-The SDK's own record of each such attempt is lowered to DEBUG by a log filter. `ApplicationErrorCategory.BENIGN` would
-do that too, but would also remove the failures from the SDK's metrics and change what histories store.
+Each worker logs the cause once with its traceback. It then logs one line every 30 seconds, and a last line when the
+call succeeds again.
+
+The SDK's own record of each failed attempt is lowered to DEBUG by a log filter. `ApplicationErrorCategory.BENIGN`
+would do that too, but would also remove the failures from the SDK's metrics and change what histories store.
 """
 
 from __future__ import annotations
