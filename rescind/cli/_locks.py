@@ -49,6 +49,16 @@ def add_locks_command(app: typer.Typer, connect: ServerConnector, ledger: Callab
     ) -> None:
         """List the sagas that have or wait for resource locks.
 
+        A lock is in one of four states:
+
+        - waiting: The saga has requested the lock.
+        - held: The saga has the lock. Other sagas wait until this saga is undone, or
+          is committed and has left its Saga block.
+        - quarantined: The saga is no longer open, and a step on the resource is
+          stuck or in doubt. Other sagas that request the lock fail without waiting.
+        - draining: The saga has ended, but keeps the lock because one of its
+          attempts may still take effect.
+
         --release takes a lock away from a saga, and records that in the journal. That
         saga is neither stopped nor undone, so prefer cancelling its workflow or
         resolving its step. Exits with 2 if the saga has no such lock.

@@ -72,7 +72,12 @@ def add_show_commands(
 
     @app.command(rich_help_panel=HelpPanel.INSPECT)
     def watch(saga: SagaArgument, *, as_json: JsonOption = False) -> None:
-        """Follow a saga until it ends. The exit code reports its outcome."""
+        """Follow a saga until it ends. The exit code reports its outcome.
+
+        For a saga with a saga key, as in `watch order-17~jan`, the command waits for
+        the first step if the block with the key `jan` is open. If neither a worker
+        nor the history shows that block, as after a typing mistake, it exits with 2.
+        """
         raise typer.Exit(asyncio.run(_watch_saga(connect, ledger(), saga, command, as_json=as_json)))
 
     @app.command(rich_help_panel=HelpPanel.INSPECT)
