@@ -44,6 +44,21 @@ def add_console_command(
         each decision except a retry. With a login, a decision's note and result must
         fit in about 2,500 bytes after compression.
 
+        With a login, the console resumes sagas only one at a time, because the
+        workers need a separate proof of your identity for each. To resume all sagas
+        in which one activity has failed, run `rescind resume --tool NAME`.
+
+        If several Temporal namespaces share a ledger, run a console for each. A
+        console shows the whole ledger, but sends decisions only to its own
+        namespace. It does not show sagas on the private servers of `rescind mcp`.
+
+        The console stores nothing, so you can run several replicas with the same
+        RESCIND_CONSOLE_SESSION_KEY. Their health check, /health, needs no login.
+
+        A saga's page shows times in UTC, and masks sensitive fields. If a problem
+        has changed since you opened its page, for example because a colleague
+        resolved it, your decision is not sent. Reload the page and decide again.
+
         The start page shows the 50 oldest cases of each kind, and the lists reload
         every ten seconds.
 
