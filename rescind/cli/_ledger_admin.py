@@ -70,6 +70,14 @@ def install_ledger(
     The login in --dsn owns the schema. If that login is a superuser, the command
     creates a separate owner role that cannot log in.
 
+    To let another administrator run this command, grant them the role that owns
+    the schema `rescind`. That is the role that installed the ledger or, if a
+    superuser did, a generated role named rescind_owner_...
+
+    A reader can query all views, including rescind.sagas, rescind.effects (all
+    steps), rescind.standing (steps that have or may have an effect) and
+    rescind.history (the log of all changes).
+
     Apart from missing roles, the command creates nothing outside the schema.
     `drop schema rescind cascade` removes the ledger and keeps the roles.
 
