@@ -15,6 +15,8 @@
 #
 # The files in deploy/ and plans/ must be world-readable. If a setup job fails, the workers do not start: read
 # `docker compose logs JOB`, then run `up` again. `docker compose down` keeps the data unless you add `--volumes`.
+# To see sagas recover from a crash, run `docker compose kill worker`, and then `docker compose up --detach`. `kill` also
+# ends a starter that runs in those containers, so follow its saga again with `starter.py watch`.
 # Upgrade Temporal one minor version at a time, with the same tag for the images `server` and `admin-tools`. A major
 # PostgreSQL upgrade needs `pg_upgrade` or a dump.
 #

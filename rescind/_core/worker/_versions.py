@@ -4,6 +4,13 @@ Temporal routes by the version of the calling workflow, and a recovery runs in a
 versioned worker therefore also polls a version queue, which no other version polls and which Temporal treats as
 unversioned. Activities choose between it and the step's own queue, so the choice adds no command to a workflow.
 
+If an operator, a parent workflow or the sweeper starts an undo, it goes to the first of these versions that has a
+running worker for the step:
+
+1. The version to which the step's workflow is pinned, if any.
+2. The deployment's current version.
+3. The version that ran the step.
+
 The pinned version includes an override on the run that made the step. If Temporal has deleted that run or denies
 describing it, the step's own version takes its place. If no version qualifies, the work goes to the step's task queue.
 

@@ -2,6 +2,13 @@
 
 The programs come from Debian, conda-forge and PyPI, through this machine's settings for debootstrap and pip, and
 through `RESCIND_CONDA_MIRROR`. `stand_ins/Dockerfile` assembles them.
+
+The stand-ins are built on Debian 13, with start scripts of their own:
+
+- `python` and `postgres` are conda-forge's builds of the same versions.
+- `temporalio/server` and `temporalio/ui` are Temporal's development server 1.31 and its Web UI, on SQLite.
+- `temporalio/admin-tools` is Temporal's CLI, and a schema tool that only creates the databases.
+- `versity/versitygw` is MinIO.
 """
 
 import hashlib
