@@ -3,6 +3,10 @@
 A ledger that has a decision has everything before it, so the replay begins after the last one in the journal. From
 there, an outcome is missing if the journal has never had its state. If the ledger rejects a missing decision or
 outcome, the replay stops and hands the step to an operator. For example, a `confirm` does not fit an undone step.
+Handing over every step that a repair touches would be simpler, but would alert even after a lossless switchover.
+
+A step's history records its version twice. The input has the workflow's version, which is all that an unfinished call
+leaves. The result has the ledger's version, which takes precedence, because another release may have run the activity.
 
 If the ledger has lost the record that a call finished, and the history does not show it either, Rescind can make the
 call again. That happens in these cases:

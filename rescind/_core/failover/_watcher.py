@@ -13,6 +13,9 @@ Sagas are paused for about 7 seconds, plus the time that it takes to read the hi
 approval timeouts keep running during the pause. The repair reads every open or recently closed workflow on the task
 queues whose workers have the plugin, even workflows without a saga. An application can therefore shorten the pause by
 giving its sagas a task queue of their own.
+
+Every promotion of a standby pauses the sagas, because the new primary cannot prove that it was the synchronous standby.
+The histories are compared with the ledger unless an operator declares the switchover lossless.
 """
 
 from __future__ import annotations
