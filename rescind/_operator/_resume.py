@@ -1,6 +1,9 @@
 """Makes one saga go forward past its pivot, for `resume` and the console.
 
 If its workflow waits, that is an approval of each failed step. If it has stopped, a worker resets it.
+
+`resume` is a separate command from `retry`, because scripts run `retry --tool` on a schedule. If `retry` also called
+failed steps again, such a script would repeat work that an operator has done by hand but not yet confirmed.
 """
 
 import asyncio

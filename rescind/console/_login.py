@@ -1,4 +1,8 @@
-"""The OpenID Connect authorization-code flow with PKCE, which starts a session or proves one decision."""
+"""The OpenID Connect authorization-code flow with PKCE, which starts a session or proves one decision.
+
+Each decision has a login of its own. With the session's token, the console or anyone who reads the workflow's history
+could make other decisions in that person's name.
+"""
 
 import base64
 import hashlib

@@ -1,4 +1,10 @@
-"""Compares a workflow's call to a compensation with the call that a step's undo would make."""
+"""Compares a workflow's call to a compensation with the call that a step's undo would make.
+
+Only a declaration can say whether a number is an ID or an amount. `revoke(account, 5)` after `revoke(account, 70)` may
+undo a part of the same step, while `refund(customer, 42)` after `refund(customer, 41)` may name another payment. Both
+have the same form, so without `effect_id` such a step goes to an operator. A text that differs is usually another ID,
+but it can be an amount such as `"30 EUR"`. The step's undo then runs, and is reported as `unverified`.
+"""
 
 from __future__ import annotations
 

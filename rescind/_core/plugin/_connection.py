@@ -2,6 +2,8 @@
 
 Only the connection is taken from the new client. Like the SDK's worker, Rescind keeps the data converter and the
 interceptors with which the worker was created, so a new client without the plugin cannot turn encryption off.
+
+Rescind's activities therefore get their client from `get_client()`, and never from `activity.client()`.
 """
 
 from __future__ import annotations

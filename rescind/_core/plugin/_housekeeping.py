@@ -2,6 +2,10 @@
 
 Until the check for a restored ledger has passed, the ledger client fails each call of a saga at once. The saga waits as
 it does in an outage, so it uses neither an attempt nor an activity slot.
+
+A worker fails at startup only for an error that no retry can change: a malformed DSN, a rejected login or an outdated
+ledger. Those must halt a rollout while the old workers still run, so the worker waits up to two seconds for the
+ledger's response. An outage of the ledger only holds the sagas, because other workflows do not need the ledger.
 """
 
 from __future__ import annotations

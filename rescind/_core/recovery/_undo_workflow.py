@@ -1,4 +1,8 @@
-"""The workflow that undoes all or part of a saga from its ledger records."""
+"""The workflow that undoes all or part of a saga from its ledger records.
+
+Only the undo of a critical step needs approval. Running `rescind undo` is already one person's decision, and routine
+prompts teach people to approve blindly.
+"""
 
 from __future__ import annotations
 

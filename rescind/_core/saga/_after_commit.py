@@ -2,6 +2,10 @@
 
 No interceptor sees a timer or a condition. A callback therefore runs when the committing task next yields, and a task
 then waits until nothing else can run. If the block or the workflow has not ended by then, it is waiting for something.
+
+`commit(final=True)` schedules nothing itself, because it cannot know whether the block continues, and so whether the
+saga must keep its locks. The seal starts at the workflow's next wait, call or error, or when the block exits. Once the
+history has scheduled the seal, the sweeper finishes it if the workflow does not.
 """
 
 from __future__ import annotations

@@ -8,6 +8,8 @@ so that view cannot come from the ledger. A child cannot return a header, and a 
 
 The root polls its children, because a reset run is never notified that its child was terminated. A run cannot detect
 that it was reset, so every root polls, at a cost of two timer events per child.
+
+A child joins its root's saga because two sagas would need two commits, and the second could fail.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""The workflow interceptors that the plugin installs: one runs workflows and their handlers, one routes activities."""
+"""The workflow interceptors that the plugin installs: one runs workflows and their handlers, one routes activities.
+
+Invalid input fails a workflow only if the workflow declares `failure_exception_types=[ValidationError]`. By default,
+Temporal retries the workflow task forever, although no deployment can fix bad input. Other workflows keep that default,
+because their mismatch may come from a bad deployment that can be reverted.
+"""
 
 from __future__ import annotations
 

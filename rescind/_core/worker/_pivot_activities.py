@@ -1,4 +1,11 @@
-"""The activities with which a workflow announces its pivot, and waits for a decision about a step past it."""
+"""The activities with which a workflow announces its pivot, and waits for a decision about a step past it.
+
+The pivot is announced by an activity of its own, because an older worker would ignore a flag in the step's input.
+
+A workflow waits for an operator's decision in an activity that keeps retrying, and a worker completes that activity
+after the decision. A loop with a timer would add history events at every poll. A payout run with hundreds of waiting
+sellers would then reach Temporal's history limit within days.
+"""
 
 from __future__ import annotations
 
