@@ -3,6 +3,8 @@
 Rescind's own services run as processes, with the files that the Dockerfile copies and the packages that it installs.
 Only their addresses and mount points are moved. `SUBSTITUTES` lists what runs instead of each third-party image.
 `test_compose_up.py` repeats these tests in containers.
+
+These tests need no root. They fail if the services' Python code looks up a host outside docker-compose.yml.
 """
 
 import json

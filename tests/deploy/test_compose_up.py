@@ -2,6 +2,10 @@
 
 `offline/` supplies a private engine and stand-ins for the third-party images. docs/deployment.md says what they cannot
 prove. The imported tests run here in containers, and reach the services through their published ports.
+
+`offline/` builds the stand-ins from Debian, conda-forge and PyPI. The engine has a network namespace without a route
+out, and never meets the machine's own engine. The engine and its images are removed afterwards, and conda-forge's
+packages stay in the cache of server binaries.
 """
 
 import json

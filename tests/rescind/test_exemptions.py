@@ -1,5 +1,6 @@
 """Each exemption of a judge is documented, used and counted."""
 
+import ast
 import re
 from collections import Counter
 from types import SimpleNamespace
@@ -14,14 +15,18 @@ from tests.support import exemptions
 from tests.support.exemptions import Exemption, count_exemptions
 
 
-def test_each_exemption_links_to_a_heading_and_is_used_by_a_judge() -> None:
+def test_each_exemption_links_to_its_limit_and_is_used_by_a_judge() -> None:
     folders = ("system", "rescind/ledger/orders", "rescind/worker/search")
     files = [file for folder in folders for file in (ROOT / "tests" / folder).rglob("*.py")]
     source = "".join(file.read_text("utf-8") for file in files if not file.name.startswith("test_"))
     assert set(re.findall(r"\bExemption\.([A-Z_]+)", source)) == set(Exemption.__members__)
     for exemption in Exemption:
-        page, anchor = exemption.link.split("#")
-        assert anchor in anchors(ROOT / "docs" / page), exemption
+        path, _, anchor = exemption.location.partition("#")
+        if path.endswith(".py"):  # a summary line alone explains no limit
+            docstring = ast.get_docstring(ast.parse((ROOT / path).read_text("utf-8"))) or ""
+            assert "\n\n" in docstring, exemption
+        else:
+            assert anchor in anchors(ROOT / path), exemption
 
 
 def test_summary_counts_each_case_of_each_worker_once(monkeypatch: pytest.MonkeyPatch) -> None:

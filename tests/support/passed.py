@@ -5,6 +5,18 @@ Unless `RESCIND_SEED` is set, each new set of records gets a new seed, which a c
 
 A test with the marker `control` does not judge the source. Its pass is recorded in `tests/controls.json`, which is
 committed, and holds until its trial, a released archive or a pinned version changes.
+
+These changes make tests run again:
+
+| Change | What runs again |
+|---|---|
+| The source | Everything but the controls |
+| The version of Python or `temporalio`, or a setting such as `RESCIND_SEED` | Everything but the controls |
+| A test file | Its tests, and those that import it |
+| A helper, fixture or data file below `tests/` | The tests in its folder and above, and those that import it |
+| The manual | The tests that have a path to any of its pages |
+
+Other changes, such as a new PostgreSQL or a data file that a test reads from another folder, are not detected.
 """
 
 import hashlib

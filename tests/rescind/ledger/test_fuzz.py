@@ -1,6 +1,6 @@
 """The protocol, locks and approvals under random interleavings.
 
-`RESCIND_FUZZ_SAGAS` sets the number of sagas, and `RESCIND_FUZZ_SEED` selects others.
+`RESCIND_FUZZ_SAGAS` sets the number of sagas, and `RESCIND_FUZZ_SEED` selects others. `make soak` runs 120 per case.
 """
 
 import os

@@ -1,6 +1,9 @@
 """An operator follows `docs/backup.md` after 200 sagas have outlived a dump or a standby.
 
 The provider has neither keys nor a search, so its books show every repeated or missing refund.
+
+The drill runs after a real dump, and after the promotion of a standby that lags. The sagas have refunds without keys,
+waivers, manual refunds and pivots after the backup, and the provider's books must be exact.
 """
 
 import asyncio
