@@ -3,6 +3,20 @@
 The answer depends on the worker, the declaration and the call's options, all of which may have changed by the time of
 a replay. So a replay follows only the history: a patch says that the run's local calls are quick, and a marker says
 from which call on one activity or compensation is an exception, or is no longer one.
+
+Consecutive quick steps run within one workflow task, and a cancellation or a signal arrives only when that task ends.
+`_scheduling.py` ends the task between two steps once it has lasted a second. A cancelled saga may run one more step
+after that delay, and then undo it. If the next step cannot be undone, the workflow first waits up to a second for any
+pending cancellation.
+
+If a worker dies during a quick step, Temporal repeats the whole workflow task, and the ledger returns the results of
+the steps that had finished. The repeated task can behave differently, for example because `workflow.now()` has changed:
+
+- If it calls a finished step with other arguments, the step fails with `KeyReused`.
+- If it takes another branch and leaves out a finished step, that step is undone. If a later step may have relied on it,
+  the whole saga is undone.
+- If it does not enter the same saga, for example because its saga key differs, that saga's steps stay until the
+  workflow ends, and are undone only then.
 """
 
 from __future__ import annotations
