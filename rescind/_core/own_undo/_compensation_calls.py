@@ -1,4 +1,26 @@
-"""A workflow's plain call to a compensation: the undo of the one step that it matches, skipped, or recorded first."""
+"""A workflow's plain call to a compensation: the undo of the one step that it matches, skipped, or recorded first.
+
+The call is compared with the steps of the workflow and its child sagas. It matches a step if it has the step's task
+queue and every argument that the step's undo passes. Anything that the undo leaves at its default, including a field of
+a dataclass or model, is a further argument. For example, if the undo would call `refund("pay_2")`, then
+`refund("pay_2", 500)` matches the step and has one further argument.
+
+- If the call matches exactly one step and has no further argument, it is that step's undo. It keeps its own options.
+- If it matches only steps that one rollback or `Saga.undo` has undone, it is skipped and returns None. One call is
+  skipped for each of those steps. A call that has further arguments and a value from the step's result is always
+  skipped. After a keyed block, calls are skipped only in an `except` or `finally` clause, or in a task created since.
+- Any other call runs as written. It is recorded for the outstanding steps that it matches, or else for every step that
+  it might undo. The undo of those steps is then escalated, unless the lookup finds nothing or `undoes_remainder` is
+  set. Steps that the caller's saga had already undone become `unverified`.
+
+A call leaves a step alone if it names another effect, as `refund("pay_1")` does. If the step declares `effect_id` or
+`acts_on`, that option is applied to the call's values, and decides. Otherwise the call must have another ID than the
+step. The step's ID is the first of these that exists: the ID fields of its result, all that its undo takes from the
+result, or all that its undo takes from the arguments. If the call still has one of the step's values, the step's undo
+runs but is `unverified`. A number may be an amount, so a call that changes only numbers must replace every value.
+
+Each call reads all of the workflow's steps of this tool from the ledger.
+"""
 
 from __future__ import annotations
 
