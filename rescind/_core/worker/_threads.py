@@ -1,4 +1,9 @@
-"""The threads of an attempt. It is in flight only once it has one, and until its code has stopped."""
+"""The threads of an attempt. It is in flight only once it has one, and until its code has stopped.
+
+If an async activity fails, the attempt also waits for the threads that the activity started through `asyncio`, as with
+`asyncio.to_thread`, because they may still write. A thread that never ends would block the rollback, so a client's
+long-lived threads must be started outside the activity.
+"""
 
 from __future__ import annotations
 
