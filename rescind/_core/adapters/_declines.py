@@ -1,4 +1,22 @@
-"""Which errors count as a step's own under `NON_RETRYABLE` or a catch-all, and how to declare the others."""
+"""Which errors count as a step's own under `NON_RETRYABLE` or a catch-all, and how to declare the others.
+
+`rejected=NON_RETRYABLE` says that a non-retryable error is a decline, which proves that nothing happened. The following
+errors are exceptions, because they can follow a successful charge:
+
+- A timeout, a cancellation, a lost connection or a 5xx response, or an error raised from one, is never a decline. The
+  lookup decides, or an operator if the step has none. A gRPC deadline counts as a timeout. So does a pooler such as
+  PgBouncer that loses its server, perhaps during the `COMMIT`.
+- A decoding error such as `JSONDecodeError`, or an error raised from one, goes to the lookup. If the step has no
+  lookup, it is a decline.
+- The same holds for a `LookupError` such as `KeyError`, and for Pydantic's `ValidationError`. But if the activity
+  catches a `KeyError` and raises a non-retryable `ApplicationError` instead, that is always a decline.
+
+If the lookup then finds a payment by its idempotency key, the rollback refunds it. A payment that it finds by an
+argument, such as the order number, could be somebody else's, so an operator decides about the refund.
+
+A 5xx response is recognized by the HTTP client's exception. For a step in another service, only the error's name and
+message are known, so this works only for httpx, requests, aiohttp, urllib and axios.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Public exceptions and error-message helpers. Failure types are stored in histories and must not change."""
+"""Public exceptions and error-message helpers. Failure types are stored in histories and must not change.
+
+docs/errors.md lists the failure types that an application may need to handle. Histories and logs show further types,
+which Rescind handles itself: `RescindBlocked`, `WaitingForSaga`, `StepNeedsApproval`, `CallTimedOut`, `InFlight`,
+`EffectRemains` and `LookupFailed`. An overloaded worker also raises `Overloaded` and `TooLate`.
+"""
 
 from __future__ import annotations
 
