@@ -231,7 +231,8 @@ def _create_databases(
     result = subprocess.run(  # noqa: S603 - PostgreSQL's own client
         [*command, "--set=ON_ERROR_STOP=1"],
         input=script,
-        env=locale_free(environment) | {"PGPASSWORD": password},
+        # Without a timeout, psql would wait without end for another program that has taken the port.
+        env=locale_free(environment) | {"PGPASSWORD": password, "PGCONNECT_TIMEOUT": "10"},
         capture_output=True,
         text=True,
         check=False,

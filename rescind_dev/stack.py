@@ -75,8 +75,7 @@ class Servers(Generic[Found]):
         try:
             previous = recorded(self.directory, Description)
             notes = left_over_note(end_all(previous.services.values())) if previous else []
-            with ExitStack() as port_reservations:
-                self._start_all(notes, port_reservations)
+            self._start_on_free_ports(notes)
         except BaseException:
             self.stop()
             raise
@@ -86,16 +85,19 @@ class Servers(Generic[Found]):
         """Stop the servers that this instance started and wait for them to exit. The data is kept."""
         if self._lock is not None and self._lock.closed:
             return  # this is a forked child, and the servers belong to its parent
-        for process in self._processes:
-            process.let_go()
-        for process in self._processes:
-            process.wait_until_gone()
-        self._processes = []
+        self._stop_processes()
         self._description = None
         if self._lock is not None:
             (self.directory / FILE).unlink(missing_ok=True)
             self._lock.close()
             self._lock = None
+
+    def _stop_processes(self) -> None:
+        for process in self._processes:
+            process.let_go()
+        for process in self._processes:
+            process.wait_until_gone()
+        self._processes = []
 
     def _take_lock(self) -> None:
         """Lock the directory until `stop`. The kernel releases the lock if this process is killed."""
@@ -116,6 +118,29 @@ class Servers(Generic[Found]):
         lock.flush()
         os.register_at_fork(after_in_child=lock.close)  # or a forked child keeps the directory locked
         self._lock = lock
+
+    def _start_on_free_ports(self, notes: list[str]) -> None:
+        """Start all servers, and start again with another port if a program takes one before its server listens.
+
+        A reservation only keeps other callers of `ports.choose` away. All servers start again, because they are told
+        each other's ports.
+        """
+        for attempts_left in reversed(range(STARTS)):
+            try:
+                with ExitStack() as port_reservations:
+                    self._start_all(list(notes), port_reservations)
+            except StandInFailedError:
+                self._stop_processes()
+                if not attempts_left or not self._has_lost_a_port():
+                    raise
+                self._start_aborted.clear()
+            else:
+                return
+
+    def _has_lost_a_port(self) -> bool:
+        """Return True if one of the chosen ports is in use, although this instance's servers have stopped."""
+        chosen = ports.remembered(self.directory / "ports.json")
+        return not all(ports.is_free(port) for port in chosen.values())
 
     def _start_all(self, notes: list[str], port_reservations: ExitStack) -> None:
         environment = isolated(os.environ, self.directory)

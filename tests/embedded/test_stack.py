@@ -13,7 +13,7 @@ from temporalio.client import Client
 
 from embedded import AlreadyRunningError, Description, Stack, StandInError, StandInFailedError, running
 from embedded.state import recorded
-from rescind_dev.ports import LOOPBACK, answers, choose, is_free
+from rescind_dev.ports import LOOPBACK, answers, choose, is_free, remembered
 from tests.embedded.up import processes_of, up, wait_until_gone
 from tests.support.polling import wait_until
 
@@ -131,6 +131,25 @@ def test_server_is_restarted_if_its_port_is_taken_during_startup(
     with Stack(tmp_path, ui_port=0) as stack:
         assert answers(stack.description.services["temporal"].port)
     assert log.read_text().count("address already in use") == 1
+
+
+@pytest.mark.parametrize("name", ["temporal-http", "postgres"])
+def test_port_that_stays_taken_after_it_was_chosen_is_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    holders = []
+
+    def choose_and_take_once(*arguments) -> dict[str, int]:
+        chosen = choose(*arguments)
+        if not holders:
+            holders.append(socket.create_server((LOOPBACK, chosen[name])))
+        return chosen
+
+    monkeypatch.setattr("rescind_dev.ports.choose", choose_and_take_once)
+    with Stack(tmp_path, ui_port=0) as stack, holders[0] as holder:
+        assert remembered(tmp_path / "ports.json")[name] != holder.getsockname()[1]
+        assert running(tmp_path) == stack.description
+        assert all(answers(service.port) for service in stack.description.services.values())
 
 
 def test_failed_server_start_reports_its_output_and_stops_stack(tmp_path: Path) -> None:
