@@ -33,12 +33,14 @@ class Verdict(StrEnum):
 class ApprovalDecision(FrozenModel, extra="forbid", strict=True):
     """The argument of the `approve` and `reject` Updates.
 
-    Either `step` or `digest` is required, so that a decision cannot apply to the wrong step.
+    Either `step` or `digest` is required, so that a decision cannot apply to the wrong step. If the Update's response
+    is lost, send the Update again with the same Update ID.
 
     Attributes:
         step: The step name and number, such as `notify#1`.
-        digest: The digest of the reviewed request. The decision is not accepted if the pending request differs.
-            It is required to approve a request that a deploy has changed.
+        digest: A hash of the request that the approver reviewed. Copy it from the workflow's "Current Details" in the
+            Web UI. The decision is not accepted if the pending request differs. The digest is required to approve a
+            request that a deploy has changed, so that a retried script cannot approve arguments that nobody has read.
         who: The approver's name for the journal. A name that a worker verifies from `proof` replaces it.
         note: The reason. Required for a rejection.
         proof: The approver's proof of identity. Workers with an operator policy need it.
