@@ -77,14 +77,23 @@ def undoable_transaction(
     have no effect outside that transaction. The marker is the transaction's first write, so set an isolation level on
     the engine or connection. Outside a saga, `do` still takes effect once across its retries, and `undo` fails.
 
-    With Django, the functions are synchronous and run in `atomic`, so a block of their own is a savepoint. They may
-    read other aliases, but a write there fails the step. That check does not see `cursor.copy`, `cursor.callproc` or
-    the driver's own connection, and on other databases than PostgreSQL it reads only a statement's first keyword. An
-    `on_commit` callback of any alias runs at most once, after the step's commit, and is not undone. Its errors are only
-    logged. The thread's connections are closed afterwards; Django's `pool` option reuses them.
+    With Django, the functions are synchronous and run in `atomic`, so a block of their own is a savepoint. They must
+    not call `close_old_connections()`. An `on_commit` callback of any alias runs at most once, after the step's commit,
+    and is not undone. Its errors are only logged. The thread's connections are closed afterwards; Django's `pool`
+    option reuses them.
 
-    A login that may not call `pg_control_system()` cannot recognize a server after a restart or a failover. A step
-    that has begun but not committed by then goes to an operator.
+    The functions may read Django's other aliases, but a write there fails the step. That check does not see
+    `cursor.copy`, `cursor.callproc` or the driver's own connection, and on other databases than PostgreSQL it reads
+    only a statement's first keyword.
+
+    Allow the workers' login to call `pg_control_system()`, with which Rescind recognizes the server after a restart or
+    a failover. Otherwise a step that has begun but not committed by then goes to an operator.
+
+    Never make a blocking call to the steps' connection pool from an `async def` activity. If all connections are in
+    use, that can deadlock the worker.
+
+    PgBouncer works in transaction mode. Unless it tracks prepared statements, connect with psycopg's
+    `prepare_threshold=None`.
 
     Args:
         database: A SQLAlchemy engine or sessionmaker, Django's `connection` or `connections[alias]`, or a psycopg
