@@ -160,12 +160,32 @@ class Tool(
     Each is an ordinary `@activity.defn` function. A synchronous one runs in a thread and must set
     `no_thread_cancel_exception=True`, so that cancellation cannot interrupt it before its effect is recorded.
 
+    Pass the tool to the worker's plugin, as in `RescindPlugin([RESERVE_ROOM])`, and call it from a workflow with
+    `await saga.step(RESERVE_ROOM, request)`. The manual's page "Write a tool" has a complete example.
+
+    A tool's call differs from an ordinary activity call in these ways:
+
+    - Its timeouts and retries come from this declaration, and Rescind sends heartbeats for it.
+    - Interceptors see Rescind's wrapper instead of your function.
+    - A cancellation lets the running attempt finish. The attempt is interrupted only if your function is async and
+      sends its own heartbeats, and the tool has a lookup or `undo_if_unsure`.
+
+    After an error that leaves the outcome unknown, such as a timeout, Rescind calls the lookup before it retries. You
+    can avoid that lookup in two cases:
+
+    - If the activity reads before it writes, Rescind cannot tell a harmless timeout of the read from one of the write.
+      Put the read inside `with before_writing(http.proves):`, and any error there counts as having had no effect.
+      Import `before_writing` and your client's classifier from `rescind.evidence`.
+    - If the provider deduplicates by idempotency key and never forgets one, pass `repeat=Repeat.DEDUPLICATED`.
+
     Attributes:
         name: A dotted lower-case identifier, `system.verb_noun`. The ledger stores it, so it must never change.
         description: What the tool and its undo do. Operators and planners choose tools by it.
         forward: `(Call[Request]) -> Result`. Applies the effect.
         compensate: `(Receipt[Request, Result]) -> Restoration`. Must be idempotent and check for conflicting changes.
         lookup: `(Call[Request]) -> Applied[Result] | Absent | Unknown`. Determines whether a call took effect.
+            Rescind also calls it before the compensation's last retry. If the lookup then fails because the provider
+            is down, that retry waits for up to five minutes.
         absence_only_lookup: The lookup can show that a call had no effect, but returns `Unknown` for one that did, so
             a lost response leaves the step in doubt. Without this option the conformance checks reject such a lookup.
         check: `(Call[Request]) -> None`. A read-only precondition that runs just before the call, after any approval,
