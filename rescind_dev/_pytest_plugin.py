@@ -54,9 +54,19 @@ def rescind_test_plugin(rescind_test_ledger: str) -> Iterator[None]:
     """Add `RescindPlugin` to every client, `WorkflowEnvironment` and `Replayer` that is created from now on.
 
     List it in pytest's `usefixtures` setting, so that existing tests run unchanged. The plugin uses the session's
-    ledger and starts no sweeper. Outside `check_saga`, a worker need not register a compensation that its test never
-    reaches, an error from a mocked step means that the step had no effect, and tests share no locks or effect IDs.
-    A client that passes its own plugin keeps it, and `RESCIND_LEDGER_DSN` names the session's ledger.
+    ledger and starts no sweeper. A client that passes its own plugin keeps it, and `RESCIND_LEDGER_DSN` names the
+    session's ledger.
+
+    These rules apply to your own tests, but not to `check_saga`:
+
+    - If a mocked step raises an error, Rescind assumes that the call had no effect.
+    - If a mock returns the same ID every time, each call is still undone separately. The exception is a get-or-create
+      step, whose calls with equal arguments share one effect.
+    - A worker need not register a compensation that its test never reaches.
+    - Two tests that use the same lock or effect ID do not affect each other.
+    - If a call's response is lost, Rescind skips its default wait for a late request.
+    - If a pivot's payment stays pending, the workflow waits forever. Have the lookup eventually report that the payment
+      succeeded or does not exist.
     """
     with import_module("rescind.testing._existing_tests").add_plugin_everywhere(rescind_test_ledger):
         yield

@@ -6,7 +6,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from rescind.testing import CertifiedGrade, Fault, Law, own_database, read_certificates
+from rescind.testing import CertifiedGrade, Fault, Law, check_tool, own_database, read_certificates
 from tests.docs.pages import find_blocks, replace_text, run_pytest, write_files, write_project
 
 pytestmark = pytest.mark.timeout(300)  # the samples start their own PostgreSQL
@@ -60,7 +60,7 @@ def test_tool_sample_is_graded_exact_and_writes_report(samples: Path) -> None:
 
 @pytest.mark.release
 def test_tool_sample_without_comparison(samples: Path) -> None:
-    """The check fails as shown, and uses the ledger from the environment."""
+    """The check fails as its docstring shows, and uses the ledger from the environment."""
     tool = samples / "prices.py"
     tool.write_text(tool.read_text().replace("written, before)", "current, before)"))
     with own_database() as dsn:
@@ -68,4 +68,5 @@ def test_tool_sample_without_comparison(samples: Path) -> None:
         with psycopg.connect(dsn) as connection:
             assert connection.execute("select count(*) > 0 from rescind.saga").fetchone() == (True,)
     assert process.returncode == pytest.ExitCode.TESTS_FAILED
-    assert_shown(dict(find_blocks(PAGE, "output"))["test_set_price"], process.stdout)
+    (shown,) = re.findall(r"```text\n(.+?)\n *```", check_tool.__doc__, re.DOTALL)
+    assert_shown(shown, process.stdout)

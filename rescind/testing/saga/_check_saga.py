@@ -87,6 +87,13 @@ async def check_saga(
     three failures deep, but the check cannot know whether the fallback is intended. An effect belongs to the steps
     that were running when it appeared. If several steps change one value, an alert for one of them may not excuse it.
 
+    A `WARN` line in the report does not fail the check. It says how to fix a weakness, such as these:
+
+    - A step lists a general error, such as `Exception`, as proof that nothing happened.
+    - A step's permanent failure alerted an operator, because nothing in its declaration showed that the call had no
+      effect.
+    - A compensation's response was lost, and Rescind could not safely repeat it.
+
     Args:
         workflow: The workflow class.
         make_input: Creates a fresh workflow argument for each run, since a reused one could fail at the first step.
@@ -105,6 +112,8 @@ async def check_saga(
         leftovers: Steps whose effects may remain after a rollback without an alert, such as a sent email.
         optional: Steps that the workflow may complete without.
         people: Receives each workflow's handle and simulates operators, for example by approving or signalling.
+            If a workflow waits for an operator past its pivot, this async function has five seconds to decide. After
+            that time, or without `people`, the check terminates the workflow.
         long_lived: The workflow does not end by itself. A run ends when `people`, which sends its Updates, returns.
         told: Returns whether the application itself alerted someone to a run's remaining effects. By default only
             the steps that Rescind escalates to an operator count.

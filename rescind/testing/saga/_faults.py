@@ -61,25 +61,34 @@ UNDO_PREFIX = "undo of "
 
 
 class Fault(StrEnum):
-    """A fault that `check_saga` can inject.
+    """A fault that `check_saga` can inject. The report shows each fault with the words in quotation marks.
 
-    - `FAILS`: A step fails permanently, before its effect.
-    - `LOST_ONCE`: A step or compensation loses one response. The last step's compensation may need `CANCELLED` too.
-    - `LOST`: A step loses every response, until the retry policy gives up or ten times.
-    - `KILLED`: The worker crashes after a step's call.
-    - `CANCELLED`, `TERMINATED`: The workflow is stopped while a step's call is in flight.
-    - `FAILS_ONCE`: A compensation's first attempt fails.
-    - `REGRETTED`: The saga is undone after it has completed. This needs Rescind.
-    - `RESTARTED`: The workflow is terminated in a step, and started with the same ID and input before any sweep.
-    - `LOOKUP_LAGS`: A step's last response is lost, so its lookup runs at once, or after a stated `max_provider_delay`.
-    - `REPEATED`: A run commits, and a second one with the same input and another workflow ID is undone.
-    - `REPEATED_REQUEST_LOST`: The last request of a step in such a second run never arrives.
-    - `PENDING`: A step's effect is never confirmed. The call gets one short attempt, and if it returns all the same,
-      the workflow is cancelled. This needs a `World` with `keep_pending`.
+    - `FAILS`, "permanent failure": A step fails permanently, before its effect.
+    - `LOST_ONCE`, "response lost once": A step or compensation loses one response. The last step's compensation may
+      run only in a cancelled workflow, so include `CANCELLED` to test it.
+    - `LOST`, "every response lost": A step loses every response, until the retry policy gives up or ten times.
+    - `KILLED`, "worker crash after the call": The worker crashes after a step's call.
+    - `CANCELLED`, "workflow cancelled": The workflow is cancelled while a step's call is in flight.
+    - `TERMINATED`, "workflow terminated": The workflow is terminated while a step's call is in flight.
+    - `FAILS_ONCE`, "first attempt fails": A compensation's first attempt fails.
+    - `REGRETTED`, "undo after completion": The saga is undone after it has completed. This needs Rescind.
+    - `RESTARTED`, "workflow ID restarted": The workflow is terminated in a step, and started with the same ID and input
+      before any sweep.
+    - `LOOKUP_LAGS`, "earliest lookup": A step's last response is lost, so its lookup runs immediately, or after a
+      stated `max_provider_delay`.
+    - `REPEATED`, "input repeated": The check completes a run, starts a second one with the same input and another
+      workflow ID, and tries to undo the second. That undo must keep the first run's work. For example, a second sale
+      may make its own payment, but its undo must not refund the first sale's.
+    - `REPEATED_REQUEST_LOST`, "input repeated, request lost": Like `REPEATED`, but the last request of a step in the
+      second run never arrives.
+    - `PENDING`, "never confirmed": A step's effect is never confirmed. The call gets one short attempt, and if it
+      returns all the same, the workflow is cancelled. This needs a `World` with `keep_pending`.
 
-    Leave out the two with a repeated input if the application never sees the same input twice. Injected errors pass
-    through `rejected`, `refused`, the classifier and the retry policy. If an `undoable` activity lists no errors, its
-    permanent failure has an unknown outcome, as in production. If that alerts an operator, the report says `WARN`.
+    Leave out `REPEATED` and `REPEATED_REQUEST_LOST` if the application never sees the same input twice.
+
+    Injected errors pass through `rejected`, `refused`, the classifier and the retry policy. If an `undoable` activity
+    lists no errors, its permanent failure has an unknown outcome, as in production. If that alerts an operator, the
+    report says `WARN`.
     """
 
     FAILS = "fails for good"
