@@ -7,7 +7,15 @@ import pytest
 
 from tests.docs.pages import ROOT
 
-PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")]
+PATTERNS = (
+    "*.md",
+    "docs/**/*.md",
+    "demo/*.md",
+    "tests/README.md",
+    "benchmarks/README.md",
+    "benchmarks/undo/README.md",
+)
+PAGES = [page for pattern in PATTERNS for page in sorted(ROOT.glob(pattern))]
 LINK = re.compile(r"\]\((?P<to>[^)\s]+)\)")
 HEADING = re.compile(r"^#+ (?P<title>.+)$", re.MULTILINE)
 
