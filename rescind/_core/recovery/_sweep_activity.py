@@ -85,7 +85,9 @@ def _can_postpone(saga: Unfinished, owner: OwnerWorkflowStatus) -> bool:
 def _is_reconciliation_overdue(saga: Unfinished) -> bool:
     """Return whether a running workflow has had time to start the reconciliation that its saga needs.
 
-    A rollback starts it only at its end, which a slow compensation can put off for hours.
+    A rollback starts it only at its end, which a slow compensation can put off for hours. So once a step has been stuck
+    for 30 seconds, the next sweep starts the reconciliation, which sends the alert. A conflict with a saga that is
+    still running gets five minutes instead, because it can clear without an operator.
     """
     limit = TIMINGS.own_reconciliation_seconds
     if saga.escalation_age is not None and saga.escalation_age > limit:
