@@ -1,5 +1,10 @@
 """Declarative plans: tool metadata, validation, dry runs and the workflow that executes them.
 
+To pass an argument that itself has a key such as `$ref`, wrap it in `$literal`, as in `{$literal: {$ref: abc}}`.
+
+YAML reads a key without a value, such as `nights:`, as `None`. A plan's preview warns of that, unless the activity's
+parameter accepts `None`.
+
 A plan may spell a value in another way. If the meaning is clear, Rescind converts the value before it calls the step's
 tool. An ambiguous value is refused: for example, `10/01/2099` could be in January or in October. Rescind does not
 convert another step's result (`$ref`), or data that you mark as `$literal`. These spellings are accepted:
