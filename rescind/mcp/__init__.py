@@ -57,6 +57,8 @@ directories on its command line does not get the client's roots.
   pushed. Staging cannot be undone after `git gc` has pruned the saved index, by default after two weeks. The rules run
   your local `git`, so pass `--no-bundled` if the server runs in a container.
 
+**HTTP servers.** For an HTTP server, run `rescind mcp --url URL`, without a server command. OAuth is not supported.
+
 **Serving your own steps.** The command that `rescind.cli.mcp_command` adds to your CLI runs an MCP server, on which
 irreversible calls wait for an operator's approval. If a step ignores a field of a call, such as a misspelt one, a
 further text block in the response names that field.
