@@ -16,6 +16,12 @@ argument, such as the order number, could be somebody else's, so an operator dec
 
 A 5xx response is recognized by the HTTP client's exception. For a step in another service, only the error's name and
 message are known, so this works only for httpx, requests, aiohttp, urllib and axios.
+
+If a provider reports a real decline with status 500, raise an exception of your own for it, and list that exception, as
+in `rejected=[CardDeclined]`. It then counts as a decline despite the 5xx response.
+
+SQLAlchemy and Django wrap the database driver's errors in their own. Rescind finds the driver's error inside, so
+`rejected=` and `refused=` can list the driver's errors.
 """
 
 from __future__ import annotations

@@ -3,6 +3,14 @@
 docs/errors.md lists the failure types that an application may need to handle. Histories and logs show further types,
 which Rescind handles itself: `RescindBlocked`, `WaitingForSaga`, `StepNeedsApproval`, `CallTimedOut`, `InFlight`,
 `EffectRemains` and `LookupFailed`. An overloaded worker also raises `Overloaded` and `TooLate`.
+
+An error's chain of causes can also include these types:
+
+- `ContractBroken`: a value is invalid, such as an argument that cannot be decoded.
+- `NotCommitted`: the block ended without `saga.commit()` or `saga.rollback()`.
+- `RolledBack`: the workflow called `saga.rollback()`.
+- `Stuck`: an undo needs an operator.
+- `NotTaken`: Rescind did not accept an operator's decision, such as an approval. The message says why.
 """
 
 from __future__ import annotations
@@ -62,6 +70,9 @@ class StepFailed(ApplicationError):
 
     A workflow may catch this error and continue. Any effect of the failed step is undone before the next step or the
     commit. If that undo fails, or the step's outcome is unknown, the saga cannot be committed.
+
+    A child saga that was terminated could not undo its own steps, so `absent` is False, and the parent's rollback
+    undoes them.
 
     Attributes:
         step: The step name.
