@@ -2,6 +2,7 @@
 
 The manual's `differences.md` lists how such a call differs from a plain activity call. These are the rarer cases:
 
+- A lookup that runs before the call, to see what already exists, may use up to half of the call's timeout.
 - A `TimeoutError` lacks the previous attempt's error as its cause if the last attempt timed out in a thread, missed a
   heartbeat or lost its worker.
 - Plain Temporal stops an activity five seconds after its timeout. A step's async activity is cancelled at the timeout,
