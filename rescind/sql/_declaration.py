@@ -82,6 +82,8 @@ def undoable_transaction(
     and is not undone. Its errors are only logged. The thread's connections are closed afterwards; Django's `pool`
     option reuses them.
 
+    Rescind installs psycopg 3. Django prefers that driver, so a project that has used psycopg2 will switch to it.
+
     The functions may read Django's other aliases, but a write there fails the step. That check does not see
     `cursor.copy`, `cursor.callproc` or the driver's own connection, and on other databases than PostgreSQL it reads
     only a statement's first keyword.
