@@ -57,6 +57,11 @@ def rescind_test_plugin(rescind_test_ledger: str) -> Iterator[None]:
     ledger and starts no sweeper. A client that passes its own plugin keeps it, and `RESCIND_LEDGER_DSN` names the
     session's ledger.
 
+    Without a sweeper, the saga of a terminated workflow is not undone.
+
+    Instead of using this fixture, a test can pass `RescindPlugin(ledger=rescind_test_ledger, sweeping=None)` to its
+    client. The rules below do not apply to a client with its own plugin.
+
     These rules apply to your own tests, but not to `check_saga`:
 
     - If a mocked step raises an error, Rescind assumes that the call had no effect.
