@@ -10,6 +10,8 @@ A PagerDuty incident has the alert's first line as its summary, and the whole te
 group is the alert's cause, and its link is the saga's page in the console, if `RESCIND_CONSOLE_URL` is set. The URL can
 replace the severity, the group and the link, as in `?severity=critical&group=payments&click=URL`.
 
+By default, an incident's severity is `info` for `Severity.LOW`, `error` for `HIGH` and `critical` for `CRITICAL`.
+
 If one URL has several recipients and one of them fails, each retry can send the others another copy. To avoid that,
 list email recipients under `to=` instead of `cc=` or `bcc=`, and give each Telegram chat its own URL.
 """
