@@ -70,6 +70,10 @@ def install_ledger(
     The login in --dsn owns the schema. If that login is a superuser, the command
     creates a separate owner role that cannot log in.
 
+    If several ledgers share a PostgreSQL server, install each with a different
+    role to keep them apart. A superuser can still reach them all, and before
+    PostgreSQL 16, so can any role with CREATEROLE.
+
     To let another administrator run this command, grant them the role that owns
     the schema `rescind`. That is the role that installed the ledger or, if a
     superuser did, a generated role named rescind_owner_...

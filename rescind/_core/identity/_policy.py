@@ -111,6 +111,9 @@ class OperatorPolicy(FrozenModel, extra="forbid"):
     no tool name can match is an error, and a worker warns about a rule that matches none of its tools. After you turn
     on a policy, cancel any unsigned undo that still waits for approval, and request it again.
 
+    A change to the policy discards incomplete approvals. If a step needs two approvers, as with `risk=Risk.CRITICAL`,
+    and only one has approved it so far, that person must approve again.
+
     The console requests the scopes `openid email profile`. If the provider advertises them, it also uses the scope
     `groups` and the `claims` parameter. An address with `email_verified: false` is rejected. With Entra ID, you can
     also use `name_claim = "oid"`, and app roles with `groups_claim = "roles"`.
