@@ -19,6 +19,7 @@ from rescind_dev.processes import Leashed, Program, end_all, launch
 from rescind_dev.state import FILE, Description, Found, Identity, recorded
 
 PORTS = ("temporal", "temporal-http", "ui", "postgres")
+_PORTS_FILE = "ports.json"
 UI_PORT = 8233
 NAMES = {"ui": "the Web UI", "temporal": "Temporal"}
 STARTS = 3  # attempts for a server that exits at start: a port that it picks itself may have been taken
@@ -139,7 +140,7 @@ class Servers(Generic[Found]):
 
     def _has_lost_a_port(self) -> bool:
         """Return True if one of the chosen ports is in use, although this instance's servers have stopped."""
-        chosen = ports.remembered(self.directory / "ports.json")
+        chosen = ports.remembered(self.directory / _PORTS_FILE)
         return not all(ports.is_free(port) for port in chosen.values())
 
     def _start_all(self, notes: list[str], port_reservations: ExitStack) -> None:
@@ -204,7 +205,7 @@ class Servers(Generic[Found]):
 
     def _choose_ports(self, notes: list[str], reservations: ExitStack) -> dict[str, int]:
         wanted = {"ui": UI_PORT if self.ui_port is None else self.ui_port, **self.wanted}
-        chosen = ports.choose(self.ports, self.directory / "ports.json", wanted, reservations)
+        chosen = ports.choose(self.ports, self.directory / _PORTS_FILE, wanted, reservations)
         if self.ui_port and chosen["ui"] != self.ui_port:
             raise StandInError(
                 f"Port {self.ui_port}, requested for the Web UI, is taken by {ports.holder(self.ui_port)}. Nothing "
