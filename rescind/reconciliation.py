@@ -9,10 +9,10 @@ that exceeds 255 bytes, the saga's ID is replaced with its SHA-256 hash in hexad
 not silence its alerts, because Rescind starts another.
 """
 
+from rescind._core.alerts._models import Alert, AlertChannel, OpenLine, Pace, Severity
+from rescind._core.alerts._models import SweepFinding as Question
 from rescind._core.protocol._operator_input import Hold
 from rescind._core.protocol._system_workflows import Reconciled, reconciliation_id
-from rescind._core.reconciliation._alerts import Alert, AlertChannel, OpenLine, Pace, Severity
-from rescind._core.reconciliation._alerts import SweepFinding as Question
 from rescind._core.reconciliation._payloads import Action, Answer, HoldInput, OperatorInput
 from rescind._core.reconciliation._search_attributes import SearchAttributesMissing, ensure_search_attributes
 from rescind._core.reconciliation._workflow import ensure_reconciliation

@@ -10,7 +10,7 @@ from temporalio.service import RPCError
 from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
-from rescind._core.worker._workflow_status import describe_owner_workflow
+from rescind._core.temporal_reads._workflow_status import describe_owner_workflow
 from rescind._operator._bulk_run import DEFAULT_CONCURRENCY, BulkResult, BulkRun
 from rescind._operator._connection import Server, find_unpolled_task_types
 from rescind._operator._errors import ExitCode, Stopped

@@ -20,7 +20,7 @@ from temporalio.service import RPCError, RPCStatusCode
 from rescind._core.encryption._config import EncryptionConfig
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._discovery import use_local_dev_servers
-from rescind._core.worker._presence import has_workers
+from rescind._core.temporal_reads._presence import has_workers
 from rescind._operator._errors import ExitCode, Stopped
 
 DEFAULT_ADDRESS = "localhost:7233"

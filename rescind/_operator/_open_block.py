@@ -9,9 +9,9 @@ from rescind._core.encryption._keys import EncryptionError
 from rescind._core.protocol._checkpoint import KEYED_SAGAS_HEADER, KeyedSagasHeader
 from rescind._core.protocol._keys import SagaId, escape_saga_key, parse_saga_id
 from rescind._core.protocol._report import Outcome, SagaReport
-from rescind._core.recovery._history import RunHistory, read_run
-from rescind._core.recovery._saga_report import get_saga_report
-from rescind._core.worker._workflow_status import (
+from rescind._core.reports._history_steps import RunHistory, read_run
+from rescind._core.reports._saga_report import get_saga_report
+from rescind._core.temporal_reads._workflow_status import (
     describe_owner_workflow,
     describe_workflow_or_none,
     is_run_open,

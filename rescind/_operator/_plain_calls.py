@@ -11,7 +11,7 @@ from temporalio.service import RPCError, RPCStatusCode
 from rescind._core.protocol._checkpoint import KEYED_SAGAS_HEADER, SAGA_HEADER
 from rescind._core.protocol._payloads import is_internal_activity
 from rescind._core.protocol._saga_activities import BEGIN_UNWIND_ACTIVITY, SEAL_ACTIVITY_NAME
-from rescind._core.worker._run_events import ActivityEvents, RunEvents
+from rescind._core.temporal_reads._run_events import ActivityEvents, RunEvents
 
 _SAGA_ENDINGS = (BEGIN_UNWIND_ACTIVITY.name, SEAL_ACTIVITY_NAME)
 

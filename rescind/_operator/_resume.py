@@ -29,8 +29,8 @@ from rescind._core.protocol._formatting import format_command, format_step_summa
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import SagaReport, StepReport
 from rescind._core.protocol._system_workflows import choose_operations_queue
-from rescind._core.recovery._resume import ResumeSagaInput, ResumeSagaWorkflow
-from rescind._core.worker._workflow_status import describe_owner_workflow, describe_workflow
+from rescind._core.resume._workflow import ResumeSagaInput, ResumeSagaWorkflow
+from rescind._core.temporal_reads._workflow_status import describe_owner_workflow, describe_workflow
 from rescind._operator._connection import Server, recheck_unpolled_task_types
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._submit import (

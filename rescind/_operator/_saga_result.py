@@ -21,16 +21,16 @@ from rescind._core.ledger._report import build_report_from_ledger, list_workflow
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import Outcome, SagaReport, with_outcome, with_undo_status
 from rescind._core.protocol._states import RecordState
-from rescind._core.recovery._history import parse_or_none, read_steps_from_history
 from rescind._core.recovery._payloads import UNDO_REFUSED
-from rescind._core.recovery._saga_report import (
+from rescind._core.reports._history_steps import parse_or_none, read_steps_from_history
+from rescind._core.reports._saga_report import (
     FAILURE_TYPES_WITH_REPORT,
     get_refreshed_report,
     get_saga_report,
 )
-from rescind._core.recovery._wait_reader import fetch_waits
-from rescind._core.recovery._waits import Wait
-from rescind._core.worker._workflow_status import describe_workflow
+from rescind._core.reports._wait_reader import fetch_waits
+from rescind._core.reports._waits import Wait
+from rescind._core.temporal_reads._workflow_status import describe_workflow
 from rescind._operator._connection import Server, fetch_namespace_id
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import open_ledger

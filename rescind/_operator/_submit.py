@@ -34,9 +34,9 @@ from rescind._core.reconciliation._workflow import build_start_operation, get_sa
 from rescind._core.recovery._keep import KEEP_SAGA_WORKFLOW, KeepSagaInput, KeepSagaResult
 from rescind._core.recovery._preview_workflow import PREVIEW_UNDO_WORKFLOW, PreviewUndoInput, SagaUndoPreview
 from rescind._core.recovery._release_locks import RELEASE_LOCKS_WORKFLOW, ReleaseLocksInput
-from rescind._core.worker._presence import has_workers
+from rescind._core.temporal_reads._presence import has_workers
+from rescind._core.temporal_reads._workflow_status import describe_owner_workflow
 from rescind._core.worker._versions import lacks_current_version
-from rescind._core.worker._workflow_status import describe_owner_workflow
 from rescind._operator._connection import (
     RPC_TIMEOUT,
     Server,

@@ -2,14 +2,14 @@
 
 import secrets
 
-from rescind._core.protocol._keys import provider_key
-from rescind._core.reconciliation._alerts import (
+from rescind._core.alerts._models import (
     Alert,
     AlertConfig,
     Severity,
     SweepFinding,
     resolve_console_url,
 )
+from rescind._core.protocol._keys import provider_key
 
 
 def build_test_alerts() -> dict[str, Alert]:

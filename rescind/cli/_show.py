@@ -18,9 +18,9 @@ from rescind._core.ledger._search import LabeledSaga, SagaSearch
 from rescind._core.protocol._formatting import format_command, quote_text
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import SagaReport
-from rescind._core.recovery._wait_reader import count_calls, fetch_run_waits
-from rescind._core.recovery._waits import Wait, format_waits
-from rescind._core.worker._workflow_status import (
+from rescind._core.reports._wait_reader import count_calls, fetch_run_waits
+from rescind._core.reports._waits import Wait, format_waits
+from rescind._core.temporal_reads._workflow_status import (
     describe_workflow,
     describe_workflow_or_none,
     format_run_status,

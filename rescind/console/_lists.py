@@ -10,9 +10,9 @@ from pydantic import AwareDatetime, BaseModel, Field
 from starlette.exceptions import HTTPException
 from starlette.responses import RedirectResponse, Response
 
+from rescind._core.alerts._models import format_saga_path
 from rescind._core.ledger._search import LabeledSaga, SagaFilter, SagaSearch
 from rescind._core.protocol._status import SagaStatus
-from rescind._core.reconciliation._alerts import format_saga_path
 from rescind._operator._errors import Stopped
 from rescind._operator._filters import REFERENCE_HINT, parse_time
 from rescind._operator._find_saga import find_saga

@@ -20,7 +20,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind import RecordState
-from rescind._core.worker._workflow_status import is_workflow_open
+from rescind._core.temporal_reads._workflow_status import is_workflow_open
 from rescind.ledger import AttemptOutcome, EffectAddress, EffectView, SagaView, UndoOutcome
 from rescind.mcp._recorder import Connection
 from rescind.mcp._records import format_workflow_prefix

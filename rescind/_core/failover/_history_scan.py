@@ -20,9 +20,9 @@ from temporalio.service import RPCError, RPCStatusCode
 from rescind._core._timings import TIMINGS
 from rescind._core.protocol._keys import get_foreign_namespace_id
 from rescind._core.protocol._saga_activities import RECORD_OVERLAPPING_CALL_ACTIVITY
-from rescind._core.recovery._history import Role, SagaActivity, UnreadableHistoryError, read_run
-from rescind._core.recovery._sweep_workflow import SWEEP_WORKFLOW
-from rescind._core.worker._workflow_status import OPEN_RUNS_QUERY, describe_workflow, list_runs
+from rescind._core.reports._history_steps import Role, SagaActivity, UnreadableHistoryError, read_run
+from rescind._core.sweeper._workflow import SWEEP_WORKFLOW
+from rescind._core.temporal_reads._workflow_status import OPEN_RUNS_QUERY, describe_workflow, list_runs
 
 _MAX_CONCURRENT_READS = 10
 

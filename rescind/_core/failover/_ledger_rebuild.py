@@ -65,9 +65,9 @@ from rescind._core.protocol._keys import make_effect_key
 from rescind._core.protocol._locks import WAIT_FOR_LOCKS_ACTIVITY
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.protocol._system_workflows import undo_id
-from rescind._core.recovery._history import APPROVAL_ACTIVITIES, SagaActivity
 from rescind._core.recovery._keep import KEEP_EFFECTS_ACTIVITY, KeepSagaResult
 from rescind._core.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult
+from rescind._core.reports._history_steps import APPROVAL_ACTIVITIES, SagaActivity
 
 _SAGAS_PER_READ = 200
 

@@ -21,7 +21,7 @@ from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._digests import KeyedDigests
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._states import GateState
-from rescind._core.recovery._history import APPROVAL_ACTIVITIES, SagaActivity
+from rescind._core.reports._history_steps import APPROVAL_ACTIVITIES, SagaActivity
 from rescind._core.worker._approvals import record_approval_request
 
 

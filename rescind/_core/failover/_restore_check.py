@@ -22,13 +22,13 @@ from rescind._core._timings import TIMINGS
 from rescind._core.encryption._keys import EncryptionError, KeysMissing
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._errors import LedgerBehind
-from rescind._core.recovery._sweep_workflow import (
+from rescind._core.recovery._task_queues import MARKER_QUEUE
+from rescind._core.sweeper._workflow import (
     SWEEP_WORKFLOW,
     read_count_of_sweep,
     read_sweep_count,
 )
-from rescind._core.recovery._task_queues import MARKER_QUEUE
-from rescind._core.worker._workflow_status import describe_workflow, list_runs
+from rescind._core.temporal_reads._workflow_status import describe_workflow, list_runs
 
 _LOG = logging.getLogger(__name__)
 

@@ -75,14 +75,14 @@ from rescind._core.reconciliation._payloads import (
     OperatorActionInput,
     OperatorActionResult,
 )
-from rescind._core.recovery._history import (
+from rescind._core.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult
+from rescind._core.reports._history_steps import (
     APPROVAL_ACTIVITIES,
     Role,
     SagaActivity,
     parse_or_none,
     root_failure_message,
 )
-from rescind._core.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult
 
 Write = tuple[datetime, Callable[[], Awaitable[None]]]
 """A ledger write, and when it was first made."""

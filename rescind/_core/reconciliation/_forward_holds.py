@@ -8,7 +8,7 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 
 from rescind._core.protocol._payloads import StepOrigin
-from rescind._core.worker._workflow_status import describe_workflow_or_none
+from rescind._core.temporal_reads._workflow_status import describe_workflow_or_none
 
 HOLD_OBSTACLES = {
     "succeeded": "it has succeeded",

@@ -1,1 +1,1 @@
-"""Undoes sagas whose workflow has closed: undo after completion, and the sweeper."""
+"""Undoes or keeps a saga from outside its workflow, for the sweeper, `rescind undo` and `rescind keep`."""

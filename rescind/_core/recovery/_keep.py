@@ -26,15 +26,15 @@ from rescind._core.protocol._payloads import ActivitySpec, SagaRef
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.reconciliation._payloads import action_rejected_error
 from rescind._core.saga._scheduling import StepQueues, start_internal_activity
-from rescind._core.worker._approvals import identify_author
-from rescind._core.worker._attempt import get_client
-from rescind._core.worker._runtime import WorkerRuntime
-from rescind._core.worker._workflow_status import (
+from rescind._core.temporal_reads._workflow_status import (
     SagaWorkflowState,
     describe_owner_workflow,
     describe_saga_owner,
     describe_workflow_or_none,
 )
+from rescind._core.worker._approvals import identify_author
+from rescind._core.worker._attempt import get_client
+from rescind._core.worker._runtime import WorkerRuntime
 
 KEEP_SAGA_WORKFLOW = "rescind.KeepSaga"
 

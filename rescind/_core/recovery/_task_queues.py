@@ -22,9 +22,9 @@ from temporalio.service import RPCError
 
 from rescind._core.ledger._client import Ledger
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE, OPERATIONS_QUEUES
+from rescind._core.temporal_reads._workflow_status import list_runs
 from rescind._core.worker._origin import describe_activity_queue
 from rescind._core.worker._time_skipping import is_time_skipping
-from rescind._core.worker._workflow_status import list_runs
 
 _LOG = logging.getLogger(__name__)
 

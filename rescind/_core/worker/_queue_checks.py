@@ -20,10 +20,10 @@ from rescind._core.protocol._payloads import (
     StepResult,
     build_undo_spec,
 )
+from rescind._core.temporal_reads._presence import has_workers
 from rescind._core.worker._attempt import get_client
 from rescind._core.worker._failures import fail_on_takeover
 from rescind._core.worker._origin import format_missing_tool
-from rescind._core.worker._presence import has_workers
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._versions import UndoQueues
 

@@ -16,10 +16,10 @@ from rescind._core.protocol._keys import get_application_queue, split_saga_id
 from rescind._core.protocol._payloads import Notice, NoticeText, StepRef
 from rescind._core.protocol._pivot_advice import Option, format_options
 from rescind._core.protocol._undo_rules import REPEAT_WARNING
+from rescind._core.temporal_reads._workflow_status import describe_workflow_or_none
 from rescind._core.worker._attempt import get_client
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._start_recovery import send_notice
-from rescind._core.worker._workflow_status import describe_workflow_or_none
 
 _UNREPEATED_ADVICE = (
     "To prevent this alert after a manual undo, record that with hold and resolve. To prevent it after a lost "

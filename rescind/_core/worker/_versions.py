@@ -40,10 +40,14 @@ from rescind._core._timings import TIMINGS
 from rescind._core.ledger._routes import RouteCalls, WorkerRoute
 from rescind._core.protocol._keys import get_companion_queue, get_version_queue
 from rescind._core.protocol._payloads import ForwardInput, StepOrigin
+from rescind._core.temporal_reads._presence import has_workers
+from rescind._core.temporal_reads._workflow_status import (
+    describe_workflow,
+    format_version,
+    get_pinned_version,
+)
 from rescind._core.worker._application_calls import WrapperInterceptor
 from rescind._core.worker._attempt import get_client
-from rescind._core.worker._presence import has_workers
-from rescind._core.worker._workflow_status import describe_workflow, format_version, get_pinned_version
 
 _NO_ANSWER = (RPCStatusCode.NOT_FOUND, RPCStatusCode.PERMISSION_DENIED)
 """Unlike an outage, these do not pass, so the recorded facts must decide."""

@@ -10,7 +10,7 @@ from rescind._core.ledger._connection import call_function
 from rescind._core.protocol._system_workflows import REFRESH_SIGNAL
 from rescind.ledger import Ledger
 from rescind.reconciliation import reconciliation_id
-from tests.rescind.reconciliation.pager import Pager
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.recovery.bank import TOOLS as BANK_TOOLS
 from tests.rescind.recovery.bank import Script, ScriptedOrder
 from tests.rescind.sagas import Handle, eventually

@@ -7,7 +7,7 @@ from temporalio.worker import Worker
 
 from rescind import RescindPlugin
 from rescind.reconciliation import Pace, reconciliation_id
-from tests.rescind.reconciliation.pager import Pager
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.recovery.bank import TOOLS as BANK_TOOLS
 from tests.rescind.recovery.bank import Script, ScriptedOrder
 from tests.rescind.sagas import Handle, eventually

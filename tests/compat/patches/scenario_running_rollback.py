@@ -5,7 +5,7 @@ from temporalio.worker import Worker
 
 from rescind import RescindPlugin
 from rescind.reconciliation import ensure_reconciliation
-from tests.rescind.reconciliation.pager import Pager
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.sagas import Handle, eventually, until_called
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import TOOLS as TOY_TOOLS

@@ -13,15 +13,15 @@ from temporalio.exceptions import WorkflowAlreadyStartedError
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.testing import ActivityEnvironment
 
+from rescind._core.alerts._approvals import announce_approval_request
+from rescind._core.alerts._models import AlertConfig, Severity
 from rescind._core.ledger._results import OpenGate
 from rescind._core.protocol._keys import _COMPANION_SUFFIX
 from rescind._core.protocol._payloads import SagaLabels
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
-from rescind._core.reconciliation._alerts import AlertConfig, Severity
-from rescind._core.recovery._approval_alerts import announce_approval_request
-from rescind._core.recovery._sweep_alerts import SendSweepAlert
+from rescind._core.sweeper._findings import SendSweepAlert
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.approvals.stub_worker import KEY, NEW, NOW, OLD, SAGA, Worker, request
-from tests.rescind.reconciliation.pager import Pager
 
 WEEK = timedelta(days=7)
 CONFIG = AlertConfig((Pager("chat"),), approval_channels=(Pager("chat"), Pager("mail")))

@@ -10,9 +10,9 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import ActivityInboundInterceptor, Interceptor, Worker
 
 from rescind._core.approvals._payloads import REQUEST_APPROVAL_ACTIVITY
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.approvals.conftest import People
 from tests.rescind.approvals.gated_workflows import Asking, AskPeople
-from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.sagas import until
 from tests.rescind.toy_world import TOOLS
 from tests.support.app import define_client

@@ -13,7 +13,7 @@ from temporalio.worker import ActivityInboundInterceptor, Interceptor
 from rescind import Risk, Saga, undoable, undoable_remote
 from rescind._core.approvals._payloads import ApprovalStatus
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
-from rescind._core.recovery._history import read_run
+from rescind._core.reports._history_steps import read_run
 from rescind._operator._bulk_resume import BulkResume, list_resume_targets
 from rescind._operator._connection import Server
 from rescind.cli._app import app as rescind

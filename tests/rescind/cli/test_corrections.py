@@ -13,17 +13,17 @@ from temporalio import activity
 from temporalio.client import WorkflowUpdateFailedError
 
 from rescind import Retries, idempotency_key, undoable
-from rescind._core.reconciliation._alerts import format_saga_path
+from rescind._core.alerts._models import format_saga_path
 from rescind._operator._submit import _start_decision_update
 from rescind.cli._app import app as rescind
 from rescind.console._backend import Backend
 from rescind.ledger import Ledger, SagaStatus, install
 from rescind.reconciliation import Action
 from tests.rescind.adapters.steps.app import App, call, get_outcome, retries
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.cli.views import Case, Views, case
 from tests.rescind.console.site import connect_to, find_link, open_client, read_notice, run_console, submit
 from tests.rescind.namespaces import new_namespace
-from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.sagas import eventually, until
 from tests.support.application import LEDGER_LOGIN
 from tests.support.commands import invoke, point_at

@@ -8,9 +8,9 @@ from urllib.parse import unquote, urlsplit
 import pytest
 from rich.console import Console
 
+from rescind._core.alerts._models import SweepFinding
 from rescind._core.protocol._formatting import escape_control_characters, format_command, quote_text
 from rescind._core.protocol._remains import Remains
-from rescind._core.reconciliation._alerts import SweepFinding
 from rescind._operator._connection import format_web_ui_url
 from rescind.cli._approvals import format_pending_approval
 from rescind.cli._terminal import Facts

@@ -20,9 +20,9 @@ from rescind.cli import _step_decision
 from rescind.ledger import Ledger, install
 from rescind.reconciliation import Alert
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, pause, retries
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.cli.views import Views
 from tests.rescind.namespaces import new_namespace
-from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.sagas import Handle, eventually, until
 from tests.support.application import LEDGER_LOGIN
 from tests.support.commands import point_at

@@ -14,24 +14,24 @@ from temporalio.api.sdk.v1 import WorkflowMetadata
 from temporalio.exceptions import ApplicationError
 
 from rescind import Risk, Saga, get_saga_report, undoable
+from rescind._core.alerts._models import format_saga_path
 from rescind._core.protocol._system_workflows import reconciliation_id
-from rescind._core.reconciliation._alerts import format_saga_path
-from rescind._core.recovery._sweep_alerts import (
+from rescind._core.reports._waits import Wait
+from rescind._core.sweeper._findings import (
     old_lock_finding,
     stalled_step_finding,
     stalled_workflow_finding,
 )
-from rescind._core.recovery._waits import Wait
 from rescind.console._backend import Backend
 from rescind.ledger import Ledger, install
 from rescind.reconciliation import Alert
 from tests.rescind.adapters.steps.app import App, call, get_outcome, pause, retries
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.cli.test_stuck_steps import KEYS
 from tests.rescind.cli.views import Views
 from tests.rescind.console.site import connect_to, find_link, open_client, read_notice, run_console, submit
 from tests.rescind.ledger.test_gauges import read_gauges
 from tests.rescind.namespaces import new_namespace
-from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.sagas import Handle, eventually, until
 from tests.support.application import LEDGER_LOGIN
 from tests.support.commands import point_at

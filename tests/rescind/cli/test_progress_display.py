@@ -8,7 +8,7 @@ import pytest
 from rich.console import Console
 
 from rescind import Outcome, RecordState, SagaReport, StepReport
-from rescind._core.recovery._waits import Wait, WaitKind, WaitState
+from rescind._core.reports._waits import Wait, WaitKind, WaitState
 from rescind.cli._watch import NOTHING_DELAYED, SagaProgress, _IdleCheck, open_progress_display
 
 

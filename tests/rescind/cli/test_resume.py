@@ -1,7 +1,7 @@
 """`resume` continues a saga past its pivot, judged by the provider's books.
 
-The rules for the reset point and for refusals are tables in `reconciliation/test_reset_point.py` and
-`test_reset_plan.py`. `reconciliation/record_resets.py` records the histories of some of these tests.
+The rules for the reset point and for refusals are tables in `resume/test_reset_point.py` and
+`test_reset_plan.py`. `resume/record_resets.py` records the histories of some of these tests.
 """
 
 import asyncio
@@ -25,9 +25,9 @@ from rescind import Risk, Saga, get_saga_report, idempotency_key, undoable, undo
 from rescind._core.protocol._system_workflows import reconciliation_id
 from rescind.ledger import Ledger, install
 from tests.rescind.adapters.steps.app import BODIES, App, RunBody, call, get_outcome, pause, retries
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.cli.views import Views
 from tests.rescind.namespaces import new_namespace
-from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.sagas import eventually, until
 from tests.support.application import LEDGER_LOGIN
 from tests.support.commands import point_at

@@ -11,7 +11,7 @@ import pytest
 from temporalio.common import RetryPolicy
 
 from rescind import RollbackIncomplete, Saga
-from rescind._core.worker._workflow_status import describe_workflow
+from rescind._core.temporal_reads._workflow_status import describe_workflow
 from rescind.cli import Server
 from rescind.cli._watch import poll_progress
 from rescind.ledger import SagaStatus

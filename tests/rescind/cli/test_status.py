@@ -9,8 +9,8 @@ from temporalio import workflow
 from rescind import (
     get_saga_report,
 )
+from rescind._core.alerts._models import format_saga_path
 from rescind._core.protocol._status import HISTORICAL_NOTE
-from rescind._core.reconciliation._alerts import format_saga_path
 from rescind._core.saga._saga import get_current_saga
 from rescind.ledger import SagaStatus
 from tests.rescind.adapters.steps.app import RunBody, call, get_outcome, pause

@@ -11,18 +11,18 @@ import pytest
 from temporalio import activity
 
 from rescind import Sensitive, undoable
+from rescind._core.alerts._models import format_saga_path, redact_alert
 from rescind._core.protocol._system_workflows import reconciliation_id, undo_id
-from rescind._core.reconciliation._alerts import format_saga_path, redact_alert
-from rescind._core.recovery._sweep_alerts import stalled_step_finding, stalled_workflow_finding
-from rescind._core.recovery._waits import Wait
+from rescind._core.reports._waits import Wait
+from rescind._core.sweeper._findings import stalled_step_finding, stalled_workflow_finding
 from rescind.console._backend import Backend
 from rescind.ledger import Ledger, install
 from rescind.reconciliation import Alert
 from tests.rescind.adapters.steps.app import App, call, get_outcome, in_saga, then_pause
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.cli.views import Views
 from tests.rescind.console.site import connect_to, open_client, run_console
 from tests.rescind.namespaces import new_namespace
-from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.sagas import Handle, eventually, until
 from tests.rescind.toy_world import MAKE_THING
 from tests.support.application import LEDGER_LOGIN

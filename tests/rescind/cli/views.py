@@ -22,8 +22,8 @@ from rescind import (
     Sensitive,
     undoable,
 )
+from rescind._core.alerts._models import format_saga_path
 from rescind._core.protocol._status import HISTORICAL_NOTE
-from rescind._core.reconciliation._alerts import format_saga_path
 from rescind.cli._app import app as rescind
 from rescind.console._backend import Backend
 from rescind.history import HistoryQuery, fetch_changes
@@ -31,9 +31,9 @@ from rescind.ledger import Ledger, SagaStatus, install
 from rescind.recovery import Sweeping
 from rescind.saga import QUERY
 from tests.rescind.adapters.steps.app import App, Body, get_outcome
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.console.site import connect_to, open_client, run_console
 from tests.rescind.namespaces import new_namespace
-from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.sagas import Handle, eventually, until
 from tests.rescind.toy_world import (

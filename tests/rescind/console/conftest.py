@@ -16,11 +16,11 @@ from rescind.console._server import listen
 from rescind.identity import OperatorPolicy
 from rescind.ledger import Ledger, install
 from rescind.reconciliation import Pace
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.console.site import Site, connect_to, run_console
 from tests.rescind.console.workflows import RunSteps
 from tests.rescind.encryption import vault
 from tests.rescind.namespaces import new_namespace
-from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import TOOLS
 from tests.support.commands import long_deadlines

@@ -16,8 +16,8 @@ from temporalio.converter import DataConverter
 from rescind._core import ledger as ledger_package
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
 from rescind._core.ledger._values import JsonDocument
-from rescind._core.recovery._history import Role, RunHistory, SagaActivity
-from rescind._core.worker._run_events import make_activity_context
+from rescind._core.reports._history_steps import Role, RunHistory, SagaActivity
+from rescind._core.temporal_reads._run_events import make_activity_context
 from rescind.ledger import Ledger
 
 SAGA, SAGA_ID, KEY = "order/first-run", "ns/order/first-run", "order/first-run/charge#1"

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from rescind._core.recovery._history import SagaActivity
+from rescind._core.reports._history_steps import SagaActivity
 from tests.rescind.failover.builders import (
     HOUR,
     KEY,

@@ -13,7 +13,7 @@ from rescind._core.protocol._saga_activities import (
     UNDONE_AFTER_COMMIT,
 )
 from rescind._core.protocol._states import RecordState
-from rescind._core.recovery._history import Role
+from rescind._core.reports._history_steps import Role
 from tests.rescind.failover.builders import (
     CHANGED,
     HOUR,

@@ -17,7 +17,7 @@ from rescind import RescindPlugin
 from rescind._core._timings import TIMINGS
 from rescind._core.ledger._pool import _is_login_rejected
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
-from rescind._core.recovery._sweep_workflow import SweepWorkflow
+from rescind._core.sweeper._workflow import SweepWorkflow
 from rescind.cli._doctor import _check_ledger
 from rescind.ledger import Ledger, LedgerBehind, LedgerError
 from rescind.reconciliation import Alert

@@ -5,9 +5,9 @@ from temporalio.client import Client
 
 from rescind.ledger import Ledger
 from rescind.reconciliation import Pace
+from tests.rescind.alerts.pager import BrokenChannel, Pager
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.reconciliation.driver import ReconciliationDriver
-from tests.rescind.reconciliation.pager import BrokenChannel, Pager
 from tests.rescind.recovery.staged import LONG, shared_stage, stage
 from tests.rescind.toy_workflows import MakeThings
 from tests.rescind.toy_world import TOOLS

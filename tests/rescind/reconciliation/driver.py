@@ -17,7 +17,7 @@ from rescind._core.protocol._system_workflows import (
 )
 from rescind._core.reconciliation._payloads import ReconciliationStatus
 from rescind.reconciliation import Alert, Answer, Reconciled, reconciliation_id
-from tests.rescind.reconciliation.pager import Pager
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.sagas import Handle, Sagas, eventually, until
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import Behaviour, World

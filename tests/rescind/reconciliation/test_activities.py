@@ -4,13 +4,13 @@ from typing import Any
 
 import pytest
 
+from rescind._core.alerts._dispatch import get_alert_severity
 from rescind._core.ledger._operator_calls import LookupFinding
 from rescind._core.ledger._report import build_report_from_ledger
 from rescind._core.ledger._results import StepIsolation
 from rescind._core.protocol._payloads import SagaRef
 from rescind._core.protocol._states import OperatorAction, RecordState
 from rescind._core.reconciliation import _payloads as payloads
-from rescind._core.reconciliation._alert_dispatch import get_alert_severity
 from rescind._core.worker._lookup import compute_fingerprint
 from tests.rescind.recovery.staged import Stage, StagedSaga
 from tests.rescind.toy_world import MAKE_BLIND, MAKE_THING, TELL_WORLD

@@ -21,8 +21,8 @@ from rescind._core.protocol._system_workflows import (
 from rescind._core.reconciliation import _activities
 from rescind.ledger import Claimed, EffectAddress, Ledger
 from rescind.reconciliation import Pace, ensure_reconciliation, reconciliation_id
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.reconciliation.driver import A, B, ReconciliationDriver
-from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.recovery.deployment import Deployment, list_charges, resume
 from tests.rescind.sagas import eventually, until
 from tests.rescind.toy_workflows import MakeThings, Plan

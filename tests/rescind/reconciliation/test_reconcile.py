@@ -9,8 +9,8 @@ from rescind import Outcome, RecordState, SagaState
 from rescind._core.contract._errors import get_cause_message
 from rescind._core.protocol._saga_activities import STATE_ATTRIBUTE
 from rescind.reconciliation import Answer, Severity, ensure_reconciliation
+from tests.rescind.alerts.pager import SlowChannel
 from tests.rescind.reconciliation.driver import B, ReconciliationDriver
-from tests.rescind.reconciliation.pager import SlowChannel
 from tests.rescind.recovery.staged import open_stage
 from tests.rescind.sagas import until
 from tests.rescind.toy_world import MAKE_BLIND, TELL_WORLD, World

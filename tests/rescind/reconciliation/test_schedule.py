@@ -6,8 +6,8 @@ import pytest
 
 from rescind import Outcome, RecordState
 from rescind.reconciliation import Pace, ensure_reconciliation
+from tests.rescind.alerts.pager import BrokenChannel, SlowChannel
 from tests.rescind.reconciliation.driver import A, B, ReconciliationDriver
-from tests.rescind.reconciliation.pager import BrokenChannel, SlowChannel
 from tests.rescind.recovery.staged import open_stage
 from tests.rescind.sagas import eventually
 from tests.rescind.toy_world import World

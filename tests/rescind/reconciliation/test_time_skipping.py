@@ -11,8 +11,8 @@ from temporalio.worker import Worker
 from rescind import RescindPlugin
 from rescind._core.ledger._waiters import WaitingSagas
 from rescind.ledger import Ledger
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.reconciliation.driver import ReconciliationDriver
-from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.reconciliation.test_pivot import BILL, order
 from tests.rescind.recovery.staged import install_ledger
 from tests.rescind.saga.scripted import COMMIT, WAIT, WORKER, finish, get_outcome, saga, start, step

@@ -1,1 +1,1 @@
-"""Undo after the fact, the sweeper, reset and late starts."""
+"""Undo after the fact, `keep`, restores, resets and late starts."""

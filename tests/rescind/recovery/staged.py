@@ -25,18 +25,18 @@ from temporalio.worker import Worker
 from temporalio.workflow import ParentClosePolicy
 
 from rescind import Catalogue, RecordState, Repeat
+from rescind._core.alerts._models import AlertConfig
 from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._keys import provider_key, seal_digest
 from rescind._core.protocol._payloads import ActivitySpec, StepOrigin, build_undo_spec
 from rescind._core.protocol._saga_activities import OPEN_SAGA_QUERY, SEAL_ACTIVITY_NAME
 from rescind._core.protocol._states import UndoOutcome
 from rescind._core.reconciliation._activities import create_reconciliation_activities
-from rescind._core.reconciliation._alerts import AlertConfig
 from rescind._core.recovery._activities import create_recovery_activities
 from rescind._core.recovery._keep import create_keep_activities
+from rescind._core.temporal_reads._workflow_status import describe_workflow_or_none
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._saga_activities import create_saga_activities
-from rescind._core.worker._workflow_status import describe_workflow_or_none
 from rescind._operator._connection import fetch_namespace_id
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Ledger, install

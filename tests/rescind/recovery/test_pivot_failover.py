@@ -23,9 +23,9 @@ from rescind import Absent, Applied, Call, RescindPlugin, Risk, Tool
 from rescind.ledger import Ledger
 from rescind.recovery import Sweeping
 from tests.rescind import toy_world
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.reconciliation.driver import ReconciliationDriver, until_awaiting_decision
-from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.saga import scripted
 from tests.rescind.saga.scripted import COMMIT, FAIL, WAIT, catch, finish, firm_step

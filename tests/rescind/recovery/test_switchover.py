@@ -20,7 +20,8 @@ from rescind._core._timings import TIMINGS
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
 from rescind._core.failover._watcher import repair_ledger
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
-from rescind._core.recovery._sweep_workflow import (
+from rescind._core.recovery._task_queues import record_task_queue
+from rescind._core.sweeper._workflow import (
     SWEEP_ACTIVITY,
     SWEEP_ID,
     SWEEP_WORKFLOW,
@@ -28,10 +29,9 @@ from rescind._core.recovery._sweep_workflow import (
     fetch_sweep_count,
     keep_sweeping,
 )
-from rescind._core.recovery._task_queues import record_task_queue
+from rescind._core.temporal_reads._workflow_status import OPEN_RUNS_QUERY
 from rescind._core.worker._ledger import WorkerLedger
 from rescind._core.worker._origin import describe_activity_queue
-from rescind._core.worker._workflow_status import OPEN_RUNS_QUERY
 from rescind._operator._connection import fetch_namespace_id
 from tests.rescind.recovery.bank import TOOLS
 from tests.rescind.recovery.deployment import Deployment, resume

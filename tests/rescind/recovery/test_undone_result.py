@@ -14,8 +14,8 @@ from rescind._core.ledger._search import SagaSearch
 from rescind._core.protocol._payloads import Notice
 from rescind._operator._formatting import format_step_note
 from rescind.reconciliation import Severity
+from tests.rescind.alerts.notices import Channel
 from tests.rescind.namespaces import define_task_queue
-from tests.rescind.recovery.notices import Channel
 from tests.rescind.sagas import Sagas
 from tests.support.app import define_client
 

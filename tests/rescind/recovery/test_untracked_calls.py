@@ -11,9 +11,9 @@ from rescind._core.protocol._payloads import Notice
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE, undo_id
 from rescind._core.recovery._preview_workflow import PREVIEW_UNDO_WORKFLOW, PreviewUndoInput, SagaUndoPreview
 from rescind.reconciliation import Alert, Severity
+from tests.rescind.alerts.notices import Channel
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.recovery.conftest import Look, Undo, get_saga
-from tests.rescind.recovery.notices import Channel
 from tests.rescind.saga.scripted import (
     COMMIT,
     FAIL,

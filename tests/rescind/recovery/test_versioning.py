@@ -42,7 +42,7 @@ from rescind._core.protocol._keys import (
 )
 from rescind._core.protocol._payloads import StepOrigin
 from rescind._core.protocol._system_workflows import reconciliation_id
-from rescind._core.recovery._waits import Wait, WaitKind, WaitState
+from rescind._core.reports._waits import Wait, WaitKind, WaitState
 from rescind._core.saga._saga import get_current_saga
 from rescind._core.worker import _versions
 from rescind._core.worker._origin import describe_activity_queue

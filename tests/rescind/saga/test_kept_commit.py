@@ -9,9 +9,9 @@ from temporalio.worker import Replayer
 from rescind import RescindPlugin
 from rescind._core.protocol._payloads import Notice, NoticeText
 from rescind.reconciliation import Alert, Severity
+from tests.rescind.alerts.notices import Channel
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.recovery.conftest import get_saga
-from tests.rescind.recovery.notices import Channel
 from tests.rescind.saga.scripted import (
     BUG,
     FAIL,

@@ -12,10 +12,10 @@ from temporalio.worker import Worker
 
 from rescind import Saga
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
-from rescind._core.reconciliation._alerts import redact_alert
+from rescind._core.alerts._models import redact_alert
 from rescind.cli._app import app
 from rescind.sql import undoable_transaction
-from tests.rescind.recovery.notices import Channel
+from tests.rescind.alerts.notices import Channel
 from tests.rescind.saga.scripted import get_outcome
 from tests.rescind.sagas import eventually
 from tests.rescind.sql.bank import get_client

@@ -42,9 +42,9 @@ from rescind._core.ledger._connection import call_function
 from rescind._core.protocol._keys import approval_digest
 from rescind._core.protocol._payloads import ForwardInput, SettleInput, UndoInput
 from rescind._core.protocol._remains import read_advice
-from rescind._core.recovery._history import Role
 from rescind._core.recovery._preview_activity import preview_step
 from rescind._core.recovery._preview_workflow import PreviewStepInput, StepUndoPreview
+from rescind._core.reports._history_steps import Role
 from rescind._core.worker._attempt import LOST_BEFORE_IMAGE, start_activity_state
 from rescind._core.worker._forward import create_forward_activity
 from rescind._core.worker._ledger import AttemptMemory

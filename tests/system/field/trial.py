@@ -21,8 +21,8 @@ from rescind import Grade, RescindPlugin, Saga
 from rescind._core.protocol._status import SagaStatus
 from rescind.ledger import Ledger, SagaView, install
 from rescind.recovery import Sweeping
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.namespaces import client_with_sweeper, new_namespace
-from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.sagas import Handle, eventually
 from tests.support.application import LEDGER_LOGIN
 from tests.support.databases import create_database

@@ -23,9 +23,9 @@ from rescind.console._backend import Backend
 from rescind.ledger import Ledger, install
 from rescind.reconciliation import Pace
 from tests.rescind.adapters.steps.app import App, call, get_outcome, retries
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.console.site import connect_to, open_client, run_console
 from tests.rescind.namespaces import new_namespace
-from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.sagas import eventually
 from tests.support.application import LEDGER_LOGIN
 from tests.support.commands import point_at

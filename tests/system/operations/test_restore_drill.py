@@ -24,8 +24,8 @@ from rescind.ledger import Ledger
 from rescind.reconciliation import Pace
 from rescind.recovery import Sweeping
 from tests.rescind.adapters.steps.app import App, RunBody, call, get_outcome, pause, retries
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.namespaces import new_namespace
-from tests.rescind.reconciliation.pager import Pager
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.sagas import eventually, until
 from tests.support.commands import invoke_async, long_deadlines, point_at  # noqa: F401  (an autouse fixture)

@@ -16,9 +16,9 @@ from rescind import Grade, RecordState, RescindPlugin, Saga, SagaState
 from rescind.ledger import Ledger, SagaView, install
 from rescind.reconciliation import Pace
 from rescind.recovery import Sweeping
+from tests.rescind.alerts.notices import Channel
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.recovery.conftest import look_once
-from tests.rescind.recovery.notices import Channel
 from tests.rescind.sagas import Handle, until
 from tests.support.application import LEDGER_LOGIN
 from tests.support.databases import create_database

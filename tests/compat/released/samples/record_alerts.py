@@ -7,7 +7,7 @@ from typing import Any
 
 from rescind.reconciliation import Alert, Question, Severity
 from tests.compat.released.compare import format_json
-from tests.rescind.reconciliation.test_url_channels import Hook, open_channel
+from tests.rescind.alerts.test_url_channels import Hook, open_channel
 
 _FINDING = Question(key="second-undo/refund#1", what="refunded twice", world="overpaid", to_do="check")
 _SAGA = {"reference": "order", "saga": "order/run", "url": "https://console.invalid/saga"}

@@ -5,8 +5,8 @@ import json
 import pytest
 
 from rescind._core.ledger._waiters import WaitingSagas
-from rescind._core.recovery._sweep_workflow import SweepResult
 from rescind._core.saga._retry_notes import RETRY_MEMO_PREFIX, RetryNote
+from rescind._core.sweeper._workflow import SweepResult
 from rescind.agents._payloads import AgentNotes
 from rescind.ledger import Ledger
 from tests.compat.released.compare import FOLDER, find_breaks, list_releases, load_snapshot

@@ -22,10 +22,10 @@ from urllib3.exceptions import ResponseError
 from rescind import NON_RETRYABLE, RecordState, ToolRefused, get_saga_report, undoable, undoable_remote
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._declines import is_inconclusive, is_interruption
+from rescind._core.alerts._models import Alert, OpenLine, Severity, redact_alert
 from rescind._core.contract._sentences import ADVICE_PREFIX
-from rescind._core.reconciliation._alerts import Alert, OpenLine, Severity, redact_alert
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, retries
-from tests.rescind.reconciliation.pager import Pager
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.sagas import eventually
 
 ERRORS = {

@@ -21,7 +21,7 @@ from rescind._core.worker._tool_values import (
     tag_result_version,
 )
 from tests.rescind.adapters.steps.app import SECOND, App, RunBody, call, get_outcome, in_saga, pause, retries
-from tests.rescind.reconciliation.pager import Pager
+from tests.rescind.alerts.pager import Pager
 from tests.rescind.sagas import eventually, until
 
 

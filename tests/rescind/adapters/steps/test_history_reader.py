@@ -10,7 +10,7 @@ from temporalio.exceptions import ActivityError, ApplicationError
 from temporalio.worker import Worker
 
 from rescind import Saga, SagaReport, undoable_remote
-from rescind._core.recovery._history import read_steps_from_history
+from rescind._core.reports._history_steps import read_steps_from_history
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome
 from tests.rescind.adapters.steps.bank import Bank
 from tests.rescind.adapters.steps.test_saga_report import CREATE, Item, fail

@@ -8,7 +8,7 @@ from temporalio.exceptions import ActivityError, ApplicationError
 
 from rescind import get_saga_report, undoable
 from rescind._core.contract._errors import get_cause_message
-from rescind._core.recovery._wait_reader import fetch_waits
+from rescind._core.reports._wait_reader import fetch_waits
 from rescind.ledger import Ledger
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, retries
 from tests.rescind.sagas import Sagas, eventually, until

@@ -7,8 +7,8 @@ from temporalio import activity
 
 from rescind import get_saga_report, undoable, undoable_remote
 from rescind._core._timings import TIMINGS
-from rescind._core.recovery._wait_reader import fetch_waits
-from rescind._core.recovery._waits import WaitKind
+from rescind._core.reports._wait_reader import fetch_waits
+from rescind._core.reports._waits import WaitKind
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, retries
 from tests.rescind.sagas import until
 

@@ -12,8 +12,8 @@ from temporalio.testing import ActivityEnvironment
 
 from rescind import Applied, idempotency_key, undoable, undoable_remote
 from rescind._core._timings import TIMINGS
-from rescind._core.recovery._wait_reader import fetch_waits
-from rescind._core.recovery._waits import WaitKind
+from rescind._core.reports._wait_reader import fetch_waits
+from rescind._core.reports._waits import WaitKind
 from rescind._core.saga import _remote_step
 from rescind.recovery import Sweeping
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga

@@ -12,7 +12,7 @@ from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
 
 from rescind import RescindPlugin, Risk, Saga, undoable
 from rescind._core._timings import TIMINGS
-from rescind._core.recovery._history import read_steps_from_history
+from rescind._core.reports._history_steps import read_steps_from_history
 from rescind._core.saga import _quick_calls
 from tests.rescind.adapters.steps.app import (
     SECOND,

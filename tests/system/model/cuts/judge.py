@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import psycopg
 
-from rescind._core.recovery._history import Role, SagaActivity
+from rescind._core.reports._history_steps import Role, SagaActivity
 from tests.support.exemptions import Exemption
 from tests.system.model.cuts.books import Books, compare_entries
 from tests.system.model.cuts.moments import get_key

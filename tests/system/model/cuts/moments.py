@@ -16,7 +16,7 @@ from temporalio.converter import DataConverter, WorkflowSerializationContext
 
 from rescind._core.failover import _history_scan
 from rescind._core.protocol._keys import make_effect_key
-from rescind._core.recovery._history import Role, RunHistory, SagaActivity
+from rescind._core.reports._history_steps import Role, RunHistory, SagaActivity
 from rescind.encryption import EncryptionConfig
 from tests.system.model.cuts.recording import Copy, Entry, Recording, Run
 from tests.system.model.scenarios import get_scenario_name

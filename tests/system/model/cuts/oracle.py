@@ -20,7 +20,7 @@ from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.failover._history_scan import HistoryScan
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
 from rescind._core.failover._watcher import complete_effects
-from rescind._core.recovery._history import Role, SagaActivity
+from rescind._core.reports._history_steps import Role, SagaActivity
 from rescind._core.worker._ledger import WorkerLedger
 from rescind._core.worker._remote_steps import build_remote_tools
 from rescind.recovery import reconcile_restored_ledger

@@ -14,7 +14,7 @@ from temporalio.api.history.v1 import History
 from temporalio.client import Client
 
 from embedded import Description
-from rescind._core.recovery._sweep_workflow import SWEEP_WORKFLOW
+from rescind._core.sweeper._workflow import SWEEP_WORKFLOW
 from tests.support.postgres_cluster import ReplicatedLedger
 from tests.system.harness import fetch_namespace_id
 from tests.system.model.cuts.stories import build_story

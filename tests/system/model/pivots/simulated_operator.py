@@ -16,8 +16,8 @@ from temporalio.service import RPCError, RPCStatusCode
 from rescind import RecordState, SagaState
 from rescind._core.protocol._keys import prefix_with_saga_key
 from rescind._core.protocol._system_workflows import choose_operations_queue
-from rescind._core.reconciliation._reset_point import ResetPlan
 from rescind._core.recovery._keep import KEEP_SAGA_WORKFLOW, KeepSagaInput
+from rescind._core.resume._reset_point import ResetPlan
 from rescind._operator._connection import Server
 from rescind._operator._errors import Stopped
 from rescind._operator._resume import ResumeAction

@@ -1,0 +1,1 @@
+"""Builds alerts and delivers them to channels."""

@@ -1,0 +1,120 @@
+"""Tells approvers about a request. A workflow of its own sends the message, so a channel cannot delay the approval."""
+
+from __future__ import annotations
+
+import logging
+import re
+from contextlib import suppress
+from datetime import timedelta
+
+from pydantic import JsonValue
+from temporalio import activity
+from temporalio.common import WorkflowIDReusePolicy
+from temporalio.exceptions import WorkflowAlreadyStartedError
+
+from rescind._core._timings import TIMINGS
+from rescind._core.alerts._dispatch import SweepAlertInput
+from rescind._core.alerts._models import APPROVERS, Alert, AlertConfig, Severity, SweepFinding
+from rescind._core.approvals._payloads import RequestApprovalInput
+from rescind._core.contract._sensitive import mask_fields
+from rescind._core.contract._tool_names import format_tool_name
+from rescind._core.ledger._results import OpenGate
+from rescind._core.protocol._formatting import (
+    escape_markdown,
+    format_approver_count,
+    format_command,
+    format_step_summary,
+    quote_request,
+)
+from rescind._core.protocol._keys import get_application_queue, parse_saga_id, provider_key
+from rescind._core.protocol._payloads import truncate_summary
+from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE, make_system_workflow_id
+from rescind._core.sweeper._findings import SendSweepAlert
+from rescind._core.worker._approvals import find_pending_request
+from rescind._core.worker._attempt import get_client
+from rescind._core.worker._runtime import WorkerRuntime
+
+_LOG = logging.getLogger(__name__)
+
+_DIGEST_CHARS = 16
+
+
+async def announce_approval_request(
+    runtime: WorkerRuntime, alerting: AlertConfig, params: RequestApprovalInput
+) -> None:
+    """Log a request that the ledger has just recorded, and start its delivery unless an earlier attempt has.
+
+    Raises:
+        LedgerUnavailable: The ledger is unavailable. The call can be repeated.
+        temporalio.service.RPCError: The same for Temporal.
+    """
+    level = logging.INFO if alerting.approval_channels else logging.WARNING
+    _LOG.log(level, "A step waits for approval: %s", _format_decision(params, "approve"))
+    if not alerting.approval_channels:
+        return
+    request = await find_pending_request(runtime.ledger, runtime.ledger_saga_id(params.saga), params.key)
+    if request is None:  # it has been decided already
+        return
+    alert = _build_alert(params, request, is_encrypted=runtime.ledger.has_keys)
+    # No reminder follows, so a channel is tried for as long as that helps.
+    limit = timedelta(seconds=params.seconds)
+    channels = [APPROVERS + channel.name for channel in alerting.approval_channels]
+    queue = get_application_queue(activity.info().task_queue)
+    with suppress(WorkflowAlreadyStartedError):
+        await get_client().start_workflow(
+            SendSweepAlert.run,
+            SweepAlertInput(alert=alert, channels=channels, limit=limit, task_queue=queue),
+            id=make_system_workflow_id(f"rescind-approvers-{alert.key[-12:]}", params.saga),
+            task_queue=OPERATIONS_QUEUE,
+            id_reuse_policy=WorkflowIDReusePolicy.REJECT_DUPLICATE,
+            execution_timeout=limit + TIMINGS.worker_wait,
+            static_summary=truncate_summary(
+                escape_markdown(f"tell approvers about {parse_saga_id(params.saga).short_name}")
+            ),
+        )
+
+
+def _build_alert(params: RequestApprovalInput, request: OpenGate, *, is_encrypted: bool) -> Alert:
+    tool = format_tool_name(params.tool)
+    # Masking comes first, because an escape could keep it from recognizing the copy of a secret.
+    shown = _show_line_breaks(mask_fields(params.request, params.sensitive))
+    summary = tool if is_encrypted else format_step_summary(params.tool, shown, params.sensitive)
+    # The digest binds the command to the arguments in this message, but would also let a reader guess hidden ones.
+    digest = () if is_encrypted or params.sensitive else ("--digest", request.digest[:_DIGEST_CHARS])
+    change = " again, because its request has changed" if params.has_changed else ""
+    finding = SweepFinding(
+        key=params.key,
+        what=f"{params.step} waits for approval{change}",
+        world=f"not started, and needs {format_approver_count(params.people)}: {quote_request(summary)}",
+        to_do=(
+            "read the whole request with `rescind approvals`, then run one of:\n"
+            f"{_format_decision(params, 'approve', *digest)}\n{_format_decision(params, 'reject', '--note', 'REASON')}"
+        ),
+    )
+    return Alert(
+        key=provider_key(f"{request.key}/approval/{request.asked.timestamp()}"),
+        number=1,
+        severity=Severity.HIGH,
+        reference=(params.labels and params.labels.reference) or parse_saga_id(params.saga).short_name,
+        saga=params.saga,
+        total=1,
+        questions=[finding],
+        group_key=f"approval/{tool}",
+        expires_at=request.until,
+        is_redacted=is_encrypted,
+    )
+
+
+def _show_line_breaks(value: JsonValue) -> JsonValue:
+    """A summary joins lines with a space, so the second command of a script would look like an argument."""
+    if isinstance(value, dict):
+        return {name: _show_line_breaks(each) for name, each in value.items()}
+    if isinstance(value, list):
+        return [*map(_show_line_breaks, value)]
+    return (
+        re.sub(r"[^\S ]", lambda found: f"\\u{ord(found[0]):04x}", value) if isinstance(value, str) else value
+    )
+
+
+def _format_decision(params: RequestApprovalInput, verdict: str, *options: str) -> str:
+    return format_command("rescind", verdict, params.saga, options=("--step", params.step, *options))

@@ -1,0 +1,283 @@
+"""Builds a reconciliation's alerts and sends them to the alert channels.
+
+A failed delivery is retried for each channel separately. One that times out is retried too, so a slow server can get a
+message twice. How long the retries last depends on the message:
+
+- An ordinary alert is retried for ten minutes by default. The next reminder then tries again.
+- An alert that is sent once, without reminders, is retried for a day, at intervals that grow to an hour.
+- An all-clear is retried for a day, but it is not sent while the problem is back.
+- A request for approval is retried at growing intervals, until it is decided or expires.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Awaitable, Callable
+from datetime import timedelta
+
+from temporalio import exceptions, workflow
+from temporalio.common import RetryPolicy, WorkflowIDReusePolicy
+from temporalio.exceptions import (
+    ActivityError,
+    ApplicationError,
+    TimeoutType,
+    WorkflowAlreadyStartedError,
+    is_cancelled_exception,
+)
+from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
+
+from rescind._core._timings import TIMINGS
+from rescind._core.alerts._advice import format_alert_action
+from rescind._core.alerts._models import (
+    LATE,
+    MAX_ALERT_ITEMS,
+    Alert,
+    OpenLine,
+    Severity,
+    choose_final_limit,
+    redact_alert,
+)
+from rescind._core.contract._errors import get_cause_message
+from rescind._core.contract._models import FrozenModel
+from rescind._core.contract._tool_names import format_tool_name
+from rescind._core.protocol._formatting import escape_markdown
+from rescind._core.protocol._keys import parse_saga_id, provider_key
+from rescind._core.protocol._payloads import ActivitySpec, truncate_summary
+from rescind._core.protocol._system_workflows import (
+    ReconcileInput,
+    ReconciliationProgress,
+    make_system_workflow_id,
+)
+from rescind._core.reconciliation._payloads import (
+    ReconciliationStatus,
+    UnresolvedStep,
+    format_unresolved_cause,
+)
+from rescind._core.saga._patches import Patch
+
+SEND_ALERT_WORKFLOW = "rescind.Ask"
+
+_CHANNEL_NUMBER = re.compile(r"#\d+$")
+
+_DOUBLED_TYPE = re.compile(r"(?<!\S)([^:]+: )\1")
+"""The ledger stores an error's type before its text, with which the text of an `ApplicationError` also begins."""
+
+_AlertSender = Callable[[str, Alert, timedelta], Awaitable[None]]
+
+
+class SendAlertInput(FrozenModel):
+    """Input of the activity that sends one alert to one channel."""
+
+    channel: str
+    alert: Alert
+
+
+SEND_ALERT_ACTIVITY: ActivitySpec[SendAlertInput, None] = ActivitySpec(
+    "rescind.alert",
+    SendAlertInput,
+    None,
+    start_to_close=timedelta(seconds=30),
+    retry_policy=RetryPolicy(initial_interval=timedelta(seconds=1), maximum_interval=timedelta(minutes=1)),
+)
+
+
+class SweepAlertInput(FrozenModel):
+    """An alert, its channels, how long to retry each, and the queue of the workers that have them, if that matters."""
+
+    alert: Alert
+    channels: list[str]
+    limit: timedelta
+    task_queue: str | None = None
+
+
+async def start_alert_workflow(params: SweepAlertInput, workflow_id: str) -> bool:
+    """Start a workflow that sends the alert and outlives this one. Return False if it must wait for the previous one.
+
+    An alert has everything that is open, so it replaces a message that a failing channel is still retrying under this
+    ID. An all-clear waits instead, because an attempt that is still running could otherwise open the incident again.
+    """
+    policy = WorkflowIDReusePolicy
+    try:
+        await workflow.start_child_workflow(
+            SEND_ALERT_WORKFLOW,
+            params,
+            id=workflow_id,
+            parent_close_policy=ParentClosePolicy.ABANDON,
+            cancellation_type=ChildWorkflowCancellationType.ABANDON,
+            id_reuse_policy=policy.TERMINATE_IF_RUNNING if params.alert.number else policy.ALLOW_DUPLICATE,
+            # After a change of the codec no worker could finish it, and it would block all later alerts.
+            execution_timeout=params.limit + TIMINGS.worker_wait,
+            static_summary=truncate_summary(escape_markdown(params.alert.headline)),
+        )
+    except WorkflowAlreadyStartedError:
+        return False
+    return True
+
+
+class AlertDispatcher:
+    """Sends the alerts of one reconciliation.
+
+    Attributes:
+        delivery_errors: The error for each channel that failed to deliver the last alert.
+        was_interrupted: Whether an alert was cancelled before every channel delivered it.
+    """
+
+    def __init__(self, params: ReconcileInput, send: _AlertSender, progress: ReconciliationProgress) -> None:
+        self.delivery_errors: dict[str, str] = {}
+        self.was_interrupted = False
+        self._params, self._send, self._progress = params, send, progress
+        self._deliveries: list[asyncio.Task[None]] = []
+        self._busy_channels: set[str] = set()
+        self._all_clears = 0
+
+    def start_delivery(self, status: ReconciliationStatus, number: int) -> None:
+        """Log an alert and send it in the background. A channel that is still retrying another alert is skipped."""
+        self._progress.group_key = _build_group_key(status)
+        alert = self._build_alert(status, number)
+        log = workflow.logger.critical if alert.severity is Severity.CRITICAL else workflow.logger.error
+        log(alert.text)
+        self._deliveries = [task for task in self._deliveries if not task.done()]
+        idle = [name for name in status.channels if name not in self._busy_channels]
+        if not self._deliveries or (idle and Patch.ALERT_IDLE_CHANNELS.is_active()):
+            self._busy_channels.update(idle)
+            self._deliveries.append(asyncio.create_task(self._send_to_channels(status, idle, alert)))
+
+    async def cancel_pending(self) -> None:
+        """Cancel delivery and wait for the current attempt, which may already have reached its channel."""
+        if pending := [task for task in self._deliveries if task.cancel()]:
+            await workflow.wait(pending)
+            # A task that had not started has no activity to report the cancellation.
+            self.was_interrupted |= any(task.cancelled() for task in pending)
+        self._busy_channels.clear()
+
+    async def send_all_clear(
+        self, status: ReconciliationStatus, has_news: Callable[[], bool], queue: str | None = None
+    ) -> None:
+        """Notify the channels that received an alert that no step is unresolved, and of any disputed ones.
+
+        Once the saga `has_news`, a failing channel is not waited for, because the others may need the next alert.
+        After `Pace.alert_for`, another workflow retries the channel on `queue`, so that this one can end.
+        """
+        alert = self._build_alert(status, 0)
+        channels = [name for name in status.channels if self._was_told(name)]
+        deliveries = [asyncio.create_task(self._send_to_channel(name, status, alert)) for name in channels]
+        watcher = asyncio.create_task(_cancel_after_news(deliveries, has_news))
+        try:
+            failures = await asyncio.gather(*deliveries)
+        finally:
+            watcher.cancel()
+        self._all_clears += 1
+        late = [LATE + name for name, can_retry in zip(channels, failures, strict=True) if can_retry]
+        if late and not has_news() and Patch.RETRY_ALL_CLEAR.is_active():
+            await start_alert_workflow(
+                SweepAlertInput(
+                    alert=alert, channels=late, limit=choose_final_limit(status.pace), task_queue=queue
+                ),
+                make_system_workflow_id(f"rescind-all-clear-{alert.key[-12:]}", self._params.saga),
+            )
+
+    def _was_told(self, channel: str) -> bool:
+        """URLs of one scheme are numbered, so removing a dead one renames those that follow it."""
+        told = self._progress.told
+        schemes = {_CHANNEL_NUMBER.sub("", name) for name in told}
+        return channel in told or (
+            _CHANNEL_NUMBER.sub("", channel) in schemes and Patch.ALERT_IDLE_CHANNELS.is_active()
+        )
+
+    async def _send_to_channels(
+        self, status: ReconciliationStatus, channels: list[str], alert: Alert
+    ) -> None:
+        await asyncio.gather(*(self._send_to_channel(channel, status, alert) for channel in channels))
+
+    async def _send_to_channel(self, channel: str, status: ReconciliationStatus, alert: Alert) -> bool:
+        """Return True if the delivery has failed, and further attempts could succeed."""
+        try:
+            await self._send(channel, alert, status.pace.alert_for)
+        except ActivityError as error:
+            if is_cancelled_exception(error):
+                self.was_interrupted = True
+                return False
+            self.delivery_errors[channel] = get_cause_message(error)
+            workflow.logger.error(
+                f"alert {alert.key} was not delivered to {channel}: {get_cause_message(error)}"
+            )
+            # An attempt that never reported may have opened an incident, as when its worker is killed after sending.
+            is_unreported = (
+                isinstance(error.cause, exceptions.TimeoutError)
+                and error.cause.type is TimeoutType.START_TO_CLOSE
+            )
+            if not (is_unreported and Patch.ALERT_IDLE_CHANNELS.is_active()):
+                return not (isinstance(error.cause, ApplicationError) and error.cause.non_retryable)
+        else:
+            self.delivery_errors.pop(channel, None)
+        finally:
+            self._busy_channels.discard(channel)
+        if channel not in self._progress.told:
+            self._progress.told.append(channel)
+        return channel in self.delivery_errors
+
+    def _build_alert(self, status: ReconciliationStatus, number: int) -> Alert:
+        params = self._params
+        # A decision can be corrected while an all-clear is being sent, and the next one must not count as a duplicate.
+        suffix = f"/{self._all_clears}" if self._all_clears else ""
+        disputed = {step.step for step in status.disputed}
+        alert = Alert(
+            key=provider_key(
+                f"{params.saga}/alert/{workflow.info().first_execution_run_id}/{number}{suffix}"
+            ),
+            number=number,
+            severity=get_alert_severity(status),
+            reference=params.reference or parse_saga_id(params.saga).short_name,
+            saga=params.saga,
+            error=status.error,
+            failed_at=status.failed_at,
+            pivot=status.pivot,
+            group_key=self._progress.group_key or _build_group_key(status),
+            total=status.total + len(status.disputed) + status.has_stopped,
+            questions=[status.unfinished] if status.unfinished else [],
+            effects=[
+                _to_alert_line(params.saga, status, step)
+                for step in [*status.steps, *status.disputed][:MAX_ALERT_ITEMS]
+            ],
+            closed=[
+                f"{step}: {message}"
+                for step, message in self._progress.closed.items()
+                if step not in disputed
+            ],
+        )
+        return redact_alert(alert) if status.is_encrypted else alert
+
+
+async def _cancel_after_news(deliveries: list[asyncio.Task[bool]], has_news: Callable[[], bool]) -> None:
+    await workflow.wait_condition(has_news)
+    if not all(task.done() for task in deliveries) and Patch.ALERT_IDLE_CHANNELS.is_active():
+        await workflow.sleep(TIMINGS.all_clear_grace_seconds, summary="let the all-clear arrive")
+        for task in deliveries:
+            task.cancel()
+
+
+def get_alert_severity(status: ReconciliationStatus) -> Severity:
+    """Return CRITICAL if an irreversible step is still applied, otherwise HIGH."""
+    return Severity.CRITICAL if any(step.is_irreversible for step in status.steps) else Severity.HIGH
+
+
+def _build_group_key(status: ReconciliationStatus) -> str:
+    """Name the problem that arose first. An error's text is left out, because it differs from order to order."""
+    first = min([*status.steps, *status.disputed], key=lambda step: step.since, default=None)
+    if first is None:
+        return "unfinished" if status.has_stopped else "resolved"
+    return f"{format_unresolved_cause(first).replace(' ', '-')}/{format_tool_name(first.tool)}"
+
+
+def _to_alert_line(saga: str, status: ReconciliationStatus, step: UnresolvedStep) -> OpenLine:
+    return OpenLine(
+        step=step.step,
+        summary=step.summary,
+        how=format_unresolved_cause(step),
+        since=step.since,
+        known=_DOUBLED_TYPE.sub(r"\1", step.known),
+        result=step.result,
+        compensation=step.compensation,
+        to_do=format_alert_action(saga, status, step),
+    )

@@ -1,0 +1,64 @@
+"""Adds to an alert, as it is delivered, what only the ledger and the saga's history know."""
+
+import asyncio
+from contextlib import suppress
+from typing import Any
+
+from temporalio.client import WorkflowHistoryEventFilterType
+from temporalio.service import RPCError
+
+from rescind._core.alerts._models import Alert
+from rescind._core.ledger._errors import LedgerError
+from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
+from rescind._core.ledger._search import SagaSearch
+from rescind._core.resume._closed_run import describe_stop
+from rescind._core.temporal_reads._workflow_status import describe_owner_workflow
+from rescind._core.worker._attempt import get_client
+from rescind._core.worker._runtime import WorkerRuntime
+
+_TIMEOUT_SECONDS = 2
+"""An outage must not hold up an alert, which is then sent with the facts that were read so far."""
+
+
+async def add_current_facts(runtime: WorkerRuntime, alert: Alert) -> Alert:
+    """Return the alert with its saga's status, reference, deadline and termination."""
+    fields: dict[str, Any] = {}
+    with suppress(LedgerError, RPCError, TimeoutError):
+        async with asyncio.timeout(_TIMEOUT_SECONDS):
+            await (
+                _read_saga(runtime, alert.saga, fields)
+                if alert.saga
+                else _read_findings(runtime, alert, fields)
+            )
+    return alert.model_copy(update=fields)
+
+
+async def _read_saga(runtime: WorkerRuntime, saga: str, fields: dict[str, Any]) -> None:
+    ledger, client = runtime.ledger, get_client()
+    if view := await ledger.show(runtime.ledger_saga_id(saga)):
+        report = build_report_from_ledger(view)
+        fields.update(status=report.status, grades=report.grades)
+        # A reconciliation that the sweeper has started does not know the reference.
+        for labeled in await SagaSearch(ledger).describe([view.id]):
+            fields.update({"reference": labeled.reference} if labeled.reference else {})
+        requests = await ledger.gates(view.id) if view.pivot else ()
+        fields["expires_at"] = min((each.until for each in requests if each.saga == view.id), default=None)
+    owner = await describe_owner_workflow(client, saga)
+    if owner.run and owner.status_text == "terminated":
+        events = client.get_workflow_handle(owner.run.id, run_id=owner.run.run_id).fetch_history_events(
+            event_filter_type=WorkflowHistoryEventFilterType.CLOSE_EVENT
+        )
+        fields["termination"] = describe_stop(await anext(events))
+
+
+async def _read_findings(runtime: WorkerRuntime, alert: Alert, fields: dict[str, Any]) -> None:
+    """The sweeper's alert covers many sagas, so each finding gets its own saga's reference."""
+    names = [each.key.partition("/")[2] for each in alert.questions]
+    sagas = await SagaSearch(runtime.ledger).describe([*map(runtime.ledger_saga_id, filter(None, names))])
+    references = {strip_namespace(saga.id): saga.reference for saga in sagas if saga.reference}
+    fields["questions"] = [
+        each.model_copy(update={"world": f"{each.world}. Reference: {references[name]}"})
+        if name in references
+        else each
+        for name, each in zip(names, alert.questions, strict=True)
+    ]

@@ -1,0 +1,278 @@
+"""Turns URLs into alert channels: a JSON webhook for `http` and `https`, and Apprise for chat and email.
+
+Any part of a URL can be a secret, even its host, so no name, error or log line quotes more than its scheme.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import functools
+import json
+import logging
+import re
+from collections.abc import Awaitable, Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from datetime import timedelta
+from itertools import count
+from urllib.error import HTTPError, URLError
+from urllib.parse import unquote, urlsplit
+from urllib.request import HTTPRedirectHandler, Request, build_opener
+
+from temporalio import activity
+from temporalio.client import AsyncActivityHandle, Client
+from temporalio.exceptions import ApplicationError
+from temporalio.service import RPCError
+
+from rescind._core._timings import TIMINGS
+from rescind._core.alerts._models import Alert, AlertChannel, AlertConfig
+from rescind._core.worker._existing_activities import build_serialization_context
+
+_JSON_FIELDS = (
+    *("key", "headline", "text", "saga", "reference", "severity", "url"),
+    *("group_key", "incident_key", "is_all_clear"),
+)
+
+_SCHEME = r"[A-Za-z][A-Za-z0-9+]{0,30}(?=://)"
+
+_SLACK_HOSTS = ("hooks.slack.com", "hooks.slack-gov.com")
+
+OTHER_PAGER_ADVICE = (
+    "Use an https:// endpoint at which you can map Rescind's JSON fields to the pager's, or pass a channel object that "
+    "calls its API (see docs/monitoring.md)"
+)
+
+_PASTED_ADDRESSES = {
+    r"(logic\.azure\.\w+|powerplatform\.com|webhook\.office\.com|outlook\.office(365)?\.com)/": (
+        "For Teams, write workflows://HOST/WORKFLOW_ID/SIGNATURE (see docs/monitoring.md)"
+    ),
+    r"discord(app)?\.com/": "For Discord, write discord://WEBHOOK_ID/TOKEN",
+    r"chat\.googleapis\.com/": "For Google Chat, write gchat://SPACE/KEY/TOKEN",
+    r"api\.telegram\.org/": "For Telegram, write tgram://BOT_TOKEN/CHAT_ID",
+    r"(webexapis|ciscospark)\.com/": "For Webex, write wxteams://TOKEN",
+    r"slack\.com/": "For Slack, write slack://T/B/X",
+    r"[^/]+/hooks/[a-z0-9]{26}$": "For Mattermost, write mmosts://HOST/TOKEN",
+    r"pagerduty\.com/": "For PagerDuty, write pagerduty://INTEGRATION_KEY@API_KEY",
+    r"((opsgenie|api\.atlassian|victorops|squadcast|ilert|pagertree)\.com|incident\.io)/": OTHER_PAGER_ADVICE,
+}
+"""Patterns for a domain and path. They cause only a warning, because a user's flow there may read Rescind's JSON."""
+
+_REMEDIES = {
+    "HTTP 40[13]|SMTPAuthentication": "Check the login or token in its URL, and percent-encode characters such as @",
+    "HTTP 30": "Use the address to which its server redirects",
+    "SSL": "Check that its server uses TLS on that port, with a certificate that this machine trusts",
+    "": "Check its URL and its server",
+}
+"""By the start of a failure's cause. The client's own explanation is withheld, because it may quote the URL."""
+
+_LOG = logging.getLogger(__name__)
+
+_THREADS = 16
+
+_MAX_RETRY_AFTER_SECONDS = 60
+
+_RETRY_AFTER_PERIOD = timedelta(minutes=10)
+"""After this long, `Retry-After` is ignored, because it would keep the intervals between attempts from growing."""
+
+
+_Client = Callable[[Alert], None]
+
+
+class DeliveryError(Exception):
+    """A URL cannot be used, or its server did not accept an alert. The message has no part of the URL."""
+
+    def __init__(self, cause: str, retry_after: timedelta | None = None) -> None:
+        super().__init__(cause)
+        self.retry_after = retry_after
+
+
+class _UrlChannel:
+    """Runs a blocking client on its own threads, so that a server that hangs holds up nothing but its own alerts."""
+
+    def __init__(self, name: str, deliver: _Client) -> None:
+        self.name, self._deliver = name, deliver
+        self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix=f"rescind-alerts-{name}")
+        self.completions: set[asyncio.Task[None]] = set()
+
+    async def send(self, alert: Alert) -> None:
+        """Deliver the alert, or raise a retryable error."""
+        if error := await self._try_to_deliver(alert):
+            raise error
+
+    async def send_from_activity(self, alert: Alert, client: Client) -> None:
+        """Like `send`, but complete a slow delivery asynchronously, so that it takes no activity slot from sagas."""
+        delivery = asyncio.ensure_future(self._try_to_deliver(alert))
+        await asyncio.wait([delivery], timeout=TIMINGS.alert_slot_seconds)
+        if not delivery.done():
+            handle = client.get_async_activity_handle(task_token=activity.info().task_token)
+            handle = handle.with_context(build_serialization_context())
+            self.completions.add(task := asyncio.create_task(_complete_activity(handle, delivery)))
+            task.add_done_callback(self.completions.discard)
+            activity.raise_complete_async()
+        if error := delivery.result():
+            raise error
+
+    async def _try_to_deliver(self, alert: Alert) -> ApplicationError | None:
+        """The error is returned, so that the client's own is not chained to it."""
+        try:
+            # The timeout also drops an alert that waits for a thread, which could otherwise follow its all-clear.
+            async with asyncio.timeout(TIMINGS.alert_delivery_seconds):
+                await asyncio.get_running_loop().run_in_executor(self._threads, self._deliver, alert)
+        except DeliveryError as error:
+            cause, delay = str(error), error.retry_after
+        except Exception as error:  # noqa: BLE001  (a client's message may quote the URL)
+            cause, delay = type(error).__name__, None
+        else:
+            return None
+        info = activity.info() if activity.in_activity() else None
+        if info and info.started_time - info.scheduled_time > _RETRY_AFTER_PERIOD:
+            delay = None
+        remedy = next(text for pattern, text in _REMEDIES.items() if re.match(pattern, cause))
+        message = f"the alert channel {self.name} did not take the alert: {cause}. {remedy}"
+        return ApplicationError(message, type="AlertNotDelivered", next_retry_delay=delay)
+
+
+async def _complete_activity(
+    handle: AsyncActivityHandle, delivery: Awaitable[ApplicationError | None]
+) -> None:
+    with suppress(RPCError):  # the attempt then times out, and is retried
+        if error := await delivery:
+            activity.logger.warning(error.message)
+            await handle.fail(error)
+        else:
+            await handle.complete(None)
+
+
+async def send_to_channel(channel: AlertChannel, alert: Alert, client: Client) -> None:
+    """Send an alert from an activity that has nothing left to do afterwards."""
+    await (
+        channel.send_from_activity(alert, client) if isinstance(channel, _UrlChannel) else channel.send(alert)
+    )
+
+
+async def finish_deliveries(alerting: AlertConfig) -> None:
+    """Wait for the deliveries that have left their activities, which another worker would otherwise repeat."""
+    for channel in (*alerting.channels, *alerting.approval_channels):
+        if isinstance(channel, _UrlChannel) and channel.completions:
+            await asyncio.wait([*channel.completions])
+
+
+def build_channels(
+    entries: Iterable[AlertChannel | str], source: str, warn: Callable[[str], None] = _LOG.warning
+) -> tuple[AlertChannel, ...]:
+    """Return the channels, with each URL replaced by one. `source` names the setting in errors and warnings.
+
+    A URL's channel is named after its scheme, as `https` or `https#2`, so a new secret does not lose an all-clear.
+
+    Raises:
+        ValueError: A URL is malformed, or needs Apprise and that is not installed.
+    """
+    items: list[AlertChannel | str] = []
+    for entry in [entries] if isinstance(entries, str) else entries:
+        for item in _split_urls(entry) if isinstance(entry, str) else [entry]:
+            if not (isinstance(item, str) and item in items):
+                items.append(item)
+    names = {getattr(item, "name", None) for item in items}
+    channels: list[AlertChannel] = []
+    for position, item in enumerate(items, 1):
+        if not isinstance(item, str):
+            channels.append(item)
+            continue
+        scheme = match[0].lower() if (match := re.match(_SCHEME, item)) else ""
+        try:
+            clients, warning = _create_clients(scheme, item)
+        except DeliveryError as error:
+            raise ValueError(
+                f"Entry {position} of {source} cannot be used, so no worker can start: {error}."
+            ) from None
+        if warning:
+            warn(f"Entry {position} of {source} {warning}.")
+        candidates = (scheme if number == 1 else f"{scheme}#{number}" for number in count(1))
+        free = (name for name in candidates if name not in names)
+        channels += [_UrlChannel(next(free), client) for client in clients]
+        names.update(channel.name for channel in channels[-len(clients) :])
+    return tuple(channels)
+
+
+def _split_urls(text: str) -> list[str]:
+    """A comma or space separates URLs only before a scheme, because a list of recipients also has commas."""
+    return re.split(rf"[\s,]+(?={_SCHEME})", text.strip().strip(","))
+
+
+def _create_clients(scheme: str, url: str) -> tuple[list[_Client], str | None]:
+    """Return a client for each recipient, and a warning if the URL is probably a mistake."""
+    if not scheme:
+        raise DeliveryError("it does not begin with a scheme, such as https://, slack:// or mailtos://")
+    if scheme in ("http", "https"):
+        return [functools.partial(_post_json, *_parse_webhook(url))], _describe_pasted_address(url)
+    try:
+        from rescind._core.alerts._apprise import AppriseSender  # noqa: PLC0415  (an optional dependency)
+    except ImportError:
+        raise DeliveryError(
+            "chat and email need Apprise. Reinstall Rescind from the same source with an extra: "
+            "`pip install '.[apprise]'` in its clone"
+        ) from None
+    sender = AppriseSender(url)
+    # A retry for one address that no longer exists would otherwise repeat the alert to all others.
+    clients: list[_Client] = [
+        functools.partial(sender.deliver, index) for index in range(sender.recipient_count)
+    ]
+    warning = (
+        "has several recipients, and all of them get an alert again while one fails. Give each its own URL"
+    )
+    return clients, warning if sender.has_joint_recipients else None
+
+
+def _describe_pasted_address(url: str) -> str | None:
+    parts = urlsplit(url)
+    for pattern, advice in _PASTED_ADDRESSES.items():
+        if re.match(rf"([^/]+\.)?{pattern}", f"{parts.hostname}{parts.path or '/'}"):
+            return (
+                "looks like the address of a chat or pager that expects its own format. It is sent Rescind's JSON, "
+                f"which it may accept without telling anybody. {advice}"
+            )
+    return None
+
+
+def _parse_webhook(url: str) -> tuple[str, dict[str, str]]:
+    """Return the URL without its login, and the request's headers."""
+    try:
+        parts = urlsplit(url)
+        is_valid = parts.hostname and parts.port != 0 and re.fullmatch("[!-~]+", url)
+        (parts.hostname or "").encode("idna")
+    except ValueError:
+        parts, is_valid = urlsplit(""), False
+    if not is_valid:
+        raise DeliveryError("its host or port is invalid, or it has characters that must be percent-encoded")
+    if parts.hostname in _SLACK_HOSTS:
+        raise DeliveryError(
+            "Slack would treat an order's text as mentions and markup. For the hook .../services/T/B/X, write "
+            "slack://T/B/X"
+        )
+    headers = {"Content-Type": "application/json", "User-Agent": "Rescind"}
+    if parts.username is not None:
+        login = f"{unquote(parts.username)}:{unquote(parts.password or '')}"
+        headers["Authorization"] = f"Basic {base64.b64encode(login.encode()).decode()}"
+    return parts._replace(netloc=parts.netloc.rpartition("@")[2]).geturl(), headers
+
+
+class _NoRedirects(HTTPRedirectHandler):
+    """urllib would follow a redirect with a GET that has no body, and the alert would count as delivered."""
+
+    def redirect_request(self, *_: object, **__: object) -> None:
+        """See base class."""
+
+
+def _post_json(url: str, headers: dict[str, str], alert: Alert) -> None:
+    body = json.dumps({name: getattr(alert, name) for name in _JSON_FIELDS}).encode()
+    request = Request(url, body, headers)  # noqa: S310  (its scheme is http or https)
+    try:
+        build_opener(_NoRedirects).open(request, timeout=TIMINGS.alert_delivery_seconds).close()
+    except HTTPError as error:
+        error.close()
+        seconds = re.fullmatch("[1-9][0-9]{0,9}", error.headers.get("Retry-After", ""))
+        delay = timedelta(seconds=min(int(seconds[0]), _MAX_RETRY_AFTER_SECONDS)) if seconds else None
+        raise DeliveryError(f"HTTP {error.code}", delay) from None
+    except URLError as error:
+        raise DeliveryError(type(error.reason).__name__) from None

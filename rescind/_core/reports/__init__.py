@@ -1,0 +1,1 @@
+"""Tells a caller or an operator what became of a saga, and what it waits for."""

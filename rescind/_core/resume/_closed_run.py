@@ -1,0 +1,284 @@
+"""Reads the workflow tasks, calls and timers of a closed run, among which `_reset_point.py` chooses."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from temporalio.api.common.v1 import Payload
+from temporalio.api.enums.v1 import ParentClosePolicy
+from temporalio.api.history.v1 import HistoryEvent
+from temporalio.client import Client
+from temporalio.converter import WorkflowSerializationContext
+
+from rescind._core.approvals._decisions import Verdict
+from rescind._core.approvals._payloads import REQUEST_APPROVAL_ACTIVITY, REQUEST_DECISION_ACTIVITY
+from rescind._core.contract._errors import truncate_and_escape
+from rescind._core.contract._sentences import APPROVAL_TIMER_PREFIX, OPERATOR_TIMER_PREFIX
+from rescind._core.ledger._forward_sagas import StepProgress
+from rescind._core.protocol._keys import parse_saga_id, prefix_with_saga_key, shorten_activity_id, shorten_id
+from rescind._core.protocol._payloads import StepRef, is_internal_activity
+from rescind._core.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
+from rescind._core.protocol._saga_activities import DECLARE_PIVOT_ACTIVITY
+from rescind._core.protocol._system_workflows import REFRESH_SIGNAL
+from rescind._core.saga._agent_frameworks import get_recorded_name
+from rescind._core.saga._patches import MAX_MARKER_NAME_BYTES, Marker
+from rescind._core.temporal_reads._run_events import ActivityEvents, RunEvents, parse_or_none
+from rescind._core.temporal_reads._workflow_status import PATCH_MARKER
+
+_REQUESTS = (REQUEST_APPROVAL_ACTIVITY.name, REQUEST_DECISION_ACTIVITY.name)
+
+_TIMER_MARGIN = timedelta(minutes=10)
+"""A timer with less time left would expire while the reset workflow catches up."""
+
+
+@dataclass
+class RunCall:
+    """An activity, child workflow or Nexus operation. `task` and `end` are the events that began and ended it.
+
+    A call that `is_forward` carries a step's arguments to the ledger, unlike the step's approval or announcement.
+    `listed_name` is the call's name in reports and in `read_only_calls`, or None for an agent framework's own read.
+    A `child` that `ends_with_parent` is terminated when the run closes.
+    """
+
+    name: str
+    task: int
+    end: float = math.inf
+    has_failed: bool = False
+    saga: str = ""
+    step: str = ""
+    child: str = ""
+    child_run_id: str = ""
+    ends_with_parent: bool = False
+    is_open_request: bool = False
+    is_forward: bool = False
+    activity: ActivityEvents | None = None
+    listed_name: str | None = None
+
+    @property
+    def is_undeclared(self) -> bool:
+        """Whether the application made this call, and not as a step."""
+        return not (self.saga or is_internal_activity(self.name))
+
+
+@dataclass
+class Timer:
+    """A timer that the workflow task `task` started, and that fired or was cancelled in the event `end`.
+
+    A reset keeps a timer's deadline, so one that `is_overdue` fires at once if it is still open at the reset point.
+    """
+
+    task: int
+    is_overdue: bool
+    end: float = math.inf
+    has_fired: bool = False
+
+
+def describe_stop(event: HistoryEvent) -> str | None:
+    """Say who terminated or cancelled a workflow with this event, and why. Return None for any other event."""
+    if event.HasField("workflow_execution_terminated_event_attributes"):
+        ended = event.workflow_execution_terminated_event_attributes
+        verb, who, why = "terminated", ended.identity, ended.reason
+    elif event.HasField("workflow_execution_cancel_requested_event_attributes"):
+        asked = event.workflow_execution_cancel_requested_event_attributes
+        verb, who, why = (
+            "cancelled",
+            asked.external_workflow_execution.workflow_id or asked.identity,
+            asked.cause,
+        )
+    else:
+        return None
+    return truncate_and_escape(f"{verb} by {who or 'an unnamed client'} (reason: {why or 'none given'})")
+
+
+class ClosedRun(RunEvents):
+    """The run to reset. Every number is an event ID.
+
+    Attributes:
+        steps: What the ledger knows of the saga's pivot and later steps, by name.
+        by_step: The saga's own calls by step. Those that concern the whole saga are under the empty name.
+        undo_tasks: For each step, the last task that scheduled its compensation.
+        rolled_back_at: The last of those tasks that a failure caused, unlike an undo for which the workflow asked.
+        rolled_back_by: The step whose failure caused that rollback, if it was a step.
+        tasks: The points to which Temporal can reset the run.
+        timers: The application's timers, by the event that started each.
+        last_message: The last signal or Update, apart from decisions about steps.
+        message_count: The number of those signals and Updates.
+        forked_at: The point to which the last reset took the run's predecessor, or 0.
+        report: The saga's report as JSON, if its block has ended.
+        remote_calls: The activities that allowed a remote step's call, each with the step's tool.
+        read_only_calls: What the saga had declared at its pivot, or None if its release did not record that.
+    """
+
+    def __init__(self, client: Client, saga: str, run_id: str, steps: Sequence[StepProgress]) -> None:
+        super().__init__(client.namespace, parse_saga_id(saga).workflow_id, run_id)
+        self._client, self.saga, self.steps = client, saga, {each.step: each for each in steps}
+        self._quick_ids = {shorten_activity_id(prefix_with_saga_key(saga, name)): name for name in self.steps}
+        self.calls: list[RunCall] = []
+        self._timer_summaries: dict[int, Payload] = {}
+        self.stopped_by: str | None = None
+        self.by_step: defaultdict[str, list[RunCall]] = defaultdict(list)
+        self.undo_tasks: dict[str, int] = {}
+        self.rolled_back_at, self._is_rolling_back = 0, False
+        self.rolled_back_by: str | None = None
+        self.tasks, self.timers = list[int](), dict[int, Timer]()
+        self.cancelled_at, self.last_message = math.inf, 0
+        self.message_count = self.forked_at = 0
+        self.report: dict[str, Any] = {}
+        self.remote_calls: list[tuple[RunCall, str]] = []
+        self.read_only_calls: list[str] | None = None
+        self._markers = set[str]()
+
+    def was_called_in_block(self, name: str) -> bool:
+        """Return whether a saga's block has called this activity other than as a step."""
+        return Marker.UNTRACKED.value + shorten_id(name, MAX_MARKER_NAME_BYTES) in self._markers
+
+    async def read(self) -> None:
+        """Read the history."""
+        begun: dict[int, RunCall] = {}
+        async for event in self._client.get_workflow_handle(
+            self.workflow_id, run_id=self.run_id
+        ).fetch_history_events():
+            self._read_event(event, begun)
+        self.calls = [*begun.values()]
+        for call in self.calls:
+            await self._identify(call)
+            if call.saga == self.saga:
+                self.by_step[call.step].append(call)
+        context = WorkflowSerializationContext(namespace=self._client.namespace, workflow_id=self.workflow_id)
+        for at, payload in self._timer_summaries.items():
+            with suppress(Exception):  # the timer has no summary, or the application's codec has failed
+                [summary] = await self._client.data_converter.with_context(context).decode([payload])
+                if summary.startswith((OPERATOR_TIMER_PREFIX, APPROVAL_TIMER_PREFIX)):
+                    del self.timers[at]
+
+    def _read_event(self, event: HistoryEvent, begun: dict[int, RunCall]) -> None:
+        kind, at = str(event.WhichOneof("attributes")), event.event_id
+        fields: Any = getattr(event, kind, None)
+        task, kind = (
+            getattr(fields, "workflow_task_completed_event_id", 0),
+            kind.removesuffix("_event_attributes"),
+        )
+        known = begun.get(
+            getattr(fields, "scheduled_event_id", 0) or getattr(fields, "initiated_event_id", 0)
+        )
+        self.stopped_by = describe_stop(event) or self.stopped_by
+        if activity := self.add_event(event):
+            name, end = activity.scheduled.activity_type.name, at if activity.context.is_local else math.inf
+            begun[at] = RunCall(name, task, end, activity=activity)
+        elif kind == "start_child_workflow_execution_initiated":
+            name = fields.workflow_type.name
+            ends = fields.parent_close_policy == ParentClosePolicy.PARENT_CLOSE_POLICY_TERMINATE
+            begun[at] = RunCall(name, task, child=fields.workflow_id, ends_with_parent=ends, listed_name=name)
+        elif known and kind == "child_workflow_execution_started":
+            known.child_run_id = fields.workflow_execution.run_id
+        elif kind == "nexus_operation_scheduled":
+            name = f"{fields.service}/{fields.operation}"
+            begun[at] = RunCall(name, task, listed_name=f"{fields.endpoint}/{name}")
+        elif kind == "signal_external_workflow_execution_initiated" and fields.signal_name != REFRESH_SIGNAL:
+            name = f"the signal {fields.signal_name}"
+            begun[at] = RunCall(name, task, at, listed_name=name)
+        elif kind == "marker_recorded" and fields.marker_name == PATCH_MARKER:
+            for payload in fields.details["patch-data"].payloads:  # the ID ends in the number of the call
+                self._markers.add(json.loads(payload.data)["id"].rpartition("-")[0])
+        elif known and kind.endswith(("completed", "failed", "timed_out", "canceled", "terminated")):
+            known.end, known.has_failed = at, not kind.endswith("completed")
+        else:
+            self._read_workflow_event(kind, fields, event)
+
+    def _read_workflow_event(self, kind: str, fields: Any, event: HistoryEvent) -> None:
+        at = event.event_id
+        if kind == "workflow_task_scheduled":  # Temporal can also reset to a task that never ended
+            self.tasks.append(at + 1)
+        elif kind == "workflow_task_started":
+            self.tasks[-1] = at + 1
+        elif kind == "workflow_task_failed" and fields.base_run_id:
+            self.forked_at = at
+        elif kind == "timer_started":
+            left = (
+                event.event_time.ToDatetime(UTC)
+                - datetime.now(UTC)
+                + fields.start_to_fire_timeout.ToTimedelta()
+            )
+            self.timers[at] = Timer(fields.workflow_task_completed_event_id, is_overdue=left < _TIMER_MARGIN)
+            self._timer_summaries[at] = event.user_metadata.summary
+        elif kind in ("timer_fired", "timer_canceled"):
+            timer = self.timers[fields.started_event_id]
+            timer.end, timer.has_fired = at, kind == "timer_fired"
+        elif kind == "workflow_execution_cancel_requested":
+            self.cancelled_at = min(self.cancelled_at, at)
+        elif kind == "workflow_execution_signaled" or (
+            kind == "workflow_execution_update_accepted"
+            and fields.accepted_request.input.name not in tuple(Verdict)
+        ):
+            self.last_message, self.message_count = at, self.message_count + 1
+
+    async def _identify(self, call: RunCall) -> None:
+        """Find out to which saga and step a call belongs, if any."""
+        activity = call.activity
+        params: Any = await self._decode(activity, activity.scheduled.input.payloads) if activity else {}
+        output: Any = await self._decode(activity, activity.result_payloads) if activity else {}
+        call.listed_name = get_recorded_name(activity.scheduled, params) if activity else call.listed_name
+        if activity and activity.context.is_local:  # only its result names a quick step
+            params = output if is_internal_activity(call.name) else output.get("order")
+        if step := parse_or_none(
+            params["step"] if call.name == FINISH_REMOTE_ACTIVITY.name and params else params, StepRef
+        ):
+            call.saga, call.step = step.saga, step.step
+        elif (
+            activity
+            and activity.context.is_local
+            and (name := self._quick_ids.get(activity.scheduled.activity_id))
+        ):
+            call.saga, call.step = self.saga, name  # it has failed, and so has no result
+        elif is_internal_activity(call.name) and params:
+            call.saga = params.get("saga", "")
+        elif self.remote_calls and (begin := self._take_remote_call(call)):
+            call.saga, call.step = begin.saga, begin.step
+        call.is_forward = bool(step and "asked" in params) or bool(
+            activity and activity.context.is_local and activity.scheduled.activity_id in self._quick_ids
+        )
+        self._note_undo(call, params or {})
+        call.is_open_request = call.name in _REQUESTS and output.get("state") == "waiting"
+        if step and output.get("state") == "intended" and output.get("began_at"):
+            self.remote_calls.append((call, step.tool))
+        if call.saga == self.saga and params and "report" in params:
+            self.report = params["report"]
+        if call.saga == self.saga and call.name == DECLARE_PIVOT_ACTIVITY.name:
+            self.read_only_calls = params.get("read_only_calls")
+
+    def _note_undo(self, call: RunCall, params: dict[str, Any]) -> None:
+        """Record a call that compensates a step. The history has no input of a local call, but has its ID."""
+        name = None
+        if call.activity and call.activity.context.is_local:
+            name = self._quick_ids.get(call.activity.scheduled.activity_id.rpartition("/undo")[0])
+        elif call.saga == self.saga and "whole" in params:
+            name, why = call.step, params.get("why")
+            if not isinstance(why, str):  # only the first compensation of a rollback has its reason
+                self._is_rolling_back = why is not None and why["kind"] != "rolled_back"
+                if why and self._is_rolling_back:
+                    self.rolled_back_by = why.get("step")
+        if name:
+            self.undo_tasks[name] = call.task
+            if self._is_rolling_back:
+                self.rolled_back_at = call.task
+
+    def _take_remote_call(self, call: RunCall) -> RunCall | None:
+        """Return the activity that recorded the start of this call, if it is the call of a remote step."""
+        name = call.name.rpartition("/")[2]
+        waiting = (
+            begin for begin, tool in self.remote_calls if begin.end < call.task and tool.endswith(name)
+        )
+        return next((begin for begin in waiting if self.by_step[begin.step][-1:] == [begin]), None)
+
+    async def _decode(self, activity: ActivityEvents, payloads: Sequence[Payload]) -> Any:
+        with suppress(Exception):  # an application's codec may raise anything
+            [value] = await self._client.data_converter.with_context(activity.context).decode(payloads[:1])
+            return {**value}
+        return {}

@@ -1,0 +1,1 @@
+"""The scheduled workflow that finds abandoned and stalled sagas."""

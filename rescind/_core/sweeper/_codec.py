@@ -1,0 +1,61 @@
+"""Keeps the sweeps running after the application has changed its payload codec.
+
+A schedule passes its stored input, last result and last failure to each new run, and the SDK decodes them before any
+workflow code runs. Unlike the application's workflows, a schedule cannot be drained before the change.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from temporalio.api.common.v1 import Payload
+from temporalio.client import Client
+from temporalio.converter import DataConverter, PayloadCodec, SerializationContext, WithSerializationContext
+
+from rescind._core.encryption._config import require_keys
+from rescind._core.encryption._keys import StrictKeyRing
+from rescind._core.sweeper._workflow import SWEEP_ID
+
+_LOG = logging.getLogger(__name__)
+
+
+def with_sweep_codec(client: Client) -> Client:
+    """Return a client for the system worker, which gives a sweep None for each payload that it cannot decode."""
+    if isinstance(client.data_converter.payload_codec, StrictKeyRing):  # it has placeholders of its own
+        return client
+    config = client.config(active_config=True)
+    config["plugins"] = []  # the active configuration already includes the plugins' changes
+    config["data_converter"] = replace(
+        client.data_converter, payload_codec=_SweepCodec(client.data_converter)
+    )
+    return Client(**config)
+
+
+@dataclass(frozen=True)
+class _SweepCodec(PayloadCodec, WithSerializationContext):
+    converter: DataConverter
+    is_sweep: bool = False
+
+    def with_context(self, context: SerializationContext) -> _SweepCodec:
+        workflow_id: str = getattr(context, "workflow_id", None) or ""
+        return _SweepCodec(self.converter.with_context(context), workflow_id.startswith(SWEEP_ID))
+
+    async def encode(self, payloads: Sequence[Payload]) -> list[Payload]:
+        codec = self.converter.payload_codec
+        return await codec.encode(payloads) if codec else list(payloads)
+
+    async def decode(self, payloads: Sequence[Payload]) -> list[Payload]:
+        codec = self.converter.payload_codec
+        try:
+            decoded = await codec.decode(payloads) if codec else list(payloads)
+            if self.is_sweep:  # a codec passes on the payloads of another codec
+                self.converter.payload_converter.from_payloads(decoded)
+        except Exception as error:
+            if not self.is_sweep:
+                raise
+            require_keys(codec, payloads)  # a result in plain text would let other workers without keys start
+            _LOG.warning("The sweeper continues without a value that another codec or key encoded: %r", error)
+            return [Payload(metadata={"encoding": b"binary/null"}) for _ in payloads]
+        return decoded

@@ -1,0 +1,455 @@
+"""Sweep findings, their alert state and the workflow that sends their alerts.
+
+Temporal hands a sweep's result to the next sweep, so open findings and reminder times need no other storage. A separate
+workflow sends the alerts, so that a slow channel cannot block sweeps.
+
+Each kind of finding has its own incident, because a pager tells nobody about additions to an acknowledged one. Up to
+0.8.0 all kinds shared an incident. A finding that such a release has reported stays there until it is resolved.
+
+An incident is closed when no finding of its kind is left. It tracks at most 100 findings, and its alert lists the
+newest 30. Any others are reported once some of those 100 are resolved.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+
+from pydantic import Field
+from temporalio import workflow
+from temporalio.client import Client
+from temporalio.exceptions import ActivityError
+from temporalio.service import RPCError
+
+from rescind._core.adapters._declines import format_stall_advice
+from rescind._core.adapters._step_kind import is_remote_tool
+from rescind._core.alerts._dispatch import (
+    SEND_ALERT_ACTIVITY,
+    SEND_ALERT_WORKFLOW,
+    SendAlertInput,
+    SweepAlertInput,
+    start_alert_workflow,
+)
+from rescind._core.alerts._models import MAX_ALERT_ITEMS, Alert, Pace, Severity, SweepFinding
+from rescind._core.contract._errors import get_cause_message, truncate_text
+from rescind._core.contract._models import FrozenModel
+from rescind._core.contract._sentences import LAST_ERROR_PREFIX
+from rescind._core.encryption._config import get_workflow_converter
+from rescind._core.ledger._errors import LedgerBehind
+from rescind._core.protocol._formatting import format_command, quote_text
+from rescind._core.protocol._keys import provider_key
+from rescind._core.protocol._payloads import ActivitySpec
+from rescind._core.protocol._pivot_advice import format_options, format_past_pivot, offer_show
+from rescind._core.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
+from rescind._core.recovery._claim_activity import format_duration
+from rescind._core.reports._waits import Wait, WaitKind, WaitState
+from rescind._core.saga._scheduling import start_internal_activity
+from rescind._core.temporal_reads._workflow_status import list_runs
+
+_SWEEP_ALERT_WORKFLOW_ID = "rescind-ask"
+"""With the kind as a suffix, a fixed ID for each incident, so that only one of its alerts is sent at a time."""
+
+_RECALL_TIMEOUT_SECONDS = 10
+
+_MAX_OPEN_FINDINGS = 100
+"""Further findings of a kind are reported once earlier ones are resolved."""
+
+_MAX_EXAMPLE_SAGAS = 3
+
+_NONDETERMINISM_CODE = "TMPRL1100"
+
+_MAX_CAUSE_CHARS = 800
+"""Each sweep's result carries all open findings."""
+
+
+@workflow.defn(name=SEND_ALERT_WORKFLOW)
+class SendSweepAlert:
+    """Sends one alert to every channel. A channel that still fails at the time limit is logged."""
+
+    @workflow.run
+    async def run(self, params: SweepAlertInput) -> list[str]:
+        """Return the names of the channels that failed."""
+        return await send_to_channels(params, params.task_queue)
+
+
+async def send_to_channels(params: SweepAlertInput, queue: str | None = None) -> list[str]:
+    """Send an alert from a workflow, and return the names of the channels that failed."""
+    failed = await asyncio.gather(*(_send_to_channel(params, channel, queue) for channel in params.channels))
+    return [channel for channel in failed if channel is not None]
+
+
+async def start_sweep_alert(params: SweepAlertInput, kind: str = "") -> bool:
+    """Start sending a kind's or the shared incident's alert. Return False if it must wait for the previous one."""
+    return await start_alert_workflow(params, _SWEEP_ALERT_WORKFLOW_ID + (kind and f"-{kind}"))
+
+
+async def recall_incidents(client: Client, pace: Pace) -> dict[str, SweepAlertState]:
+    """Rebuild each kind's state from its last alert, as far as Temporal can list and the codec can decode those.
+
+    During a rolling upgrade, a sweep on an old worker drops that state, and the open incidents would get no all-clear.
+    """
+    prefix, incidents = f"{_SWEEP_ALERT_WORKFLOW_ID}-", dict[str, SweepAlertState]()
+    query = f"WorkflowType = '{SEND_ALERT_WORKFLOW}' AND WorkflowId STARTS_WITH '{prefix}'"
+    with suppress(RPCError, TimeoutError):
+        async with asyncio.timeout(_RECALL_TIMEOUT_SECONDS):
+            for name in {run.execution.workflow_id async for run in list_runs(client, query)}:
+                with suppress(Exception):  # an application's codec can raise anything
+                    start = await anext(client.get_workflow_handle(name).fetch_history_events())
+                    payloads = start.workflow_execution_started_event_attributes.input.payloads
+                    [sent] = await get_workflow_converter(client, name).decode(payloads, [SweepAlertInput])
+                    if number := sent.alert.number:
+                        incidents[name.removeprefix(prefix)] = SweepAlertState(
+                            open=sent.alert.questions,
+                            alerts=number,
+                            next_alert=start.event_time.ToDatetime(UTC) + pace.before_alert(number),
+                        )
+    return incidents
+
+
+def assign_findings(
+    findings: Iterable[SweepFinding], incidents: Mapping[str, SweepAlertState]
+) -> dict[str, list[SweepFinding]]:
+    """Return each incident's findings. A finding stays where it was reported, and a new one goes to its kind."""
+    known = {kind: {each.key for each in state.open} for kind, state in incidents.items()}
+    assigned: dict[str, list[SweepFinding]] = {kind: [] for kind in incidents}
+    for finding in findings:
+        kinds = [kind for kind, keys in known.items() if finding.key in keys]
+        for kind in kinds or [finding.key.partition("/")[0]]:
+            assigned.setdefault(kind, []).append(finding)
+    return assigned
+
+
+def _choose_activity(params: SweepAlertInput) -> ActivitySpec[SendAlertInput, None]:
+    """Let the intervals grow to an hour if a message is retried for a day, because it has no reminders.
+
+    An attempt that fails for one recipient of an email still reaches the others. They get about 40 copies, not 1,400.
+    """
+    spec = copy.copy(SEND_ALERT_ACTIVITY)
+    has_reminders = params.alert.number and not params.alert.saga
+    if not has_reminders and params.limit > timedelta(minutes=24):
+        longest = min(params.limit, timedelta(days=1)) / 24
+        spec.retry_policy = replace(spec.retry_policy, backoff_coefficient=1.5, maximum_interval=longest)
+    return spec
+
+
+async def _send_to_channel(params: SweepAlertInput, channel: str, queue: str | None) -> str | None:
+    try:
+        alert = SendAlertInput(channel=channel, alert=params.alert)
+        summary = f"alert {channel}: {params.alert.headline}"
+        await start_internal_activity(
+            _choose_activity(params),
+            alert,
+            f"alert/{channel}",
+            summary,
+            queue=queue,
+            schedule_to_close_timeout=params.limit,
+        )
+    except ActivityError as error:
+        reason = get_cause_message(error)
+        workflow.logger.error(f"alert {params.alert.key} was not delivered to {channel}: {reason}")
+        return channel
+    return None
+
+
+class SweepAlertState(FrozenModel):
+    """The state of one incident, which the schedule carries from one sweep to the next.
+
+    Attributes:
+        open: Open findings, oldest first. A finding closes when a full pass over the sagas no longer reports it.
+        seen: The keys of the findings reported in the current pass.
+        alerts: The number of alerts since the last new finding.
+        next_alert: When the next alert is due. None means at the next sweep.
+    """
+
+    open: list[SweepFinding] = Field(default=[])
+    seen: list[str] = Field(default=[])
+    alerts: int = 0
+    next_alert: datetime | None = None
+
+    def merge_findings(self, findings: Sequence[SweepFinding], *, is_pass_complete: bool) -> SweepAlertState:
+        """Return the state after another sweep. A new finding restarts the alert schedule."""
+        known = {finding.key for finding in self.open}
+        latest = {finding.key: finding for finding in findings}
+        new = [finding for key, finding in latest.items() if key not in known]
+        seen = {*self.seen, *latest}
+        open_ = [latest.get(finding.key, finding) for finding in self.open] + new
+        if is_pass_complete:
+            open_ = [finding for finding in open_ if finding.key in seen]
+        open_ = open_[:_MAX_OPEN_FINDINGS]
+        is_new = any(finding.key not in known for finding in open_)
+        return SweepAlertState(
+            open=open_,
+            seen=[] if is_pass_complete else [finding.key for finding in open_ if finding.key in seen],
+            alerts=0 if is_new else self.alerts,
+            next_alert=None if is_new else self.next_alert,
+        )
+
+    def take_due_alert(
+        self, previous: SweepAlertState, sweeper: str, pace: Pace
+    ) -> tuple[SweepAlertState, Alert | None]:
+        """Return the updated state and the alert that is due, if any. `previous` is the state before this sweep."""
+        now = datetime.now(UTC)
+        if not self.open:
+            return SweepAlertState(), self._build_alert(
+                sweeper, now, 0, previous.open[0]
+            ) if previous.open else None
+        if self.next_alert is not None and now < self.next_alert:
+            return self, None
+        number = self.alerts + 1
+        updated = self.model_copy(update={"alerts": number, "next_alert": now + pace.before_alert(number)})
+        return updated, self._build_alert(sweeper, now, number, self.open[0])
+
+    def mark_undelivered(self, previous: SweepAlertState) -> SweepAlertState:
+        """Return a state that makes the next sweep send the alert again."""
+        return (self if self.open else previous).model_copy(update={"next_alert": None})
+
+    def _build_alert(self, sweeper: str, now: datetime, number: int, oldest: SweepFinding) -> Alert:
+        return Alert(
+            key=provider_key(f"{sweeper}/alert/{now.isoformat()}"),
+            number=number,
+            severity=Severity.HIGH,
+            reference=sweeper,
+            group_key=f"sweep/{oldest.key.partition('/')[0]}",
+            total=len(self.open),
+            questions=[
+                add_show_command(each, each.key.partition("/")[2]) for each in self.open[-MAX_ALERT_ITEMS:]
+            ],
+        )
+
+
+def add_show_command(finding: SweepFinding, saga: str, text: str = "Details") -> SweepFinding:
+    """End a finding's action with the command that shows its saga. A finding about a namespace or a ledger has none."""
+    if "/" not in saga:
+        return finding
+    to_do = format_options(f"{finding.to_do}.", [offer_show(text, saga)])
+    return finding.model_copy(update={"to_do": to_do})
+
+
+def missing_workflows_finding(sagas: Sequence[str], scanned: int) -> SweepFinding:
+    """Report that Temporal does not know the workflows of many sagas."""
+    return SweepFinding(
+        key="many-gone",
+        what=(
+            f"{len(sagas)} of {scanned} open sagas have a workflow that is unknown to Temporal "
+            f"({_format_example_sagas(sagas)}); the server may have been wiped or replaced"
+        ),
+        world="nothing was undone, so any steps that they applied remain",
+        to_do="reconnect the original server. If the workflows are lost, undo each saga, as with "
+        f"`{format_command('rescind', 'undo', sagas[0])}`",
+    )
+
+
+def lost_seal_finding(saga: str, outstanding: int) -> SweepFinding:
+    """Report a completed workflow whose history shows a seal that the ledger does not have."""
+    return SweepFinding(
+        key=f"not-committed/{saga}",
+        what=f"{saga} has completed, but its commit is missing from the ledger, which must have lost writes",
+        world=f"nothing was undone; steps still applied: {outstanding}",
+        to_do="run `rescind restored --force`",
+    )
+
+
+def sweep_error_finding(saga: str, reason: str) -> SweepFinding:
+    """Report a saga that the sweeper failed to inspect or recover."""
+    return SweepFinding(
+        key=f"not-looked-at/{saga}",
+        what=f"the sweeper cannot process {saga}{LAST_ERROR_PREFIX}{reason}",
+        world="any steps that it applied remain; other sagas are unaffected",
+        to_do=f"fix the error, or run `{format_command('rescind', 'undo', saga)}`",
+    )
+
+
+def sealed_orphan_finding(saga: str) -> SweepFinding:
+    """Report a sealed saga whose workflow is no longer known to Temporal."""
+    return SweepFinding(
+        key=f"sealed-and-gone/{saga}",
+        what=(
+            f"{saga} has committed, but Temporal no longer has its workflow. The workflow probably completed, but "
+            "Rescind cannot rule out that it failed after the commit"
+        ),
+        world="nothing was undone, so any steps that it applied remain",
+        to_do=(
+            f"keep the effects, or run `{format_command('rescind', 'undo', saga)}`; set workflow retention "
+            "longer than any sweeper downtime"
+        ),
+    )
+
+
+def _advise(fix: str, stop: str, pivot: str | None) -> str:
+    """Offer to stop the workflow as an alternative to the fix, unless that would only leave the saga unfinished."""
+    return (
+        f"{fix}. The saga is {quote_text(format_past_pivot(pivot))}, so stopping its workflow leaves it unfinished"
+        if pivot
+        else f"{fix}, or {stop}"
+    )
+
+
+def stalled_workflow_finding(saga: str, task: Wait, pivot: str | None = None) -> SweepFinding:
+    """Report a running workflow whose workflow task keeps failing."""
+    # An encoded failure or a task's timeout can hide non-determinism, so both texts begin with the revert.
+    fix = (
+        "revert the deploy that made the workflow non-deterministic, and it continues. Then put that edit behind "
+        "`workflow.patched()`. If you cannot revert, deploy a fix"
+        if _NONDETERMINISM_CODE in (task.last_error or "")
+        else "revert any deploy that caused this. Otherwise deploy a fix to let the workflow continue"
+    )
+    return SweepFinding(
+        key=f"stalled/{saga}",
+        what=f"{saga} is stalled: its workflow task has failed {task.attempts} times{_format_error(task)}",
+        world="nothing is being undone, and the workflow cannot process a cancellation",
+        to_do=_advise(fix, "terminate it to undo the saga", pivot),
+    )
+
+
+def failing_recovery_finding(saga: str, task: Wait) -> SweepFinding:
+    """Report an undo or reconciliation workflow whose workflow task keeps failing."""
+    return SweepFinding(
+        key=f"stalled/{saga}",
+        what=f"the recovery of {saga} is stalled: {_format_cause(task)}",
+        world="nothing is being undone, and that workflow sends no alerts",
+        to_do="fix the error, or terminate that workflow; the sweeper starts a new one",
+    )
+
+
+def stalled_step_finding(saga: str, seconds: float, cause: Wait, pivot: str | None = None) -> SweepFinding:
+    """Report a saga that has long waited for one piece of work."""
+    fix = "fix the cause to let the saga continue"
+    if pivot and cause.kind is WaitKind.CALL and cause.step and cause.step != pivot:
+        hold = format_command("rescind", "hold", saga, cause.step, options=("--for", "30m"))
+        fix += f". Or run `{hold}` and, only if that succeeds, do the work manually and confirm it"
+    is_call = cause.kind is WaitKind.CALL and cause.step and cause.attempts
+    advice = (
+        format_stall_advice(cause.last_error or "", is_remote=is_remote_tool(cause.activity))
+        if is_call
+        else ""
+    )
+    return SweepFinding(
+        key=f"held-up/{saga}",
+        what=f"{saga} has made no progress for {format_duration(seconds)}: {_format_cause(cause)}",
+        world="nothing is being undone, and the saga keeps any locks that it holds",
+        to_do=_advise("unpause it with Temporal's CLI", "terminate the workflow to undo the saga", pivot)
+        if cause.state is WaitState.PAUSED
+        else _advise(fix, "cancel the workflow to undo the saga", pivot) + advice,
+    )
+
+
+def stalled_undo_finding(saga: str, seconds: float, cause: Wait | None) -> SweepFinding:
+    """Report an undo that has not finished or escalated a step for a long time."""
+    detail = f": {_format_cause(cause)}" if cause else ""
+    return SweepFinding(
+        key=f"no-progress/{saga}",
+        what=f"the undo of {saga} has made no progress for {format_duration(seconds)}{detail}",
+        world="the undo keeps running; any steps that it has not reached remain applied",
+        to_do="check the workers and the provider of the current step",
+    )
+
+
+def running_call_finding(saga: str, cause: Wait) -> SweepFinding:
+    """Report an undo that waits for a remote call. Only a call that its workflow has cancelled can be ended sooner."""
+    return SweepFinding(
+        key=f"held-up/{saga}",
+        what=f"{saga} is held up: {_format_cause(cause)}",
+        world="the step and those before it remain applied, and the saga keeps any locks that it holds",
+        to_do="wait, because the saga continues when the call ends. To end it now, stop its work at the provider, then "
+        "fail its activity with `temporal activity fail` or cancel its Nexus handler. Do not terminate the workflow"
+        if cause.activity == FINISH_REMOTE_ACTIVITY.name
+        else "wait, because the saga continues after that time. To shorten such waits, lower the call's timeouts",
+    )
+
+
+def stopped_saga_finding(saga: str, unresolved: int) -> SweepFinding:
+    """Report an open saga whose workflow has stayed in the block after a step became stuck or in doubt."""
+    return SweepFinding(
+        key=f"held-up/{saga}",
+        what=f"{saga} cannot commit, because {unresolved} of its steps became stuck or in doubt",
+        world="nothing is undone, and no lock is released, until its workflow leaves the saga block",
+        to_do="cancel the workflow if it is running, then decide about those steps",
+    )
+
+
+def stopped_during_call_finding(saga: str, pivot: str, seconds: float) -> SweepFinding:
+    """Report a saga whose workflow has stopped at or after its pivot, while a long call was running."""
+    return SweepFinding(
+        key=f"held-up/{saga}",
+        what=(
+            f"{saga} is {format_past_pivot(pivot)}. Its workflow has stopped, but a call may be running "
+            f"for another {format_duration(seconds)}"
+        ),
+        world="its steps stay applied, and it keeps any locks that it holds",
+        to_do="do not finish the work manually yet. Wait for the call's outcome, or reset the workflow",
+    )
+
+
+def unserved_queue_finding(saga: str, task: Wait) -> SweepFinding:
+    """Report a task whose queue has no workers."""
+    return SweepFinding(
+        key=f"no-worker/{saga}",
+        what=f"{saga} is blocked by a task queue without workers. Pending: {_format_cause(task)}",
+        world="any steps that it applied remain; a step is never undone on another task queue",
+        to_do="start a worker on that task queue",
+    )
+
+
+def _format_cause(wait: Wait) -> str:
+    return truncate_text(wait.text, _MAX_CAUSE_CHARS)
+
+
+def _format_error(wait: Wait) -> str:
+    return LAST_ERROR_PREFIX + truncate_text(wait.last_error, _MAX_CAUSE_CHARS) if wait.last_error else ""
+
+
+def old_lock_finding(saga: str, seconds: float, pivot: str | None = None) -> SweepFinding:
+    """Report a saga that has long held a lock for which others wait."""
+    return SweepFinding(
+        key=f"old-lock/{saga}",
+        what=f"{saga} has held a lock for {format_duration(seconds)}, and other sagas are waiting for it",
+        world="the waiting sagas fail when their lock_timeout passes",
+        to_do=_advise(
+            "run `rescind locks`, then let the holder finish (it may need a decision)", "cancel it", pivot
+        ),
+    )
+
+
+def slow_repair_finding(seconds: float) -> SweepFinding:
+    """Report a failover whose repair has not finished."""
+    return SweepFinding(
+        key="ledger-repair",
+        what=f"the ledger's database failed over, and its repair has not finished after {format_duration(seconds)}",
+        world="sagas are paused; no step is started, undone or settled",
+        to_do="look for the repair's error in the workers' logs, or run `rescind restored` to see it",
+    )
+
+
+def ledger_behind_finding(error: LedgerBehind) -> SweepFinding:
+    """Report a ledger that has recorded fewer sweeps than Temporal."""
+    return SweepFinding(
+        key="ledger-behind",
+        what=f"{str(error).partition(': ')[0]}: it was restored from an older backup or is the wrong database",
+        world="sagas are paused; no step is started, undone or settled",
+        to_do="stop the workers, then restore a newer backup or run `rescind restored`",
+    )
+
+
+def unswept_namespace_findings(namespace_ids: Iterable[str]) -> list[SweepFinding]:
+    """Report namespaces that have open sagas and no active sweeper."""
+    return [
+        SweepFinding(
+            key=f"unattended/{namespace_id}",
+            what=(
+                f"the namespace with ID {namespace_id} has open sagas and has not been swept for an hour: its "
+                "server was replaced, or none of its workers runs the sweeper"
+            ),
+            world="nothing was undone, so any steps that they applied remain",
+            to_do="start a worker in that namespace or, if it is gone, inspect the ledger view rescind.standing",
+        )
+        for namespace_id in namespace_ids
+    ]
+
+
+def _format_example_sagas(sagas: Sequence[str]) -> str:
+    more = f" and {len(sagas) - _MAX_EXAMPLE_SAGAS} more" if len(sagas) > _MAX_EXAMPLE_SAGAS else ""
+    return ", ".join(sagas[:_MAX_EXAMPLE_SAGAS]) + more

@@ -1,0 +1,191 @@
+"""Finds the sagas that make no progress: those that have waited `no_progress_after` for one piece of work."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+
+from temporalio.client import Client, WorkflowExecutionDescription
+
+from rescind._core._timings import TIMINGS
+from rescind._core.alerts._models import SweepFinding
+from rescind._core.ledger._client import Ledger
+from rescind._core.ledger._errors import LedgerKeyUnavailable
+from rescind._core.ledger._recovery import Unfinished
+from rescind._core.ledger._report import strip_namespace
+from rescind._core.protocol._states import SagaState
+from rescind._core.protocol._system_workflows import OPERATIONS_QUEUES, reconciliation_id, undo_id
+from rescind._core.reports._wait_reader import (
+    add_ledger_facts,
+    add_running_children,
+    read_waits,
+    select_open_runs,
+)
+from rescind._core.reports._waits import Wait, WaitKind, WaitState, count_seconds_since
+from rescind._core.sweeper import _findings as _sweep_alerts
+from rescind._core.sweeper._workflow import Sweeping
+from rescind._core.temporal_reads._presence import TaskType, has_workers
+from rescind._core.temporal_reads._saga_work import SagaWork
+from rescind._core.temporal_reads._workflow_status import describe_workflow_or_none
+
+
+def _add_advice(finding: SweepFinding, cause: Wait | None) -> SweepFinding:
+    advice = cause and cause.specific_advice
+    return finding.model_copy(update={"to_do": f"{finding.to_do}. {advice}"}) if advice else finding
+
+
+@dataclass(frozen=True)
+class ProgressCheck:
+    """Compares one saga's ledger row with the pending work of the workflows that are responsible for it.
+
+    The rule does not depend on why the work waits. Only what needs a deployment is reported sooner: a workflow task
+    that keeps failing, and a recovery without a worker.
+    """
+
+    client: Client
+    ledger: Ledger
+    sweeping: Sweeping
+    saga: Unfinished
+
+    async def find_stall(self, *known: WorkflowExecutionDescription | None) -> SweepFinding | None:
+        """Return why the saga makes no progress, or None if it does or need not. `known` are its described runs."""
+        runs = await self._list_runs(known)
+        waits = await read_waits(self._work, runs)
+        # Only the ledger shows the attempts of a local activity, whose backoff may be longer than the limit.
+        may_be_local = self.saga.has_quick_step or self.saga.quiet < self._limit
+        is_retrying = may_be_local and self.saga.since_progress >= self._limit
+        undo_seconds = self._measure_undo(runs)
+        if is_retrying or undo_seconds >= self._limit or any(map(self._needs_attention, waits)):
+            waits = await self._add_ledger_facts(waits)
+        is_recovery = self._is_undoing or any(each.task_queue in OPERATIONS_QUEUES for each in runs)
+        for wait in waits:
+            if self._is_failing_task(wait):
+                if wait.task_queue in OPERATIONS_QUEUES:
+                    return _sweep_alerts.failing_recovery_finding(self._name, wait)
+                return _add_advice(
+                    _sweep_alerts.stalled_workflow_finding(self._name, wait, self.saga.pivot), wait
+                )
+            if await self._lacks_worker(wait, is_recovery=is_recovery):
+                return _sweep_alerts.unserved_queue_finding(self._name, wait)
+        if self._is_waiting_for_lookup:
+            return self._check_unresolved()
+        return self._find_overdue_work(waits, undo_seconds)
+
+    def _find_overdue_work(self, waits: Sequence[Wait], undo_seconds: float) -> SweepFinding | None:
+        overdue = next(filter(self._is_overdue, waits), None)
+        # The call itself is older, and may be overdue too, but the advice for it is to cancel the workflow.
+        for wait in waits if overdue or undo_seconds >= self._limit else ():
+            if wait.kind is WaitKind.REMOTE_CALL:
+                return _sweep_alerts.running_call_finding(self._name, wait)
+        if undo_seconds >= self._limit:
+            cause = overdue or next(iter(waits), None)
+            return _add_advice(_sweep_alerts.stalled_undo_finding(self._name, undo_seconds, cause), cause)
+        if overdue:
+            finding = _sweep_alerts.stalled_step_finding(
+                self._name, self._measure(overdue), overdue, self.saga.pivot
+            )
+            return _add_advice(finding, overdue)
+        return self._check_unresolved() or self._check_locks()
+
+    @property
+    def _name(self) -> str:
+        return strip_namespace(self.saga.saga)
+
+    @property
+    def _work(self) -> SagaWork:
+        return SagaWork(self.client, self._name, self.saga.state)
+
+    @property
+    def _limit(self) -> float:
+        return self.sweeping.no_progress_after.total_seconds()
+
+    @property
+    def _recovery_limit(self) -> float:
+        return min(self._limit, TIMINGS.max_undo_queue_seconds)
+
+    @property
+    def _is_undoing(self) -> bool:
+        return self.saga.undoable > 0 and self.saga.state in (SagaState.UNWINDING, SagaState.COMMITTED)
+
+    @property
+    def _is_waiting_for_lookup(self) -> bool:
+        """Whether a step is in a wait that ends by itself, with progress or with an alert of its own.
+
+        By default that wait is as long as the limit, so both would page for one outage. The extra half covers a
+        compensation's attempts after the wait. A shorter limit still applies, and a reported stall is not withdrawn.
+        """
+        age, wait = self.saga.lookup_outage_age, TIMINGS.lookup_retry_seconds
+        return age is not None and age < 1.5 * wait and self._limit >= wait and not self.saga.is_stalled
+
+    def _measure(self, wait: Wait) -> float:
+        return count_seconds_since(wait.since) if wait.since else self.saga.since_progress
+
+    def _is_overdue(self, wait: Wait) -> bool:
+        """Apply the rule. Temporal ends a call's first attempt at its timeout, and until then it counts as progress."""
+        is_first_call = wait.kind in (WaitKind.CALL, WaitKind.ACTIVITY) and not wait.attempts
+        return self._measure(wait) >= self._limit and not (is_first_call and wait.state is WaitState.RUNNING)
+
+    def _is_failing_task(self, wait: Wait) -> bool:
+        return wait.kind is WaitKind.WORKFLOW_TASK and wait.attempts >= self.sweeping.stalled_after
+
+    def _needs_attention(self, wait: Wait) -> bool:
+        is_unstarted = count_seconds_since(wait.queued_since) >= self._recovery_limit
+        return is_unstarted or self._is_overdue(wait) or self._is_failing_task(wait)
+
+    async def _lacks_worker(self, wait: Wait, *, is_recovery: bool) -> bool:
+        seconds = count_seconds_since(wait.queued_since)
+        if not wait.task_queue or seconds < (self._recovery_limit if is_recovery else self._limit):
+            return False
+        # A worker with a free slot would have taken the task, so an earlier poll proves nothing.
+        within = min(timedelta(seconds=seconds), TIMINGS.max_worker_poll_interval)
+        task_type: TaskType = "workflow" if wait.kind is WaitKind.WORKFLOW_TASK else "activity"
+        return not await has_workers(
+            self.client, self.ledger, wait.task_queue, task_type, within=within, with_companion=False
+        )
+
+    def _measure_undo(self, runs: Sequence[WorkflowExecutionDescription]) -> float:
+        """Return for how long an undo has changed no state. That also covers activities that it schedules again."""
+        if self._is_undoing:
+            return self.saga.since_progress
+        if runs and runs[0].id == undo_id(self._name):  # it has not claimed the saga yet
+            return min(self.saga.since_progress, count_seconds_since(runs[0].start_time))
+        return 0
+
+    def _check_unresolved(self) -> SweepFinding | None:
+        """Report unresolved steps of an open saga, which has no reconciliation to send alerts before a pivot."""
+        saga = self.saga
+        is_unreported = saga.state is SagaState.OPEN and saga.needs_person and not saga.pivot
+        if is_unreported and saga.since_progress >= self._recovery_limit:
+            return _sweep_alerts.stopped_saga_finding(self._name, saga.needs_person)
+        return None
+
+    def _check_locks(self) -> SweepFinding | None:
+        """Report an old lock after half the limit, because by default its waiters give up at the full limit."""
+        age = self.saga.contended_lock_age
+        return (
+            _sweep_alerts.old_lock_finding(self._name, age, self.saga.pivot)
+            if age >= self._limit / 2
+            else None
+        )
+
+    async def _list_runs(
+        self, known: Sequence[WorkflowExecutionDescription | None]
+    ) -> list[WorkflowExecutionDescription]:
+        others = [undo_id(self._name)] if self.saga.epoch else []
+        others += [reconciliation_id(self._name)] if self.saga.needs_person or self.saga.epoch else []
+        described = [
+            await describe_workflow_or_none(self.client, other)
+            for other in others
+            if not any(run and run.id == other for run in known)
+        ]
+        runs = select_open_runs([*known, *described])
+        is_recent = self.saga.since_progress < self._recovery_limit
+        return runs if is_recent else await add_running_children(self._work, runs)
+
+    async def _add_ledger_facts(self, waits: list[Wait]) -> list[Wait]:
+        try:
+            view = await self.ledger.show(self.saga.saga)
+        except LedgerKeyUnavailable:  # the stall matters more than its details
+            return waits
+        return add_ledger_facts(waits, self._name, view.effects if view else ())

@@ -1,0 +1,210 @@
+"""Joins the events of one workflow run into activities, and recognizes those of steps.
+
+An event ID is unique only within its run, so readers keep an `ActivityEvents` instead of the ID.
+"""
+
+import json
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any, TypeVar
+
+from pydantic import BaseModel, ValidationError
+from temporalio.api.common.v1 import Payload
+from temporalio.api.failure.v1 import Failure
+from temporalio.api.history.v1 import ActivityTaskScheduledEventAttributes, HistoryEvent
+from temporalio.converter import ActivitySerializationContext, DataConverter
+
+from rescind._core.protocol._payloads import FailedAttempt, StepRef
+from rescind._core.temporal_reads._workflow_status import LOCAL_ACTIVITY_MARKER
+
+ModelT = TypeVar("ModelT", bound=BaseModel)
+
+STEP_ACTIVITY_ID = re.compile(r"(?P<step>.*(#\d+|~[0-9a-f]{32}))(/(?P<action>[^#]*?)(-\d+)?)?", re.DOTALL)
+"""Splits an ID such as `charge#1/undo-2`. A long step name ends in a hash.
+
+A match does not prove a step, because an application may give any activity the ID `order#42`.
+"""
+
+_ENDINGS = {
+    f"activity_task_{end}_event_attributes": end for end in ("completed", "failed", "timed_out", "canceled")
+}
+
+
+@dataclass(kw_only=True)
+class ActivityEvents:
+    """What the events read so far show about a regular or local activity.
+
+    Attributes:
+        event: The event that scheduled it, or the marker of a local activity.
+        scheduled: Its options. For a local activity, only the type, ID and task queue are set.
+        context: What a converter needs to decode its payloads.
+        attempts: How many attempts were started.
+        ending: `completed`, `failed`, `timed_out` or `canceled`, or None if it has not ended.
+        closed_at: When it ended.
+        result_payloads: Its encoded result.
+        failure: Its failure, if any. A cancellation has none.
+    """
+
+    event: HistoryEvent
+    scheduled: ActivityTaskScheduledEventAttributes
+    context: ActivitySerializationContext
+    attempts: int = 1
+    ending: str | None = None
+    closed_at: datetime | None = None
+    result_payloads: Sequence[Payload] = ()
+    failure: Failure | None = None
+
+    @property
+    def has_succeeded(self) -> bool:
+        """Whether it completed."""
+        return self.ending == "completed"
+
+    @property
+    def output(self) -> Sequence[Payload]:
+        """Its encoded result, or the details of its failure."""
+        return (
+            self.failure.application_failure_info.details.payloads if self.failure else self.result_payloads
+        )
+
+    @property
+    def id_parts(self) -> re.Match[str] | None:
+        """The step and the action that its ID names, provided that it belongs to a step."""
+        return STEP_ACTIVITY_ID.fullmatch(self.scheduled.activity_id)
+
+    async def is_of_step(self, converter: DataConverter) -> bool | None:
+        """Return whether it calls, settles or undoes a step. None means that its own events do not show that.
+
+        A regular activity's input names its step. A local one's input is not recorded, but a quick step cannot choose
+        its ID, and its wrapper replaces the result and the failure's details. A timeout has neither.
+        """
+        is_local = self.context.is_local
+        if is_local and not self.id_parts:
+            return False
+        payloads = self.output if is_local else self.scheduled.input.payloads
+        try:
+            value = next(iter(await converter.with_context(self.context).decode(payloads[:1])), None)
+        except Exception:  # noqa: BLE001  (an application's codec may raise anything)
+            # Without the key, only this is left: every release gives its steps a summary.
+            return bool(self.id_parts) and self.event.HasField("user_metadata")
+        if not is_local:
+            return bool((step := parse_or_none(value, StepRef)) and step.saga)
+        return self._is_from_wrapper(value)
+
+    def _is_from_wrapper(self, output: object) -> bool | None:
+        if not self.has_succeeded:
+            return True if parse_or_none(output, FailedAttempt) else None
+        match output:
+            case {"state": "applied", "result": object(), "changed": bool()}:
+                return True
+            case {"grade": str()} if self.id_parts:
+                return self.id_parts["action"] == "undo"
+            case _:
+                return False
+
+
+class RunEvents:
+    """What the events read so far show about one run.
+
+    Attributes:
+        child_starts: The events that started child workflows.
+        reset_run_ids: The runs from which this one was reset.
+        has_started: Whether a worker has ever started a workflow task.
+        has_open_task: Whether the last workflow task that was started has not completed.
+    """
+
+    def __init__(self, namespace: str, workflow_id: str, run_id: str) -> None:
+        self._namespace, self.workflow_id, self.run_id = namespace, workflow_id, run_id
+        self.first_event = self.last_event = HistoryEvent()
+        self.child_starts: list[HistoryEvent] = []
+        self.reset_run_ids: list[str] = []
+        self.has_started = self.has_open_task = False
+        self._pending: dict[int, ActivityEvents] = {}
+
+    @property
+    def workflow_type(self) -> str:
+        """The run's workflow type."""
+        return self.first_event.workflow_execution_started_event_attributes.workflow_type.name
+
+    def add_event(self, event: HistoryEvent) -> ActivityEvents | None:
+        """Take the run's next event. Return the activity that it begins, which later events complete."""
+        self.last_event, kind = event, str(event.WhichOneof("attributes"))
+        attributes: Any = getattr(event, kind, None)
+        pending = self._pending.get(getattr(attributes, "scheduled_event_id", 0))
+        match kind.removesuffix("_event_attributes"):
+            case "workflow_execution_started":
+                self.first_event = event
+            case "workflow_task_started":
+                self.has_started = self.has_open_task = True
+            case "workflow_task_completed":
+                self.has_open_task = False
+            case "workflow_task_failed" if attributes.base_run_id:
+                self.reset_run_ids.append(attributes.base_run_id)
+            case "child_workflow_execution_started":
+                self.child_starts.append(event)
+            case "marker_recorded" if attributes.marker_name == LOCAL_ACTIVITY_MARKER:
+                return self._read_local_activity(event)
+            case "activity_task_scheduled":
+                self._pending[event.event_id] = self._make_activity(event, attributes)
+            case "activity_task_started" if pending:
+                pending.attempts = attributes.attempt
+            case _ if pending and kind in _ENDINGS:
+                pending.ending, pending.closed_at = _ENDINGS[kind], event.event_time.ToDatetime(UTC)
+                pending.result_payloads = attributes.result.payloads if pending.has_succeeded else ()
+                pending.failure = getattr(attributes, "failure", None)
+                del self._pending[pending.event.event_id]
+            case _:
+                pass
+        return self._pending.get(event.event_id)
+
+    def _read_local_activity(self, event: HistoryEvent) -> ActivityEvents:
+        marker = event.marker_recorded_event_attributes
+        data = json.loads(marker.details["data"].payloads[0].data)
+        queue = self.first_event.workflow_execution_started_event_attributes.task_queue
+        scheduled = ActivityTaskScheduledEventAttributes(activity_id=data["activity_id"])
+        scheduled.activity_type.name, scheduled.task_queue.name = data["activity_type"], queue.name
+        activity = self._make_activity(event, scheduled)
+        activity.closed_at = event.event_time.ToDatetime(UTC)
+        if "result" in marker.details:
+            activity.ending, activity.result_payloads = "completed", marker.details["result"].payloads
+        else:
+            activity.ending, activity.failure = "failed", marker.failure
+        return activity
+
+    def _make_activity(
+        self, event: HistoryEvent, scheduled: ActivityTaskScheduledEventAttributes
+    ) -> ActivityEvents:
+        is_local = event.HasField("marker_recorded_event_attributes")
+        context = make_activity_context(
+            self._namespace, self.workflow_id, self.workflow_type, scheduled, is_local=is_local
+        )
+        return ActivityEvents(event=event, scheduled=scheduled, context=context)
+
+
+def make_activity_context(
+    namespace: str,
+    workflow_id: str,
+    workflow_type: str,
+    scheduled: ActivityTaskScheduledEventAttributes,
+    *,
+    is_local: bool = False,
+) -> ActivitySerializationContext:
+    """Return what a converter needs to decode an activity's payloads."""
+    return ActivitySerializationContext(
+        namespace=namespace,
+        workflow_id=workflow_id,
+        workflow_type=workflow_type,
+        activity_id=scheduled.activity_id,
+        activity_type=scheduled.activity_type.name,
+        activity_task_queue=scheduled.task_queue.name,
+        is_local=is_local,
+    )
+
+
+def parse_or_none(value: object, model: type[ModelT]) -> ModelT | None:
+    """Return the value as the model, or None if it is missing, unreadable or from an incompatible release."""
+    try:
+        return model.model_validate(value)
+    except ValidationError:
+        return None

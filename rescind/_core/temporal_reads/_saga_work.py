@@ -1,0 +1,98 @@
+"""Decides which of a workflow's pending activities and children belong to one of its sagas."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from temporalio.api.history.v1 import HistoryEvent
+from temporalio.api.workflow.v1 import PendingActivityInfo, PendingChildExecutionInfo
+from temporalio.client import Client, WorkflowExecutionDescription
+
+from rescind._core._timings import TIMINGS
+from rescind._core.encryption._config import get_workflow_converter
+from rescind._core.protocol._checkpoint import SAGA_HEADER
+from rescind._core.protocol._keys import parse_saga_id
+from rescind._core.protocol._payloads import SagaRef, is_internal_activity
+from rescind._core.protocol._states import SagaState
+from rescind._core.protocol._system_workflows import RECONCILE_WORKFLOW, UNDO_SAGA_WORKFLOW
+from rescind._core.temporal_reads._history_cache import HistoryCache
+from rescind._core.temporal_reads._run_events import STEP_ACTIVITY_ID, make_activity_context, parse_or_none
+
+_keys_by_child_run: HistoryCache[str | None] = HistoryCache()
+
+
+@dataclass(frozen=True)
+class SagaWork:
+    """Work belongs to the saga that its input or header names.
+
+    Nothing records which block started any other work, so that counts for each saga of the workflow until its seal.
+
+    Attributes:
+        client: A client for the saga's namespace.
+        saga: The saga's ID without the namespace.
+        state: The saga's state in the ledger.
+    """
+
+    client: Client
+    saga: str
+    state: SagaState = SagaState.OPEN
+
+    @property
+    def includes_unnamed(self) -> bool:
+        """Whether the saga may wait for work that names no saga."""
+        return self.state not in (SagaState.SEALED, SagaState.COMMITTED)
+
+    def is_shared(self, run: WorkflowExecutionDescription) -> bool:
+        """Return whether a run can have other work than this saga's."""
+        return run.id == parse_saga_id(self.saga).workflow_id
+
+    async def read_input(
+        self, run: WorkflowExecutionDescription, scheduled: HistoryEvent
+    ) -> dict[str, Any] | None:
+        """Return an activity's input if it names a saga, an empty one if it does not, or None if it is unreadable."""
+        attributes = scheduled.activity_task_scheduled_event_attributes
+        context = make_activity_context(self.client.namespace, run.id, run.workflow_type, attributes)
+        with suppress(Exception):  # an application's codec may raise anything
+            values = await self.client.data_converter.with_context(context).decode(
+                attributes.input.payloads[:1]
+            )
+            return dict(values[0]) if values and parse_or_none(values[0], SagaRef) else {}
+        return None
+
+    def includes_activity(self, pending: PendingActivityInfo, params: dict[str, Any] | None) -> bool:
+        """Decide about an activity by the result of `read_input`. Its ID counts only if its input names no saga."""
+        key, activity_id = parse_saga_id(self.saga).key, pending.activity_id
+        if params:
+            return parse_saga_id(params["saga"]).key == key
+        may_be_step = params is None and STEP_ACTIVITY_ID.fullmatch(activity_id) is not None
+        if not key:
+            return self.includes_unnamed or may_be_step or is_internal_activity(pending.activity_type.name)
+        is_of_other_key = may_be_step and "~" in activity_id
+        return activity_id.startswith(f"{key}~") or (self.includes_unnamed and not is_of_other_key)
+
+    async def includes_child(self, child: PendingChildExecutionInfo) -> bool:
+        """Decide about a child of the saga's workflow by its first event."""
+        key = None
+        with suppress(Exception):  # from the server or an application's codec; the child then names no saga
+            key = await _keys_by_child_run.get(child.run_id, lambda: self._read_saga_key(child))
+        return self.includes_unnamed if key is None else key == parse_saga_id(self.saga).key
+
+    async def _read_saga_key(self, child: PendingChildExecutionInfo) -> tuple[str | None, bool]:
+        """A child has no run ID until it has started."""
+        handle = self.client.get_workflow_handle(child.workflow_id)
+        events = handle.fetch_history_events(page_size=1, rpc_timeout=TIMINGS.workflow_describe_timeout)
+        started = (await anext(events)).workflow_execution_started_event_attributes
+        value: object = None
+        if child.workflow_type_name in (UNDO_SAGA_WORKFLOW, RECONCILE_WORKFLOW):
+            converter = get_workflow_converter(self.client, child.workflow_id)
+            [value] = await converter.decode(started.input.payloads[:1])
+        elif SAGA_HEADER in started.header.fields:
+            value = json.loads(started.header.fields[SAGA_HEADER].data)
+        match value:
+            case {"under": {"saga": str(named)}} | {"saga": str(named)}:
+                return parse_saga_id(named).key, bool(child.run_id)
+            case _:
+                return None, bool(child.run_id)

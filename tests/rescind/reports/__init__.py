@@ -1,0 +1,1 @@
+"""What became of a saga, and what it waits for."""

@@ -1,0 +1,1 @@
+"""The reset with which `rescind resume` continues a saga."""

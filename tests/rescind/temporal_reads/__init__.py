@@ -1,0 +1,1 @@
+"""The reads of a workflow's status and history."""
