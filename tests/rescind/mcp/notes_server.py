@@ -77,7 +77,7 @@ async def subscribe(context: Context, params: types.SubscribeRequestParams) -> t
     return types.EmptyResult()
 
 
-async def call_tool(context: Context, params: types.CallToolRequestParams) -> types.CallToolResult:  # noqa: C901
+async def call_tool(context: Context, params: types.CallToolRequestParams) -> types.CallToolResult:
     arguments = params.arguments or {}
     note = FOLDER / arguments.get("name", "log")
     match params.name:

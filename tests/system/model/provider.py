@@ -262,7 +262,7 @@ class Provider:
             else:
                 self._remove(call)
 
-    async def handle(self, call: ProviderCall) -> str:  # noqa: C901  (one case for each action)
+    async def handle(self, call: ProviderCall) -> str:
         """Return the response to a call."""
         self.apply_late_calls()
         if call.action == "abandon":

@@ -37,7 +37,7 @@ def _build_notice(saga: str, number: int, text: str, key: str = "calls") -> Aler
     )
 
 
-async def _play(provider: Provider, event: str) -> None:  # noqa: C901  (one case for each event)
+async def _play(provider: Provider, event: str) -> None:
     match event.split():
         case ["alert", step]:
             provider.alerts["a"] = {step}

@@ -113,7 +113,7 @@ class Order:
                 await call(mail_receipt, self.name, retry_policy=retries(1))
             await saga.commit(final=True)
 
-    async def act(self, move: str) -> None:  # noqa: C901  (one case for each move)
+    async def act(self, move: str) -> None:
         handle, blocked = (
             self.app.client.get_workflow_handle(self.id),
             {(self.name, "refund"), (self.name, "receipt")},
