@@ -591,7 +591,8 @@ def evict_runs_advanced_by_queries(worker: Any) -> None:
 
     async def poll_and_check(*args: Any, **kwargs: Any) -> Any:
         activation = await poll(*args, **kwargs)
-        run, length = activation.run_id, activation.history_length
+        run = activation.run_id
+        length = activation.history_length
         previous = replayed_length.pop(run, None)
         if any(job.query_workflow.query_id == "legacy_query" for job in activation.jobs):
             if length == previous:  # a completed workflow task is followed by at least its completion event
@@ -616,7 +617,8 @@ def create_worker_task(worker: Any, run: Coroutine[Any, Any, None]) -> asyncio.T
     """
     task, bridge = asyncio.create_task(run), worker._bridge_worker  # noqa: SLF001  (see the docstring)
     # Only code that cancels all tasks can reach the sentinel.
-    sentinel, finalize = asyncio.create_task(asyncio.wait([task])), bridge.finalize_shutdown
+    sentinel = asyncio.create_task(asyncio.wait([task]))
+    finalize = bridge.finalize_shutdown
 
     async def finalize_unless_abandoned(*args: Any, **kwargs: Any) -> None:
         if not sentinel.cancelling():
@@ -687,7 +689,8 @@ def hook_openai_runs(
         warnings.warn(message, RuntimeWarning, stacklevel=2)
         return
     runner_class = pkgutil.resolve_name(path)
-    original_run, original_run_streamed = runner_class.run, runner_class.run_streamed
+    original_run = runner_class.run
+    original_run_streamed = runner_class.run_streamed
 
     def prepare_and_configure(
         runner: object, starting_agent: object, kwargs: dict[str, Any], *args: Any, **added: Any
@@ -723,7 +726,8 @@ def hook_openai_runs(
             return result
 
     runner_class._prepare_workflow_run = prepare_and_configure  # noqa: SLF001  (see the docstring)
-    runner_class.run, runner_class.run_streamed = run, run_streamed
+    runner_class.run = run
+    runner_class.run_streamed = run_streamed
 
 
 def hook_openai_tools(around: Callable[[object], AbstractContextManager[None]]) -> None:
@@ -733,7 +737,8 @@ def hook_openai_tools(around: Callable[[object], AbstractContextManager[None]]) 
 
     Remove this once the SDK has a hook around a tool's function.
     """
-    module, name = "agents.run_internal.tool_execution", "_invoke_function_tool_with_metadata"
+    module = "agents.run_internal.tool_execution"
+    name = "_invoke_function_tool_with_metadata"
     invoke = _import_or_none(f"{module}:{name}")
     if invoke is None:
         message = (

@@ -86,7 +86,8 @@ def run_temporary_temporal() -> Generator[str]:
     """Run an in-memory Temporal dev server without the Web UI, and yield its address."""
     with tempfile.TemporaryDirectory(prefix="rescind-temporal-") as directory:
         environment = isolated(os.environ, Path(directory))
-        path, log = temporal.find_program(environment).path, Path(directory, "log")
+        path = temporal.find_program(environment).path
+        log = Path(directory, "log")
 
         def build_program() -> Program:
             port = any_free()

@@ -21,7 +21,8 @@ class DurableServers(Servers[Description]):
     def __init__(self, directory: Path, *, retention_seconds: int, is_new: bool) -> None:
         """Configure the servers. With `is_new`, what an interrupted first start has left is deleted."""
         super().__init__(directory, ui_port=0)
-        self._retention_seconds, self._is_new = retention_seconds, is_new
+        self._retention_seconds = retention_seconds
+        self._is_new = is_new
 
     def list_exited(self) -> list[str]:
         """Return the names of the servers that have exited. Unlike `dead`, this is unaffected by clock changes."""

@@ -64,20 +64,24 @@ class Leashed:
 
     def wait_until_ready(self, given_up: threading.Event) -> None:
         """Wait until the server is ready or `given_up` is set. Raise `StandInFailedError` if it exits or hangs."""
-        deadline, periods, cpu_seconds = time.monotonic() + START_LIMIT, 1, 0.0
+        deadline = time.monotonic() + START_LIMIT
+        periods = 1
+        cpu_seconds = 0.0
         while not given_up.is_set() and not self.program.ready():
             if self.leash.poll() is not None:
                 reason = f"it exited with code {self.leash.returncode}"
                 raise StandInFailedError(self.program.name, reason, self.service.log)
             if time.monotonic() > deadline:
-                earlier, cpu_seconds = cpu_seconds, self._read_cpu_seconds()
+                earlier = cpu_seconds
+                cpu_seconds = self._read_cpu_seconds()
                 if cpu_seconds - earlier < _MIN_CPU_SHARE * START_LIMIT or periods == _MAX_START_PERIODS:
                     reason = f"it was not ready after {periods * START_LIMIT:.0f} seconds"
                     raise StandInFailedError(self.program.name, reason, self.service.log, ended=False)
                 logging.getLogger(__name__).warning(
                     "The server %r is still starting. Its log is %s.", self.program.name, self.service.log
                 )
-                deadline, periods = time.monotonic() + START_LIMIT, periods + 1
+                deadline = time.monotonic() + START_LIMIT
+                periods = periods + 1
             time.sleep(POLL)
 
     def _read_cpu_seconds(self) -> float:
@@ -167,7 +171,8 @@ def end_all(services: Iterable[Service], *, patience: float = STOP_LIMIT) -> lis
     alive: list[psutil.Process] = []
     names: list[str] = []
     for service in services:
-        watchdog, server = service.leash.process(), service.process.process()
+        watchdog = service.leash.process()
+        server = service.process.process()
         if watchdog or server:
             names.append(service.name)
         alive += [process for process in (watchdog, server) if process]

@@ -15,7 +15,8 @@ def settings(found: Description) -> dict[str, str]:
     """Return the variables from which workers, clients and the CLI read the Temporal address and ledger DSNs."""
     from rescind_dev import postgres  # noqa: PLC0415 - needs the `dev` extra
 
-    port, secret = found.services["postgres"].port, found.password
+    port = found.services["postgres"].port
+    secret = found.password
     return {
         "TEMPORAL_ADDRESS": found.services["temporal"].address,
         "TEMPORAL_NAMESPACE": "default",

@@ -51,9 +51,11 @@ async def list_resume_targets(
 ) -> list[ResumeTarget]:
     """Return a tool's steps that wait past a pivot, oldest saga first."""
     steps = await ForwardSagas(ledger).list_waiting_steps(namespace_id, tool)
-    ids, slots = [*dict.fromkeys(step.saga for step in steps)], asyncio.Semaphore(DEFAULT_CONCURRENCY)
+    ids = [*dict.fromkeys(step.saga for step in steps)]
+    slots = asyncio.Semaphore(DEFAULT_CONCURRENCY)
     awaited = {step.saga for step in steps if step.is_awaited}
-    changed, unpolled = dict[str, dict[str, ChangedCall]](), dict[str, list[str]]()
+    changed = dict[str, dict[str, ChangedCall]]()
+    unpolled = dict[str, list[str]]()
 
     async def find_stop(saga: str) -> str | None:
         async with slots:
@@ -118,7 +120,11 @@ class BulkResume(BulkRun[ResumeTarget]):
         announce: Callable[[ResumeTarget, str], None] | None = None,
     ) -> None:
         super().__init__()
-        self._server, self._ledger, self._who, self._note, self._sign = server, ledger, who, note, sign
+        self._server = server
+        self._ledger = ledger
+        self._who = who
+        self._note = note
+        self._sign = sign
         self._announce = announce
 
     async def _send(self, target: ResumeTarget, *, is_repeat: bool = False) -> BulkResult[ResumeTarget]:

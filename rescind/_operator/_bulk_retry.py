@@ -54,7 +54,8 @@ class RetryTarget:
 
 async def list_retry_targets(ledger: Ledger, namespace_id: str, tool: str) -> list[RetryTarget]:
     """Return a tool's unresolved steps in a namespace in the order of undo: the newest saga and step first."""
-    search, targets = SagaSearch(ledger), list[RetryTarget]()
+    search = SagaSearch(ledger)
+    targets = list[RetryTarget]()
     for saga in await search.describe(await search.list_unresolved_ids(f"{namespace_id}/", tool)):
         unresolved = await ledger.open_effects(saga.id, _MAX_STEPS_PER_SAGA)
         # A step that has failed past the pivot has no undo or lookup to repeat.
@@ -138,7 +139,8 @@ class BulkRetry(BulkRun[RetryTarget]):
 
     def __init__(self, server: Server, ledger: Ledger, *, who: str, note: str | None) -> None:
         super().__init__()
-        self._server, self._ledger = server, ledger
+        self._server = server
+        self._ledger = ledger
         self._author: dict[str, JsonValue] = {"who": who, "note": note}
         self._views: dict[object, SagaView] = {}  # the saga at which each of the run's tasks is
 

@@ -125,7 +125,8 @@ def format_count(count: int, noun: str) -> str:
 
 def format_totals(cases: Sequence[OpenCase]) -> str:
     """Say how many cases there are, and in how many sagas if that differs."""
-    total, sagas = format_count(len(cases), "open case"), len({case.saga for case in cases})
+    total = format_count(len(cases), "open case")
+    sagas = len({case.saga for case in cases})
     return total if sagas == len(cases) else f"{total} in {format_count(sagas, 'saga')}"
 
 

@@ -29,7 +29,8 @@ RPC_TIMEOUT = timedelta(seconds=8)
 # Twice the SDK's 70-second long poll, plus a margin for clock skew.
 MAX_POLLER_AGE = timedelta(minutes=3)
 # A worker reports that it is running slightly before the server sees its first poll.
-_POLLER_RECHECKS, _POLLER_RECHECK_SECONDS = 4, 0.5
+_POLLER_RECHECKS = 4
+_POLLER_RECHECK_SECONDS = 0.5
 _ROUTE_TIMEOUT_SECONDS = 3.0
 
 _TaskType: TypeAlias = Literal["workflow", "activity"]

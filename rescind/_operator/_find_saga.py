@@ -54,7 +54,8 @@ async def _find_stored_saga(ledger: Ledger, identifier: str, namespace_id: str |
         message = "This workflow has several sagas. Nothing was changed. Name one as WORKFLOW_ID~KEY"
         raise Stopped(f"{message}; the newest: {names}", ExitCode.BAD_INPUT)
     for separator in re.finditer("~(?=.)", identifier):  # both the workflow ID and the key may contain one
-        workflow_id, key = identifier[: separator.start()], identifier[separator.end() :]
+        workflow_id = identifier[: separator.start()]
+        key = identifier[separator.end() :]
         for escaped in dict.fromkeys((key, escape_saga_key(key))):
             sagas = sagas or await search.list_ids(namespace_id, workflow_id, escaped, 1)
     return await ledger.show(sagas[0]) if sagas else None

@@ -26,7 +26,8 @@ def format_step_state(step: StepReport) -> str:
 def format_step_note(step: StepReport) -> str:
     """Return the step's pending approval, error or restoration detail, or an empty string."""
     if step.waits:
-        received, required = len(step.waits.given), step.waits.people
+        received = len(step.waits.given)
+        required = step.waits.people
         progress = f" ({received} of {required} approvers)" if required > 1 else ""
         # A step that has ended has failed past the pivot.
         wait = (
@@ -55,7 +56,8 @@ def format_step_note(step: StepReport) -> str:
 
 def format_headline(report: SagaReport) -> str:
     """Return the status with its limiting grades, and what it means for this saga."""
-    status, meaning = report.status.describe(report.grades), _explain_status(report)
+    status = report.status.describe(report.grades)
+    meaning = _explain_status(report)
     # Otherwise "needs a person (residue)" reads as if the residue were the reason.
     if report.status is SagaStatus.NEEDS_A_PERSON and not report.pivot:
         notes = " and ".join(note for grade, note in _GRADE_NOTES.items() if grade in report.grades)
@@ -124,7 +126,8 @@ UNDO_CAVEAT = (
 
 def format_undo_heading(preview: SagaUndoPreview) -> str:
     """Say how many of the preview's steps would be undone."""
-    undone, total = len([step for step in preview.steps if not step.left]), len(preview.steps)
+    undone = len([step for step in preview.steps if not step.left])
+    total = len(preview.steps)
     count = "1 step" if undone == total == 1 else f"{undone} steps"
     count = count if undone == total else f"{undone} of {total} steps"
     return f"This undoes {count}, in this order:"

@@ -50,7 +50,8 @@ from rescind.ledger import Ledger, LedgerError, OpenGate
 from rescind.saga import QUERY
 
 _WORKER_TIMEOUT = timedelta(seconds=90)
-_OUTCOME_SECONDS, _POLL_SECONDS = 10.0, 0.25
+_OUTCOME_SECONDS = 10.0
+_POLL_SECONDS = 0.25
 
 _LIVE_ROUTE_SECONDS = 15.0
 """A worker renews its route about every four seconds."""
@@ -230,7 +231,8 @@ async def _has_stopped(ledger: Ledger, saga: str) -> bool:
 async def _preview_calls(server: Server, ledger: Ledger, saga: str, only: str | None) -> ResumePreview:
     requests = await _list_failed_requests(ledger, saga)
     changed = await list_changed_calls(server, ledger, saga)
-    preview, obstacles = ResumePreview([], changes=changed), list[str]()
+    preview = ResumePreview([], changes=changed)
+    obstacles = list[str]()
     for step in await ForwardSagas(ledger).list_steps(saga):
         if only not in (None, step.step):
             continue
@@ -319,7 +321,8 @@ async def list_recomputed_calls(server: Server, ledger: Ledger, saga: str) -> di
 
 async def _query_steps(server: Server, workflow_id: str, saga: str) -> dict[str, StepReport]:
     """Return a saga's steps as the deployed code replays them, or none if the query fails."""
-    handle, key = server.client.get_workflow_handle(workflow_id), parse_saga_id(saga).key or None
+    handle = server.client.get_workflow_handle(workflow_id)
+    key = parse_saga_id(saga).key or None
     with suppress(Exception):  # a codec may raise anything
         report = SagaReport.model_validate(
             await handle.query(QUERY, key, rpc_timeout=TIMINGS.caller_query_timeout)
@@ -332,7 +335,8 @@ async def _preview_reset(
     server: Server, ledger: Ledger, saga: str, request: ResumeSagaInput
 ) -> ResumePreview:
     request = await _ask_worker(server, request)
-    plan, steps = request.plan, await ForwardSagas(ledger).list_steps(saga)
+    plan = request.plan
+    steps = await ForwardSagas(ledger).list_steps(saga)
     assert plan is not None  # noqa: S101  (set by the worker)
     concerns = [f"The workflow was {plan.stopped_by}."] if plan.stopped_by else []
     if plan.obstacle:
@@ -424,7 +428,9 @@ async def resume_and_watch(
         RequestChanged: A step's request is no longer the one in the preview. The other actions were sent.
         Stopped: An action was not accepted, or a reset has failed like the one before it.
     """
-    saga, sagas, replies = signed[0][0].saga, ForwardSagas(ledger), list[str]()
+    saga = signed[0][0].saga
+    sagas = ForwardSagas(ledger)
+    replies = list[str]()
     known = {(step.step, step.since) for step in await sagas.list_steps(saga)}
     changed = list[str]()
     for action, proof in signed:
@@ -449,7 +455,9 @@ async def _watch_calls(
     ledger: Ledger, actions: Sequence[ResumeAction], known: set[tuple[str, datetime]], reply: str
 ) -> tuple[bool, str]:
     """Wait briefly for the steps whose name and time were not `known` before the actions were sent."""
-    saga, subject, sagas = actions[0].saga, actions[0].subject, ForwardSagas(ledger)
+    saga = actions[0].saga
+    subject = actions[0].subject
+    sagas = ForwardSagas(ledger)
     deadline = time.monotonic() + _OUTCOME_SECONDS
     asked = {
         get_pending_step_name(action.subject) for action in actions if isinstance(action.subject, OpenGate)
@@ -476,7 +484,8 @@ async def _watch_calls(
 
 async def _was_overtaken(ledger: Ledger, request: OpenGate) -> bool:
     """Return whether a step's approval was refused only because the step has gone forward since the preview."""
-    name, steps = get_pending_step_name(request), await ForwardSagas(ledger).list_steps(request.saga)
+    name = get_pending_step_name(request)
+    steps = await ForwardSagas(ledger).list_steps(request.saga)
     view = await ledger.outline(request.saga, keys=[])
     return bool(view and view.state in ("sealed", "committed")) or any(
         step.step == name and not step.is_awaited and step.progress in ("called_again", "done")

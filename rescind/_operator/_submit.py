@@ -83,7 +83,8 @@ def get_approval_workflow_id(approval: OpenGate) -> str:
 
 def qualify_pending_step(approval: OpenGate) -> str:
     """Name the step for a decision. After a deploy, the digest alone cannot tell a workflow's sagas apart."""
-    saga, step = parse_saga_id(strip_namespace(approval.saga)), get_pending_step_name(approval)
+    saga = parse_saga_id(strip_namespace(approval.saga))
+    step = get_pending_step_name(approval)
     return (
         f"{saga.key}~{step}" if saga.key and saga.workflow_id == get_approval_workflow_id(approval) else step
     )
@@ -209,7 +210,8 @@ async def _await_update(
     `target` is the task queue that receives the Update, or a workflow on that queue. The wait is extended while its
     workers are taking tasks, because after an outage a decision queues behind the other sagas.
     """
-    sending, period = asyncio.create_task(update), timedelta(seconds=_UPDATE_TIMEOUT_SECONDS)
+    sending = asyncio.create_task(update)
+    period = timedelta(seconds=_UPDATE_TIMEOUT_SECONDS)
     try:
         for _ in range(_MAX_BUSY_PERIODS):
             await asyncio.wait([sending], timeout=_UPDATE_TIMEOUT_SECONDS)
@@ -261,10 +263,8 @@ async def build_undo_target(server: Server, view: SagaView, namespace: str) -> U
     """Choose where to undo a saga. `namespace` is the ID of the server's namespace."""
     in_namespace = view.id.startswith(f"{namespace}/")
     saga = strip_namespace(view.id) if in_namespace else make_foreign_saga_id(view.id)
-    workflow_queue, min_version = (
-        (await describe_owner_workflow(server.client, saga)).task_queue,
-        view.min_version or 0,
-    )
+    workflow_queue = (await describe_owner_workflow(server.client, saga)).task_queue
+    min_version = view.min_version or 0
     candidates = list(dict.fromkeys(filter(None, [workflow_queue, *view.task_queues])))
     # A step without an origin is assumed to have run on the workflow's queue.
     if any(effect.origin is None and effect.tool for effect in view.effects):

@@ -54,7 +54,8 @@ def suggest_commands(
 
     `hold` comes first, because a manual undo without it can race with a retry and refund twice.
     """
-    target, verbs = (strip_namespace(saga.id), get_step_name(saga, effect)), list_suggested_verbs(effect)
+    target = (strip_namespace(saga.id), get_step_name(saga, effect))
+    verbs = list_suggested_verbs(effect)
     if "retry" in verbs and not effect.is_unrepeated:
         verbs = ("hold", *verbs)
     if preferred and (preferred in verbs or (preferred == "retry" and _can_repeat_lookup(effect))):

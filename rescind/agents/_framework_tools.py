@@ -59,7 +59,8 @@ class FrameworkFunction:
 
     def build_signature(self) -> inspect.Signature:
         """Return a signature in which every argument can be passed by position."""
-        kind, empty = inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.empty
+        kind = inspect.Parameter.POSITIONAL_OR_KEYWORD
+        empty = inspect.Parameter.empty
         defaults = self.add_defaults({})
         parameters = [
             inspect.Parameter(name, kind, default=defaults.get(name, empty), annotation=info.annotation)
@@ -136,7 +137,8 @@ def _read_function(
             name, ["calling a generator would not run it; wrap a function that returns its result"]
         )
     signature = inspect.signature(function, eval_str=True)
-    parameters, context = list(signature.parameters.values()), list[object]()
+    parameters = list(signature.parameters.values())
+    context = list[object]()
     if parameters and _is_context(parameters[0].annotation):
         if deps is None:
             problem = (
@@ -176,7 +178,8 @@ def _is_context(annotation: Any) -> bool:
 
 
 def _read_langchain_tool(tool: Any) -> FrameworkFunction:
-    model, visible = tool.get_input_schema(), tool.tool_call_schema
+    model = tool.get_input_schema()
+    visible = tool.tool_call_schema
     if isinstance(visible, dict) or model.model_fields.keys() != visible.model_fields.keys():
         problem = (
             "it has injected arguments or no Pydantic schema; wrap a function that takes only the model's"

@@ -279,7 +279,8 @@ def _adapt(
         return store(args, value)
 
     adapted: Any = run if function.is_async else run_in_thread
-    adapted.__name__, adapted.__signature__ = function.name, signature
+    adapted.__name__ = function.name
+    adapted.__signature__ = signature
     adapted.__annotations__ = {name: item.annotation for name, item in signature.parameters.items()}
     if function.returns is not inspect.Signature.empty:
         adapted.__annotations__["return"] = function.returns

@@ -122,7 +122,8 @@ def describe_tool(tool: AnyTool) -> CatalogueEntry:
 
 def build_function_definitions(tools: Iterable[AnyTool], *, chat: bool = False) -> list[Function]:
     """Return function definitions for the tools, followed by the built-in functions."""
-    by_function, builtins = index_tools(tools), list_builtin_functions(chat=chat)
+    by_function = index_tools(tools)
+    builtins = list_builtin_functions(chat=chat)
     for builtin in builtins:
         if builtin.name in by_function:
             raise _make_tool_error(builtin.name, "has the name of a built-in function", "Rename it")

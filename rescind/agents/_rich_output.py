@@ -24,7 +24,8 @@ class RichOutput(str):
     def create(cls, text: str, content: Any, private: JsonValue) -> RichOutput:
         """Attach the framework's own form, if there is one, and the data that is meant only for the application."""
         output = cls(text)
-        output.content, output.private = text if content is None else content, private
+        output.content = text if content is None else content
+        output.private = private
         return output
 
 

@@ -76,7 +76,8 @@ class _StoredValue(dict[str, Any]):
         super().__init__()
         if isinstance(snapshot.data, dict) and SNAPSHOT_KEY not in snapshot.data:
             self.update(own.pop("data"))
-        self[SNAPSHOT_KEY], self.original = own, original
+        self[SNAPSHOT_KEY] = own
+        self.original = original
 
 
 class _StoredObject(dict[str, Any]):
@@ -109,7 +110,8 @@ class ResultStore:
 
     def store(self, args: Sequence[Any], value: Any) -> Any:
         """Return the value or its snapshot. This must not raise, because the call has taken effect."""
-        signature, arguments = self._declared.signature, self._declared.decode_arguments({})
+        signature = self._declared.signature
+        arguments = self._declared.decode_arguments({})
         vars(arguments).update(zip(signature.parameters, args, strict=False))
         data: JsonValue = None
         files: list[int] = []
@@ -141,7 +143,8 @@ class ResultStore:
         with suppress(Exception):
             snapshot.is_json = bool(json.dumps(value))
         if len(to_json(snapshot.data)) > _MAX_STORED_BYTES:
-            data, snapshot.is_shortened = _shorten(snapshot.data), True
+            data = _shorten(snapshot.data)
+            snapshot.is_shortened = True
             snapshot.data = data if len(to_json(data)) <= _MAX_STORED_BYTES else snapshot.text
         return snapshot
 

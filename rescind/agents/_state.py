@@ -166,7 +166,8 @@ class AgentState(SagaExtension):
         In a savepoint it stops only that savepoint's tasks, and the savepoint's rollback clears it.
         """
         for error, innermost in self.failures:
-            scope, current = innermost, get_savepoint_scope(self.saga)
+            scope = innermost
+            current = get_savepoint_scope(self.saga)
             while scope and scope.exited:
                 scope = scope.outer
             while current and current is not scope:

@@ -179,7 +179,8 @@ async def run_graph(
         GivenUp: The graph was interrupted or left a tool call unhandled. The saga undoes all steps.
     """
     compiled = _compile_graph(graph) if isinstance(graph, str) else graph
-    tracker, outer_classifier = _CallTracker(), activity_classifier.get()
+    tracker = _CallTracker()
+    outer_classifier = activity_classifier.get()
     if get_current_saga() and Patch.AGENT_STATE.is_active():
         config = merge_configs(config, {"callbacks": [tracker]})
     activity_classifier.set(tracker.classify_activity)

@@ -168,7 +168,8 @@ async def _run_proposed_plan(
     options: _AgentOptions,
 ) -> ExitCode:
     """Run and follow the plan, serving its replanning requests for as long as this process runs."""
-    server, console = await connect(), Console()
+    server = await connect()
+    console = Console()
     start = partial(start_with_memo, command=options.command, memo={PROPOSED_BY_MEMO: request.model})
     if not options.continuations:
         return await start(server, build_start(None), console)

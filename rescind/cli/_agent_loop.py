@@ -32,7 +32,8 @@ async def run_agent_loop(
     """Run the agent workflow, show its steps and return the exit code."""
     from rescind.planner import planner_worker  # noqa: PLC0415  (optional extra)
 
-    server, console = await connect(), Console()
+    server = await connect()
+    console = Console()
     async with planner_worker(server.client, catalogue) as queue:
         params = RunAgentInput(**request.model_dump(), task_queue=queue)
         options = StartOptions(

@@ -179,7 +179,8 @@ def format_pending_approval(approval: OpenGate, command: str) -> str:
 def _format_approval_details(approval: OpenGate, command: str) -> str:
     since, until = (f"{time.astimezone():%Y-%m-%d %H:%M}" for time in (approval.asked, approval.until))
     approvers = ", ".join(f"{vote.who} ({vote.note})" if vote.note else vote.who for vote in approval.given)
-    target, step = _get_approval_target(approval), ("--step", get_pending_step_name(approval))
+    target = _get_approval_target(approval)
+    step = ("--step", get_pending_step_name(approval))
     digest = ("--digest", approval.digest) if has_request_changed(approval) else ()
     lines = [
         *(["The request has changed, and approvals of the old one no longer count."] if digest else []),

@@ -60,7 +60,8 @@ class BulkCommand:
         ]
         own = [group for group in groups if group.tool == self.tool]
         for group in own if own or has_targets else groups[:_MAX_STEPS_SHOWN]:
-            name, count = format_tool_name(group.tool), format_count(len(group.cases), "case")
+            name = format_tool_name(group.tool)
+            count = format_count(len(group.cases), "case")
             command = format_tool_command(self.program, group.verb or "unresolved", name)
             self._say(f"Another command handles {count} of {name} ({group.label}):\n  {command}")
 

@@ -99,7 +99,8 @@ def validate_input(
         more = f"\n  … and {omitted} more" if omitted > 0 else ""
         raise _build_bad_input_error(f"{source} is invalid:\n{problems}{more}") from None
     for placeholder in parsing.placeholders(data):
-        field, text = ".".join(map(str, placeholder.place)), escape_control_characters(placeholder.written)
+        field = ".".join(map(str, placeholder.place))
+        text = escape_control_characters(placeholder.written)
         typer.echo(f"Note: {field} contains {text}, which is used literally, not substituted.", err=True)
     return instance
 

@@ -75,7 +75,8 @@ async def purge_and_print(
     dsn: str, older_than: timedelta | datetime, prefix: str, batch_size: int, *, dry_run: bool, as_json: bool
 ) -> None:
     """Purge the ledger, and print how many sagas were purged and why others were kept."""
-    progress, verb = _ProgressPrinter(), "Would purge" if dry_run else "Purged"
+    progress = _ProgressPrinter()
+    verb = "Would purge" if dry_run else "Purged"
 
     def report(totals: PurgeResult) -> None:
         progress.print(f"{verb} {totals.purged} sagas, keeping {totals.kept.total()}")

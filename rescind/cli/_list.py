@@ -106,7 +106,8 @@ async def _print_sagas(
         position = await _find_position(ledger, after) if after else None
         found = await SagaSearch(ledger).find(wanted, limit + 1, after=position)
         changes = await describe_mcp_changes(ledger, (saga.id for saga in found[:limit]))
-    sagas, namespace = found[:limit], None
+    sagas = found[:limit]
+    namespace = None
     if sagas:
         with suppress(Stopped, RPCError):  # the ledger is readable without Temporal
             namespace = await fetch_namespace_id((await connect()).client)
@@ -201,7 +202,8 @@ def _choose_display_ids(sagas: Sequence[LabeledSaga], namespace: str | None, *, 
 
     A short name selects the newest saga that has it, so it is safe only if the list omits no newer saga.
     """
-    names, seen = list[str](), set[str]()
+    names = list[str]()
+    seen = set[str]()
     for saga in sagas:
         name = get_short_name(saga.id)
         if _is_in_other_namespace(saga, namespace):

@@ -41,7 +41,8 @@ async def build_missing_step_error(
 
 async def format_next_commands(ledger: Ledger, view: SagaView, verb: Action | None, command: str) -> str:
     """Return a saga's status and commands. If `verb` suits a step in a rollback, its other decisions are omitted."""
-    name, report = strip_namespace(view.id), build_report_from_ledger(view)
+    name = strip_namespace(view.id)
+    report = build_report_from_ledger(view)
     lines = [f"{get_short_name(view.id)}: {format_headline(report)}"]
     steps = [
         effect.key.removeprefix(f"{name}/")

@@ -24,7 +24,8 @@ class RetryToolCommand(BulkCommand):
         namespace_id = await read_namespace_id(server)
         async with open_ledger(dsn) as ledger:
             self.tool = await resolve_ledger_tool(ledger, self.tool, self.program, "retry")
-            targets, search = await list_retry_targets(ledger, namespace_id, self.tool), SagaSearch(ledger)
+            targets = await list_retry_targets(ledger, namespace_id, self.tool)
+            search = SagaSearch(ledger)
             steps = await ForwardSagas(ledger).list_waiting_steps(namespace_id, self.tool)
             waiting = self.more_fields["to_resume"] = len(
                 {step.saga for step in steps if step.progress != "in_doubt"}

@@ -45,11 +45,13 @@ class _CompactLogFormatter(logging.Formatter):
         )
         ids = [str(context[name]) for name in ("workflow_id", "activity_id") if name in context]
         line = logging.makeLogRecord(record.__dict__)
-        line.msg, line.args = ": ".join([*ids, record.getMessage()]), ()
+        line.msg = ": ".join([*ids, record.getMessage()])
+        line.args = ()
         if record.exc_info and hasattr(record, "temporal_activity"):
             root_cause = [*iter_causes(record.exc_info[1])][-1:]
             line.msg += "".join(f": {type(cause).__name__}: {error_message(cause)}" for cause in root_cause)
-            line.exc_info, line.exc_text = None, None
+            line.exc_info = None
+            line.exc_text = None
         return escape_control_characters(super().format(line))
 
 

@@ -120,7 +120,8 @@ async def _load_details(
         server = await _try_connect(connect)
         view = await _require_saga(ledger, server, saga)
         namespace_id, _, saga_id = view.id.partition("/")
-        name, search = parse_saga_id(saga_id), SagaSearch(ledger)
+        name = parse_saga_id(saga_id)
+        search = SagaSearch(ledger)
         ids = await search.list_ids(namespace_id, name.workflow_id, name.key, max_others + 1)
         other_ids = [each for each in ids if each != view.id]
         # Unlike `open_effects`, this also works while a failover has paused the sagas.
@@ -216,7 +217,8 @@ async def _find_run(server: Server, name: str) -> WorkflowExecutionDescription |
 async def _format_run_waits(server: Server, ledger: Ledger, run: WorkflowExecutionDescription) -> str:
     async def read_effects(_: str) -> list[EffectView]:
         """An error may quote a sensitive value of a neighbouring saga, or of the root's."""
-        namespace_id, search = await fetch_namespace_id(server.client), SagaSearch(ledger)
+        namespace_id = await fetch_namespace_id(server.client)
+        search = SagaSearch(ledger)
         views = [
             await ledger.show(saga)
             for workflow_id in {run.id, run.root_id or run.id}
@@ -232,7 +234,8 @@ def _format_wait_list(waits: Sequence[Wait]) -> str:
 
 
 def _to_json(details: _SagaDetails) -> dict[str, Any]:
-    stall, waits = details.stall, details.waits
+    stall = details.stall
+    waits = details.waits
     return build_report_from_ledger(details.view).model_dump(mode="json") | {
         "waits": None if waits is None else [wait.model_dump(mode="json") for wait in waits],
         "stall": stall
@@ -247,9 +250,11 @@ def _to_json(details: _SagaDetails) -> dict[str, Any]:
 
 
 def _print_details(details: _SagaDetails, command: str) -> None:
-    view, console = details.view, Console()
+    view = details.view
+    console = Console()
     console.print(Text(quote_text(get_short_name(view.id))), soft_wrap=True)
-    explained, unresolved = {wait.step for wait in details.waits or ()}, details.unresolved
+    explained = {wait.step for wait in details.waits or ()}
+    unresolved = details.unresolved
     calls = [replace(each, attempt=count_calls(each), undo_try=count_calls(each)) for each in view.effects]
     attempts = format_attempts_by_step(replace(view, effects=tuple(calls)))
     remarks = {step: quote_text(text) for step, text in attempts.items() if step not in explained}
@@ -292,7 +297,8 @@ async def _watch_saga(
         if as_json:
             typer.echo(finished.report.model_dump_json(indent=2))
 
-    server, console = await connect(), Console(stderr=as_json)
+    server = await connect()
+    console = Console(stderr=as_json)
     server = replace(server, ledger=dsn or server.ledger)
     try:
         report = await _follow_open_block(server, saga, console, command)

@@ -110,7 +110,8 @@ async def submit_decision(
         advice = (
             "The step stays listed: run resolve if the work is done, or retry again to call the compensation"
         )
-        result, is_done = result.model_copy(update={"words": f"{result.words}. {advice}"}), False
+        result = result.model_copy(update={"words": f"{result.words}. {advice}"})
+        is_done = False
     report = await load_ledger_report(dsn, view.id)
     if as_json:
         outcome = {"state": result.state.value, "message": result.words, "disagreement": result.disagreement}
@@ -221,7 +222,8 @@ async def _require_decidable_step(
     names = [
         each.step for each in steps if each.state.is_unresolved or each.is_disputed or each.step in listed
     ]
-    problem, advice = f"The saga has no step {step!r}", ""
+    problem = f"The saga has no step {step!r}"
+    advice = ""
     if verb is Action.RETRY and step in listed and listed[step].has_failed:
         problem = f"{step} has failed past the pivot, and retry repeats only undos and lookups"
     elif target := next((report for report in steps if report.step == step), None):

@@ -72,7 +72,8 @@ class DetailsTable:
     """A table whose last column has free text. If that would be narrow or break a word, it goes below each row."""
 
     def __init__(self, *titles: str) -> None:
-        self._titles, self._rows = titles, list[Sequence[text.Text]]()
+        self._titles = titles
+        self._rows = list[Sequence[text.Text]]()
 
     def add_row(self, *cells: text.Text | str) -> None:
         """Add a row. Plain strings are escaped."""

@@ -65,7 +65,8 @@ def tools_command(app: typer.Typer, tools: ToolLoader, *, grade_of: GradeOf = un
     ) -> None:
         """List the available tools, their undo and required approvals."""
         loaded = list(tools())
-        selected, bindings = select_tools(entries(loaded, grade_of), names or ()), _list_bindings(loaded)
+        selected = select_tools(entries(loaded, grade_of), names or ())
+        bindings = _list_bindings(loaded)
         if form or as_json:
             _print_definitions(selected, bindings, form)
         else:
@@ -79,7 +80,8 @@ def list_packaged_tools(
     tools, missing = load_packaged_tools()
     for package in missing:
         typer.echo(f"Not installed: {package} needs the extra `{EXTRAS[package]}`.", err=True)
-    selected, bindings = select_tools(entries(tools.values()), names or ()), _list_bindings(tools.values())
+    selected = select_tools(entries(tools.values()), names or ())
+    bindings = _list_bindings(tools.values())
     if form or as_json:
         _print_definitions(selected, bindings, form)
         return

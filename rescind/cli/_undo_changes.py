@@ -142,7 +142,8 @@ class UndoChangesCommand:
 
     async def _execute(self, run: UndoRun) -> bool:
         """Return whether Ctrl-C stopped the undo."""
-        loop, interrupted = asyncio.get_running_loop(), asyncio.Event()
+        loop = asyncio.get_running_loop()
+        interrupted = asyncio.Event()
 
         def interrupt() -> None:
             loop.remove_signal_handler(signal.SIGINT)

@@ -161,7 +161,8 @@ class _Listing:
         past = f", {format_past_pivot(saga.pivot)}" if saga.pivot else ""
         console.print(Text(f"{self._format_name(saga.id)}{past}{reason}", "bold"))
         for effect in saga.effects:
-            advice, name = advise_on_step(saga, effect, command), get_step_name(saga, effect)
+            advice = advise_on_step(saga, effect, command)
+            name = get_step_name(saga, effect)
             case = self.cases.get((saga.id, name))
             expiry = f", expires {_format_time(case.deadline)}" if case and case.deadline else ""
             console.print(
@@ -180,7 +181,8 @@ class _Listing:
 
     def _print_stall(self, console: Console, stall: StalledSaga | None) -> None:
         if stall:
-            label, since = get_stall_label(stall).lower(), _format_time(stall.since)
+            label = get_stall_label(stall).lower()
+            since = _format_time(stall.since)
             console.print(Text(f"{self._format_name(stall.saga)}: {label}, reported since {since}", "bold"))
             action = self.namespaces.direct_advice(get_namespace_id(stall.saga), stall.action)
             console.print(Text(f"  {format_stall(replace(stall, action=action))}\n"))

@@ -14,7 +14,8 @@ class Backend:
     """The ledger, which all pages need, and Temporal, which only decisions and previews need."""
 
     def __init__(self, connect: ServerConnector, dsn: str, namespace: str) -> None:
-        self.dsn, self.namespace = dsn, namespace
+        self.dsn = dsn
+        self.namespace = namespace
         self.namespaces = Namespaces()
         self._connect = connect
         self._server: Server | None = None

@@ -111,7 +111,8 @@ class _BulkPages(Generic[TargetT]):
             return visit.redirect(
                 remaining, "These steps were already resolved, or have changed. Nothing was sent."
             )
-        server, ledger = await visit.backend.connect(), await visit.backend.open_ledger()
+        server = await visit.backend.connect()
+        ledger = await visit.backend.open_ledger()
         bulk = self.create_run(server, ledger, who=form.who, note=form.note)
         page = bytes(
             visit.render(
@@ -188,7 +189,8 @@ async def _stream_page(
     page: bytes, bulk: BulkRun[TargetT], targets: Sequence[TargetT], remaining: str
 ) -> AsyncGenerator[bytes | str]:
     start, _, end = page.partition(_RESULTS_MARKER)
-    template, chunks = TEMPLATES.get_template("bulk_result.html"), asyncio.Queue[str | None]()
+    template = TEMPLATES.get_template("bulk_result.html")
+    chunks = asyncio.Queue[str | None]()
 
     async def send() -> None:
         done = cleared = 0

@@ -21,7 +21,8 @@ from rescind.ledger import Ledger, LedgerKeyUnavailable, OpenGate
 _CASES_PER_PAGE = 50
 _MAX_STEPS_READ = 100
 # An outage gets only its row, so that the few unrelated cases stay in sight as cards.
-_MAX_SAGAS_OF_SMALL_GROUP, _MAX_CARDS = 3, 6
+_MAX_SAGAS_OF_SMALL_GROUP = 3
+_MAX_CARDS = 6
 
 
 class _GroupQuery(BaseModel):
@@ -79,11 +80,10 @@ async def show_open_cases(visit: Visit) -> Response:
 
 async def show_case_group(visit: Visit) -> Response:
     """Show one page of a row's cases. It does not refresh, because that would clear the selection."""
-    query, ledger = visit.parse(_GroupQuery), await visit.backend.open_ledger()
-    groups, key = (
-        group_cases(await list_cases(ledger)),
-        (query.namespace, query.tool, query.kind),
-    )
+    query = visit.parse(_GroupQuery)
+    ledger = await visit.backend.open_ledger()
+    groups = group_cases(await list_cases(ledger))
+    key = (query.namespace, query.tool, query.kind)
     group = next(
         (each for each in groups if (each.namespace_id, each.tool, each.kind) == key),
         CaseGroup(query.namespace, query.tool, query.kind, []),
@@ -106,20 +106,23 @@ async def show_case_group(visit: Visit) -> Response:
 
 async def _learn_namespaces(visit: Visit, groups: Sequence[CaseGroup]) -> bool:
     """Return whether the page must name namespaces. Temporal is asked only if there are several."""
-    namespaces, ids = visit.backend.namespaces, {group.namespace_id for group in groups}
+    namespaces = visit.backend.namespaces
+    ids = {group.namespace_id for group in groups}
     if len(ids) > 1:
         await namespaces.learn(visit.backend.connect, ids)
     return len(ids) > 1 or any(map(namespaces.is_foreign, ids))
 
 
 async def _read_details(ledger: Ledger, cases: Sequence[OpenCase]) -> dict[str, _SagaDetails]:
-    search, details = SagaSearch(ledger), {case.saga: _SagaDetails() for case in cases}
+    search = SagaSearch(ledger)
+    details = {case.saga: _SagaDetails() for case in cases}
     asking = {case.saga for case in cases if case.kind == "approval"}
 
     async def read(ids: list[str]) -> None:
         try:
             for saga, stall in await search.describe_cases(ids, _MAX_STEPS_READ):
-                details[saga.id].steps, details[saga.id].stall = describe_unresolved_steps(saga), stall
+                details[saga.id].steps = describe_unresolved_steps(saga)
+                details[saga.id].stall = stall
                 if saga.id in asking:
                     requests = await list_saga_approvals(ledger, saga.id)
                     details[saga.id].approvals = [each for each in requests if not each.has_failed]

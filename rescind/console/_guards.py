@@ -34,7 +34,8 @@ class GuardMiddleware:
     """Checks every request before it reaches a route."""
 
     def __init__(self, app: ASGIApp, config: ConsoleConfig) -> None:
-        self._app, self._config = app, config
+        self._app = app
+        self._config = config
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Pass the request on, or reject it."""
@@ -49,7 +50,8 @@ class GuardMiddleware:
     def _check(self, scope: Scope) -> PlainTextResponse | None:
         if scope["type"] == "lifespan":  # not a request; its end closes the ledger's connections
             return None
-        headers, path = Headers(scope=scope), scope["path"]
+        headers = Headers(scope=scope)
+        path = scope["path"]
         if path == HEALTH_PATH:  # orchestrators probe by IP address
             return None
         if not self._is_own_host(headers.get("host", "").lower()):

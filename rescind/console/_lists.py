@@ -48,7 +48,8 @@ class _ListQuery(BaseModel):
 
     def build_filter(self) -> SagaFilter:
         try:
-            since, until = parse_time(self.since.strip()), parse_time(self.until.strip())
+            since = parse_time(self.since.strip())
+            until = parse_time(self.until.strip())
         except ValueError as error:
             raise HTTPException(400, f"Invalid time: {error}. Go back and correct it.") from None
         statuses = (self.status,) if self.status else _STATUSES_BY_SCOPE[self.scope]
@@ -65,10 +66,15 @@ class _ListQuery(BaseModel):
 
 async def list_sagas(visit: Visit) -> Response:
     """List the newest sagas that match the filters, or those whose ID matches a search."""
-    query, ledger, limit = visit.parse(_ListQuery), await visit.backend.open_ledger(), _SAGAS_PER_PAGE
+    query = visit.parse(_ListQuery)
+    ledger = await visit.backend.open_ledger()
+    limit = _SAGAS_PER_PAGE
     if tool := query.tool.strip():
         query.tool = await resolve_ledger_tool(ledger, tool)
-    search, text, note, problem = SagaSearch(ledger), query.q.strip(), None, None
+    search = SagaSearch(ledger)
+    text = query.q.strip()
+    note = None
+    problem = None
     by_reference = query.model_copy(update={"q": "", "reference": text or query.reference})
     after = (query.last_started, query.last_id) if query.last_started else None
     is_plain_search = bool(text) and query.list_conditions().keys() == {"q"}

@@ -99,7 +99,8 @@ async def finish_login(visit: Visit, attempt: LoginAttempt) -> tuple[Operator, s
 
 
 async def _request_id_token(visit: Visit, fields: dict[str, str]) -> str:
-    client_id, secret = _get_client_id(visit), visit.config.client_secret
+    client_id = _get_client_id(visit)
+    secret = visit.config.client_secret
     endpoint = await _fetch_endpoint(visit, "token_endpoint")
     auth = (quote_plus(client_id), quote_plus(secret)) if secret else None  # RFC 6749, section 2.3.1
     try:
@@ -129,7 +130,8 @@ async def _request_claims(visit: Visit) -> dict[str, str]:
     Scopes alone may put the claims only in UserInfo (OpenID Connect Core, section 5.4). Workers could not verify those.
     """
     assert visit.verifier and visit.config.policy and visit.config.policy.login  # noqa: S101, PT018  (only called with a login)
-    login, configuration = visit.config.policy.login, await visit.verifier.fetch_configuration()
+    login = visit.config.policy.login
+    configuration = await visit.verifier.fetch_configuration()
     needs_groups = login.groups_claim and "groups" in (configuration.get("scopes_supported") or ())
     parameters = {"scope": "openid email profile groups" if needs_groups else "openid email profile"}
     if configuration.get("claims_parameter_supported") is True:

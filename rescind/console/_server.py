@@ -48,7 +48,8 @@ async def serve(config: ConsoleConfig, connect: ServerConnector, dsn: str, host:
     except Stopped as stopped:
         problem = str(stopped).partition("\n")[0]
         typer.echo(f"{problem}\nThe pages work without Temporal, but decisions do not.", err=True)
-    http, listener = create_server(config, backend), listen(host, port)
+    http = create_server(config, backend)
+    listener = listen(host, port)
     mode = "with a login" if config.has_login else "read-only" if config.is_read_only else "without a login"
     typer.echo(f"The console is at {config.url} ({mode}).")
     await http.serve([listener])

@@ -15,7 +15,8 @@ def find_url_passwords(setting: str) -> Iterator[str]:
     for rest in _AFTER_USER.findall(setting):
         yield from (rest[: end.start()] for end in re.finditer("@", rest))
         # A parser stops at the first delimiter, and its error quotes the other pieces as the host, port or path.
-        pieces, path = rest.rpartition("@")[0], ""
+        pieces = rest.rpartition("@")[0]
+        path = ""
         if (port := _PORT.search(pieces)) and float(port[1]) <= _MAX_PORT:
             pieces, path = pieces[: port.start()], pieces[port.end() :]
         yield from re.split("[@/]", pieces)

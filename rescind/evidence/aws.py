@@ -162,7 +162,8 @@ def _classify_response(response: Any) -> Evidence:
 
 def _iter_wrapped_errors(error: BaseException) -> Iterator[BaseException]:
     """Yield the error and the errors it wraps: botocore uses `kwargs`, urllib3 uses `reason` or `__cause__`."""
-    pending, seen = [error], set[int]()
+    pending = [error]
+    seen = set[int]()
     while pending:
         current = pending.pop()
         if id(current) in seen:

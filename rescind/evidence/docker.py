@@ -62,7 +62,8 @@ def _was_resent(error: BaseException) -> bool:
 
 
 def _follows_other_writes(error: BaseException) -> bool:
-    methods, calls = _list_functions(error, "docker.models"), _list_functions(error, "docker.api")
+    methods = _list_functions(error, "docker.models")
+    calls = _list_functions(error, "docker.api")
     if not (methods and calls) or methods[0] in _READ_METHODS:
         return False
     if methods[0] not in _FIRST_REQUESTS:

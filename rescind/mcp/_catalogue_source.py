@@ -45,7 +45,8 @@ class CatalogueSource:
         self._served = {tool.name: tool for tool in self.tools if served is None or tool.name in served}
         self._definitions = [_build_definition(tool) for tool in self._served.values()]
         self.identity = identity
-        self.concurrent_tools, self.stops_with_proxy = frozenset[str](), False
+        self.concurrent_tools = frozenset[str]()
+        self.stops_with_proxy = False
 
     async def list_tools(self, params: JsonObject) -> JsonObject:
         """See `ToolSource`."""
@@ -60,7 +61,8 @@ class CatalogueSource:
 
     async def read(self, call: ToolCall) -> JsonObject:
         """Run the activity in this process, because a read must not wait for Temporal."""
-        tool, key = self._served[call.name], uuid.uuid4().hex
+        tool = self._served[call.name]
+        key = uuid.uuid4().hex
         run = ActivityEnvironment().run  # the arguments are checked with the converter that will decode them
         params = Call[Any](request=run(parse_request, tool, call), key=key, undo_key=key)
         try:

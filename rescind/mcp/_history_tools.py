@@ -80,7 +80,8 @@ class UndoArguments(_Arguments):
 
 def _define_tool(name: str, model: type[_Arguments], *, is_read_only: bool) -> JsonObject:
     """Flatten optional fields, because some model providers reject `anyOf`."""
-    schema, properties = model.model_json_schema(), dict[str, JsonObject]()
+    schema = model.model_json_schema()
+    properties = dict[str, JsonObject]()
     for field, definition in schema["properties"].items():
         merged = definition | definition.get("anyOf", [{}])[0]
         properties[field] = {
@@ -115,7 +116,9 @@ class HistoryTools:
         session: str,
         client_name: str,
     ) -> None:
-        self._source, self._recorder, self._folder = source, recorder, folder
+        self._source = source
+        self._recorder = recorder
+        self._folder = folder
         self._registration = register_session(folder, session, client_name, identify_client_process())
         self._inspector = Inspector(source, recorder, scheduler, folder.directory)
         recorder.activities.append(self._inspector.serve)
@@ -164,7 +167,8 @@ class HistoryTools:
             raise CallRejected(f"{failure}: {describe_error(error)}") from None
 
     def _create_checkpoint(self, arguments: CheckpointArguments) -> JsonObject:
-        checkpoint, name = self._folder.make_id(self._session, is_checkpoint=True), arguments.name
+        checkpoint = self._folder.make_id(self._session, is_checkpoint=True)
+        name = arguments.name
         if name is None:
             return build_result({"checkpoint": checkpoint})
         earlier = self._list_checkpoints().get(name)
@@ -239,7 +243,8 @@ class HistoryTools:
 
     async def _list_pending_approvals(self, connection: Connection) -> dict[str, JsonObject]:
         """Describe the changes that wait for approval, which have no step in the ledger yet."""
-        prefix, entries = f"{connection.namespace_id}/{self._recorder.prefix}", dict[str, JsonObject]()
+        prefix = f"{connection.namespace_id}/{self._recorder.prefix}"
+        entries = dict[str, JsonObject]()
         for approval in await connection.ledger.gates(prefix, MAX_CHANGES):
             change = approval.saga.removeprefix(prefix).partition("/")[0]
             tool = approval.shown.get("tool") if isinstance(approval.shown, dict) else None
@@ -298,7 +303,8 @@ class HistoryTools:
         return build_result(run.summarize(), is_error=not (run.is_complete or arguments.dry_run))
 
     def _build_request(self, arguments: UndoArguments) -> UndoRequest:
-        index, upstream = ClientIndex(self._folder.directory), self._folder.upstream_id
+        index = ClientIndex(self._folder.directory)
+        upstream = self._folder.upstream_id
         if arguments.since:
             return index.select_for_session(arguments.since, self._session, upstream)
         return index.select_changes(

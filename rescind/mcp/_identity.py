@@ -88,7 +88,8 @@ def identify_upstream(
 
 def identify_catalogue(env: Mapping[str, str], options: HistoryOptions) -> SourceIdentity:
     """Identify the data that an application's tools change."""
-    name, variables = options.name or "catalogue", _list_settings(env)
+    name = options.name or "catalogue"
+    variables = _list_settings(env)
     upstream_id = make_upstream_id(name, _describe_surroundings(variables, env, options, needs_cwd=True))
     return SourceIdentity(upstream_id, make_upstream_id(name, str(Path.cwd())), frozenset(variables))
 

@@ -44,7 +44,9 @@ class Inspector:
 
     def __init__(self, source: ToolSource, recorder: Recorder, scheduler: Scheduler, directory: Path) -> None:
         self.upstream_id = source.identity.upstream_id
-        self._source, self._recorder, self._scheduler = source, recorder, scheduler
+        self._source = source
+        self._recorder = recorder
+        self._scheduler = scheduler
         self._tools = {tool.name: tool for tool in source.tools}
         self._saved = directory / "saved"
 
@@ -67,9 +69,11 @@ class Inspector:
                 await self._scheduler.wait_for_unfinished_work(connection)
         except TimeoutError:
             raise ApplicationError(self._scheduler.describe_wait(), non_retryable=True) from None
-        ledger, namespace = connection.ledger, connection.namespace_id
+        ledger = connection.ledger
+        namespace = connection.namespace_id
         changes = await fetch_changes_by_id(ledger, namespace, self.upstream_id, params.changes)
-        results, effects = dict[str, Inspection](), dict[str, EffectView]()
+        results = dict[str, Inspection]()
+        effects = dict[str, EffectView]()
         for name in params.changes:
             effect = await fetch_effect(ledger, namespace, changes[name]) if name in changes else None
             if effect is None:
@@ -89,7 +93,8 @@ class Inspector:
         return list(results.values())
 
     def _check_record(self, change: Change, effect: EffectView) -> Inspection:
-        request, step = effect.request, change.report.steps[-1]
+        request = effect.request
+        step = change.report.steps[-1]
         call = self._source.describe_call(effect.tool, request) if isinstance(request, dict) else step.summary
         tool = self._tools.get(effect.tool)
         if change.state in FINISHED_STATES:
@@ -157,7 +162,8 @@ class Inspector:
         except Exception as error:  # noqa: BLE001  (the result must name the saved state after any failure)
             result.detail = f"the forced undo failed: {describe_error(error)}"
         else:
-            result.status, result.detail = UndoStatus.READY, None
+            result.status = UndoStatus.READY
+            result.detail = None
 
 
 def _merge_preview(result: Inspection, preview: UndoPreview, *, max_diff_chars: int) -> None:

@@ -58,7 +58,9 @@ class _Tools:
         server: ProxyServer,
         prefix: str | None,
     ) -> None:
-        self._load, self._command, self._roots = load, command, server.roots
+        self._load = load
+        self._command = command
+        self._roots = server.roots
         self._client_name = server.client_name
         self._secret_variables = options.header_variables.values()
         self._names = ToolNames(_history_tools.DEFINITIONS, prefix)
@@ -85,7 +87,8 @@ class _Tools:
 
     async def list_tools(self, params: JsonObject) -> JsonObject:
         source = await self._prepare_source(None)
-        page, server = await source.list_tools(params), source.identity.upstream_id
+        page = await source.list_tools(params)
+        server = source.identity.upstream_id
         theirs = [tool for tool in page["tools"] if not self._names.find_plain_name(tool["name"], server)]
         ours = [] if page.get("nextCursor") else self._names.list_definitions(server)
         return page | {"tools": [*theirs, *ours]}
@@ -137,7 +140,8 @@ class _Tools:
 
     def _start_recording(self, source: ToolSource) -> _Recording:
         if self._recording is None:
-            identity, session = source.identity, self._session
+            identity = source.identity
+            session = self._session
             try:
                 directory = ensure_private_directory()
                 folder = UpstreamFolder(directory, identity.upstream_id)

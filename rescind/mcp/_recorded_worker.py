@@ -76,7 +76,8 @@ def _find_obstacle(start: StartCommand) -> str | None:
 async def _start_proxy(
     directory: Path, start: StartCommand, upstream_id: str, roots: list[str] | None
 ) -> AsyncGenerator[None]:
-    ready, done = asyncio.Future[str](), asyncio.Event()
+    ready = asyncio.Future[str]()
+    done = asyncio.Event()
     with tempfile.TemporaryFile("w+", errors="replace") as log:
         proxy = asyncio.create_task(_run_proxy(_build_parameters(directory, start), roots, log, ready, done))
         try:

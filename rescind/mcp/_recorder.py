@@ -58,10 +58,12 @@ class Recorder:
     """
 
     def __init__(self, upstream_id: str, tools: Sequence[Tool[Any, Any]], guard: "WriteGuard") -> None:
-        self.task_queue, self.prefix = format_task_queue(upstream_id), format_workflow_prefix(upstream_id)
+        self.task_queue = format_task_queue(upstream_id)
+        self.prefix = format_workflow_prefix(upstream_id)
         self.activities: list[Callable[..., Any]] = [_keep_polling]
         self.on_connect: list[Callable[[Connection], None]] = []
-        self._tools, self._guard = tools, guard
+        self._tools = tools
+        self._guard = guard
         self._tasks: set[asyncio.Task[None]] = set()
         self._backend: Backend | None = None
         self._start()
@@ -74,7 +76,8 @@ class Recorder:
         """
         if self._stopping.is_set():
             self._start()
-        stopping, connection = self._stopping, await asyncio.shield(self._ready)
+        stopping = self._stopping
+        connection = await asyncio.shield(self._ready)
         if isinstance(connection, str):
             raise BackendUnavailableError(connection)
         try:

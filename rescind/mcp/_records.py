@@ -159,7 +159,8 @@ class UpstreamFolder:
     """The files of one upstream. Several processes can use them concurrently."""
 
     def __init__(self, private_directory: Path, upstream_id: str) -> None:
-        self.directory, self.upstream_id = private_directory, upstream_id
+        self.directory = private_directory
+        self.upstream_id = upstream_id
         self._path = private_directory / "upstreams" / upstream_id
         self._locks = private_directory / "locks"
         self._users = self._locks / f"{upstream_id}.users"

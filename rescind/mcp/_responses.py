@@ -10,7 +10,8 @@ JsonObject: TypeAlias = dict[str, Any]
 
 CHANGE_META_KEY = "rescind/change"
 
-_MAX_ARGUMENT_CHARS, _MAX_CALL_CHARS = 200, 500
+_MAX_ARGUMENT_CHARS = 200
+_MAX_CALL_CHARS = 500
 
 
 class CallRejected(Exception):

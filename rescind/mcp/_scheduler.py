@@ -56,7 +56,8 @@ class Scheduler:
     """Serializes the writes and undos of all proxies of an upstream, unless it has only undeclared tools."""
 
     def __init__(self, lock: WriteLock, source: ToolSource) -> None:
-        upstream_id, self._source = source.identity.upstream_id, source
+        upstream_id = source.identity.upstream_id
+        self._source = source
         self._request_lock = lock
         self._attempt_lock = WriteLock(lock.path.with_name(f"{lock.path.name}-attempt"))
         self._running = _open_running_writes(lock)
@@ -173,7 +174,8 @@ class Scheduler:
         """Wait for an undo that its proxy no longer waits for. The caller holds the request lock."""
         if not (workflow_id := _read_text(self._undo_file)):
             return
-        client, handle = connection.client, connection.client.get_workflow_handle(workflow_id)
+        client = connection.client
+        handle = connection.client.get_workflow_handle(workflow_id)
         with _ignore_not_found():
             # The workflow's own activities only read, and one that died with the proxy would take minutes to time out.
             for pending in (await handle.describe()).raw_description.pending_activities:
@@ -222,7 +224,8 @@ def _open_running_writes(lock: WriteLock) -> Roster:
 
 async def _fail_killed_activity(connection: Connection, workflow_id: str, task_token: bytes) -> None:
     """Make Temporal retry the activity now. If this fails, the activity's timeout has the same effect."""
-    client, execution = connection.client, WorkflowExecution(workflow_id=workflow_id)
+    client = connection.client
+    execution = WorkflowExecution(workflow_id=workflow_id)
     with suppress(RPCError):  # an undo runs in another workflow, and the session's may have ended
         await client.workflow_service.reset_sticky_task_queue(
             ResetStickyTaskQueueRequest(namespace=client.namespace, execution=execution)

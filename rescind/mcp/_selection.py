@@ -100,7 +100,9 @@ async def _add_since(
     selection: Selection, ledger: Ledger, namespace_id: str, folder: UpstreamFolder, request: UndoRequest
 ) -> set[str]:
     """Return the sessions of the changes that the ledger has."""
-    prefix, since, seen = format_workflow_prefix(folder.upstream_id), request.since or "", set[str]()
+    prefix = format_workflow_prefix(folder.upstream_id)
+    since = request.since or ""
+    seen = set[str]()
     async for change in _list_changes(ledger, namespace_id, HistoryQuery(prefix=prefix, since=since)):
         seen.add(change.id)
         is_selected = get_session(change.id) in request.sessions
@@ -140,7 +142,8 @@ async def fetch_changes_by_id(
     ledger: Ledger, namespace_id: str, upstream: str, ids: Sequence[str]
 ) -> dict[str, Change]:
     """Return those of the changes that the ledger has."""
-    found, prefix = dict[str, Change](), format_workflow_prefix(upstream)
+    found = dict[str, Change]()
+    prefix = format_workflow_prefix(upstream)
     for start in range(0, len(ids), MAX_CHANGES):
         query = HistoryQuery(
             prefix=prefix, changes=tuple(ids[start : start + MAX_CHANGES]), limit=MAX_CHANGES

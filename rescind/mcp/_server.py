@@ -79,10 +79,13 @@ class ProxyServer:
     """
 
     def __init__(self, timeout: float) -> None:
-        self.timeout, self.roots, self.needs_handshake = timeout, Roots(), asyncio.Event()
+        self.timeout = timeout
+        self.roots = Roots()
+        self.needs_handshake = asyncio.Event()
         self.client_name = ""
         self._client_info: types.Implementation | None = None
-        self._is_initialized, self._offers_roots = asyncio.Event(), False
+        self._is_initialized = asyncio.Event()
+        self._offers_roots = False
         self._upstream: Upstream | None = None
         self._has_own_directories: bool | None = None
         self._session: ServerSession | None = None
@@ -275,7 +278,8 @@ class ProxyServer:
     async def _serve_request(self, context: ServerRequestContext[Any, Any], tools: ToolHandler) -> JsonObject:
         margin = min(2.0, self.timeout / 4)
         deadline = asyncio.get_running_loop().time() + self.timeout - margin
-        params, is_answered = _strip_connection_meta(context.params or {}), False
+        params = _strip_connection_meta(context.params or {})
+        is_answered = False
 
         async def send_progress(progress: float, total: float | None, message: str | None) -> None:
             if not is_answered:  # a write can outlast its request
@@ -309,7 +313,8 @@ class ProxyServer:
         self, context: ServerRequestContext[Any, Any], params: types.SubscriptionsListenRequestParams
     ) -> types.SubscriptionsListenResult:
         """Serve a stream of list changes and resource updates, for a client of revision 2026-07-28."""
-        uris, upstream = params.notifications.resource_subscriptions or [], self._upstream
+        uris = params.notifications.resource_subscriptions or []
+        upstream = self._upstream
         async with AsyncExitStack() as stack:
             if upstream and upstream.uses_handshake:
                 for uri in uris:

@@ -14,7 +14,8 @@ from rescind.mcp.declarations import UndoPreview
 from rescind.parsing import explain_validation_error, validate_new_input
 from rescind.plans._activity_calls import check_call_arguments
 
-_MAX_PROBLEMS, _MAX_PROBLEM_CHARS = 10, 500
+_MAX_PROBLEMS = 10
+_MAX_PROBLEM_CHARS = 500
 
 
 @dataclass(frozen=True)

@@ -31,7 +31,8 @@ class ToolNames:
 
     def list_definitions(self, upstream_id: str) -> list[JsonObject]:
         """Return the tools as the client sees them."""
-        prefix, plain = self._choose_prefix(upstream_id), re.compile("|".join(self._definitions))
+        prefix = self._choose_prefix(upstream_id)
+        plain = re.compile("|".join(self._definitions))
         return [
             tool | {"name": prefix + name, "description": plain.sub(rf"{prefix}\g<0>", tool["description"])}
             for name, tool in self._definitions.items()
@@ -59,7 +60,8 @@ class ToolNames:
         """Return False if the same client process has started a proxy of another server that lists them."""
         locks = ensure_private_directory() / "locks"
         locks.mkdir(mode=0o700, exist_ok=True)
-        holders, client = Roster(locks / "tool-names"), str(os.getppid())
+        holders = Roster(locks / "tool-names")
+        client = str(os.getppid())
         with (locks / "tool-names.lock").open("a") as turn:
             fcntl.flock(turn, fcntl.LOCK_EX)
             entries = (name.split(".") for name in holders.list_names())

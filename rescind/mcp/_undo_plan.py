@@ -79,7 +79,8 @@ def complete_plan(steps: Sequence[PlannedUndo], others: dict[str, list[Resource]
         force: Plan to overwrite later edits if they can be saved.
     """
     sagas = {step.saga for step in steps}
-    kept, attempted = list[PlannedUndo](), list[PlannedUndo]()
+    kept = list[PlannedUndo]()
+    attempted = list[PlannedUndo]()
     for step in steps:
         is_open = step.result.status in (*ATTEMPTED_STATUSES, UndoStatus.CONFLICT)
         if is_open and not step.skip_if_dependent(kept):

@@ -75,12 +75,19 @@ class UndoRun:
         local: Inspector | None = None,
         force: bool = False,
     ) -> None:
-        self._client, self._ledger, self._namespace_id = client, ledger, namespace_id
-        self._directory, self._local, self._force = directory, local, force
+        self._client = client
+        self._ledger = ledger
+        self._namespace_id = namespace_id
+        self._directory = directory
+        self._local = local
+        self._force = force
         self.steps: list[PlannedUndo] = []
         self.has_begun = self._is_stopping = False
-        self._ledger_dsn, self._request = ledger_dsn, UndoRequest(())
-        self._selection, self._stack, self._held = Selection(), AsyncExitStack(), AsyncExitStack()
+        self._ledger_dsn = ledger_dsn
+        self._request = UndoRequest(())
+        self._selection = Selection()
+        self._stack = AsyncExitStack()
+        self._held = AsyncExitStack()
         self._locks: dict[str, WriteLock] = {}
         self._report: ProgressHandler
 
@@ -94,7 +101,8 @@ class UndoRun:
             UndoRejected: The request is invalid, or an earlier write had not ended by `deadline`.
             UndoStopped: The plan or the block failed.
         """
-        self._report, self._request = report, request
+        self._report = report
+        self._request = request
         try:
             async with self._held, self._stack:
                 await self._lock_and_plan(deadline)
@@ -238,7 +246,8 @@ class UndoRun:
         )
 
     async def _undo(self, step: PlannedUndo, who: str, why: str) -> None:
-        prefix, workflow_id = format_workflow_prefix(step.upstream), f"mcp-undo/{uuid.uuid4()}"
+        prefix = format_workflow_prefix(step.upstream)
+        workflow_id = f"mcp-undo/{uuid.uuid4()}"
         params = UndoChangesInput(prefix=prefix, changes=(step.id,), who=who, why=why)
         with track_undo(self._locks[step.upstream], step.upstream, workflow_id):
             undo = self._client.execute_workflow(

@@ -79,7 +79,8 @@ class Upstream:
         on_notification: NotificationHandler | None = None,
         client_options: Mapping[str, Any] | None = None,
     ) -> None:
-        self.config, self._connect_timeout = config, connect_timeout
+        self.config = config
+        self._connect_timeout = connect_timeout
         self._mode = "legacy" if prefer_handshake else "auto"
         self._on_notification = on_notification
         self._client_options = dict(client_options or {})
@@ -148,7 +149,9 @@ class Upstream:
 
     async def list_tools(self) -> list[types.Tool]:
         """Return the tools of all pages."""
-        client, tools, cursor = await self.connect(), list[types.Tool](), None
+        client = await self.connect()
+        tools = list[types.Tool]()
+        cursor = None
         for _ in range(_MAX_TOOL_PAGES if client.server_capabilities.tools else 0):
             page = await client.list_tools(cursor=cursor)
             tools += page.tools
@@ -162,7 +165,8 @@ class Upstream:
         return types.CallToolResult.model_validate(result)
 
     async def _send(self, request: types.Request[Any, str], on_progress: ProgressFnT | None) -> JsonObject:
-        client, disconnected = await self.connect(), self._disconnected
+        client = await self.connect()
+        disconnected = self._disconnected
         try:
             result = await client.session.send_request(request, _RAW_RESULT, progress_callback=on_progress)
         except SessionNotFoundError:

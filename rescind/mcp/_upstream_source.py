@@ -101,7 +101,9 @@ class UpstreamSource:
     def __init__(
         self, upstream: Upstream, options: UpstreamOptions, declaration: Declaration | None, roots: Roots
     ) -> None:
-        self._upstream, self._options, self._declaration = upstream, options, declaration
+        self._upstream = upstream
+        self._options = options
+        self._declaration = declaration
         self._declared: DeclaredTools | None = None
         is_bundled = declaration is not None and options.declaration is None
         self.identity = identify_upstream(
@@ -131,7 +133,8 @@ class UpstreamSource:
         Raises:
             DeclarationError: `options.declaration` is invalid.
         """
-        listed, declaration = await upstream.list_tools(), None
+        listed = await upstream.list_tools()
+        declaration = None
         if options.declaration:
             declaration = load_declaration(options.declaration, listed)
         elif options.use_bundled:

@@ -22,7 +22,8 @@ from rescind_dev.client_process import is_running
 
 def register_session(folder: UpstreamFolder, session: str, name: str, process: str) -> ExitStack:
     """Record a session of the client `name`. It counts as open until the result is closed."""
-    project, registration = "", ExitStack()
+    project = ""
+    registration = ExitStack()
     with suppress(OSError):  # the directory was deleted
         project = str(Path.cwd())
     lock = folder.open_lock("clients.lock").path
@@ -79,7 +80,8 @@ def assign_clients(upstreams: Mapping[str, Mapping[str, SessionRecord]]) -> dict
         (record, session, name) for name, each in upstreams.items() for session, record in each.items()
     ]
     twins = {twin for record, session, _ in records if record.twins for twin in (session, *record.twins)}
-    assigned, programs = dict[str, str](), dict[tuple[str, str], dict[str, _Client]]()
+    assigned = dict[str, str]()
+    programs = dict[tuple[str, str], dict[str, _Client]]()
     for record, session, upstream in sorted(records, key=lambda item: item[0].opened):
         client_id = make_upstream_id(record.name or "client", session)
         if session in twins:  # the process has several windows, and nothing shows which one this is

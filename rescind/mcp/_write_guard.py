@@ -93,7 +93,8 @@ async def mark_write_sent(_: object = None) -> None:
     if write := current_write.get():
         if write.response.done():
             raise Refused(_ABANDONED)
-        write.is_sent, write.reply = True, None
+        write.is_sent = True
+        write.reply = None
 
 
 _is_first_compensation = ContextVar("rescind_mcp_first_compensation", default=False)
@@ -107,7 +108,8 @@ class WriteGuard(Interceptor):
 
     def __init__(self, lock: WriteLock, source: ToolSource, session: str) -> None:
         self.scheduler = Scheduler(lock, source)
-        self._session, self._sessions = session, Roster(lock.path.with_name("sessions"))
+        self._session = session
+        self._sessions = Roster(lock.path.with_name("sessions"))
         self._prefix = format_workflow_prefix(source.identity.upstream_id)
         self._roles = dict.fromkeys(_INSPECTING_ACTIVITIES, "inspect") | {
             name: role for tool in source.tools for role, name in get_activity_names(tool).items()

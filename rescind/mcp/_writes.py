@@ -62,15 +62,21 @@ class WriteRunner:
         command: str,
         record_roots: Callable[[str], None],
     ) -> None:
-        self._source, self._recorder, self._folder, self._guard = source, recorder, folder, guard
-        self._session, self._command, self._record_roots = session, command, record_roots
+        self._source = source
+        self._recorder = recorder
+        self._folder = folder
+        self._guard = guard
+        self._session = session
+        self._command = command
+        self._record_roots = record_roots
         self._by_call_key = OrderedDict[str, Write]()
         self._tasks: dict[Write, asyncio.Task[None]] = {}
         self._is_finishing = False
 
     async def call(self, call: ToolCall) -> JsonObject:
         """Return the response. A write that was not sent by the call's deadline never will be."""
-        write, loop = self._find_or_start(call), asyncio.get_running_loop()
+        write = self._find_or_start(call)
+        loop = asyncio.get_running_loop()
         write.waiting_calls += 1
         try:
             await _wait_for_response(write, call.deadline)
@@ -195,7 +201,8 @@ class WriteRunner:
             if error.status is not RPCStatusCode.NOT_FOUND:
                 raise
             return None
-        write.change, write.is_sent = change, True
+        write.change = change
+        write.is_sent = True
         response = await self._wait_for_outcome(connection, write, handle)
         if write.has_failed_cleanly:
             write.is_sent = write.has_failed_cleanly = False
@@ -235,7 +242,8 @@ class WriteRunner:
     def _describe_failure(
         self, connection: Connection, write: Write, error: WorkflowFailureError, workflow_id: str
     ) -> JsonObject | Exception:
-        reason, reply = self._source.redact(get_cause_message(error)), write.reply
+        reason = self._source.redact(get_cause_message(error))
+        reply = write.reply
         if isinstance(error.cause, ApplicationError) and error.cause.type in _NO_EFFECT_FAILURES:
             write.has_failed_cleanly = True
             is_upstream_error = isinstance(reply, Exception) or bool(reply and reply.get("isError"))
@@ -263,7 +271,8 @@ class WriteRunner:
 
 async def _wait_for_response(write: Write, deadline: float) -> None:
     """Wait for as long as the call runs. The time allowed for starting it also bounds the recording of its outcome."""
-    loop, is_reported = asyncio.get_running_loop(), False
+    loop = asyncio.get_running_loop()
+    is_reported = False
     allowed = max(deadline - loop.time(), _APPROVAL_POLL_SECONDS)
     while not (await asyncio.wait([write.response], timeout=deadline - loop.time()))[0]:
         deadline = min(write.active_until, loop.time()) + allowed

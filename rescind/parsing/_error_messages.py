@@ -35,7 +35,8 @@ _TYPE_ERROR_MESSAGES = {
     "model_attributes_type": "expected an object",
 }
 
-_MISSING_MESSAGE, _EMPTY_MESSAGE = "is missing", "is empty"
+_MISSING_MESSAGE = "is missing"
+_EMPTY_MESSAGE = "is empty"
 
 
 class ErrorExplanation(NamedTuple):
@@ -55,7 +56,8 @@ def explain_validation_error(
     model: type[BaseModel], error: ErrorDetails, nearest: Callable[[str, Iterable[str]], str] = _nearest
 ) -> ErrorExplanation:
     """Explain one Pydantic validation error. `nearest` suggests similar names for an unknown field."""
-    path, kind = error["loc"], error["type"]
+    path = error["loc"]
+    kind = error["type"]
     if kind == "extra_forbidden":
         suggestion = nearest(str(path[-1]), find_field_names(model, path[:-1])).rstrip(".")
         remedy = f"Remove it, or correct its name.{suggestion}" if suggestion else "Remove it"
@@ -72,7 +74,8 @@ def explain_validation_error(
 
 
 def _explain_invalid_value(error: ErrorDetails, example: str) -> ErrorExplanation:
-    kind, value = error["type"], error["input"]
+    kind = error["type"]
+    value = error["input"]
     remedy = f"Example: {example}" if example else ""
     typed: str | None = error.get("ctx", {}).get(TYPED_KEY)
     got = f", got {truncate_text(typed, _MAX_VALUE_CHARS) if typed else format_input_value(value)}"

@@ -25,7 +25,8 @@ def find_swallowing_comment(lines: Sequence[str], style: str | None) -> int | No
     for match in _QUOTE_OR_COMMENT.finditer(text):
         if not (match[0].startswith("--") and text.startswith("\n", match.end())):
             continue
-        index, offset = index + text.count("\n", offset, match.end()), match.end()
+        index = index + text.count("\n", offset, match.end())
+        offset = match.end()
         line, following = lines[index : index + 2]
         # In a block, further indentation keeps the line break.
         is_joined = style != ">" or _measure_indent(line) == _measure_indent(following) == margin

@@ -54,7 +54,8 @@ class _UnclosedMapOrList:
 
     def next_path(self) -> ValuePath:
         name = self.count if self.key is None else self.key
-        self.count, self.key = self.count + 1, None
+        self.count = self.count + 1
+        self.key = None
         return (*self.path, name)
 
 

@@ -37,7 +37,9 @@ _MONTHS = (
     "january", "february", "march", "april", "may", "june", "july", "august", "september", "october", "november",
     "december",
 )  # fmt: skip
-_YEAR, _MONTH, _DAY = r"(?P<year>[12][0-9]{3})", r"(?P<month>[a-z]{3,})", r"(?P<day>[0-9]{1,2})(st|nd|rd|th)?"
+_YEAR = r"(?P<year>[12][0-9]{3})"
+_MONTH = r"(?P<month>[a-z]{3,})"
+_DAY = r"(?P<day>[0-9]{1,2})(st|nd|rd|th)?"
 _GAP = r"[-/., ]+"
 _DATE_FORMS = (
     rf"{_YEAR}{_GAP}(?P<month>[0-9]{{1,2}}|[a-z]{{3,}}){_GAP}{_DAY}",
@@ -103,14 +105,16 @@ def respell_scalar(
     """
     if isinstance(value, bool) or not isinstance(value, str | float):
         return value
-    types, text = {str(schema.get("type")) for schema in schemas}, typed.strip()
+    types = {str(schema.get("type")) for schema in schemas}
+    text = typed.strip()
     if "boolean" in types and text.lower() in _BOOLEANS:
         return _BOOLEANS[text.lower()]
     is_number = abs(value) < 1e15 if isinstance(value, float) else _NUMBER.fullmatch(text)
     if is_number and "number" in types:
         return float(text)
     if is_number and "integer" in types:
-        number, is_decimal = Decimal(text), isinstance(value, float) or "." in text
+        number = Decimal(text)
+        is_decimal = isinstance(value, float) or "." in text
         looks_like_amount = ".00" in text and not has_small_maximum(schemas)
         takes_no_decimal = may_be_amount or looks_like_amount or is_strict(schemas)
         return value if number != int(number) or (is_decimal and takes_no_decimal) else int(number)

@@ -43,7 +43,8 @@ def reject_lone_surrogates(value: JsonValue) -> None:
     """Raise `Unreadable` if a string or key contains a lone surrogate, which external systems would reject."""
     for path, text in iter_strings(value, (), keys=True):
         if not text.isascii() and (surrogate := _SURROGATE.search(text)):
-            location, code = ".".join(map(str, path)) or "the text", ord(surrogate[0])
+            location = ".".join(map(str, path)) or "the text"
+            code = ord(surrogate[0])
             if _SURROGATE_ESCAPE_OFFSET + 0x80 <= code <= _SURROGATE_ESCAPE_OFFSET + 0xFF:
                 raise Unreadable(
                     f"{location} contains the invalid UTF-8 byte 0x{code - _SURROGATE_ESCAPE_OFFSET:x}. Encode it as "

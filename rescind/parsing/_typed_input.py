@@ -80,7 +80,8 @@ class TypedInput:
         `durations` names the fields that hold seconds.
         """
         for _ in range(_MAX_PASSES):
-            earlier, value = value, _copy_tree(value)
+            earlier = value
+            value = _copy_tree(value)
             suspects = find_suspect_arguments(model, value)
             for index, error in enumerate(add_model_errors(model, value, suspects)):
                 # No member of a union takes a suspect as it is, so the labels of the members can be skipped.
@@ -132,7 +133,8 @@ class TypedInput:
         return text if text and not text.startswith(("*", '"', "'")) else None
 
     def _respell_scalar(self, model: type[BaseModel], error: ErrorDetails, path: ValuePath) -> JsonValue:
-        value, location = error["input"], error["loc"]
+        value = error["input"]
+        location = error["loc"]
         schemas = find_schemas_at(model, location)
         if error["type"] == "int_type":  # the schema omits some fields, such as one given by its second alias
             schemas.append({"type": "integer"})
@@ -160,8 +162,11 @@ class TypedInput:
         *,
         durations: Collection[str],
     ) -> None:
-        key, value, location = path[-1], error["input"], error["loc"]
-        cause, schemas = error.get("ctx", {}).get("error"), find_schemas_at(model, location)
+        key = path[-1]
+        value = error["input"]
+        location = error["loc"]
+        cause = error.get("ctx", {}).get("error")
+        schemas = find_schemas_at(model, location)
         try:
             if isinstance(cause, AmountError):
                 if _has_currency(model, error, key) and (
@@ -265,7 +270,8 @@ def _isolate(
     """
     if depth == len(location):
         return value, location
-    name, outer = location[depth], location[:depth]
+    name = location[depth]
+    outer = location[:depth]
     if isinstance(value, list) and isinstance(name, int):
         item, location = _isolate(model, value[name], location, depth + 1)
         if any("prefixItems" in schema for schema in find_schemas_at(model, outer)):

@@ -117,7 +117,8 @@ def _find_false_separator(
 
 
 def _format_false_separator(match: re.Match[str], line: int) -> str:
-    space, previous = match[1], match[0][:-1].strip()[-1:]
+    space = match[1]
+    previous = match[0][:-1].strip()[-1:]
     position = f"follows {previous!r}" if previous else "is in the indentation"
     name = unicodedata.name(space).lower()
     article = "an" if name[0] in "aeiou" else "a"
@@ -229,7 +230,8 @@ class _JsonValueBuilder:
     def _reject_folded_comment(self, event: yaml.ScalarEvent) -> None:
         if not self._stack or self._stack[-1].key not in SQL_FIELDS:
             return
-        start, end = event.start_mark, event.end_mark
+        start = event.start_mark
+        end = event.end_mark
         if start is None or end is None or start.line == end.line or "--" not in event.value:
             return
         first, *middle, last = [*self._lines[start.line : end.line + 1], ""][: end.line + 1 - start.line]
@@ -291,7 +293,8 @@ class _JsonValueBuilder:
             raise Unreadable(f"line {line}: a no-break space follows ':'. Replace it with a regular space")
         if key in parent.lines:
             raise Unreadable(duplicate_key_message(key, parent.lines[key], line))
-        parent.key, parent.lines[key] = key, line
+        parent.key = key
+        parent.lines[key] = line
 
     def _define_anchor(self, anchor: str | None, value: JsonValue, start_size: int) -> None:
         if anchor:
@@ -305,7 +308,8 @@ class _JsonValueBuilder:
         if isinstance(parent.value, list):
             parent.value.append(value)
             return
-        key, parent.key = parent.key or "", None
+        key = parent.key or ""
+        parent.key = None
         if key == "<<":
             parent.merged += value if isinstance(value, list) else [value]
         else:

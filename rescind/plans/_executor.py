@@ -44,7 +44,9 @@ class PlanExecutor:
 
     def __init__(self, saga: Saga, plan: Plan, catalogue: Catalogue) -> None:
         get_saga_context(saga).reject_pivot_for("a plan")
-        self._saga, self._plan, self._catalogue = saga, plan, catalogue
+        self._saga = saga
+        self._plan = plan
+        self._catalogue = catalogue
         self._steps = {step.id: step for step in plan.steps}
         self._results: dict[str, JsonValue] = {}
         self._running: dict[asyncio.Task[None], str] = {}
@@ -62,7 +64,8 @@ class PlanExecutor:
     async def collect_failures(self) -> dict[str, StepFailed]:
         """Wait for the running steps and return the failures by step ID. Takeover and cancellation propagate."""
         await workflow.wait(self._running)
-        finished, self._running = self._running, {}
+        finished = self._running
+        self._running = {}
         failed: dict[str, StepFailed] = {}
         for task, step in finished.items():
             try:
@@ -73,7 +76,8 @@ class PlanExecutor:
 
     def get_progress(self, failed: Mapping[str, StepFailed]) -> PlanProgress:
         """Return the plan's progress. No step may be running."""
-        sensitive, secrets = self._find_sensitive_names(), self._find_secrets()
+        sensitive = self._find_sensitive_names()
+        secrets = self._find_secrets()
         results = truncate_results(
             [mask_fields(outcome.result, sensitive, secrets) for outcome in self.done.values()]
         )
@@ -121,7 +125,8 @@ class PlanExecutor:
     async def _run_step(self, step: Step) -> None:
         """Run a step, trying its fallbacks in order until one succeeds."""
         failed: StepFailed | None = None
-        tool, attempts = step.tool, 0
+        tool = step.tool
+        attempts = 0
         for _, tool, arguments in step.tries():
             attempts += 1
             try:

@@ -57,7 +57,8 @@ def analyze_graph(
     pre_approved: Collection[str] | None,
 ) -> GraphAnalysis:
     """Compute the stages and validate the steps against each other."""
-    indexes, steps = list(parsed.steps), list(parsed.steps.values())
+    indexes = list(parsed.steps)
+    steps = list(parsed.steps.values())
     alternatives = [_list_possible_calls(step, tools) for step in steps]
     validator = _GraphValidator([("steps", index) for index in indexes], steps, alternatives, dependencies)
     analysis = GraphAnalysis()
@@ -153,7 +154,8 @@ class _GraphValidator:
         for stage in schedule:
             same_stage = to_bitset(stage)
             for step in stage:
-                before, after = self.graph.ancestors[step], self.graph.descendants[step]
+                before = self.graph.ancestors[step]
+                after = self.graph.descendants[step]
                 unordered = writes.find_for_step(step) & same_stage & ~(before | after) & ((1 << step) - 1)
                 if unordered:
                     yield self._report_unordered_writes(step, from_bitset(unordered))
@@ -259,7 +261,8 @@ def build_graph(needs: Sequence[frozenset[int]]) -> DependencyGraph | list[list[
     order, remaining = _sort_topologically(needs)
     if remaining:
         return _find_cycles(needs, remaining)
-    before, after = [0] * len(needs), [0] * len(needs)
+    before = [0] * len(needs)
+    after = [0] * len(needs)
     for step in order:
         for need in needs[step]:
             before[step] |= before[need] | 1 << need
@@ -336,7 +339,8 @@ class _StageBuilder:
     """Tracks the steps that have no stage yet."""
 
     def __init__(self, graph: DependencyGraph, traits: Sequence[StepTraits]) -> None:
-        self.graph, self.traits = graph, traits
+        self.graph = graph
+        self.traits = traits
         self.remaining = list(graph.order)
         self._scheduled = 0
         first = to_bitset(step for step, trait in enumerate(traits) if trait.precedes_pivot)

@@ -53,7 +53,8 @@ class ParsedPlan:
 
 def parse_plan(data: JsonValue, typed: TypedInput) -> ParsedPlan:
     """Parse a plan. Input that exceeds the size or depth limit is rejected without further checks."""
-    parsed, suggest = ParsedPlan(problems=list(_check_plan_limits(data)), typed=typed), parsing.Nearest()
+    parsed = ParsedPlan(problems=list(_check_plan_limits(data)), typed=typed)
+    suggest = parsing.Nearest()
     if parsed.problems:
         return parsed
     if not isinstance(data, dict):

@@ -153,7 +153,8 @@ class _PreviewBuilder:
     ) -> None:
         self._stages = stages
         self._tools = {tool.name: tool for tool in tools}
-        self._pre_approved, self._grade_of = pre_approved, grade_of
+        self._pre_approved = pre_approved
+        self._grade_of = grade_of
         self._by_id = {step.id: step for step in steps}
         self._needs = {step.id: get_dependencies(step) for step in steps}
         planned = [name for stage in stages for name in stage]
@@ -246,7 +247,8 @@ def _format_fallback(alternative: object, sensitive: Collection[str]) -> str:
         return "skip the step"
     if isinstance(alternative, Retry):
         return f"retry with {_summarize_arguments(alternative.arguments, sensitive)}"
-    tool, arguments = getattr(alternative, "tool", "?"), getattr(alternative, "arguments", {})
+    tool = getattr(alternative, "tool", "?")
+    arguments = getattr(alternative, "arguments", {})
     return f"use {tool} with {_summarize_arguments(arguments, sensitive)}"
 
 

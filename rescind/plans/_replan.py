@@ -114,7 +114,9 @@ class Replanner:
     """Replans after a failed step, as often as the workflow input allows."""
 
     def __init__(self, saga: Saga, params: _payloads.ExecutePlanInput, executor: PlanExecutor) -> None:
-        self._saga, self._options, self._executor = saga, params.continuing, executor
+        self._saga = saga
+        self._options = params.continuing
+        self._executor = executor
         self._pre_approved = set(params.pre_approved)
         self._replan_count = 0
         self._first_failure: StepFailed | None = None

@@ -85,7 +85,8 @@ class NoSuchField(Exception):
 
     def __init__(self, name: str, known: Iterable[str]) -> None:
         super().__init__(name)
-        self.name, self.known = name, sorted(known)
+        self.name = name
+        self.known = sorted(known)
 
 
 def to_schema_union(schema: Schema) -> SchemaUnion:
@@ -164,16 +165,19 @@ def _get_field_names(parent: SchemaUnion) -> set[str]:
 def _is_schema_assignable(
     source: Schema, target: Schema, source_defs: Schema, target_defs: Schema, depth: int
 ) -> bool:
-    values, allowed = _get_enum_values(source), _get_enum_values(target)
+    values = _get_enum_values(source)
+    allowed = _get_enum_values(target)
     if values is not None and allowed is not None:
         return all(value in allowed for value in values)
-    source_types, target_types = _get_json_types(source), _get_json_types(target)
+    source_types = _get_json_types(source)
+    target_types = _get_json_types(target)
     if target_types and not all(
         kind in target_types or (kind == "integer" and "number" in target_types) for kind in source_types
     ):
         return False
     if source.get("type") == target.get("type") == "array":
-        source_items, target_items = source.get("items", _ANY_SCHEMA), target.get("items", _ANY_SCHEMA)
+        source_items = source.get("items", _ANY_SCHEMA)
+        target_items = target.get("items", _ANY_SCHEMA)
         return is_assignable(
             _expand_schema(source_items, source_defs), _expand_schema(target_items, target_defs), depth - 1
         )
@@ -189,7 +193,8 @@ def _is_object_assignable(
     fields: Schema = source.get("properties", {})
     if any(name not in fields for name in target.get("required", [])):
         return False
-    target_type, values = SchemaUnion((target,), target_defs), _get_map_value_schemas(source)
+    target_type = SchemaUnion((target,), target_defs)
+    values = _get_map_value_schemas(source)
     if values and not is_assignable(
         SchemaUnion(get_leaf_schemas(values, source_defs), source_defs),
         SchemaUnion(get_leaf_schemas(_get_map_value_schemas(target), target_defs), target_defs),

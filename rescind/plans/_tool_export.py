@@ -77,9 +77,11 @@ def called_arguments(entry: CatalogueEntry, arguments: dict[str, JsonValue]) -> 
 
 def _to_openai_function(entry: CatalogueEntry) -> dict[str, Any]:
     try:
-        parameters, strict = to_strict_schema(entry.request), True
+        parameters = to_strict_schema(entry.request)
+        strict = True
     except UnsupportedSchemaError:
-        parameters, strict = _to_plain_schema(entry.request), False
+        parameters = _to_plain_schema(entry.request)
+        strict = False
     return {
         "name": function_name(entry.name),
         "description": _format_tool_description(entry),

@@ -47,7 +47,9 @@ class _AtomicTransaction:
     """A block in which Django itself rejects `commit()` and `rollback()`, and turns `atomic` into a savepoint."""
 
     def __init__(self, db: Any) -> None:
-        self.db, self._block, self._guards = db, ExitStack(), ExitStack()
+        self.db = db
+        self._block = ExitStack()
+        self._guards = ExitStack()
         self._is_committing = self._has_committed = False
         self._is_in_test_case = bool(db.in_atomic_block)
 
@@ -81,7 +83,8 @@ class _AtomicTransaction:
         self, execute: Callable[..., Any], sql: object, parameters: object, many: object, context: Any
     ) -> Any:
         """Stop a write that a router or `using` sends elsewhere, because each retry would repeat it."""
-        other, run = context["connection"], partial(execute, sql, parameters, many, context)
+        other = context["connection"]
+        run = partial(execute, sql, parameters, many, context)
         refusal = Refused(
             f"the function tried to write to the database {other.alias!r}, but its transaction is in "
             f"{self.db.alias!r}. Nothing was changed. Make that write in a step on connections[{other.alias!r}]"

@@ -88,7 +88,8 @@ class Function:
         """Serialize a result. Raise `Refused` if a retry or the workflow could not read it."""
         try:
             if isinstance(value, Restoration):
-                metadata, data = {"encoding": _RESTORATION_ENCODING}, value.model_dump_json().encode()
+                metadata = {"encoding": _RESTORATION_ENCODING}
+                data = value.model_dump_json().encode()
                 return Payload(metadata=metadata, data=data).SerializeToString()
             encoded = activity.payload_converter().to_payloads([value])[0].SerializeToString()
             self.decode(encoded)
@@ -206,8 +207,11 @@ class Change:
     """One attempt to run a function at most once. A compensation runs only under the marker of its step."""
 
     def __init__(self, table: MarkerTable, function: Function, args: Sequence[Any], *, is_undo: bool) -> None:
-        self._table, self._function, self._args = table, function, args
-        self._origin, own_key = remembered(Origin), function.build_key()
+        self._table = table
+        self._function = function
+        self._args = args
+        self._origin = remembered(Origin)
+        own_key = function.build_key()
         if is_undo and self._origin is None:
             if undo_reason().kind != "unknown":
                 raise Refused(_LOST)
@@ -236,7 +240,8 @@ class Change:
         raise AssertionError("the last transaction returns or raises")
 
     async def _run_transaction(self) -> bytes:
-        self._unconfirmed, self._has_sent_commit = None, False
+        self._unconfirmed = None
+        self._has_sent_commit = False
         async with self._table.claim(self._key) as marker:
             await (self._admit_undo(marker) if self._final_state == "undone" else self._admit_step(marker))
             if marker.state == self._final_state:
@@ -277,7 +282,8 @@ class Change:
             await marker.set_state("open")
 
     async def _call_function(self, marker: _Marker) -> bytes:
-        transaction, self._unconfirmed = marker.transaction, marker
+        transaction = marker.transaction
+        self._unconfirmed = marker
         has_returned = False
         try:
             value = self._function.call(transaction.db, *self._args)
@@ -308,7 +314,8 @@ class Change:
 
     async def _read_outcome(self, error: Exception) -> bytes | None:
         """Read the marker after a transaction that may have committed, and return its result if it did."""
-        earlier, doubt = self._unconfirmed, None
+        earlier = self._unconfirmed
+        doubt = None
         if earlier is None:
             return None
         with suppress(Exception):  # the outcome then stays unknown

@@ -37,7 +37,10 @@ class _SessionTransaction:
     was_closed = False  # a closed session reconnects, which `_on_begin` notices
 
     def __init__(self, db: Session | AsyncSession, stack: AsyncExitStack) -> None:
-        self.db, self.was_ended, self._stack, self._is_committing = db, False, stack, False
+        self.db = db
+        self.was_ended = False
+        self._stack = stack
+        self._is_committing = False
 
     def begin(self, session: Session) -> None:
         """Take the session's connection, and watch everything that could end its transaction."""

@@ -49,7 +49,8 @@ from pg_control_system(), pg_database where datname = current_database()
 """
 """Stored and compared. PostgreSQL checks the privilege for a function even in a branch that it does not take."""
 
-UNKNOWN_CLUSTER, SERVER_START = "PostgreSQL unknown", ", started at "
+UNKNOWN_CLUSTER = "PostgreSQL unknown"
+SERVER_START = ", started at "
 
 NAME_SERVER = f"""
 select concat('{UNKNOWN_CLUSTER}, database ', oid, ', table ', cast(cast('{{table}}' as regclass) as oid),

@@ -115,7 +115,8 @@ class _PsycopgTransaction:
     """A transaction block, in which psycopg itself rejects `commit()` and `rollback()`, also in autocommit mode."""
 
     def __init__(self, db: Any) -> None:
-        self.db, self._exit = db, AsyncExitStack()
+        self.db = db
+        self._exit = AsyncExitStack()
 
     async def begin(self, stack: AsyncExitStack) -> Transaction:
         self._block = await enter(await enter(stack, self._exit), self.db.transaction(force_rollback=True))
@@ -173,7 +174,9 @@ async def _begin(stack: AsyncExitStack, source: Any, *, is_async: bool) -> Trans
             source = source.connection()
         elif is_async_manager or hasattr(source, "__enter__"):
             require_kind(source, is_async_client=is_async_manager, is_async=is_async)
-            manager, source, is_managed = source, await enter(stack, source), True
+            manager = source
+            source = await enter(stack, source)
+            is_managed = True
             if source is manager:  # another driver's connection, which may fail if it is closed twice
                 break
         elif callable(source):

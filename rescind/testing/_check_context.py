@@ -49,7 +49,9 @@ class ToolCheckContext:
     def __init__(
         self, tool: AnyTool, runtime: CrashingRuntime, world: _world.World, request: Callable[[], Request]
     ) -> None:
-        self.tool, self.runtime, self.world = tool, runtime, world
+        self.tool = tool
+        self.runtime = runtime
+        self.world = world
         self._make_request = request
         self.grade = CertifiedGrade.UNVERIFIED
         self.residue: str | None = None

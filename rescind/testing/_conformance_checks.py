@@ -35,7 +35,8 @@ _NEVER_REPEATED_MESSAGE = "the tool is never called twice"
 
 async def check_idempotent_call(trial: ToolCheckContext) -> str:
     """Crash before the effect is recorded, then retry."""
-    step, before = trial.new_step(), await trial.snapshot()
+    step = trial.new_step()
+    before = await trial.snapshot()
     await trial.apply_and_crash(step)
     after_first = await trial.snapshot()
     if after_first == before:
@@ -79,7 +80,8 @@ async def check_crash_before_call(trial: ToolCheckContext) -> str:
     """Crash after recording the attempt, and after storing the before-image; then retry or settle."""
     for point in (CrashPoint.AFTER_BEGIN, CrashPoint.AFTER_BEFORE_IMAGE):
         for settled in (False, True):
-            before, step = await trial.snapshot(), trial.new_step()
+            before = await trial.snapshot()
+            step = trial.new_step()
             if not await step.run_with_crash(point, step.run_attempt):
                 await trial.try_undo_step(step)
                 break  # the tool stores no before-image
@@ -126,7 +128,8 @@ async def _require_no_effect(state: RecordState, trial: ToolCheckContext, step: 
 
 async def check_crash_after_call(trial: ToolCheckContext) -> str:
     """Crash before the effect is recorded, then settle and undo."""
-    step, before = trial.new_step(), await trial.snapshot()
+    step = trial.new_step()
+    before = await trial.snapshot()
     await trial.apply_and_crash(step)
     if (after := await trial.snapshot()) == before:
         raise CheckFailed("the snapshot shows no effect of the call")
@@ -173,7 +176,8 @@ async def check_read_only(trial: ToolCheckContext) -> str:
 async def check_undo_restores_state(trial: ToolCheckContext) -> str:
     """Apply and undo a step, then verify the reported grade."""
     trial.skip_if_no_undo()
-    step, before = trial.new_step(), await trial.snapshot()
+    step = trial.new_step()
+    before = await trial.snapshot()
     outcome = await trial.apply_step(step)
     if await trial.snapshot() == before:
         raise CheckFailed(
@@ -193,7 +197,8 @@ async def check_undo_restores_state(trial: ToolCheckContext) -> str:
 async def check_idempotent_undo(trial: ToolCheckContext) -> str:
     """Crash before the undo is recorded, then undo again."""
     trial.skip_if_no_undo()
-    step, before = trial.new_step(), await trial.snapshot()
+    step = trial.new_step()
+    before = await trial.snapshot()
     await trial.apply_step(step)
     await step.run_with_crash(CrashPoint.AFTER_UNDO, step.undo)
     await _wait_until_undo_settles(trial, step, before)
@@ -222,7 +227,8 @@ async def _wait_until_undo_settles(trial: ToolCheckContext, step: StepHarness, b
 async def check_nothing_to_undo(trial: ToolCheckContext) -> str:
     """Undo a call that was never made, and one whose effect was removed externally."""
     trial.skip_if_no_undo()
-    step, before = trial.new_step(), await trial.snapshot()
+    step = trial.new_step()
+    before = await trial.snapshot()
     await step.settle()  # as a saga does; an undo without any record means that the ledger lost the step
     restoration = await trial.undo_step(step)
     if restoration.grade is not Grade.NOTHING:
@@ -331,7 +337,8 @@ async def check_preexisting_state_kept(trial: ToolCheckContext) -> str:
     await step.probe_lookup()
     before = await trial.snapshot()
     outcome = await step.run_and_settle()
-    between, advice = await trial.snapshot(), explain_lost_work(trial.tool, is_from_saga=False)
+    between = await trial.snapshot()
+    advice = explain_lost_work(trial.tool, is_from_saga=False)
     _verify_changed_flag(outcome, advice, changed=between != before)
     restoration = await trial.undo_step(step)
     message = "the pre-existing state did not survive the undo"

@@ -46,7 +46,8 @@ def add_plugin_everywhere(ledger: str) -> Generator[None]:
 
     `WorkflowEnvironment` also uses `Client.connect`. A client built from another's `config()` shares its plugin.
     """
-    connect, init_replayer = cast("Any", Client.connect).__func__, Replayer.__init__
+    connect = cast("Any", Client.connect).__func__
+    init_replayer = Replayer.__init__
 
     def add_plugin(plugins: Sequence[Any]) -> Sequence[Any]:
         has_own = any(isinstance(plugin, _plugin.RescindPlugin) for plugin in plugins)

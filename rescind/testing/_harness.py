@@ -152,7 +152,8 @@ class CrashingStore(StepStore):
 
     def _crash_if_requested(self, point: CrashPoint) -> None:
         if self.kill_at is point:
-            self.kill_at, self.killed_at = None, point
+            self.kill_at = None
+            self.killed_at = point
             self._require_alive()
 
     def _require_alive(self) -> None:
@@ -161,7 +162,8 @@ class CrashingStore(StepStore):
             raise SimulatedCrash(self.killed_at.name)
 
     async def _pause_if_requested(self) -> None:
-        pause, self.pause = self.pause, None
+        pause = self.pause
+        self.pause = None
         if pause is not None:
             pause.reached.set()
             await pause.resume.wait()
@@ -238,11 +240,13 @@ class StepHarness:
     """
 
     def __init__(self, tool: AnyTool, runtime: CrashingRuntime, request: Request, *, scope: str = "") -> None:
-        self.tool, self.runtime = tool, runtime
+        self.tool = tool
+        self.runtime = runtime
         self.called_at: float | None = None
         self.compensated_at: float | None = None
         self.call_timeout: timedelta | None = None
-        self._request, self._scope = request, scope
+        self._request = request
+        self._scope = scope
         self._is_effect_unrecorded = self._has_undo_crashed = False
         self._skipped_time = timedelta(0)
         self._lost_request: Exception | None = None
@@ -285,7 +289,8 @@ class StepHarness:
         self._lost_response = ConnectionError("the response was lost")
         with suppress(ApplicationError):
             await self.run_attempt()
-        self._lost_response, self._is_effect_unrecorded = None, True
+        self._lost_response = None
+        self._is_effect_unrecorded = True
 
     async def commit(self) -> None:
         """Commit the saga, whose step is applied."""
@@ -416,7 +421,8 @@ class StepHarness:
 
     async def expire_in_flight(self) -> None:
         """Expire the step's in-flight deadlines. Of `max_provider_delay`, wait only as much as the lookup needs."""
-        is_awaited, self._is_effect_unrecorded = self._is_effect_unrecorded, False
+        is_awaited = self._is_effect_unrecorded
+        self._is_effect_unrecorded = False
         if is_awaited and self.tool.lookup and self.tool.provider_delay and self.called_at:
             with suppress(ApplicationError):
                 await self.poll_lookup(
@@ -449,7 +455,8 @@ class StepHarness:
         self, attempt: Callable[[int], Coroutine[Any, Any, T]], retries: Retries
     ) -> T:
         """Retry as Temporal would, but without waiting for in-flight deadlines."""
-        wait, is_verifying = retries.first_wait, False
+        wait = retries.first_wait
+        is_verifying = False
         self._watch_next_lookup()
         for number in count(1):
             try:

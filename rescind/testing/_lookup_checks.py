@@ -36,7 +36,8 @@ async def check_lookup(trial: ToolCheckContext) -> str:
     """Run the lookup before the call, after the call and after the undo, and measure how long it lags."""
     if trial.tool.lookup is None:
         raise CheckNotApplicable("The tool has no lookup, so a call whose response is lost is in doubt.")
-    step, lags = trial.new_step(), list[str]()
+    step = trial.new_step()
+    lags = list[str]()
     if isinstance(await step.look_up(), Applied):
         raise CheckFailed("the lookup finds a call that was never made")
     started = time.monotonic()
@@ -74,7 +75,8 @@ async def _check_pending_effect(
 ) -> None:
     """Assert that the lookup reports a pending effect as finished only if the call does, and that it can be undone."""
     await trial.reset()
-    step, before = trial.new_step(), await trial.snapshot()
+    step = trial.new_step()
+    before = await trial.snapshot()
     step.call_timeout = min(trial.tool.timeout, timedelta(seconds=_PENDING_CALL_SECONDS + call_seconds))
     async with _world.enter_block(world.keep_pending()):
         with suppress(ApplicationError):
@@ -106,7 +108,8 @@ async def _check_pending_effect(
 
 async def _wait_until_found(step: StepHarness, lags: list[str]) -> LookupResult:
     """Return the lookup's first result other than `Absent`. Add to `lags` if it came later than declared."""
-    called_at, declared = step.called_at or time.monotonic(), step.tool.provider_delay.total_seconds()
+    called_at = step.called_at or time.monotonic()
+    declared = step.tool.provider_delay.total_seconds()
     if watch := step.runtime.lookup_watch:
         watch.is_polling = True  # a snapshot would give the provider time to catch up
     result, stale_at = await step.poll_lookup(stale=Absent, until=called_at + declared + _GRACE_SECONDS)
@@ -172,7 +175,8 @@ async def check_lookup_only_reads(trial: ToolCheckContext) -> str:
     _require_no_lookup_changes(trial)
     if not isinstance(trial.world, _world.SupportsInterruption):
         return "No lookup changed anything. A partial call needs `World.interrupt`."
-    step, before = trial.new_step(), await trial.snapshot()
+    step = trial.new_step()
+    before = await trial.snapshot()
     await trial.world.interrupt()
     with suppress(ApplicationError):
         await step.run_attempt()

@@ -71,7 +71,8 @@ async def check_lost_request(trial: ToolCheckContext) -> str:
 @asynccontextmanager
 async def _commit_step(trial: ToolCheckContext) -> AsyncGenerator[_CommittedStep]:
     """Commit a step, and try to undo it after the block."""
-    step, before = trial.new_step(), await trial.snapshot()
+    step = trial.new_step()
+    before = await trial.snapshot()
     await _apply_or_skip(trial, step)
     await step.commit()
     await step.expire_in_flight()

@@ -42,7 +42,8 @@ class _ServerTracker:
     """Knows the local servers on which this process has run workers. It is also a pytest plugin."""
 
     def __init__(self, dsn: str) -> None:
-        self._dsn, self._lock = dsn, threading.Lock()
+        self._dsn = dsn
+        self._lock = threading.Lock()
         self._namespaces: set[tuple[int, str]] = set()  # a server's port, and a namespace ID
 
     async def add_server(self, client: Client, namespace_id: str) -> None:

@@ -74,7 +74,9 @@ def with_currency(given: Any) -> Any:
 def _to_minor_units(
     subject: str, match: re.Match[str], stated: object, *, at_stripe: bool
 ) -> tuple[int, str]:
-    whole, fraction, currency = match[1], match[2] or "", match[3].lower()
+    whole = match[1]
+    fraction = match[2] or ""
+    currency = match[3].lower()
     digits = decimals(currency, at_stripe=at_stripe)
     if fraction and len(fraction) != digits:
         raise ValueError(

@@ -117,7 +117,8 @@ _OUTAGE_TYPE = re.compile(r"Internal|Service(Unavailable|Failure)|ServerError|Ba
 
 _DECODING_ERROR = re.compile(r"Decod(e|ing)Error$|^(ContentType|Parse|Expat|XMLSyntax)Error$")
 
-_MAX_ADVISED_TYPES, _MAX_TYPE_CHARS = 3, 100
+_MAX_ADVISED_TYPES = 3
+_MAX_TYPE_CHARS = 100
 
 _LISTING_MARK = "!"
 """Precedes a recorded type that needs a listing. Workers of 0.7.0 could not read a third item."""
@@ -467,7 +468,8 @@ def format_rejected_undo_advice(tool: AnyTool, error: BaseException) -> str:
     kind = get_step_kind(tool)
     if not (kind.is_caught_by_catch_all(error) and is_inconclusive(error, has_lookup=True)):
         return ""
-    names, remedy = ", ".join(sorted(kind.catch_alls)), kind.format_replacement(tool, kind.catch_alls)
+    names = ", ".join(sorted(kind.catch_alls))
+    remedy = kind.format_replacement(tool, kind.catch_alls)
     return f"{ADVICE_PREFIX}remove {names} from the listed errors, and {remedy}"
 
 
@@ -475,7 +477,8 @@ def format_stall_advice(error: str, *, is_remote: bool = False) -> str:
     """Return the sentence that shows how to end the retries of a call, given its error as `Type: message`."""
     name = error.partition(": ")[0]
     # A built-in type such as `TypeError` can also come from the code after a write.
-    failure, is_general = ApplicationError(error, type=name), find_catch_alls(name) or hasattr(builtins, name)
+    failure = ApplicationError(error, type=name)
+    is_general = find_catch_alls(name) or hasattr(builtins, name)
     is_outage = not _can_be_advised(failure) or (is_general and _find_server_statuses(failure))
     if is_outage or _OUTAGE_TYPE.search(name) or name in _INTERNAL_TYPES or not name.isidentifier():
         return ""

@@ -96,7 +96,8 @@ def is_name(identifier: JsonValue, arguments: JsonValue) -> bool:
     For the user `ada`, both `on-call/ada` and `arn:aws:iam::123456789012:user/ada` are names. For the order `o-17`,
     neither `ticket-17` nor `o-17-8f3a` is one.
     """
-    words, given = _split_words(identifier), {*_split_words(arguments)}
+    words = _split_words(identifier)
+    given = {*_split_words(arguments)}
     texts = [
         _split_words(value) for _, value in _iter_scalars(arguments) if re.search(r"[^\W\d_]", str(value))
     ]

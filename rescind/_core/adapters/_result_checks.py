@@ -111,7 +111,9 @@ class StateCheck:
     """
 
     def __init__(self, read: AnyFunction, signature: AdaptedSignature, *, confirms_success: bool) -> None:
-        self._function, self._signature, self._confirms_success = read, signature, confirms_success
+        self._function = read
+        self._signature = signature
+        self._confirms_success = confirms_success
 
     async def remember(self, call: Call[Any]) -> str | None:
         """Record the state before the call, and return the first that an attempt in doubt has recorded."""
@@ -146,14 +148,16 @@ class StateCheck:
 
     async def check_before_undo(self, receipt: Receipt[Any, Any]) -> Restoration | None:
         """Return the step's restoration if the compensation must not run, or raise if an operator must decide."""
-        before, after = receipt.result.state_before, receipt.result.state
+        before = receipt.result.state_before
+        after = receipt.result.state
         if (before, after) == (None, None) or get_explicit_undo():  # the workflow's own call runs as written
             return None
         if after is None:
             raise Refused(
                 f"the state could not be read after the call, so the compensation was not called. {_RESOLVE_ADVICE}"
             )
-        now, is_retry = await self._read(receipt.call), activity.info().attempt > 1
+        now = await self._read(receipt.call)
+        is_retry = activity.info().attempt > 1
         if now == before and (now == after or is_retry):
             verb = "called" if now == after else "retried"
             return Restoration.unverified(
@@ -170,7 +174,8 @@ class StateCheck:
 
     async def grade_undo(self, receipt: Receipt[Any, Any], returned: Restoration) -> Restoration:
         """Return the restoration of a compensation that has returned, or raise `Refused` if it changed nothing."""
-        before, now = receipt.result.state_before, await self._try_read(receipt.call)
+        before = receipt.result.state_before
+        now = await self._try_read(receipt.call)
         if before is None or now is None:
             return returned
         if now == before:
@@ -194,7 +199,8 @@ class StateCheck:
         return None
 
     async def _read(self, call: Call[Any]) -> str:
-        function, args = self._function, self._signature.to_positional(get_set_fields(call.request))
+        function = self._function
+        args = self._signature.to_positional(get_set_fields(call.request))
         omitted = list(self._signature.parameters.values())[len(args) :]
         args += [item.default for item in omitted if not item.is_variadic]
         args = args[: count_accepted_arguments(function)[-1]]

@@ -121,7 +121,8 @@ class _DecodableAs:
     """
 
     def __init__(self, hint: Any, declared: Any = Any) -> None:
-        self.hint, self.declared = hint, declared
+        self.hint = hint
+        self.declared = declared
         self.adapter: TypeAdapter[Any] | None = None
         # Only the application's converter may know the type.
         with suppress(Exception), warnings.catch_warnings(action="ignore"):
@@ -197,7 +198,8 @@ class AdaptedSignature:
     """
 
     def __init__(self, function: AnyFunction, activity_name: str, *, has_state: bool = False) -> None:
-        self._activity_name, self._has_state = activity_name, has_state
+        self._activity_name = activity_name
+        self._has_state = has_state
         target = _get_call_target(function)
         hints = typing.get_type_hints(getattr(target, "func", target))
         self._annotations = typing.get_type_hints(getattr(target, "func", target), include_extras=True)
@@ -220,7 +222,8 @@ class AdaptedSignature:
     @functools.cached_property
     def request_type(self) -> Any:
         """The model with one field for each parameter."""
-        defaults, name = self.encode_defaults(PayloadConverter.default), self._activity_name
+        defaults = self.encode_defaults(PayloadConverter.default)
+        name = self._activity_name
         fields: dict[str, Any] = {
             item.field: (
                 self._annotate(item.name, list[Any] if item.is_variadic else item.kind),
@@ -235,7 +238,8 @@ class AdaptedSignature:
     def result_type(self) -> Any:
         """The model whose field `value` is the return value."""
         value: Any = (self._annotate("return", self.returns), None)
-        name, base = self._activity_name, _ResultWithState if self._has_state else _Result
+        name = self._activity_name
+        base = _ResultWithState if self._has_state else _Result
         return create_model(f"{name}_result", __base__=base, __doc__=f"The result of {name}.", value=value)
 
     def _annotate(self, name: str, kind: Any) -> Any:

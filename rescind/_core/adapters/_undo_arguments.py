@@ -213,7 +213,8 @@ def _are_compatible(first: Any, second: Any) -> bool:
 
 def _find_result_problem(kind: Any, returns: Any, *, has_failed_if: bool, undo_if_unsure: bool) -> str | None:
     """Describe why a parameter cannot receive the result. `failed_if` may rule out a part of a union."""
-    fits, name = [can_hold(kind, member) for member in _list_members(returns)], inspect.formatannotation
+    fits = [can_hold(kind, member) for member in _list_members(returns)]
+    name = inspect.formatannotation
     if returns is NoneType:
         return "the activity returns None"
     if not (any(fits) if has_failed_if else all(fits)):
@@ -231,7 +232,8 @@ def can_hold(kind: Any, value_type: Any) -> bool:
 
 def _list_members(hint: Any) -> list[Any]:
     """Return the alternatives of a type, without its aliases, `NewType` and `Literal`."""
-    origin, args = typing.get_origin(hint), typing.get_args(hint)
+    origin = typing.get_origin(hint)
+    args = typing.get_args(hint)
     if origin in (typing.Union, UnionType):
         return [member for arg in args for member in _list_members(arg)]
     if origin is typing.Literal:

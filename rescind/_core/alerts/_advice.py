@@ -70,7 +70,8 @@ def _advise_forward(
         )
         return lead, options
     by_verb = {option.verb: option for option in options}
-    hold, confirm = list_forward_hold(saga, step.step, step), by_verb["confirm"]
+    hold = list_forward_hold(saga, step.step, step)
+    confirm = by_verb["confirm"]
     if "resume" not in by_verb:
         usual = [*hold, confirm]
     else:
@@ -88,7 +89,8 @@ def _advise_undo(saga: str, step: UnresolvedStep) -> tuple[str, list[Option]]:
     def offer(verb: Action, text: str, *options: str) -> Option:
         return Option(verb, text, format_command("rescind", verb, saga, step.step, options=options))
 
-    note, result = ("--note", "WHAT WAS DONE"), list_result_options(step.result_fields)
+    note = ("--note", "WHAT WAS DONE")
+    result = list_result_options(step.result_fields)
     if step.hold or step.waits_for_pivot:
         return f"{format_next_action(step)}.", []
     if step.is_unrepeated:

@@ -126,7 +126,9 @@ class AlertDispatcher:
     def __init__(self, params: ReconcileInput, send: _AlertSender, progress: ReconciliationProgress) -> None:
         self.delivery_errors: dict[str, str] = {}
         self.was_interrupted = False
-        self._params, self._send, self._progress = params, send, progress
+        self._params = params
+        self._send = send
+        self._progress = progress
         self._deliveries: list[asyncio.Task[None]] = []
         self._busy_channels: set[str] = set()
         self._all_clears = 0

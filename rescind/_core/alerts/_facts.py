@@ -34,7 +34,8 @@ async def add_current_facts(runtime: WorkerRuntime, alert: Alert) -> Alert:
 
 
 async def _read_saga(runtime: WorkerRuntime, saga: str, fields: dict[str, Any]) -> None:
-    ledger, client = runtime.ledger, get_client()
+    ledger = runtime.ledger
+    client = get_client()
     if view := await ledger.show(runtime.ledger_saga_id(saga)):
         report = build_report_from_ledger(view)
         fields.update(status=report.status, grades=report.grades)

@@ -24,9 +24,11 @@ def shorten_alert_text(text: str, limit: int) -> str:
     if len(text) <= limit:
         return text
     lines = _LINE_BREAK.split(text)
-    excerpt, items = _Excerpt(lines, max(limit - len(_CUT), 1)), _find_items(lines)
+    excerpt = _Excerpt(lines, max(limit - len(_CUT), 1))
+    items = _find_items(lines)
     advice = [[index for index in item if not lines[index].startswith(_DETAILS)] for item in items]
-    first, header = advice[0] if advice else [], range(lines.index(""))
+    first = advice[0] if advice else []
+    header = range(lines.index(""))
     if not excerpt.keep(*first):
         for index in first:  # advice to programmers is given up before any description, which may warn too
             lines[index] = re.sub(r"(?<=\.) To prevent this .*", "", lines[index])
@@ -49,7 +51,9 @@ class _Excerpt:
     """The headline and the further lines that were chosen, in their original order."""
 
     def __init__(self, lines: list[str], room: int) -> None:
-        self._lines, self._room, self._kept = lines, room, {0}
+        self._lines = lines
+        self._room = room
+        self._kept = {0}
 
     def join(self, *further: int) -> str:
         return "\n".join(self._lines[index] for index in sorted({*self._kept, *further}))
@@ -62,7 +66,8 @@ class _Excerpt:
 
     def keep_in_part(self, advice: list[int]) -> None:
         """Stop at the first line that does not fit, because a later command may be unsafe without it, unlike `show`."""
-        width, has_gap = min(self._room, max(self._room // 4, _MIN_DESCRIPTION_CHARS)), False
+        width = min(self._room, max(self._room // 4, _MIN_DESCRIPTION_CHARS))
+        has_gap = False
         for index in (0, *advice):
             line = self._lines[index] = _shorten_line(self._lines[index], width)
             if not has_gap or "\n      rescind show " in line:

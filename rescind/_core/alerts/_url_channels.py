@@ -91,7 +91,8 @@ class _UrlChannel:
     """Runs a blocking client on its own threads, so that a server that hangs holds up nothing but its own alerts."""
 
     def __init__(self, name: str, deliver: _Client) -> None:
-        self.name, self._deliver = name, deliver
+        self.name = name
+        self._deliver = deliver
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix=f"rescind-alerts-{name}")
         self.completions: set[asyncio.Task[None]] = set()
 
@@ -120,9 +121,11 @@ class _UrlChannel:
             async with asyncio.timeout(TIMINGS.alert_delivery_seconds):
                 await asyncio.get_running_loop().run_in_executor(self._threads, self._deliver, alert)
         except DeliveryError as error:
-            cause, delay = str(error), error.retry_after
+            cause = str(error)
+            delay = error.retry_after
         except Exception as error:  # noqa: BLE001  (a client's message may quote the URL)
-            cause, delay = type(error).__name__, None
+            cause = type(error).__name__
+            delay = None
         else:
             return None
         info = activity.info() if activity.in_activity() else None
@@ -242,7 +245,8 @@ def _parse_webhook(url: str) -> tuple[str, dict[str, str]]:
         is_valid = parts.hostname and parts.port != 0 and re.fullmatch("[!-~]+", url)
         (parts.hostname or "").encode("idna")
     except ValueError:
-        parts, is_valid = urlsplit(""), False
+        parts = urlsplit("")
+        is_valid = False
     if not is_valid:
         raise DeliveryError("its host or port is invalid, or it has characters that must be percent-encoded")
     if parts.hostname in _SLACK_HOSTS:

@@ -23,11 +23,10 @@ def create_find_step_activity(runtime: WorkerRuntime) -> Callable[..., Any]:
 
     @activity.defn(name=FIND_COMPENSATED_STEP_ACTIVITY.name)
     async def find_compensated_step(params: FindCompensatedStepInput) -> BeginUnwindResult:
-        saga, call = parse_saga_id(params.saga), params.call
-        root, tools = (
-            str(SagaId(saga.workflow_id, saga.first_run_id)),
-            list(find_compensated_tools(call.service, call.name)),
-        )
+        saga = parse_saga_id(params.saga)
+        call = params.call
+        root = str(SagaId(saga.workflow_id, saga.first_run_id))
+        tools = list(find_compensated_tools(call.service, call.name))
         matches = [
             match
             async for match in iter_matches(runtime, root, tools, call)

@@ -82,7 +82,8 @@ class LegacyCompensationCalls:
 
     def start(self, call: OutboundCall) -> asyncio.Task[Any] | None:
         """Return a task that stands in for the call if it may compensate a step, or None."""
-        declaration, tools = call.find_declaration(), find_compensated_tools(call.service, call.name)
+        declaration = call.find_declaration()
+        tools = find_compensated_tools(call.service, call.name)
         if not (declaration or tools):
             return None
         saga = get_current_saga()
@@ -260,7 +261,9 @@ def _has_arguments(
     must_be_whole: bool,
 ) -> bool:
     """Compare the arguments that identify the step. Others, such as a reason, may differ."""
-    declared, adapter, converter = activity.declared, get_adapter(activity.tool), get_payload_converter()
+    declared = activity.declared
+    adapter = get_adapter(activity.tool)
+    converter = get_payload_converter()
     assert adapter is not None  # noqa: S101  (`undoable` built the tool)
     expected = adapter.derive_undo_arguments(fields, result)
     if not callable(declared.undo):  # its parameters are known only to its worker

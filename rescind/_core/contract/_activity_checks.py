@@ -129,7 +129,8 @@ def _check_forward_signature(forward: ActivitySignature) -> Iterator[str]:
 
 
 def _check_non_forward_signatures(signatures: dict[str, ActivitySignature]) -> Iterator[str]:
-    request, result = signatures["forward"].parameter_arguments[0], signatures["forward"].returns
+    request = signatures["forward"].parameter_arguments[0]
+    result = signatures["forward"].returns
     if undo := signatures.get("compensate"):
         if undo.parameter_origin is not Receipt or undo.parameter_arguments != (request, result):
             yield (
@@ -328,7 +329,8 @@ def _get_name_if_blocking(value: Any, attributes: tuple[str, ...]) -> str | None
     for attribute in attributes:
         if path in _BLOCKING_FUNCTIONS:
             break
-        value, path = getattr(value, attribute, None), f"{path}.{attribute}"
+        value = getattr(value, attribute, None)
+        path = f"{path}.{attribute}"
     if not callable(value) or (inspect.isclass(value) and issubclass(value, BaseException)):
         return None
     blocks = path in _BLOCKING_FUNCTIONS or path.split(".")[0] in _BLOCKING_PACKAGES
@@ -337,7 +339,8 @@ def _get_name_if_blocking(value: Any, attributes: tuple[str, ...]) -> str | None
 
 def _iter_global_references(code: CodeType) -> Iterator[tuple[str, tuple[str, ...]]]:
     """Yield each global name that the code loads, with the attribute chain that follows it."""
-    name, attributes = "", list[str]()
+    name = ""
+    attributes = list[str]()
     for instruction in dis.get_instructions(code):
         if instruction.opname in ("LOAD_ATTR", "LOAD_METHOD") and name:
             attributes.append(str(instruction.argval))

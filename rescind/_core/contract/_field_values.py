@@ -18,7 +18,8 @@ from pydantic import BaseModel, JsonValue, PydanticUserError, TypeAdapter
 from pydantic_core import to_json, to_jsonable_python
 
 # Stored, for the values that JSON cannot hold.
-_BYTES_TAG, _FLOAT_TAG = "rescind.bytes", "rescind.float"
+_BYTES_TAG = "rescind.bytes"
+_FLOAT_TAG = "rescind.float"
 
 
 class _Unordered(list[object]):

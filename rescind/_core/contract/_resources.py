@@ -26,7 +26,8 @@ def fill_resource_templates(tool: AnyTool, request: JsonValue) -> list[tuple[str
 
 
 def _format_field(tool: AnyTool, request: JsonValue, name: str) -> str | None:
-    field, given = tool.request_type.model_fields[name], request if isinstance(request, dict) else {}
+    field = tool.request_type.model_fields[name]
+    given = request if isinstance(request, dict) else {}
     key = name if name in given else field.serialization_alias or name
     value = given[key] if key in given else to_jsonable_python(field.default, fallback=lambda _: None)
     if value is not None and name in find_sensitive_names(tool.request_type):

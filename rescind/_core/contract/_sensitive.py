@@ -76,7 +76,8 @@ def find_names_in_values(parameters: Sequence[str], values: Sequence[object]) ->
     The last parameter takes any further values.
     """
     pending = [(tuple(parameters[min(n, len(parameters) - 1) :][:1]), item) for n, item in enumerate(values)]
-    found, seen = set[str](), dict[tuple[int, tuple[str, ...]], object]()
+    found = set[str]()
+    seen = dict[tuple[int, tuple[str, ...]], object]()
     while pending:
         names, value = pending.pop()
         kind: Any = type(value)

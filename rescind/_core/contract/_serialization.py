@@ -139,7 +139,8 @@ def find_round_trip_problems(model_type: type[BaseModel], role: str) -> Iterator
 
 
 def _iter_mapping_key_types(annotation: Any) -> Iterator[Any]:
-    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
+    origin = typing.get_origin(annotation)
+    arguments = typing.get_args(annotation)
     if arguments and isclass(origin) and issubclass(origin, Mapping):
         yield arguments[0]
     for argument in arguments:

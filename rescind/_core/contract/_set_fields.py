@@ -71,7 +71,8 @@ class SetFields(FrozenModel, extra="forbid"):
         Raises:
             KeyError: The resource has no such field.
         """
-        current, new = read_fields(thing, wanted), read_fields(wanted)
+        current = read_fields(thing, wanted)
+        new = read_fields(wanted)
         was, left = ({name: dump_value(fields[name]) for name in wanted} for fields in (current, new))
         # The types are not stored, so equal values get one spelling.
         same = [n for n in wanted if is_same_value(current[n], left[n]) and is_same_value(new[n], was[n])]
@@ -101,7 +102,8 @@ class SetFields(FrozenModel, extra="forbid"):
 
     def _is_restored(self, name: str, value: object) -> bool:
         # If the two values differ only in type or spelling, the exact form shows which one this is.
-        was, left = encode_value(self.was[name]), encode_value(self.left[name])
+        was = encode_value(self.was[name])
+        left = encode_value(self.left[name])
         is_as_left = was != left and encode_value(dump_value(value)) == left
         return is_same_value(value, self.was[name]) and not is_as_left
 

@@ -96,7 +96,8 @@ class EncryptionConfig:
         """Raise `EncryptionError` if a later plugin has undone `configure_converter`."""
         if not self.is_enabled:
             return
-        codec, failures = converter.payload_codec, converter.failure_converter_class
+        codec = converter.payload_codec
+        failures = converter.failure_converter_class
         if self.build_codec(codec) != codec or _with_encoded_messages(failures) is not failures:
             raise EncryptionError(
                 "A later plugin replaced the payload codec or the failure converter, so data would be stored in plain "
@@ -197,7 +198,8 @@ class _EncodedMessages:
             if not cause.HasField("encoded_attributes"):
                 attributes = {"message": cause.message, "stack_trace": cause.stack_trace}
                 cause.encoded_attributes.CopyFrom(payload_converter.to_payload(attributes))
-            cause.message, cause.stack_trace = "Encoded failure", ""
+            cause.message = "Encoded failure"
+            cause.stack_trace = ""
 
     def from_failure(self, failure: Failure, payload_converter: PayloadConverter) -> Any:
         base: Any = super()

@@ -18,7 +18,8 @@ DIGEST_KEY_ID = "digest"
 _ENCRYPTED_ENCODING = b"binary/rescind-encrypted"
 
 _KEY_ENTRY = re.compile(r"([A-Za-z0-9._-]{1,32}):([A-Za-z0-9+/_-]{43})=?")
-_SALT_BYTES, _NONCE_BYTES = 16, 12
+_SALT_BYTES = 16
+_NONCE_BYTES = 12
 
 _MESSAGES_PER_SALT = 2**24
 """Random nonces are safe for 2**32 messages per key, so payloads are encrypted under short-lived derived keys."""
@@ -81,13 +82,15 @@ class KeyRing(PayloadCodec):
         def derive_cipher(key_id: str, salt: bytes) -> AESGCM:
             return AESGCM(hmac.digest(self._keys[key_id], b"rescind/payload" + salt, "sha256"))
 
-        self._derive_cipher, self._invalid_tag = derive_cipher, InvalidTag
+        self._derive_cipher = derive_cipher
+        self._invalid_tag = InvalidTag
         self._fingerprints = tuple(
             hmac.digest(key, f"rescind/fingerprint/{name}".encode(), "sha256").hex()[:8]
             for name, key in self._keys.items()
         )
         self._current_id = next(iter(self._keys))
-        self._salt, self._message_count = os.urandom(_SALT_BYTES), 0
+        self._salt = os.urandom(_SALT_BYTES)
+        self._message_count = 0
 
     @property
     def fingerprints(self) -> tuple[str, ...]:
@@ -105,14 +108,19 @@ class KeyRing(PayloadCodec):
     def _encrypt(self, payload: Payload) -> Payload:
         self._message_count += 1
         if self._message_count >= _MESSAGES_PER_SALT:
-            self._salt, self._message_count = os.urandom(_SALT_BYTES), 0
-        key_id, salt, nonce = self._current_id.encode(), self._salt, os.urandom(_NONCE_BYTES)
+            self._salt = os.urandom(_SALT_BYTES)
+            self._message_count = 0
+        key_id = self._current_id.encode()
+        salt = self._salt
+        nonce = os.urandom(_NONCE_BYTES)
         data = self._derive_cipher(self._current_id, salt).encrypt(nonce, payload.SerializeToString(), key_id)
         metadata = {"encoding": _ENCRYPTED_ENCODING, "encryption-key-id": key_id}
         return Payload(metadata=metadata, data=salt + nonce + data)
 
     def _decrypt(self, payload: Payload) -> Payload:
-        key_id, data, start = _get_key_id(payload), payload.data, _SALT_BYTES + _NONCE_BYTES
+        key_id = _get_key_id(payload)
+        data = payload.data
+        start = _SALT_BYTES + _NONCE_BYTES
         if key_id not in self._keys:
             raise make_missing_key_error(payload)
         cipher = self._derive_cipher(key_id, data[:_SALT_BYTES])

@@ -83,7 +83,8 @@ class HistoryScan:
         return sorted(found, key=lambda activity: activity.last_active)
 
     async def _list_runs(self) -> list[WorkflowExecutionInfo]:
-        queues, condition = self.task_queues, ""
+        queues = self.task_queues
+        condition = ""
         if queues and len(queues) <= _MAX_QUEUES_IN_QUERY and all(map(_PLAIN_NAME.fullmatch, queues)):
             condition = f" AND TaskQueue IN ({', '.join(map(repr, sorted(queues)))})"
         runs: dict[str, WorkflowExecutionInfo] = {}
@@ -122,7 +123,8 @@ class HistoryScan:
             await asyncio.sleep(failures * TIMINGS.failover_paused_poll_seconds)
 
     async def _save(self) -> None:
-        run_ids, self._unsaved = self._unsaved, []
+        run_ids = self._unsaved
+        self._unsaved = []
         if self.save and run_ids:
             await self.save(run_ids)
 

@@ -82,10 +82,12 @@ class LedgerRebuilder:
     """
 
     def __init__(self, ledger: Ledger, namespace_id: str) -> None:
-        self._ledger, self._namespace_id = ledger, namespace_id
+        self._ledger = ledger
+        self._namespace_id = namespace_id
         self._address = partial(get_address, namespace_id)
         self.restored = set[str]()
-        self.handed_over, self.open_steps = dict[str, RecordState](), dict[str, RecordState]()
+        self.handed_over = dict[str, RecordState]()
+        self.open_steps = dict[str, RecordState]()
 
     async def apply(
         self, activities: Sequence[SagaActivity], check: Callable[[], Awaitable[None]] | None = None
@@ -151,7 +153,9 @@ class LedgerRebuilder:
                 await self._ledger.restore_undo_reason(self._address(activity).saga, reason)
 
     async def _restore_saga_state(self, activity: SagaActivity) -> bool:
-        ledger, saga, params = self._ledger, self._address(activity).saga, activity.params
+        ledger = self._ledger
+        saga = self._address(activity).saga
+        params = activity.params
         match activity.name:
             case _saga_activities.SEAL_ACTIVITY_NAME:
                 return await ledger.restore_saga(
@@ -181,8 +185,10 @@ class LedgerRebuilder:
 
     async def _restore_decision(self, activity: SagaActivity) -> bool:
         """Return True if the write is known to have been missing."""
-        ledger, address = self._ledger, self._address(activity)
-        params, result = activity.params, activity.result
+        ledger = self._ledger
+        address = self._address(activity)
+        params = activity.params
+        result = activity.result
         match activity.name:
             case WAIT_FOR_LOCKS_ACTIVITY.name if params["take"]:
                 await ledger.restore_locks(address, StepIsolation(tuple(params["resources"]), lock=True))

@@ -42,9 +42,11 @@ def apply_request_changes(activities: Sequence[SagaActivity]) -> list[SagaActivi
     for item in activities:
         if not (item.has_succeeded and item.name in APPROVAL_ACTIVITIES):
             continue
-        step, digest = (item.saga, item.params["step"]), item.result.get("digest")
+        step = (item.saga, item.params["step"])
+        digest = item.result.get("digest")
         if item.name == REQUEST_APPROVAL_ACTIVITY.name:
-            by_step[step], digests[step] = [], digest
+            by_step[step] = []
+            digests[step] = digest
         elif item.result.get("has_changed") and step in by_step and digest != digests[step]:
             request = replace(
                 by_step[step][0], params=item.params["current"], closed_at=item.closed_at, run=item.run
@@ -84,7 +86,8 @@ async def restore_approval(
 ) -> None:
     """Repeat a request, of whose time `elapsed` seconds have passed, or a vote."""
     if activity.name == REQUEST_APPROVAL_ACTIVITY.name:
-        seconds, run = max(0, activity.params["seconds"] - elapsed), activity.run
+        seconds = max(0, activity.params["seconds"] - elapsed)
+        run = activity.run
         request = RequestApprovalInput.model_validate(activity.params | {"seconds": seconds})
         await record_approval_request(ledger, at, request, workflow_id=run.workflow_id, run_id=run.run_id)
     elif activity.name == RECORD_DECISION_ACTIVITY.name and not activity.result["refused"]:

@@ -110,7 +110,8 @@ async def derive_expected_count(client: Client, ledger: Ledger, namespace_id: st
     last = await anext(list_runs(client, query), None)
     if last is None:
         return None
-    started, sweeps = last.start_time.ToDatetime(UTC), await ledger.read_sweeps(namespace_id)
+    started = last.start_time.ToDatetime(UTC)
+    sweeps = await ledger.read_sweeps(namespace_id)
     if not sweeps.n:
         return 1
     if sweeps.synced_at >= started or sweeps.behind is not None:

@@ -109,7 +109,9 @@ class StepTimeline:
         self.address = EffectAddress(address.saga, address.epoch, address.key, seq)
         self.is_unsettled = self._is_closed = self._may_be_compensated = False
         self.handed_over: RecordState | None = None
-        self._ledger, self._restored, self._all = ledger, restored, sorted(activities, key=_get_time)
+        self._ledger = ledger
+        self._restored = restored
+        self._all = sorted(activities, key=_get_time)
         self._state, self._seen, self._activities = None, set[RecordState | None](), self._all
         for word, state in changes:
             self._state = state or self._state
@@ -120,8 +122,11 @@ class StepTimeline:
 
     def list_writes(self) -> list[Write]:
         """Return the writes that may be missing."""
-        writes, calls = list(self._list_votes()), list[SagaActivity]()
-        seen, is_closed, undos = self._seen, self._is_closed, list(filter(_is_undo, self._all))
+        writes = list(self._list_votes())
+        calls = list[SagaActivity]()
+        seen = self._seen
+        is_closed = self._is_closed
+        undos = list(filter(_is_undo, self._all))
         for item in _drop_absence_after_undo(self._activities):
             if item.role in (Role.FORWARD, Role.SETTLE):
                 calls.append(item)
@@ -132,7 +137,9 @@ class StepTimeline:
                     self._write(item, self._restore_decision, item),
                 ]
                 state = RecordState(item.result["state"])
-                seen, calls, is_closed = set[RecordState | None]([state]), [], state in CLEARED_STATES
+                seen = set[RecordState | None]([state])
+                calls = []
+                is_closed = state in CLEARED_STATES
             elif item.name == CLAIM_SAGA_ACTIVITY.name and RecordState.RESOLVED in seen:
                 writes.append(self._write(item, self._reopen_for_undo, item))
                 is_closed = False
@@ -169,7 +176,8 @@ class StepTimeline:
         """Return the call's start and end with their times, because conflict detection compares their order."""
         if not (step := _fold_calls(calls)):
             return
-        call, has_ended = calls[0], step.state is not RecordState.INTENDED
+        call = calls[0]
+        has_ended = step.state is not RecordState.INTENDED
         step.is_new = step.state not in seen
         if has_ended and step.state is self._state and not (step.is_new or step.was_pending):
             return
@@ -242,7 +250,8 @@ class StepTimeline:
         return self.is_unsettled
 
     async def _restore_undo(self, undo: SagaActivity, is_new: bool) -> bool:  # noqa: FBT001  (called through `_write`)
-        step, at = _describe_undo(undo), self.address
+        step = _describe_undo(undo)
+        at = self.address
         is_lost = (
             is_new and step.state is not RecordState.INTENDED and await self._ledger.restore_step(at, step)
         )
@@ -273,8 +282,10 @@ class StepTimeline:
         return isinstance(state, RecordState)
 
     async def _restore_decision(self, activity: SagaActivity) -> bool:
-        action, at = OperatorActionInput.model_validate(activity.params), self.address
-        result, is_hold = OperatorActionResult.model_validate(activity.result), action.verb is Action.HOLD
+        action = OperatorActionInput.model_validate(activity.params)
+        at = self.address
+        result = OperatorActionResult.model_validate(activity.result)
+        is_hold = action.verb is Action.HOLD
         self._may_be_compensated = False  # a second repair starts after this decision
         left = action.seconds and max(
             _EXPIRED_HOLD_SECONDS, action.seconds - seconds_since(activity.last_active)
@@ -308,7 +319,8 @@ class StepTimeline:
             f"the ledger lost writes, and its history cannot be replayed. Check the provider before you decide. The "
             f"history ends with (UTC): {'; '.join(events[-_MAX_QUOTED_EVENTS:])}"
         )
-        at, last = self.address, _get_id(self._all[-1])
+        at = self.address
+        last = _get_id(self._all[-1])
         args = (
             at.saga,
             at.key,
@@ -440,7 +452,9 @@ def _describe(activity: SagaActivity) -> str:
 
 def _start_step(activity: SagaActivity) -> RestoredStep:
     """Describe a step from its first activity. A worker that has the tool replaces the placeholders later."""
-    scheduled, run, is_forward = activity.scheduled, activity.run, activity.role is Role.FORWARD
+    scheduled = activity.scheduled
+    run = activity.run
+    is_forward = activity.role is Role.FORWARD
     request: JsonValue = activity.params.get("request")
     fields = (
         tuple(request) if isinstance(request, dict) else ()
@@ -472,9 +486,12 @@ def _start_step(activity: SagaActivity) -> RestoredStep:
 
 def _fold_calls(calls: Sequence[SagaActivity]) -> RestoredStep | None:
     """Return what the results of forward and settle activities prove. A timeout or a cancellation proves nothing."""
-    step, params = None, None
+    step = None
+    params = None
     for activity in calls:
-        failure, result, is_forward = activity.failure, activity.result, activity.role is Role.FORWARD
+        failure = activity.failure
+        result = activity.result
+        is_forward = activity.role is Role.FORWARD
         if step is None or (is_forward and step.state in (RecordState.INTENDED, RecordState.ABSENT)):
             if params is None or not _keeps_earlier_request(activity, params):
                 params = activity.params
@@ -506,7 +523,9 @@ def _fold_calls(calls: Sequence[SagaActivity]) -> RestoredStep | None:
 
 def _describe_undo(undo: SagaActivity) -> RestoredStep:
     """Return the step as an undo has left it. It stays `intended` if the activity proves nothing."""
-    step, failure, why = _start_step(undo), undo.failure, undo.params.get("why")
+    step = _start_step(undo)
+    failure = undo.failure
+    why = undo.params.get("why")
     if undo.role is Role.UNDO:
         own: JsonValue = why if undo.params.get("arguments") is None else {"kind": "rolled_back"}
         step.undo_reason = {"same_as": make_effect_key(undo.saga, why)} if isinstance(why, str) else own

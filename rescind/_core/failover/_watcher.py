@@ -104,10 +104,8 @@ async def repair_ledger(
 
 async def _measure_backup_age(ledger: Ledger, namespace_id: str) -> timedelta:
     """Return for how long a restored ledger may lack writes. Workers that ran too early have renewed `complete_at`."""
-    newest, status = (
-        await ledger.sagas(f"{namespace_id}/", limit=1),
-        await ledger.watch_timeline(namespace_id),
-    )
+    newest = await ledger.sagas(f"{namespace_id}/", limit=1)
+    status = await ledger.watch_timeline(namespace_id)
     started = newest[0].started - _RESTORE_MARGIN if newest else datetime.fromtimestamp(0, UTC)
     return datetime.now(UTC) - min(started, status.complete_at)
 
@@ -122,10 +120,8 @@ async def check_and_repair(
     skip_unreadable: bool,
 ) -> LedgerRebuilder:
     """Finish a failover's repair, or else treat the ledger as a backup, which can look complete."""
-    rebuilder, is_paused = (
-        LedgerRebuilder(ledger, namespace_id),
-        (await ledger.watch_timeline(namespace_id)).is_paused,
-    )
+    rebuilder = LedgerRebuilder(ledger, namespace_id)
+    is_paused = (await ledger.watch_timeline(namespace_id)).is_paused
     since = (
         forced if is_paused else max(forced or timedelta(), await _measure_backup_age(ledger, namespace_id))
     )
@@ -253,8 +249,10 @@ class FailoverWatcher(AttemptMemory):
 
     def __init__(self, runtime: WorkerRuntime) -> None:
         super().__init__()
-        self._runtime, self._name = runtime, f"worker {uuid.uuid4()}"
-        self._is_repairer, self._has_due_waiters = asyncio.Event(), asyncio.Event()
+        self._runtime = runtime
+        self._name = f"worker {uuid.uuid4()}"
+        self._is_repairer = asyncio.Event()
+        self._has_due_waiters = asyncio.Event()
         self._is_backing_off = False
         self._workflow_queue: str | None = None
         self._complete_at: datetime | None = None
@@ -272,7 +270,8 @@ class FailoverWatcher(AttemptMemory):
 
     async def _check(self, client: Client, task_queue: str, *, can_have_sagas: bool) -> float:
         """Contribute to a repair if there is one, and return the seconds until the next check."""
-        ledger, namespace_id = self._runtime.ledger, self._runtime.namespace_id
+        ledger = self._runtime.ledger
+        namespace_id = self._runtime.namespace_id
         try:
             if can_have_sagas and self._workflow_queue is None:
                 await record_task_queue(client, ledger, namespace_id, task_queue)
@@ -332,7 +331,8 @@ async def complete_effects(
         namespace_id, task_queue, [tool.name for tool in catalogue]
     ):
         for effect in effects:
-            tool, address = catalogue[effect.tool], EffectAddress(effect.saga, REPAIR_EPOCH, effect.key, ())
+            tool = catalogue[effect.tool]
+            address = EffectAddress(effect.saga, REPAIR_EPOCH, effect.key, ())
             if not effect.has_locks:
                 await ledger.restore_locks(address, build_step_isolation(tool, effect.request))
             settings = _describe_tool(tool, task_queue) | {

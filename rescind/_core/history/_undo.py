@@ -98,13 +98,18 @@ def _make_rejection(reason: str) -> ApplicationError:
 
 async def _check_change(change: Change, keep: Collection[str], undone_first: Collection[str]) -> ChangeUndo:
     """Return `READY`, or why the change would not be undone after the sagas in `undone_first`."""
-    report, steps, unchecked = change.report, list[str](), list[str]()
+    report = change.report
+    steps = list[str]()
+    unchecked = list[str]()
     if report.outcome is Outcome.LEFT:
-        status, detail = UndoStatus.REJECTED, "an operator left some of its effects in place"
+        status = UndoStatus.REJECTED
+        detail = "an operator left some of its effects in place"
     elif not change.tools and report.outcome not in (Outcome.RUNNING, Outcome.INCOMPLETE):
-        status, detail = UndoStatus.ALREADY_UNDONE, None
+        status = UndoStatus.ALREADY_UNDONE
+        detail = None
     elif kept := [tool for tool in change.tools if tool in keep]:
-        status, detail = UndoStatus.REJECTED, f"{', '.join(kept)} must be kept"
+        status = UndoStatus.REJECTED
+        detail = f"{', '.join(kept)} must be kept"
     else:
         preview = await _try_preview(report.saga)
         steps = [step.summary for step in preview.steps[:MAX_REPORT_STEPS]]

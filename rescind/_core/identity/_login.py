@@ -38,7 +38,8 @@ class LoginVerifier:
                 "The operator policy has a login, which needs the extra `oidc`. Nothing was started. Install "
                 "`rescind[oidc]`."
             )
-        self._policy, self._login = policy, policy.login
+        self._policy = policy
+        self._login = policy.login
         self._configuration: dict[str, Any] = {}
         self._keys: list[dict[str, Any]] = []
         self._failure: str | None = None
@@ -188,7 +189,9 @@ def _explain_missing_groups(claims: dict[str, Any], groups_claim: str | None) ->
 
 
 def _require_current(claims: dict[str, Any], now: datetime) -> None:
-    tolerance, starts, ends = CLOCK_TOLERANCE.total_seconds(), claims.get("nbf", 0), claims["exp"]
+    tolerance = CLOCK_TOLERANCE.total_seconds()
+    starts = claims.get("nbf", 0)
+    ends = claims["exp"]
     if not isinstance(starts, int | float) or not isinstance(ends, int | float):
         raise ProofRejected("the ID token is not valid: its times are not numbers")
     if not now.timestamp() < ends + tolerance:

@@ -198,7 +198,8 @@ class OperatorPolicy(FrozenModel, extra="forbid"):
 
         `groups_problem` says why the login has no groups. It is added to each rejection that they might have avoided.
         """
-        name, groups = _normalize_name(name), frozenset(login_groups)
+        name = _normalize_name(name)
+        groups = frozenset(login_groups)
         for listed, person in self.people.items():
             if _normalize_name(listed) == name:
                 return Operator(name, person.groups | groups, groups_problem)

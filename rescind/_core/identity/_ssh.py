@@ -79,7 +79,8 @@ def verify_ssh_signature(policy: OperatorPolicy, proof: Proof) -> Operator:
     """Return the operator who signed the proof's statement, or raise `ProofRejected`. The call blocks."""
     names = list(policy.people)
     with tempfile.TemporaryDirectory() as folder:
-        signature, signers = Path(folder, "signature"), Path(folder, "allowed_signers")
+        signature = Path(folder, "signature")
+        signers = Path(folder, "allowed_signers")
         signature.write_bytes(proof.signature.encode(errors="replace"))
         # Principals are patterns, so they are numbers rather than names.
         keys = (f"{n} {key}\n" for n, name in enumerate(names) for key in policy.people[name].keys)

@@ -6,7 +6,8 @@ from fnmatch import fnmatchcase
 from functools import lru_cache
 
 _PATTERN_ELEMENT = re.compile(r"\[!?+\]?+[^\]]*\]|.", re.DOTALL)
-_LETTERS, _OTHER_CHARACTERS = string.ascii_lowercase, f"{string.digits}_"
+_LETTERS = string.ascii_lowercase
+_OTHER_CHARACTERS = f"{string.digits}_"
 
 _TRANSITIONS = {
     "start": {_LETTERS: "first word"},

@@ -524,7 +524,8 @@ class Ledger(
 
         Each page is read in one statement, so workers can keep running.
         """
-        verified, after = Verified(), ""
+        verified = Verified()
+        after = ""
         while True:
             records = await self._call_function(_DECODE_RECORDED_SAGAS, "on_record", prefix, after, page)
             for saga in records:

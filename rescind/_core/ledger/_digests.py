@@ -23,7 +23,8 @@ class KeyedDigests:
 
     async def match_approval_digest(self, key: str, digest: str) -> str:
         """Return the form of the digest that the stored approval request has, or that a new one gets."""
-        stored, keyed = (await self.read_digests(key))["approval"], self.key_digest(digest)
+        stored = (await self.read_digests(key))["approval"]
+        keyed = self.key_digest(digest)
         self.require_digest_key(stored)
         return keyed if stored == keyed or (self._encryption.is_enabled and stored != digest) else digest
 

@@ -40,7 +40,8 @@ def pack_origin(origin: dict[str, JsonValue] | None, at: EffectAddress) -> dict[
         "run_id": execution.partition("~")[0],
         "activity_id": at.key[len(name) + 1 :],
     }
-    usual_origin, usual_undo = _USUAL_ORIGIN | derived, _USUAL_UNDO | {"queue": origin.get("task_queue")}
+    usual_origin = _USUAL_ORIGIN | derived
+    usual_undo = _USUAL_UNDO | {"queue": origin.get("task_queue")}
     if not (
         origin.keys() >= {*usual_origin, *_PACKED_ORIGIN} and undo.keys() >= {*usual_undo, *_PACKED_UNDO}
     ):

@@ -58,7 +58,8 @@ def build_report_from_ledger(view: SagaView) -> SagaReport:
     """Combine the report that the workflow last stored with the current state of each effect."""
     stored_report = _parse_if_valid(SagaReport, view.report)
     by_step = {step.step: step for step in stored_report.steps} if stored_report else {}
-    outcome, key = _get_outcome(view, stored_report), f"{strip_namespace(view.id)}/"
+    outcome = _get_outcome(view, stored_report)
+    key = f"{strip_namespace(view.id)}/"
     steps = [_build_step_report(effect, effect.key.removeprefix(key), by_step) for effect in view.effects]
     if view.state in _ROLLED_BACK_STATES:
         for effect, step in zip(view.effects, steps, strict=True):
@@ -104,8 +105,10 @@ def _add_unapproved_steps(
 def _build_unapproved_step(
     view: SagaView, unapproved: UnapprovedStep, reported: dict[str, StepReport]
 ) -> StepReport:
-    shown, vote = cast("dict[str, Any]", unapproved.shown), unapproved.refused
-    name, tool = unapproved.key.removeprefix(f"{strip_namespace(view.id)}/"), shown.get("tool", "")
+    shown = cast("dict[str, Any]", unapproved.shown)
+    vote = unapproved.refused
+    name = unapproved.key.removeprefix(f"{strip_namespace(view.id)}/")
+    tool = shown.get("tool", "")
     step = reported.get(name)
     error = "the approval request has expired" if unapproved.is_expired else "the step was not started"
     if vote:

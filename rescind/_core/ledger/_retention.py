@@ -135,7 +135,8 @@ class RetentionCalls(LedgerConnection):
         if not 1 <= batch_size <= MAX_BATCH_SIZE:
             raise ValueError(f"batch_size must be from 1 to {MAX_BATCH_SIZE}, not {batch_size}")
         cutoff = await self._resolve_cutoff(older_than)
-        result, batch = PurgeResult(cutoff), _PurgeBatch(0, [], after=("-infinity", ""))
+        result = PurgeResult(cutoff)
+        batch = _PurgeBatch(0, [], after=("-infinity", ""))
         while batch.after is not None:
             batch = await self._call_for_object(
                 _PurgeBatch, "purge_batch", cutoff.isoformat(), prefix, *batch.after, batch_size, dry_run
@@ -177,7 +178,8 @@ class ExportWriter:
     HEADER: Final = {"type": "rescind-export", "format": 1}
 
     def __init__(self, file: IO[bytes], **header: str | None) -> None:
-        self._file, self._hash = file, hashlib.sha256()
+        self._file = file
+        self._hash = hashlib.sha256()
         self.sagas = 0
         self._write_line(json.dumps({**self.HEADER, **header}))
 

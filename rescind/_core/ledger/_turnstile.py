@@ -59,8 +59,10 @@ class Turnstile:
         if self._free:
             self._free -= 1
             return True
-        queue, turn = self._new if is_new else self._started, asyncio.get_running_loop().create_future()
-        queue[turn], remaining = None, seconds
+        queue = self._new if is_new else self._started
+        turn = asyncio.get_running_loop().create_future()
+        queue[turn] = None
+        remaining = seconds
         try:
             while remaining > 0 and not turn.done():
                 await asyncio.wait([turn], timeout=remaining)

@@ -149,7 +149,8 @@ def _to_directory_path(namespace_id: str, name: str) -> str:
 
 
 def _hash_segments(namespace_id: str, name: str, segments: Iterable[str], tree: str = "") -> str:
-    path, parent = "", tree + resource_scope.get() + ("" if name.startswith("/") else namespace_id)
+    path = ""
+    parent = tree + resource_scope.get() + ("" if name.startswith("/") else namespace_id)
     for segment in segments:
         parent = hash_text(f"{parent}/{segment}")
         path += f"{parent}/"

@@ -89,11 +89,13 @@ async def record_overlap(
     runtime: WorkerRuntime, params: specs.RecordOverlappingCallInput
 ) -> specs.RecordOverlappingCallResult:
     """Record the workflow's own call to a compensation on the steps that it may undo."""
-    root, name = runtime.ledger_saga_id(params.root), params.call.name
+    root = runtime.ledger_saga_id(params.root)
+    name = params.call.name
     restoration = Restoration.unverified(
         f"the workflow called the compensation {name} again, which may have undone this step a second time"
     )
-    repeated, overlapped = list[str](), list[str]()
+    repeated = list[str]()
+    overlapped = list[str]()
     async for keys, digests in _iter_overlapped_keys(runtime, params):
         repeated += await runtime.ledger.record_overlapping_call(root, keys, name, restoration, digests)
         overlapped += keys
@@ -109,7 +111,8 @@ async def _iter_overlapped_keys(
     if params.only_key:
         yield [params.only_key], None
         return
-    call, digests = params.call, params.call.digest_arguments()
+    call = params.call
+    digests = params.call.digest_arguments()
     declarations = find_compensated_tools(call.service, call.name)
     found = iter_matches(runtime, params.root, params.tools, call)
     matches = {match.key: match.state async for match in found}
@@ -168,7 +171,8 @@ async def iter_matches(
     async for page in iter_effect_pages(runtime, root, tools):
         activity.heartbeat()
         for effect in page:
-            origin, declared = parse_origin(effect.origin), declarations.get(effect.tool)
+            origin = parse_origin(effect.origin)
+            declared = declarations.get(effect.tool)
             if declared is None:
                 continue
             undo = StepUndo(declared, effect.request, effect.result, runtime.catalogue.get(effect.tool))
@@ -210,7 +214,8 @@ def _began_from_nothing(step: RecordedStep | None) -> bool:
 
 
 async def _request_undo(runtime: WorkerRuntime, params: specs.RequestUndoInput) -> RequestUndoResult:
-    saga, key = runtime.ledger_saga_id(params.saga), make_effect_key(params.saga, params.step)
+    saga = runtime.ledger_saga_id(params.saga)
+    key = make_effect_key(params.saga, params.step)
     outline = await runtime.ledger.outline(saga, under=key)
     if outline is None or not outline.effects:
         missing = (

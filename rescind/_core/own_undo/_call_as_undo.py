@@ -89,11 +89,9 @@ async def run_as_compensation(context: SagaContext, record: Record, call: Outbou
     record.undoings += 1
     context.set_state(record, RecordState.UNDOING)
     own = call.activity if call.keeps_options else None
-    name, activity_id, summary = (
-        str(spec.compensate),
-        f"{record.step}/undo",
-        spec.format_label(record.summary),
-    )
+    name = str(spec.compensate)
+    activity_id = f"{record.step}/undo"
+    summary = spec.format_label(record.summary)
     try:
         if own is None:
             result = await start_activity_with_undo_options(
@@ -138,7 +136,8 @@ def _start_with_call_options(
     *,
     undo: UndoSpec,
 ) -> workflow.ActivityHandle[ExplicitUndoResult]:
-    policy, total = call.retry_policy or RetryPolicy(), call.schedule_to_close_timeout
+    policy = call.retry_policy or RetryPolicy()
+    total = call.schedule_to_close_timeout
     own_timeout = min(filter(None, (call.start_to_close_timeout, total))) + ATTEMPT_OVERHEAD
     regular = call if isinstance(call, StartActivityInput) else None
     # The activity only waits for a remote compensation, and so does not receive its heartbeats.

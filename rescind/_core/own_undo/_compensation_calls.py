@@ -149,7 +149,8 @@ class CompensationCalls:
         tools = find_compensated_tools(call.service, call.name)
         if not (tools and has_saga()):
             return None
-        saga, declaration = get_current_saga(), call.find_declaration()
+        saga = get_current_saga()
+        declaration = call.find_declaration()
         if not (saga and declaration) or get_saga_context(saga).closed:
             return (
                 asyncio.create_task(self._stand_in(call, call.encode(), tools)) if _is_patched(call) else None
@@ -177,7 +178,8 @@ class CompensationCalls:
         matches = [record for record in standing if _matches_record(call, tools, record)]
         if len(matches) != 1 or matches[0] is not standing[0] or context.committed or context.stop_reason:
             return None
-        record, scope = matches[0], get_savepoint_scope(context.saga)
+        record = matches[0]
+        scope = get_savepoint_scope(context.saga)
         since_mark = context.records[context.last_mark :]
         is_together = record in since_mark and (scope is None or record in scope.records)
         return record if is_together and record.stands and record.changed and not record.running else None
@@ -305,7 +307,8 @@ class CompensationCalls:
         may_be_partial = match.has_further_arguments and match.state is RecordState.APPLIED
         if may_be_partial or not (is_related and has_effect and is_in_scope):
             return None
-        block, record = _call_scope.find_block(match.saga), make_record_from_effect(match, OTHER_RUN_ORIGIN)
+        block = _call_scope.find_block(match.saga)
+        record = make_record_from_effect(match, OTHER_RUN_ORIGIN)
         if block is None or is_undone:
             return _skip_or_fail(record, call, match)
         context = block.context
@@ -416,7 +419,8 @@ def _is_patched(call: OutboundCall) -> bool:
 
 
 async def _record_overlap(params: activities.RecordOverlappingCallInput, match: MatchedStep | None) -> None:
-    name, registry = params.call.name, find_registry()
+    name = params.call.name
+    registry = find_registry()
     sagas = [match.saga] if match else list(_call_scope.list_callers_sagas())
     recorded = await start_internal_activity(
         activities.RECORD_OVERLAPPING_CALL_ACTIVITY, params, None, f"record the call to {name}"
@@ -445,7 +449,8 @@ async def _cancel_out(
 
     async def record_undo() -> None:
         async with context.undo_lock:
-            pair, declaration = [record, *context.records[position:]], call.find_declaration()
+            pair = [record, *context.records[position:]]
+            declaration = call.find_declaration()
             if not any(declaration and item.tool == declaration.tool.name for item in pair[1:]):
                 await _record_retired_call(context, record, call)
                 return
@@ -503,7 +508,8 @@ async def _record_undone(match: MatchedStep) -> None:
     if registry and recorded.state is RecordState.UNDONE:
         for kept in registry.list_steps(match.saga):
             if kept.step == match.step:
-                kept.state, kept.restoration = recorded.state, UNDONE_AFTER_COMMIT
+                kept.state = recorded.state
+                kept.restoration = UNDONE_AFTER_COMMIT
         add_reported_grades(match.saga, [UNDONE_AFTER_COMMIT.grade])
 
 

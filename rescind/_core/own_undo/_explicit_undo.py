@@ -39,14 +39,18 @@ class ExplicitUndoCalls(UndoCalls):
     def __init__(
         self, tool: AnyTool, runtime: _runtime.WorkerRuntime, params: UndoInput, options: CallOptions
     ) -> None:
-        info, timeout = activity.info(), _runtime.get_call_timeout(tool)
+        info = activity.info()
+        timeout = _runtime.get_call_timeout(tool)
         tool = tool.model_copy(update={"undo_timeout": timeout})
         super().__init__(tool, runtime, params, _runtime.compute_attempt_deadline(timeout))
         self._as_step = ForwardInput.model_validate({**dict(params), **dict(options), "request": None})
-        self._options, self._max_attempts = options, options.tries or math.inf
-        total, elapsed = options.schedule_to_close, info.started_time - info.scheduled_time
+        self._options = options
+        self._max_attempts = options.tries or math.inf
+        total = options.schedule_to_close
+        elapsed = info.started_time - info.scheduled_time
         self._closes_at = time.monotonic() + (total - elapsed).total_seconds() if total else math.inf
-        self._call_ends_at, self._attempts = math.inf, 0
+        self._call_ends_at = math.inf
+        self._attempts = 0
 
     async def find_expired_limit(self, recorded_attempts: int) -> ApplicationError | None:
         """Return the failure to report if the call has no time left, or its last attempt never reported."""
@@ -79,7 +83,8 @@ class ExplicitUndoCalls(UndoCalls):
 
     async def to_failure(self, error: Exception, retry_after: float | None) -> ApplicationError:
         """Return the attempt's failure, which is final if the call's options allow no retry."""
-        now, is_definite = time.monotonic(), _existing_activities.is_definite_failure(error, self._as_step)
+        now = time.monotonic()
+        is_definite = _existing_activities.is_definite_failure(error, self._as_step)
         is_last = is_definite or self._attempts >= self._max_attempts
         delay = compute_retry_delay() if retry_after is None else retry_after
         is_out_of_time = not is_last and now + delay >= self._closes_at

@@ -116,7 +116,8 @@ def find_opposite_tools(declaration: Declaration) -> dict[str, Declaration]:
 
 def rebuild_call(declaration: Declaration, request: Any) -> CompensationCall:
     """Return the call of a step, given its stored request. If that is unreadable, the call rules out no step."""
-    arguments, target = list[JsonValue](), ""
+    arguments = list[JsonValue]()
+    target = ""
     with suppress(Exception):
         if isinstance(declaration, RemoteDeclaration):
             arguments = [request[name] for name in declaration.parameters if name in request]
@@ -148,7 +149,8 @@ class StepUndo:
         result: JsonValue,
         registered: AnyTool | None = None,
     ) -> None:
-        self._declaration, self._parameters = declaration, list[ActivityParameter]()
+        self._declaration = declaration
+        self._parameters = list[ActivityParameter]()
         self._request = request if isinstance(request, dict) else {}
         self._result = result.get("value") if isinstance(result, dict) else None
         self._own = _list_texts(self._request) | _list_texts(self._result)
@@ -207,7 +209,8 @@ class StepUndo:
 
     def compare_digests(self, call: ArgumentDigests) -> Overlap:
         """Like `compare`, for a recorded call. An `effect_id` can rule it out only if the undo passes that very ID."""
-        passed, given = self._list_passed(), {digest for digests in call.values() for digest in digests}
+        passed = self._list_passed()
+        given = {digest for digests in call.values() for digest in digests}
         if any(PAYLOAD_WRAPPER_KEY in path for path, _ in passed):  # it may hide an ID and an amount
             return Overlap.PRESUMED
 
@@ -287,12 +290,14 @@ class StepUndo:
         return changed["request"], changed["value"]
 
     def _derive_arguments(self) -> list[JsonValue]:
-        declaration, converter = self._declaration, get_payload_converter()
+        declaration = self._declaration
+        converter = get_payload_converter()
         if isinstance(declaration, RemoteDeclaration):
             arguments = declaration.derive_undo_arguments(self._request, self._result)
             self._passed = dict(enumerate(arguments))
             return arguments
-        declared, adapter = declaration.declared, get_adapter(self._registered or declaration.tool)
+        declared = declaration.declared
+        adapter = get_adapter(self._registered or declaration.tool)
         assert adapter is not None  # noqa: S101  (`undoable` built the tool)
         bound = adapter._undo  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (it may be a worker's own)
         undo = bound if callable(bound) else None
@@ -344,7 +349,8 @@ def _shares_resource(declaration: Declaration, call: CompensationCall, request: 
     fields = _list_resource_fields(tool)
     if not fields or not fields <= (arguments := name_arguments(call, declaration)).keys():
         return None
-    called, own = fill_resource_templates(tool, arguments), fill_resource_templates(tool, request)
+    called = fill_resource_templates(tool, arguments)
+    own = fill_resource_templates(tool, request)
     return not len(called) == len(own) == len(tool.acts_on) or any(
         first[: len(second)] == second[: len(first)]  # one path may be the parent of the other
         for _, first in called

@@ -58,7 +58,8 @@ async def find_overlap_facts(
     runtime: WorkerRuntime, step: StepRef, stored: UndoGo | RecordedStep
 ) -> dict[str, JsonValue]:
     """Derive a step's `overlapping_call` or `doubtful_call` from later opposite steps. Neither is stored."""
-    declared, derived = find_declaration(step.tool), dict[str, JsonValue]()
+    declared = find_declaration(step.tool)
+    derived = dict[str, JsonValue]()
     if not (declared and (opposites := find_opposite_tools(declared))):
         return derived
     undo = StepUndo(declared, stored.request, stored.result, runtime.catalogue.get(step.tool))
@@ -79,7 +80,8 @@ async def find_earlier_undo(runtime: WorkerRuntime, step: StepRef, request: Json
     declared = find_declaration(step.tool)
     if not (declared and (undone := await _list_undos(runtime, step, step.tool, states=_UNDONE_STATES))):
         return None
-    call, tools = rebuild_call(declared, request), find_reversed_tools(step.tool)
+    call = rebuild_call(declared, request)
+    tools = find_reversed_tools(step.tool)
     found = [
         EarlierUndo(effect, is_match and undo.passes_effect_id and _is_fully_compensated(effect))
         for effect, undo in undone

@@ -57,8 +57,12 @@ class StartupTask:
         consequence: str,
         max_delay: float,
     ) -> None:
-        self._name, self._work, self._consequence, self._max_delay = name, work, consequence, max_delay
-        self._delay, self._gauge = TIMINGS.ledger_reconnect_seconds, create_startup_gauge(client, name)
+        self._name = name
+        self._work = work
+        self._consequence = consequence
+        self._max_delay = max_delay
+        self._delay = TIMINGS.ledger_reconnect_seconds
+        self._gauge = create_startup_gauge(client, name)
         self._logged: str | None = None
 
     async def __call__(self) -> float | None:
@@ -94,8 +98,11 @@ class Housekeeping:
     """Connects to the ledger, checks it and registers the search attributes, once for all workers of a plugin."""
 
     def __init__(self, runtime: WorkerRuntime, alerting: AlertConfig) -> None:
-        self._runtime, self._alerting, self._worker_count = runtime, alerting, 0
-        self._tasks, self._lock = AsyncExitStack(), asyncio.Lock()
+        self._runtime = runtime
+        self._alerting = alerting
+        self._worker_count = 0
+        self._tasks = AsyncExitStack()
+        self._lock = asyncio.Lock()
         self._rejection: Exception | None = None
 
     @asynccontextmanager
@@ -145,7 +152,8 @@ class Housekeeping:
 
     async def _alert_while_held(self, client: Client) -> None:
         """Report a lasting hold and its end. The sweeper cannot do so while Temporal runs no schedules."""
-        ledger, sent = self._runtime.ledger, SweepAlertState()
+        ledger = self._runtime.ledger
+        sent = SweepAlertState()
         while ledger.hold or sent.open:
             await asyncio.sleep(TIMINGS.max_startup_delay_seconds)
             is_unreported = ledger.hold and (sent.open or await _is_schedule_down(client))
@@ -160,7 +168,8 @@ class Housekeeping:
 
     async def _send_alert(self, client: Client, alert: Alert) -> None:
         _LOG.log(logging.ERROR if alert.number else logging.WARNING, "%s", alert.text)
-        channels, limit = [channel.name for channel in self._alerting.channels], self._alerting.pace.alert_for
+        channels = [channel.name for channel in self._alerting.channels]
+        limit = self._alerting.pace.alert_for
         await client.start_workflow(
             SendSweepAlert.run,
             SweepAlertInput(alert=alert, channels=channels, limit=limit),

@@ -120,7 +120,8 @@ class SagaCheckpoint(FrozenModel):
         `records` and `parts` belong to that run; `numbers`, `beside` and `grades` are cumulative.
         """
         by_step = {record.step: record for record in records}
-        gone, idle = dict(self.gone), dict(self.idle)
+        gone = dict(self.gone)
+        idle = dict(self.idle)
         for name, count in numbers.items():
             new = range(self.numbers.get(name, 0) + 1, count + 1)
             by_number = {number: by_step.get(f"{name}#{number}") for number in new}

@@ -39,22 +39,26 @@ _MAX_LISTED_CALLS = 10
 
 _MAX_SUMMARY_FIELD_CHARS = 40
 
-_USUAL_SUMMARY_VALUES, _MAX_SUMMARY_VALUES = 8, 20
+_USUAL_SUMMARY_VALUES = 8
+_MAX_SUMMARY_VALUES = 20
 """Only short top-level fields and one nested amount take a summary beyond the usual number of values."""
 
-_MAX_READ_MEMBERS, _MAX_READ_FIELDS = 200, 2_000
+_MAX_READ_MEMBERS = 200
+_MAX_READ_FIELDS = 2_000
 """How much of one object or list, and of the whole request, a summary chooses from."""
 
 _MAX_SEARCH_CHARS = 180
 
-_MAX_RESULT_FIELD_CHARS, _MAX_RESULT_CHARS = 200, 1_000
+_MAX_RESULT_FIELD_CHARS = 200
+_MAX_RESULT_CHARS = 1_000
 
 _RESULT_BOOKKEEPING = ("changed", "rescind.version")
 
 _RETURN_VALUE_WRAPPERS = ({"value"}, {"value", "state_before", "state"})
 """The fields of the result in which an activity's return value is stored."""
 
-_MAX_LABEL_CHARS, _MAX_LABEL_KEY_CHARS = 64, 20
+_MAX_LABEL_CHARS = 64
+_MAX_LABEL_KEY_CHARS = 20
 
 _DECIMAL_PATTERN = re.compile(r"-?\d{1,20}(\.\d{1,18})?")
 
@@ -155,7 +159,8 @@ def format_search_values(request: JsonValue, sensitive: Collection[str]) -> str:
     """Return as many of a request's values as fit. Each is whole, because a search for half an ID finds nothing."""
     fields = _unwrap_parameter(request, sensitive) if isinstance(request, dict) else {}
     leaves, is_complete = _list_leaves(fields, sensitive)
-    secrets, text = set(find_secrets(request, sensitive)), ""
+    secrets = set(find_secrets(request, sensitive))
+    text = ""
     useful = [leaf for leaf in leaves if leaf.value not in ("", MASK) and not isinstance(leaf.value, bool)]
     for leaf in sorted(useful, key=lambda each: " " in str(each.value)):  # IDs and addresses before prose
         pair = f"{_shorten(''.join(leaf.path), secrets)}={_shorten(leaf.value, secrets, _MAX_SEARCH_CHARS)}"
@@ -206,7 +211,9 @@ def _list_leaves(request: dict[str, JsonValue], sensitive: Collection[str]) -> t
 
     The search is breadth-first, so that it reaches a total that follows a long list.
     """
-    fields, leaves, is_complete = [_Field((), (), request)], list[_Field](), True
+    fields = [_Field((), (), request)]
+    leaves = list[_Field]()
+    is_complete = True
     for field in fields:  # grows while it is read
         value = field.value
         members: Iterable[tuple[str, JsonValue]]
@@ -333,7 +340,8 @@ def format_command(command: str, *arguments: str, options: Sequence[str] = ()) -
     `arguments` are the verb and its positional arguments. If one looks like an option, as the ID `-1001` of a group
     chat does, they follow the options and `--`.
     """
-    verb, targets = arguments[:1], arguments[1:]
+    verb = arguments[:1]
+    targets = arguments[1:]
     is_ambiguous = any(target.startswith("-") for target in targets)
     words = (*verb, *options, "--", *targets) if is_ambiguous else (*arguments, *options)
     return " ".join(filter(None, [command, *map(_quote_argument, words)]))

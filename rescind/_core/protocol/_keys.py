@@ -75,7 +75,8 @@ class SagaId:
 
     def __str__(self) -> str:
         """Return the saga ID."""
-        execution, key = self.execution and f"@{self.execution}", self.key and f"~{self.key}"
+        execution = self.execution and f"@{self.execution}"
+        key = self.key and f"~{self.key}"
         return f"{self.workflow_id}/{self.first_run_id}{execution}{key}"
 
     @property

@@ -58,7 +58,8 @@ def make_system_workflow_id(kind: str, saga: str, longest: int = MAX_ID_BYTES) -
     return f"{kind}/{hashlib.sha256(saga.encode()).hexdigest()}"
 
 
-_MAX_CLOSED_STEPS, _MAX_RESOLUTION_CHARS = 500, 600
+_MAX_CLOSED_STEPS = 500
+_MAX_RESOLUTION_CHARS = 600
 
 
 class ReconciliationProgress(BaseModel):

@@ -46,7 +46,8 @@ _LOG = logging.getLogger(__name__)
 
 _MAX_REGISTRATION_POLLS = 20
 
-_LOCK_ID, _LOCK_SECONDS = "rescind-search-attributes", 30
+_LOCK_ID = "rescind-search-attributes"
+_LOCK_SECONDS = 30
 
 
 class SearchAttributesMissing(RescindError):
@@ -131,11 +132,13 @@ async def find_missing_attributes(client: Client) -> tuple[list[str], str, bool]
         temporalio.service.RPCError: The server is unavailable.
     """
     try:
-        missing, is_listed = await _missing_attribute_names(client), True
+        missing = await _missing_attribute_names(client)
+        is_listed = True
     except RPCError as error:  # Temporal Cloud has no OperatorService
         if error.status not in (RPCStatusCode.PERMISSION_DENIED, RPCStatusCode.UNIMPLEMENTED):
             raise
-        missing, is_listed = list[str](SEARCH_ATTRIBUTE_NAMES), False
+        missing = list[str](SEARCH_ATTRIBUTE_NAMES)
+        is_listed = False
         for name in SEARCH_ATTRIBUTE_NAMES:
             with suppress(RPCError):
                 await client.count_workflows(

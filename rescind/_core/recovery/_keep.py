@@ -150,7 +150,8 @@ async def _authorize_and_record(runtime: WorkerRuntime, params: KeepSagaInput) -
         raise action_rejected_error(f"the ledger has no saga {params.saga}")
     gone = (RecordState.ABSENT, RecordState.UNDONE)
     tools = {effect.tool for effect in outline.effects if effect.state not in gone}
-    statement, use = Statement.for_keep(saga, note=params.note), activity.info().workflow_run_id or ""
+    statement = Statement.for_keep(saga, note=params.note)
+    use = activity.info().workflow_run_id or ""
     try:
         author = await identify_author(runtime, statement, params.proof, who=params.who, tools=tools, use=use)
     except ProofRejected as error:
@@ -160,7 +161,8 @@ async def _authorize_and_record(runtime: WorkerRuntime, params: KeepSagaInput) -
 
 async def _is_unfinished(runtime: WorkerRuntime, saga: str) -> bool:
     """Return whether the workflow has left the saga past its pivot, even if no sweep has noticed that yet."""
-    ledger, saga_id = runtime.ledger, runtime.ledger_saga_id(saga)
+    ledger = runtime.ledger
+    saga_id = runtime.ledger_saga_id(saga)
     if await ForwardSagas(ledger).was_left_unfinished(saga_id):
         return True
     for row in await ledger.look_again([saga_id]):

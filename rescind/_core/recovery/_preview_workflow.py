@@ -177,13 +177,15 @@ class _StepChecker:
     """Completes step previews on their own task queues. A queue that fails once is not tried again."""
 
     def __init__(self, saga: str, steps: list[StepUndoPreview]) -> None:
-        self._saga, self.steps = saga, steps
+        self._saga = saga
+        self.steps = steps
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_CHECKS)
         self._problems: dict[str, str] = {}
         self._unpolled = set[str]()
 
     async def check(self, check: StepCheck) -> None:
-        step, queue = self.steps[check.index], check.task_queue
+        step = self.steps[check.index]
+        queue = check.task_queue
         params = PreviewStepInput(
             saga=self._saga,
             epoch=0,

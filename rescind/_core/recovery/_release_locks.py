@@ -51,7 +51,8 @@ class ReleaseLocksWorkflow:
 
 async def release_locks(runtime: WorkerRuntime, params: ReleaseLocksInput) -> list[str]:
     """Verify the operator, who needs permission for all the holder's tools, and release the locks."""
-    ledger, use = runtime.ledger, activity.info().workflow_run_id or ""
+    ledger = runtime.ledger
+    use = activity.info().workflow_run_id or ""
     outline = await ledger.outline(params.saga)
     if outline is None:
         return []

@@ -240,7 +240,8 @@ async def _claim_saga(params: UndoSagaInput, queues: StepQueues) -> ClaimSagaRes
 
 async def _waive_irreversible_step(context: SagaContext, params: UndoSagaInput, record: Record) -> None:
     """Waive an irreversible step on behalf of the requester. If that fails, leave it stuck for an operator."""
-    effect, queue = context.make_step_ref(record).model_dump(), context.task_queue
+    effect = context.make_step_ref(record).model_dump()
+    queue = context.task_queue
     decision = OperatorInput(step=record.step, who=params.who, note=params.note)
     summary = f"waived by {params.who}: {record.summary}"
     try:

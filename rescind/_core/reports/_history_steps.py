@@ -151,7 +151,8 @@ class RunHistory(RunEvents):
         super().__init__(namespace, workflow_id, run_id)
         self.activities: list[SagaActivity] = []
         self.close_time: datetime | None = None
-        self._converter, self._is_strict = converter, is_strict
+        self._converter = converter
+        self._is_strict = is_strict
         self._steps_by_activity_id: dict[str, _payloads.StepRef] = {}
 
     @property
@@ -201,7 +202,8 @@ class RunHistory(RunEvents):
 
     async def _add_local_activity(self, activity: SagaActivity) -> None:
         """Add a local activity. Its input is not in the history, so it is derived from the result or the ID."""
-        name, activity_id = activity.name, activity.scheduled.activity_id
+        name = activity.name
+        activity_id = activity.scheduled.activity_id
         await self._decode_outcome(activity)
         if not _payloads.is_internal_activity(name) and await activity.is_of_step(self._converter) is False:
             return
@@ -320,7 +322,8 @@ def _get_approval_changes(activity: SagaActivity) -> dict[str, Any]:
 
 
 def _get_report_changes(activity: SagaActivity) -> dict[str, Any]:
-    role, state = activity.role, activity.reported_state
+    role = activity.role
+    state = activity.reported_state
     is_undo = role in (Role.UNDO, Role.MARK_STUCK)
     if activity.failure is not None:
         return _get_failure_changes(activity, activity.failure, is_undo=is_undo)

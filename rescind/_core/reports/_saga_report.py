@@ -225,7 +225,8 @@ async def _find_first_attempt(client: Client, workflow_id: str, run_id: str) -> 
     try:
         while _is_retry(first):
             previous = _get_previous_run(first)
-            first, run_id = await _fetch_first_event(client, workflow_id, previous), previous
+            first = await _fetch_first_event(client, workflow_id, previous)
+            run_id = previous
     except RPCError as error:
         if error.status is not RPCStatusCode.NOT_FOUND:
             raise
@@ -293,7 +294,9 @@ class _Execution:
     """The runs that continue one another. A workflow retry or a cron run begins a new execution, with new sagas."""
 
     def __init__(self, client: Client, runs: Sequence[RunHistory]) -> None:
-        self._client, self._runs, self._last_run = client, runs, runs[-1]
+        self._client = client
+        self._runs = runs
+        self._last_run = runs[-1]
         self._handle = client.get_workflow_handle(runs[-1].workflow_id, run_id=runs[-1].run_id)
         self._end = runs[-1].last_event.event_type
         termination = runs[-1].last_event.workflow_execution_terminated_event_attributes
@@ -312,7 +315,8 @@ class _Execution:
             self._trace_child(event)
 
     def _trace_activity(self, activity: SagaActivity) -> None:
-        name, is_seal = activity.name, activity.name == activities.SEAL_ACTIVITY_NAME
+        name = activity.name
+        is_seal = activity.name == activities.SEAL_ACTIVITY_NAME
         if name in _ENTRY_CHECKS or not (activity.has_succeeded or activity.scheduled_at):
             return
         if activity.saga and "epoch" in activity.params:

@@ -57,7 +57,8 @@ from rescind._core.worker._existing_activities import unwrap_server_failure
 
 _MAX_CHILDREN_CHECKED = 100
 
-_HISTORY_PAGE_SIZE, _MAX_HISTORY_PAGES = 50, 10
+_HISTORY_PAGE_SIZE = 50
+_MAX_HISTORY_PAGES = 10
 
 _ENCODED_MESSAGE = "Encoded failure"
 
@@ -189,10 +190,13 @@ def add_ledger_facts(waits: Sequence[Wait], saga: str, effects: Sequence[EffectV
         secrets.update(find_secrets([effect.request, effect.result], undo.get("sensitive", ())))
 
     def complete(wait: Wait) -> Wait:
-        step, kind, error = steps_by_id.get(wait.activity_id, wait.step), wait.kind, wait.last_error
+        step = steps_by_id.get(wait.activity_id, wait.step)
+        kind = wait.kind
+        error = wait.last_error
         if wait.step is None and step and kind is WaitKind.ACTIVITY:
             kind = WaitKind.CALL
-        effect, attempts = by_step.get(step or ""), wait.attempts
+        effect = by_step.get(step or "")
+        attempts = wait.attempts
         if effect and effect.error and error:
             is_recorded = kind in (WaitKind.CALL, WaitKind.COMPENSATION, WaitKind.VERIFICATION)
             message = effect.error.split(": ", 1)[-1][:_COMPARED_CHARS]
@@ -258,11 +262,14 @@ class _RunReader:
     """Reads one run's pending work. It reads the end of the history only for work that is delayed."""
 
     def __init__(self, work: SagaWork, run: WorkflowExecutionDescription) -> None:
-        self._work, self._client, self._run = work, work.client, run
+        self._work = work
+        self._client = work.client
+        self._run = run
         self._prefix = _keys.prefix_with_saga_key(work.saga, "")
         self._events: list[HistoryEvent] = []  # newest first
         self._next_page: bytes | None = b""
-        self._state, self._is_readable = (run.run_id, run.history_length), True
+        self._state = (run.run_id, run.history_length)
+        self._is_readable = True
 
     async def read(self) -> list[Wait]:
         if self._run.status is not WorkflowExecutionStatus.RUNNING:  # it gets no tasks, whatever is pending
@@ -333,7 +340,8 @@ class _RunReader:
 
     async def _read_workflow_task(self) -> Wait:
         task = self._run.raw_description.pending_workflow_task
-        scheduled, is_started = _to_datetime(task.scheduled_time), task.HasField("started_time")
+        scheduled = _to_datetime(task.scheduled_time)
+        is_started = task.HasField("started_time")
         stored = await _failed_tasks.get(self._state, self._read_failed_task) if task.attempt > 1 else None
         event = HistoryEvent.FromString(stored) if stored else None
         failure = event and event.workflow_task_failed_event_attributes.failure
@@ -362,10 +370,8 @@ class _RunReader:
     async def _read_activity(
         self, pending: PendingActivityInfo, params: dict[str, Any] | None, first: datetime | None
     ) -> Wait:
-        step_id, is_internal = (
-            pending.activity_id.removeprefix(self._prefix),
-            is_internal_activity(pending.activity_type.name),
-        )
+        step_id = pending.activity_id.removeprefix(self._prefix)
+        is_internal = is_internal_activity(pending.activity_type.name)
         if params is not None and not is_internal and (not params or "step" in params):
             step_id = params.get("step", "")  # the application may have chosen the activity's ID
         parts = STEP_ACTIVITY_ID.fullmatch(step_id)
@@ -375,7 +381,8 @@ class _RunReader:
             or (_KINDS_BY_ACTIVITY.get(pending.activity_type.name) if pending.attempt <= 1 else None)
             or (_KINDS_BY_ID_SUFFIX.get(parts["action"]) if parts else None)
         )
-        state, scheduled = _get_activity_state(pending), _to_datetime(pending.scheduled_time)
+        state = _get_activity_state(pending)
+        scheduled = _to_datetime(pending.scheduled_time)
         return Wait(
             kind=kind or WaitKind.ACTIVITY,
             state=state,
@@ -421,7 +428,8 @@ class _RunReader:
                 request, retry=True, timeout=TIMINGS.workflow_describe_timeout
             )
         except RPCError:  # the description alone still gives the attempts, and an activity's error
-            self._next_page, self._is_readable = None, False
+            self._next_page = None
+            self._is_readable = False
             return False
         self._events += page.history.events
         self._next_page = page.next_page_token or None

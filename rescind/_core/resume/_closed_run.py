@@ -84,14 +84,14 @@ def describe_stop(event: HistoryEvent) -> str | None:
     """Say who terminated or cancelled a workflow with this event, and why. Return None for any other event."""
     if event.HasField("workflow_execution_terminated_event_attributes"):
         ended = event.workflow_execution_terminated_event_attributes
-        verb, who, why = "terminated", ended.identity, ended.reason
+        verb = "terminated"
+        who = ended.identity
+        why = ended.reason
     elif event.HasField("workflow_execution_cancel_requested_event_attributes"):
         asked = event.workflow_execution_cancel_requested_event_attributes
-        verb, who, why = (
-            "cancelled",
-            asked.external_workflow_execution.workflow_id or asked.identity,
-            asked.cause,
-        )
+        verb = "cancelled"
+        who = asked.external_workflow_execution.workflow_id or asked.identity
+        why = asked.cause
     else:
         return None
     return truncate_and_escape(f"{verb} by {who or 'an unnamed client'} (reason: {why or 'none given'})")
@@ -118,17 +118,22 @@ class ClosedRun(RunEvents):
 
     def __init__(self, client: Client, saga: str, run_id: str, steps: Sequence[StepProgress]) -> None:
         super().__init__(client.namespace, parse_saga_id(saga).workflow_id, run_id)
-        self._client, self.saga, self.steps = client, saga, {each.step: each for each in steps}
+        self._client = client
+        self.saga = saga
+        self.steps = {each.step: each for each in steps}
         self._quick_ids = {shorten_activity_id(prefix_with_saga_key(saga, name)): name for name in self.steps}
         self.calls: list[RunCall] = []
         self._timer_summaries: dict[int, Payload] = {}
         self.stopped_by: str | None = None
         self.by_step: defaultdict[str, list[RunCall]] = defaultdict(list)
         self.undo_tasks: dict[str, int] = {}
-        self.rolled_back_at, self._is_rolling_back = 0, False
+        self.rolled_back_at = 0
+        self._is_rolling_back = False
         self.rolled_back_by: str | None = None
-        self.tasks, self.timers = list[int](), dict[int, Timer]()
-        self.cancelled_at, self.last_message = math.inf, 0
+        self.tasks = list[int]()
+        self.timers = dict[int, Timer]()
+        self.cancelled_at = math.inf
+        self.last_message = 0
         self.message_count = self.forked_at = 0
         self.report: dict[str, Any] = {}
         self.remote_calls: list[tuple[RunCall, str]] = []
@@ -159,18 +164,18 @@ class ClosedRun(RunEvents):
                     del self.timers[at]
 
     def _read_event(self, event: HistoryEvent, begun: dict[int, RunCall]) -> None:
-        kind, at = str(event.WhichOneof("attributes")), event.event_id
+        kind = str(event.WhichOneof("attributes"))
+        at = event.event_id
         fields: Any = getattr(event, kind, None)
-        task, kind = (
-            getattr(fields, "workflow_task_completed_event_id", 0),
-            kind.removesuffix("_event_attributes"),
-        )
+        task = getattr(fields, "workflow_task_completed_event_id", 0)
+        kind = kind.removesuffix("_event_attributes")
         known = begun.get(
             getattr(fields, "scheduled_event_id", 0) or getattr(fields, "initiated_event_id", 0)
         )
         self.stopped_by = describe_stop(event) or self.stopped_by
         if activity := self.add_event(event):
-            name, end = activity.scheduled.activity_type.name, at if activity.context.is_local else math.inf
+            name = activity.scheduled.activity_type.name
+            end = at if activity.context.is_local else math.inf
             begun[at] = RunCall(name, task, end, activity=activity)
         elif kind == "start_child_workflow_execution_initiated":
             name = fields.workflow_type.name
@@ -259,7 +264,8 @@ class ClosedRun(RunEvents):
         if call.activity and call.activity.context.is_local:
             name = self._quick_ids.get(call.activity.scheduled.activity_id.rpartition("/undo")[0])
         elif call.saga == self.saga and "whole" in params:
-            name, why = call.step, params.get("why")
+            name = call.step
+            why = params.get("why")
             if not isinstance(why, str):  # only the first compensation of a rollback has its reason
                 self._is_rolling_back = why is not None and why["kind"] != "rolled_back"
                 if why and self._is_rolling_back:

@@ -180,7 +180,8 @@ def _choose_point(run: ClosedRun, *, keeps_input: bool) -> int:
     pivot = run.by_step.get(next(iter(run.steps), "none"))
     if not pivot:
         return 0
-    first, last_call = pivot[0].task, _find_last_call(run)
+    first = pivot[0].task
+    last_call = _find_last_call(run)
     # If a return window has closed and the payout has begun, the reset must not open the window again.
     decided = max(
         *(
@@ -234,7 +235,9 @@ def _find_kept_undo(run: ClosedRun, called: float, *, is_rejected: bool) -> floa
 
 def _select_tasks(run: ClosedRun, first: float, spans: Iterable[_Span]) -> list[int]:
     """Return the tasks from `first` on that lie in no span."""
-    remaining, covered_until, usable = sorted(spans, reverse=True), first, list[int]()
+    remaining = sorted(spans, reverse=True)
+    covered_until = first
+    usable = list[int]()
     for task in run.tasks:
         while remaining and remaining[-1][0] < task:
             covered_until = max(covered_until, remaining.pop()[1])
@@ -285,7 +288,8 @@ def _list_open_work(run: ClosedRun, first: int) -> Iterator[_Span]:
         if not (call.activity or is_internal_activity(call.name)) and call.task >= first:
             yield call.task, call.end  # the end of the run may have ended a child or an operation
         if call.is_open_request and call.saga == run.saga and call.task >= first:
-            step, answer = run.steps.get(call.step), _find_answer(run, call)
+            step = run.steps.get(call.step)
+            answer = _find_answer(run, call)
             is_about_failure = call.name == REQUEST_DECISION_ACTIVITY.name
             if step and is_about_failure and step.progress in _MISSING:
                 yield answer - 1, math.inf  # the refusal; `_list_waits` has the time before it

@@ -38,7 +38,8 @@ from rescind._core.worker._runtime import WorkerRuntime
 _HISTORY_TIMEOUT_SECONDS = 5
 """The history must not hold up the alert. The reconciliation's next poll reads it again."""
 
-_EXIT_POLLS, _EXIT_POLL_SECONDS = 20, 0.1
+_EXIT_POLLS = 20
+_EXIT_POLL_SECONDS = 0.1
 
 _MAX_LISTED_STEPS = 10
 
@@ -53,11 +54,15 @@ async def describe_unfinished_saga(runtime: WorkerRuntime, saga: OpenSaga) -> tu
 
     Also store it for the views that read only the ledger.
     """
-    name, client = strip_namespace(saga.id), get_client()
-    outline, history = await runtime.ledger.outline(saga.id), SagaHistory(client, name, None)
+    name = strip_namespace(saga.id)
+    client = get_client()
+    outline = await runtime.ledger.outline(saga.id)
+    history = SagaHistory(client, name, None)
     history.add_calls(outline.untracked_calls if outline else ())
-    end, unread = "its workflow has stopped", ". Its history could not be read yet, so this may be incomplete"
-    obstacle, is_running = None, False
+    end = "its workflow has stopped"
+    unread = ". Its history could not be read yet, so this may be incomplete"
+    obstacle = None
+    is_running = False
     with suppress(TimeoutError, RPCError):
         async with asyncio.timeout(_HISTORY_TIMEOUT_SECONDS):
             owner = await _describe_after_exit(client, name)

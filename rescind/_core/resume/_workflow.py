@@ -85,11 +85,9 @@ def create_resume_activity(runtime: WorkerRuntime) -> Callable[..., Any]:
 
     @activity.defn(name=_RESUME_ACTIVITY.name)
     async def resume_saga(params: ResumeSagaInput) -> ResetPlan:
-        client, sagas, saga_id = (
-            get_client(),
-            ForwardSagas(runtime.ledger),
-            runtime.ledger_saga_id(params.saga),
-        )
+        client = get_client()
+        sagas = ForwardSagas(runtime.ledger)
+        saga_id = runtime.ledger_saga_id(params.saga)
         plan = await plan_reset(
             client,
             sagas,
@@ -120,12 +118,15 @@ async def _was_reset(workflow_id: str, plan: ResetPlan) -> bool:
 
 async def _record_and_reset(runtime: WorkerRuntime, params: ResumeSagaInput, plan: ResetPlan) -> bool:
     """Check the operator as an approver of the failed steps, or else of the pivot. Return False if too late."""
-    client, sagas, saga_id = get_client(), ForwardSagas(runtime.ledger), runtime.ledger_saga_id(params.saga)
+    client = get_client()
+    sagas = ForwardSagas(runtime.ledger)
+    saga_id = runtime.ledger_saga_id(params.saga)
     steps = await sagas.list_steps(saga_id)
     tools = [
         step.tool for step in [step for step in steps if step.progress != "done" and step.tool] or steps[:1]
     ]
-    statement, use = params.build_statement(saga_id), activity.info().workflow_run_id or ""
+    statement = params.build_statement(saga_id)
+    use = activity.info().workflow_run_id or ""
     try:
         author = await identify_author(runtime, statement, params.proof, who=params.who, tools=tools, use=use)
     except ProofRejected as error:

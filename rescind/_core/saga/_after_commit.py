@@ -22,7 +22,8 @@ _warned_workflow_types: set[str] = set()
 
 def watch_what_follows(block: SagaBlock, *, should_warn: bool) -> None:
     """Call this at a commit. For the warning, call it again at the block's exit, to watch the rest of the workflow."""
-    registry, was_in_block = ensure_registry(), not block.has_exited
+    registry = ensure_registry()
+    was_in_block = not block.has_exited
 
     def is_continuing() -> bool:
         return not (block.is_ending if was_in_block else registry.has_run_ended)

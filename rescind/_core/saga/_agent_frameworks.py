@@ -106,7 +106,8 @@ def track_activity_call(context: SagaContext, call: StartActivityInput | StartLo
     if name := get_untracked_name(call):
         context.track_call(name)
         return
-    kind, mark = _classify_call(call), Payload(metadata={"encoding": b"binary/null"})
+    kind = _classify_call(call)
+    mark = Payload(metadata={"encoding": b"binary/null"})
     if kind == "model request":
         call.headers = {**call.headers, MODEL_REQUEST_HEADER: mark}
         model_request_counts[context] = model_request_counts.get(context, 0) + 1
@@ -132,7 +133,8 @@ def get_untracked_name(call: StartActivityInput | StartLocalActivityInput) -> st
 
 def get_recorded_name(call: ActivityTaskScheduledEventAttributes, params: Mapping[str, object]) -> str | None:
     """Like `get_untracked_name`, for an activity in a history. `params` is its first argument."""
-    name, is_marked = call.activity_type.name, {MODEL_REQUEST_HEADER, _READ_HEADER} & {*call.header.fields}
+    name = call.activity_type.name
+    is_marked = {MODEL_REQUEST_HEADER, _READ_HEADER} & {*call.header.fields}
     if is_marked or _MODEL_REQUEST_PATTERN.fullmatch(name) or _DISCOVERY_PATTERN.fullmatch(name):
         return None
     return str(params.get("name", name)) if _TOOL_CALL_PATTERN.fullmatch(name) else name

@@ -18,7 +18,8 @@ from rescind._core.saga._state import get_inherited_checkpoint
 
 def get_root_saga() -> str:
     """Return the prefix of the IDs of this workflow's sagas. A child saga belongs to its root's workflow."""
-    checkpoint, info = get_inherited_checkpoint(), workflow.info()
+    checkpoint = get_inherited_checkpoint()
+    info = workflow.info()
     if checkpoint and checkpoint.under:
         root = parse_saga_id(checkpoint.under.saga)
         return str(SagaId(root.workflow_id, root.first_run_id))
@@ -39,7 +40,8 @@ def find_block(saga: str) -> SagaBlock | None:
 
 def is_callers_step(match: MatchedStep) -> bool:
     """Return whether this run has the step in a saga that is open, or that the caller's own handler has left."""
-    registry, block = find_registry(), find_block(match.saga)
+    registry = find_registry()
+    block = find_block(match.saga)
     if block:
         is_related = not block.has_ended or block.is_sealed or block.handler is current_handler.get()
         steps = block.context.list_ended_steps()
@@ -79,7 +81,8 @@ def _was_undo_requested(match: MatchedStep) -> bool:
 
 def is_undone_by_another_task(match: MatchedStep) -> bool:
     """Return whether `Saga.undo` may be working on this step of an ended saga."""
-    registry, block = find_registry(), find_block(match.saga)
+    registry = find_registry()
+    block = find_block(match.saga)
     is_held = registry is not None and match.saga in registry.held
     return is_held and (block is None or block.has_ended) and _was_undo_requested(match)
 
@@ -99,7 +102,8 @@ def is_undone_in_this_run(match: MatchedStep) -> bool:
 
 def list_callers_sagas() -> dict[str, str]:
     """Return the sagas whose undone steps the caller may mean, each with the prefix of this workflow's keys in it."""
-    registry, handler = find_registry(), current_handler.get()
+    registry = find_registry()
+    handler = current_handler.get()
     if registry is None:
         return {}
     blocks = (find_default_block(), *enclosing_blocks.get(), *registry.get_background_undos())

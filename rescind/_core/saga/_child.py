@@ -242,7 +242,8 @@ async def _record_child_failure(context: SagaContext, record: Record, error: Chi
     nothing_left = failure_type == "SagaUndone" or is_cancelled_exception(error)
     state = RecordState.ABSENT if nothing_left else RecordState.IN_DOUBT
     context.set_state(record, state, error=get_cause_message(error))
-    has_started, has_reported = bool(error.run_id), report is not None and report.saga == context.saga
+    has_started = bool(error.run_id)
+    has_reported = report is not None and report.saga == context.saga
     if has_started and not has_reported and Patch.CHECK_FAILED_CHILD.is_active():
         step = context.make_step_ref(record)
         await _check_child(

@@ -91,7 +91,9 @@ class StepThrottle:
     def __init__(self) -> None:
         self.waiting: list[str] = []
         self._running_count = 0
-        self._history_length, self._bytes, self._lock = 0, 0, asyncio.Lock()
+        self._history_length = 0
+        self._bytes = 0
+        self._lock = asyncio.Lock()
 
     @contextmanager
     def count_running(self) -> Generator[None]:
@@ -121,7 +123,8 @@ class StepThrottle:
     def _try_reserve_bytes(self, size: int) -> bool:
         history_length = workflow.info().get_current_history_length()
         if history_length != self._history_length:
-            self._history_length, self._bytes = history_length, 0
+            self._history_length = history_length
+            self._bytes = 0
         if self._bytes and self._bytes + size > _MAX_WORKFLOW_TASK_BYTES:
             return False
         self._bytes += size
@@ -227,7 +230,8 @@ async def await_shielded(task: asyncio.Task[T], on_cancel: Callable[[], object])
 
 def limit_concurrent_steps(newest_first: Iterable[str]) -> tuple[str, ...]:
     """Keep the newest steps that fit the limits. An omitted step counts as a dependency."""
-    kept, size = list[str](), 0
+    kept = list[str]()
+    size = 0
     for step in newest_first:
         size += len(step.encode(errors="surrogatepass"))
         if len(kept) == MAX_CONCURRENT_UNDOS - 1 or size > _MAX_LISTED_BYTES:

@@ -134,7 +134,8 @@ def is_takeover(error: BaseException) -> bool:
 def to_failure(error: BaseException) -> ApplicationError:
     """Describe an exception as a failure for the report. Its message alone may be empty."""
     leaf = next(iter(iter_leaf_errors(error)), error)
-    name, cause = type(leaf).__name__, find_framework_failure(leaf)
+    name = type(leaf).__name__
+    cause = find_framework_failure(leaf)
     return ApplicationError(
         truncate_and_escape(f"{name}: {get_cause_message(cause) if cause else leaf}".removesuffix(": ")),
         type=name,
@@ -154,7 +155,8 @@ def raise_wrapped_failure(error: BaseException | None) -> None:
         raise taken_over
     if others and all(map(find_framework_failure, others)):
         # The failure also has the framework's type and fields, so that `except EventLoopException` still catches it.
-        failure, kind = to_failure(others[0]), type(others[0])
+        failure = to_failure(others[0])
+        kind = type(others[0])
         failure.__class__ = cast("Any", type(kind.__name__, (ApplicationError, kind), {}))
         vars(failure).update(vars(others[0]))
         raise failure from others[0].__cause__

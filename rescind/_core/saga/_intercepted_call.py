@@ -173,7 +173,8 @@ def _to_plain_activity_error(failure: BaseException, call: ActivityCallInput) ->
 
 def rebuild_activity_error(original: ActivityError, call: ActivityCallInput) -> ActivityError:
     """Return a step activity's failure under the name of the call, without the step's wrapper."""
-    cause, state = original.cause, original.retry_state
+    cause = original.cause
+    state = original.retry_state
     if isinstance(cause, ApplicationError) and _is_step_wrapper_error(cause) and cause.cause is not None:
         cause = cause.cause  # the activity's own error
         types = (call.retry_policy or RetryPolicy()).non_retryable_error_types or ()

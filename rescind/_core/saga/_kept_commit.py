@@ -45,7 +45,8 @@ class KeptCommitAlert:
     """
 
     def __init__(self, context: SagaContext, wait_for_seal: Callable[[], Awaitable[bool]]) -> None:
-        self._context, self._wait_for_seal = context, wait_for_seal
+        self._context = context
+        self._wait_for_seal = wait_for_seal
         self.is_declared_final = self.is_from_old_release = False
         self._rejection: SagaRefused | None = None
         self._task: asyncio.Task[None] | None = None

@@ -150,7 +150,8 @@ class ModelCall:
         """Return the model's call that the current task makes, or None if the workflow acts by itself."""
         if call := _current_call.get():
             return call
-        task, function = asyncio.current_task(), ToolFunction.find(context)
+        task = asyncio.current_task()
+        function = ToolFunction.find(context)
         kind, package = _find_tool_kind(task) or (None, None)
         is_in_new_task = kind is None and function is not None and task is not function.task
         # The tools of another framework's agent, which the function may run, do not see each other's results.
@@ -315,7 +316,8 @@ class ModelCall:
 def _find_tool_kind(task: asyncio.Task[Any] | None) -> tuple[str | None, str] | None:
     """Return the kind and package of the innermost framework tool on the current task's stack, or None."""
     root = getattr(task and task.get_coro(), "cr_frame", None)  # the frames above it are the worker's own
-    frame, end = inspect.currentframe(), root and root.f_back
+    frame = inspect.currentframe()
+    end = root and root.f_back
     while frame is not end and frame:
         if found := _classify_module(frame.f_globals.get("__name__")):
             return found

@@ -129,7 +129,9 @@ class RemoteStep:
                 f"{declared.name} was not started: without a deadline, recovery could never tell that a remote call "
                 "has ended. Pass schedule_to_close_timeout to the call"
             )
-        self._declared, self._call, self._outbound = declared, call, outbound
+        self._declared = declared
+        self._call = call
+        self._outbound = outbound
         self._timeout = call.schedule_to_close_timeout
         self._activity = call if isinstance(call, StartActivityInput) else None
         args, call_id = (
@@ -152,7 +154,8 @@ class RemoteStep:
 
         start_forward.set(start)
         sensitive_in_call.set(self._sensitive)
-        declared, call = self._declared, self._call
+        declared = self._declared
+        call = self._call
         hint = call.ret_type if isinstance(call, StartActivityInput) else call.output_type
         try:
             result = await saga.step(declared.tool, self._request, ask=declared.ask)
@@ -175,7 +178,8 @@ class RemoteStep:
         task = asyncio.current_task()
         if task and task.cancelling():  # the SDK drops a cancellation if the activity succeeds
             await self._fail(params, began, exceptions.CancelledError(), AttemptOutcome.REFUSED)
-        sent_at, self._sent_after_event_id = workflow.now(), workflow.info().get_current_history_length()
+        sent_at = workflow.now()
+        self._sent_after_event_id = workflow.info().get_current_history_length()
         try:
             returned = await self._send(self._get_call_id(params), began.first_run_id or began.run_id)
             value = encode_value(returned, workflow.payload_converter())
@@ -210,7 +214,8 @@ class RemoteStep:
         return recorded
 
     async def _record_begin(self, forward: StartActivityInput) -> BeginRemoteResult:
-        params, margin = forward.args[0], TIMINGS.remote_scheduling_margin
+        params = forward.args[0]
+        margin = TIMINGS.remote_scheduling_margin
         headers = {**self._get_call_headers(), **forward.headers}
         while True:
             # The workflow task that schedules the call may itself take up to its timeout.
@@ -316,7 +321,8 @@ class RemoteStep:
 
     @property
     def _advised_error(self) -> OwnError | None:
-        own, cause = self._own_error, self._error and self._error.__cause__
+        own = self._own_error
+        cause = self._error and self._error.__cause__
         return describe_for_advice(cause, own) if own and cause and self._is_inconclusive else own
 
     @property
@@ -329,7 +335,8 @@ class RemoteStep:
 
     def _bound_earlier_attempts(self, duration: timedelta) -> timedelta:
         """Return the default delay for a call that has returned, unless it cannot have had an earlier attempt."""
-        policy, tool = (self._activity and self._activity.retry_policy) or RetryPolicy(), self._declared.tool
+        policy = (self._activity and self._activity.retry_policy) or RetryPolicy()
+        tool = self._declared.tool
         is_first = self._has_one_attempt or duration < policy.initial_interval
         return timedelta() if is_first else tool.provider_delay - tool.late_for
 
@@ -435,7 +442,8 @@ class NexusTaskHandle(NexusOperationHandle[Any]):
     """Presents the task of a remote step, or of a call to a compensation, as an ordinary operation handle."""
 
     def __init__(self, task: asyncio.Task[Any], get_token: Callable[[], str | None] = lambda: None) -> None:
-        self._task, self._get_token = task, get_token
+        self._task = task
+        self._get_token = get_token
 
     @property
     def step_task(self) -> asyncio.Task[Any]:
@@ -494,7 +502,8 @@ class RemoteCallWorkflow:
     @workflow.run
     async def run(self, params: RemoteCallInput) -> RemoteCallResult:
         """Return the call's result."""
-        converter, timeout = workflow.payload_converter(), timedelta(seconds=params.seconds)
+        converter = workflow.payload_converter()
+        timeout = timedelta(seconds=params.seconds)
         args = [decode_value(value, RawValue, converter) for value in params.args]
         headers = {name: Payload.FromString(b64decode(value)) for name, value in params.headers.items()}
         _forwarded_headers.set(headers)

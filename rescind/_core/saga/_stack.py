@@ -102,7 +102,8 @@ async def undo_step(
 async def _run_compensation(
     context: SagaContext, record: Record, *, whole: bool, allow_local: bool, late_look: LateLook
 ) -> None:
-    undo, reason = record.reversal, None if whole else context.partial_reason
+    undo = record.reversal
+    reason = None if whole else context.partial_reason
     params = UndoInput(
         **context.make_step_ref(record).model_dump(),
         whole=whole,

@@ -69,7 +69,8 @@ PLUGIN_ADVICE = "Add RescindPlugin to that worker's client, and restart the work
 
 def fail_if_unregistered(call: StartActivityInput) -> StartActivityInput:
     """Make the server report an unregistered step, which its unlimited retry policy would hide forever."""
-    params, policy = call.args[0] if call.args else None, call.retry_policy
+    params = call.args[0] if call.args else None
+    policy = call.retry_policy
     if not isinstance(params, ForwardInput) or params.tries is None or policy is None:
         return call
     types = [*(policy.non_retryable_error_types or ()), *UNREGISTERED_FAILURE_TYPES]
@@ -256,7 +257,8 @@ async def settle_step(
 ) -> StepResult:
     """Determine whether an `intended` step took effect, and update its record. `SettleInput` has the options."""
     record.settlings += 1
-    reversal, ref = record.reversal or UNKNOWN_TOOL_UNDO_SPEC, context.make_step_ref(record)
+    reversal = record.reversal or UNKNOWN_TOOL_UNDO_SPEC
+    ref = context.make_step_ref(record)
     if failed or recheck or was_cancelled:
         ref = SettleInput(**ref.model_dump(), failed=failed, recheck=recheck, was_cancelled=was_cancelled)
     handle = _scheduling.start_settle_activity(
@@ -398,7 +400,8 @@ async def run_on_step_queue(
 
 async def mark_not_undoable(context: SagaContext, record: Record, params: UndoInput) -> None:
     """Mark a step that has no compensation as stuck, also in the ledger."""
-    activity_id, summary = f"{record.step}/give-up", f"can't be undone: {record.summary}"
+    activity_id = f"{record.step}/give-up"
+    summary = f"can't be undone: {record.summary}"
     await start_internal_activity(MARK_STUCK_ACTIVITY, params, activity_id, summary, queue=context.task_queue)
     missing = f"no worker on the step's task queue has the tool {format_tool_name(record.tool)!r}"
     context.set_state(

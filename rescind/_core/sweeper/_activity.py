@@ -124,17 +124,22 @@ class Sweeper:
         *,
         time_budget: timedelta = _SWEEP_TIME_BUDGET,
     ) -> None:
-        self.runtime, self.client, self.params, self.alerting = runtime, client, params, alerting
+        self.runtime = runtime
+        self.client = client
+        self.params = params
+        self.alerting = alerting
         self.tally = _SweepTally()
         self.sweep_count = 0
         self._recovery = SagaRecovery(client, runtime.ledger, params.sweeping.grace)
-        self._began, self._budget = time.monotonic(), time_budget.total_seconds()
+        self._began = time.monotonic()
+        self._budget = time_budget.total_seconds()
         self._rpc_slots = asyncio.Semaphore(_MAX_CONCURRENT_RPCS)
         self._queries: list[asyncio.Task[None]] = []
 
     async def run(self) -> SweepResult:
         """Run the sweep. If the ledger is behind Temporal, only report that."""
-        ledger, namespace_id = self.runtime.ledger, self.runtime.namespace_id
+        ledger = self.runtime.ledger
+        namespace_id = self.runtime.namespace_id
         if self.params.is_count_unreadable:
             expected = await derive_expected_count(self.client, ledger, namespace_id)
             self.params = self.params.model_copy(update={"looks": expected})
@@ -180,7 +185,8 @@ class Sweeper:
         During an outage, the checks of page 1 must not delay the undo of a terminated saga on page 6. So the sagas that
         already wait for something are postponed until all pages have been read, or half of the time has passed.
         """
-        ledger, limit = self.runtime.ledger, self.params.sweeping.limit
+        ledger = self.runtime.ledger
+        limit = self.params.sweeping.limit
         postponed: dict[str, list[Unfinished]] = {}  # by the cursor that follows their page
         while True:
             page = await ledger.sweep(self.runtime.namespace_id, limit, after=after)
@@ -208,7 +214,8 @@ class Sweeper:
     async def _sweep_page(self, page: Sequence[Unfinished], *, is_last: bool) -> list[Unfinished]:
         """Return the sagas whose check is postponed."""
         reader, owners = await self._describe(page)
-        tally, gone = self.tally, _list_gone(owners)
+        tally = self.tally
+        gone = _list_gone(owners)
         tally.scanned += len(page)
         tally.gone += [strip_namespace(saga.saga) for saga in gone]
         tally.too_many_gone = tally.too_many_gone or self._has_too_many_gone(len(gone), len(page))
@@ -323,7 +330,8 @@ class Sweeper:
         )
 
     async def _handle_closed(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> SweepFinding | None:
-        name, outcome = strip_namespace(saga.saga), await self._recovery.recover(saga, owner)
+        name = strip_namespace(saga.saga)
+        outcome = await self._recovery.recover(saga, owner)
         self._count_outcome(saga, outcome)
         match outcome:
             case RecoveryOutcome.SEAL_LOST:
@@ -375,8 +383,10 @@ class Sweeper:
 
     def _add_alert_state(self, result: SweepResult, *, is_pass_complete: bool) -> SweepResult:
         """Add the findings and the due alerts to the result. The empty kind stands for the shared incident."""
-        params, findings = self.params, self.tally.findings
-        states, alerts = {"": params.asking, **(params.incidents or {})}, dict[str, SweepAlertInput]()
+        params = self.params
+        findings = self.tally.findings
+        states = {"": params.asking, **(params.incidents or {})}
+        alerts = dict[str, SweepAlertInput]()
         assigned = (
             _sweep_alerts.assign_findings(findings, states) if params.can_alert_by_kind else {"": findings}
         )
@@ -399,7 +409,8 @@ class Sweeper:
         return result.model_copy(update=update)
 
     def _log_and_address(self, alert: Alert) -> SweepAlertInput:
-        alert, pace = redact_alert(alert) if self.runtime.ledger.has_keys else alert, self.alerting.pace
+        alert = redact_alert(alert) if self.runtime.ledger.has_keys else alert
+        pace = self.alerting.pace
         activity.logger.log(logging.ERROR if alert.number else logging.WARNING, alert.text)
         return SweepAlertInput(
             alert=alert,

@@ -92,7 +92,8 @@ async def recall_incidents(client: Client, pace: Pace) -> dict[str, SweepAlertSt
 
     During a rolling upgrade, a sweep on an old worker drops that state, and the open incidents would get no all-clear.
     """
-    prefix, incidents = f"{_SWEEP_ALERT_WORKFLOW_ID}-", dict[str, SweepAlertState]()
+    prefix = f"{_SWEEP_ALERT_WORKFLOW_ID}-"
+    incidents = dict[str, SweepAlertState]()
     query = f"WorkflowType = '{SEND_ALERT_WORKFLOW}' AND WorkflowId STARTS_WITH '{prefix}'"
     with suppress(RPCError, TimeoutError):
         async with asyncio.timeout(_RECALL_TIMEOUT_SECONDS):

@@ -115,7 +115,8 @@ class ProgressCheck:
         By default that wait is as long as the limit, so both would page for one outage. The extra half covers a
         compensation's attempts after the wait. A shorter limit still applies, and a reported stall is not withdrawn.
         """
-        age, wait = self.saga.lookup_outage_age, TIMINGS.lookup_retry_seconds
+        age = self.saga.lookup_outage_age
+        wait = TIMINGS.lookup_retry_seconds
         return age is not None and age < 1.5 * wait and self._limit >= wait and not self.saga.is_stalled
 
     def _measure(self, wait: Wait) -> float:

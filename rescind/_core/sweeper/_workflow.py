@@ -304,7 +304,8 @@ async def read_sweep_count(client: Client) -> int | None:
 
 async def read_count_of_sweep(client: Client, sweep_run: ScheduleActionExecutionStartWorkflow) -> int | None:
     """Return the newest count in a sweep's history. An interrupted sweep reports its activity's count later."""
-    newest, is_unreported = Payloads(), False
+    newest = Payloads()
+    is_unreported = False
     handle = client.get_workflow_handle(sweep_run.workflow_id, run_id=sweep_run.first_execution_run_id)
     async for event in handle.fetch_history_events():
         match event.WhichOneof("attributes"):
@@ -313,7 +314,8 @@ async def read_count_of_sweep(client: Client, sweep_run: ScheduleActionExecution
             case "activity_task_completed_event_attributes":
                 is_unreported = True
             case "workflow_execution_completed_event_attributes":
-                newest, is_unreported = event.workflow_execution_completed_event_attributes.result, False
+                newest = event.workflow_execution_completed_event_attributes.result
+                is_unreported = False
             case _:
                 continue
     count = await _decode_sweep_count(client, newest)
@@ -328,11 +330,13 @@ async def read_count_of_sweep(client: Client, sweep_run: ScheduleActionExecution
 async def _decode_sweep_count(client: Client, result: Payloads) -> int | None:
     if not result.payloads:
         return None
-    converter, cause = get_workflow_converter(client, SWEEP_ID), None
+    converter = get_workflow_converter(client, SWEEP_ID)
+    cause = None
     try:
         decoded: SweepResult | None = (await converter.decode(result.payloads, [SweepResult]))[0]
     except Exception as error:  # noqa: BLE001  (an application's codec can raise anything)
-        decoded, cause = None, error
+        decoded = None
+        cause = error
     if decoded:
         return decoded.looks or None
     if isinstance(converter.payload_codec, StrictKeyRing):

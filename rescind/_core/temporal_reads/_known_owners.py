@@ -28,7 +28,8 @@ class KnownOwners(OwnerReader):
 
     def __init__(self, client: Client, sagas: WaitingSagas, notes: Iterable[SweepNote]) -> None:
         super().__init__(client)
-        self._sagas, self._notes = sagas, {strip_namespace(note.saga): note for note in notes}
+        self._sagas = sagas
+        self._notes = {strip_namespace(note.saga): note for note in notes}
         self._owners: dict[tuple[str, str], asyncio.Future[OwnerWorkflowStatus]] = {}
         self._answers: dict[str, bool | None] = {}
         self._slots: defaultdict[str, asyncio.Semaphore] = defaultdict(
@@ -46,7 +47,8 @@ class KnownOwners(OwnerReader):
         """See base class."""
         if (workflow := split_saga_id(saga)) not in self._owners:
             self._owners[workflow] = asyncio.ensure_future(super().describe(saga))
-        owner, note = await self._owners[workflow], self._notes.get(saga)
+        owner = await self._owners[workflow]
+        note = self._notes.get(saga)
         if note and note.run_state and note.run_state == _format_run_state(owner.run):
             self._answers[saga] = note.is_forgotten
             return replace(owner, is_unchanged=True)
@@ -73,7 +75,8 @@ class KnownOwners(OwnerReader):
 
     async def remember(self, saga: str, owner: OwnerWorkflowStatus) -> None:
         """Record that a saga has been handled, if its workflow has answered or has closed."""
-        state, answer = _format_run_state(owner.run), self._answers.get(saga)
+        state = _format_run_state(owner.run)
+        answer = self._answers.get(saga)
         is_conclusive = answer is not None or not is_run_open(owner.run)
         if state and is_conclusive and not owner.is_unchanged and (note := self._notes.get(saga)):
             await self._sagas.record_note(replace(note, run_state=state, is_forgotten=answer))

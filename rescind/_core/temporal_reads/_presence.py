@@ -24,7 +24,8 @@ _QUEUE_TYPES = {
 
 _RPC_TIMEOUT = timedelta(seconds=8)
 
-_MIN_ROUTE_SECONDS, _MAX_ROUTE_SECONDS = 5.0, 10.0
+_MIN_ROUTE_SECONDS = 5.0
+_MAX_ROUTE_SECONDS = 10.0
 """A worker renews its route about every four seconds, and is not live after ten."""
 
 
@@ -48,7 +49,8 @@ async def has_workers(
         with_companion: Whether a worker of the companion queue counts for activities.
     """
     within = TIMINGS.max_worker_poll_interval if within is None else within
-    since, queues = datetime.now(UTC) - within, [task_queue]
+    since = datetime.now(UTC) - within
+    queues = [task_queue]
     if task_type == "activity" and with_companion:
         queues.append(get_companion_queue(task_queue))
     for name in queues:

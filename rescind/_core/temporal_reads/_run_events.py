@@ -115,7 +115,9 @@ class RunEvents:
     """
 
     def __init__(self, namespace: str, workflow_id: str, run_id: str) -> None:
-        self._namespace, self.workflow_id, self.run_id = namespace, workflow_id, run_id
+        self._namespace = namespace
+        self.workflow_id = workflow_id
+        self.run_id = run_id
         self.first_event = self.last_event = HistoryEvent()
         self.child_starts: list[HistoryEvent] = []
         self.reset_run_ids: list[str] = []

@@ -60,7 +60,8 @@ class _Run(RunEvents):
 
     def __init__(self, namespace: str, workflow_id: str, run_id: str) -> None:
         super().__init__(namespace, workflow_id, run_id)
-        self.calls, self.steps = set[str](), set[str]()
+        self.calls = set[str]()
+        self.steps = set[str]()
         self.local_calls: list[tuple[str, str]] = []
         self.step_types: dict[tuple[str, bool], bool | None] = {}
         self.has_begun = self.was_stopped = False
@@ -76,8 +77,11 @@ class SagaHistory:
     """
 
     def __init__(self, client: Client, saga: str, query_timeout: timedelta | None) -> None:
-        self._client, self._saga, self._query_timeout = client, saga, query_timeout
-        self._id, self._header_prefix = parse_saga_id(saga), make_untracked_header(saga, "")
+        self._client = client
+        self._saga = saga
+        self._query_timeout = query_timeout
+        self._id = parse_saga_id(saga)
+        self._header_prefix = make_untracked_header(saga, "")
         self._runs: list[tuple[str, str]] = []
         self._final_seals: list[tuple[ActivityEvents, SealInput]] = []
         self.untracked_calls: list[str] = []
@@ -193,7 +197,8 @@ class SagaHistory:
 
     async def _note_activity(self, run: _Run, call: ActivityEvents) -> None:
         """Count an activity as Rescind's or as the application's own."""
-        name, is_local = call.scheduled.activity_type.name, call.context.is_local
+        name = call.scheduled.activity_type.name
+        is_local = call.context.is_local
         step = parts["step"] if (parts := call.id_parts) else ""
         known = dict[tuple[str, bool], bool | None]() if is_local else run.step_types
         if (kind := (name, bool(step))) not in known:
@@ -207,7 +212,8 @@ class SagaHistory:
         run.has_begun |= known[kind] is not False
 
     async def _read_activity(self, run: _Run, call: ActivityEvents) -> None:
-        scheduled, name = call.scheduled, call.scheduled.activity_type.name
+        scheduled = call.scheduled
+        name = call.scheduled.activity_type.name
         self._add_marked_calls(scheduled.header.fields)
         await self._note_activity(run, call)
         if call.context.is_local:  # the history does not have its input
@@ -257,7 +263,8 @@ async def read_saga_history(
         temporalio.service.RPCError: The server is unavailable.
         TimeoutError: The server was slow, and the activity should be retried.
     """
-    history, workflow_id = SagaHistory(client, saga, query_timeout), parse_saga_id(saga).workflow_id
+    history = SagaHistory(client, saga, query_timeout)
+    workflow_id = parse_saga_id(saga).workflow_id
     history.add_calls(outline.untracked_calls if outline else ())
     history.ledger_steps = {
         shorten_activity_id(prefix_with_saga_key(saga, effect.key.removeprefix(f"{saga}/")))

@@ -64,7 +64,8 @@ class SagaWork:
 
     def includes_activity(self, pending: PendingActivityInfo, params: dict[str, Any] | None) -> bool:
         """Decide about an activity by the result of `read_input`. Its ID counts only if its input names no saga."""
-        key, activity_id = parse_saga_id(self.saga).key, pending.activity_id
+        key = parse_saga_id(self.saga).key
+        activity_id = pending.activity_id
         if params:
             return parse_saga_id(params["saga"]).key == key
         may_be_step = params is None and STEP_ACTIVITY_ID.fullmatch(activity_id) is not None

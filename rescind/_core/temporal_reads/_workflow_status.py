@@ -243,7 +243,8 @@ async def _find_run_in_chain(
     client: Client, workflow_id: str, first_run: str
 ) -> WorkflowExecutionDescription | None:
     """Find the newest listed run of a closed execution chain whose workflow ID has been reused."""
-    quoted, searched = workflow_id.replace("\\", "\\\\").replace("'", "\\'"), 0
+    quoted = workflow_id.replace("\\", "\\\\").replace("'", "\\'")
+    searched = 0
     try:
         async for run in list_runs(client, f"WorkflowId = '{quoted}'"):
             description = await describe_workflow_or_none(client, workflow_id, run.execution.run_id)
@@ -306,7 +307,8 @@ async def describe_saga_owner(
     Read the ledger again before acting on the result.
     """
     reader = reader or OwnerReader(client)
-    owner, is_keyed = await reader.describe(saga), bool(parse_saga_id(saga).key)
+    owner = await reader.describe(saga)
+    is_keyed = bool(parse_saga_id(saga).key)
     if is_keyed and owner.state is SagaWorkflowState.COMPLETED:
         return replace(owner, state=SagaWorkflowState.CLOSED)
     is_undoing_steps = bool(row.part) and not row.epoch  # requested by `Saga.undo`
@@ -450,10 +452,8 @@ async def has_sealed_saga(client: Client, run: WorkflowExecutionDescription) -> 
     """Return whether a run's history shows a successful seal of a saga without a key. It is usually near the end."""
     completed: set[int] = set()
     async for event in _read_history_backwards(client, run):
-        activity, marker = (
-            event.activity_task_scheduled_event_attributes,
-            event.marker_recorded_event_attributes,
-        )
+        activity = event.activity_task_scheduled_event_attributes
+        marker = event.marker_recorded_event_attributes
         completed.add(event.activity_task_completed_event_attributes.scheduled_event_id)
         if event.event_id in completed and is_unkeyed_seal(activity.activity_type.name, activity.activity_id):
             return True

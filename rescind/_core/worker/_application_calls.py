@@ -107,7 +107,8 @@ class ApplicationCaller:
 
     async def call(self, function: AnyFunction, args: Sequence[Any], *, is_forward: bool) -> Any:
         """Call a function, through the application's interceptors unless they already surround this activity."""
-        state, was_reached = get_activity_state(), False
+        state = get_activity_state()
+        was_reached = False
 
         async def run(call: ExecuteActivityInput) -> Any:
             nonlocal was_reached
@@ -144,7 +145,9 @@ class ApplicationCaller:
         Raises:
             NothingHappened: No thread became free in that time.
         """
-        context, started, loop = contextvars.copy_context(), Future[None](), asyncio.get_running_loop()
+        context = contextvars.copy_context()
+        started = Future[None]()
+        loop = asyncio.get_running_loop()
 
         def run() -> Any:
             if not started.set_running_or_notify_cancel():

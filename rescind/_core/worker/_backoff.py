@@ -32,7 +32,8 @@ def correct_backoff() -> Generator[None]:
     try:
         yield
     except (ApplicationError, LedgerUnavailable) as error:
-        info, failure = activity.info(), error
+        info = activity.info()
+        failure = error
         if not isinstance(failure, ApplicationError):
             failure = ApplicationError(str(error), type=type(error).__name__)
         is_decided = failure.non_retryable or failure.next_retry_delay is not None

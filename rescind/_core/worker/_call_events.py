@@ -17,7 +17,9 @@ async def fetch_call_events(
 
     Name the call by its activity ID or Nexus key and an earlier event. `started_event_id` selects only that event.
     """
-    info, events, scheduled_id = activity.info(), dict[str, Any](), None
+    info = activity.info()
+    events = dict[str, Any]()
+    scheduled_id = None
     handle = get_client().get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id)
     async for event in handle.fetch_history_events():
         field = event.WhichOneof("attributes") or ""
@@ -33,7 +35,8 @@ async def fetch_call_events(
             if call_id == (
                 getattr(attributes, "activity_id", None) or attributes.nexus_header.get(STEP_KEY_HEADER)
             ):
-                scheduled_id, events[name] = event.event_id, attributes
+                scheduled_id = event.event_id
+                events[name] = attributes
         elif getattr(attributes, "scheduled_event_id", 0) == scheduled_id:
             events[name] = attributes
             if name in CALL_ENDINGS:

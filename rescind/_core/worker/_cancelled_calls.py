@@ -37,16 +37,15 @@ async def follow_cancelled_call(runtime: WorkerRuntime, params: FinishRemoteInpu
     Raises:
         ApplicationError: Type `CallNotEnded`, which makes Temporal repeat the activity.
     """
-    info, address = activity.info(), runtime.effect_address(params.step)
+    info = activity.info()
+    address = runtime.effect_address(params.step)
     declared = REMOTE_DECLARATIONS.get(params.step.tool)
     # After a reset, this history does not show what became of the call that the earlier run sent.
     if not (declared and params.cancelled_call and params.begun_by == info.workflow_run_id):
         return params
-    tool, waited, left = (
-        declared.tool,
-        (info.started_time - info.scheduled_time).total_seconds(),
-        params.seconds,
-    )
+    tool = declared.tool
+    waited = (info.started_time - info.scheduled_time).total_seconds()
+    left = params.seconds
     if await runtime.ledger.fetch_step(address):  # a fence would take a lost record for an absent step
         with suppress(TakenOver):
             left = max(0, min(left - waited, (await runtime.steps.fence(address)).wait))
@@ -70,7 +69,8 @@ async def follow_cancelled_call(runtime: WorkerRuntime, params: FinishRemoteInpu
 
 def _bound_remaining_seconds(events: dict[str, Any]) -> float:
     """Return how long an attempt may run after its call has ended. A missed heartbeat does not stop one."""
-    scheduled, timed_out = events.get("scheduled"), events.get("timed_out")
+    scheduled = events.get("scheduled")
+    timed_out = events.get("timed_out")
     if scheduled is None or not hasattr(scheduled, "heartbeat_timeout"):
         return math.inf if timed_out else 0  # a timeout does not stop a Nexus handler
     has_missed_heartbeat = (
@@ -85,8 +85,10 @@ def _bound_remaining_seconds(events: dict[str, Any]) -> float:
 
 async def _decode_result(events: dict[str, Any], name: str) -> JsonValue:
     """Return the call's result in the form in which its workflow would have recorded it."""
-    info, converter = activity.info(), get_client().data_converter
-    scheduled, result = events["scheduled"], events["completed"].result
+    info = activity.info()
+    converter = get_client().data_converter
+    scheduled = events["scheduled"]
+    result = events["completed"].result
     if hasattr(scheduled, "activity_id"):
         context = ActivitySerializationContext(
             namespace=info.namespace,

@@ -218,7 +218,9 @@ class UndoCalls:
     """Calls a tool's functions within the time of one undo attempt."""
 
     def __init__(self, tool: AnyTool, runtime: WorkerRuntime, params: UndoInput, deadline: float) -> None:
-        self.tool, self.runtime, self.params = tool, runtime, params
+        self.tool = tool
+        self.runtime = runtime
+        self.params = params
         self.before: JsonValue = None
         self.reason: UndoReason | None = None
         self.explicit_value: JsonValue = None
@@ -228,7 +230,9 @@ class UndoCalls:
         kind = get_step_kind(tool)
         self.names_key = kind.undo_names_key if kind.keeps_temporal_semantics else None
         self._keys: list[ProvidedKey] = []
-        self._deadline, self._started, self._has_called = deadline, time.monotonic(), False
+        self._deadline = deadline
+        self._started = time.monotonic()
+        self._has_called = False
 
     def now(self) -> datetime:
         """Return the time by the clock of Temporal's server, which all workers share."""
@@ -243,7 +247,8 @@ class UndoCalls:
         """Return a sighting if this worker reaches another system than the step did."""
         if self.tool.system is None:
             return None
-        limit, context = self._next_timeout() / 2, self._build_context()
+        limit = self._next_timeout() / 2
+        context = self._build_context()
         try:
             return await _lookup.check_system(self.tool, self.runtime, call, context, limit=limit)
         except Exception as error:  # for example, a database step asks its database for the name
@@ -255,7 +260,8 @@ class UndoCalls:
 
         `rescind undo`, a reconciliation and the workflow's own call to the compensation wait only briefly.
         """
-        params, is_requested = self.params, self.reason is not None and self.reason.kind == "requested"
+        params = self.params
+        is_requested = self.reason is not None and self.reason.kind == "requested"
         is_brief = is_requested or params.last_try is not None or params.arguments is not None
         address = self.runtime.effect_address(params)
         await wait_for_lookup(
@@ -279,7 +285,8 @@ class UndoCalls:
     ) -> Restoration:
         """Call the compensation, with the workflow's own `arguments` if there are any."""
         assert self.tool.compensate is not None  # noqa: S101  (registered only for tools with a compensation)
-        compensate, context = with_fault_injection(self.tool.compensate), self._build_context()
+        compensate = with_fault_injection(self.tool.compensate)
+        context = self._build_context()
         context.explicit_undo = explicit = None if arguments is None else ExplicitUndoCall(arguments)
         context.undo_reason, context.is_compensation, context.provided_keys = self.reason, True, self._keys
         extend = functools.partial(
@@ -325,7 +332,8 @@ class UndoCalls:
         """Return the full undo timeout for the attempt's first call and the remaining time for later calls."""
         remaining = timedelta(seconds=self._deadline - time.monotonic()) - _LEDGER_WRITE_RESERVE
         timeout = self.tool.undo_timeout
-        first, self._has_called = not self._has_called, True
+        first = not self._has_called
+        self._has_called = True
         return timeout if first else max(_MIN_CALL_TIMEOUT, min(timeout, remaining))
 
     def _build_context(self) -> AttemptContext:
@@ -336,7 +344,10 @@ class Compensation:
     """The undo of one step, continued from the facts that earlier attempts recorded."""
 
     def __init__(self, calls: UndoCalls, admission: UndoGo, receipt: Receipt[Any, Any]) -> None:
-        self._calls, self._admission, self._receipt, self._tool = calls, admission, receipt, calls.tool
+        self._calls = calls
+        self._admission = admission
+        self._receipt = receipt
+        self._tool = calls.tool
         self._stored = StepFacts.model_validate(admission.facts or {})
         # An earlier attempt has recorded only that it saw an effect, and not which.
         self._may_have_seen_another = self._stored.was_seen
@@ -406,11 +417,9 @@ class Compensation:
         )
         if not (is_open and (fact := describe_new_name(self._tool, self._receipt, self._calls.before))):
             return
-        ledger, key, seconds = (
-            self._calls.runtime.ledger,
-            self._calls.params.key,
-            TIMINGS.min_verify_poll_seconds,
-        )
+        ledger = self._calls.runtime.ledger
+        key = self._calls.params.key
+        seconds = TIMINGS.min_verify_poll_seconds
         waited = (self._calls.now() - activity.info().scheduled_time).total_seconds()
         if not isinstance(sighting.result, Applied):  # the lookup may not show the step's effect yet
             if waited >= _late_requests.get_repeat_delay(self._tool):
@@ -432,14 +441,18 @@ class Compensation:
         raise EffectRemains(message, timedelta(seconds=seconds))
 
     def _collect_facts(self, sighting: Sighting) -> UndoFacts:
-        tool, admission, origin, receipt = self._tool, self._admission, self._origin, self._receipt
+        tool = self._tool
+        admission = self._admission
+        origin = self._origin
+        receipt = self._receipt
         extra_attempts = max(0, len(admission.unproven) - admission.found)
         may_duplicate = origin.may_duplicate if origin else can_duplicate(tool, tool.repeats)
         may_duplicate = may_duplicate and not self._believes_catch_all(sighting)
         found = sighting.result if isinstance(sighting.result, Applied) and not sighting.mismatch else None
         identity = self._identify(found.result) if found else None
         self._may_have_seen_another |= identity not in (None, self._own_identity)
-        kind, unknown = get_step_kind(tool), self._stored.unknown_undo
+        kind = get_step_kind(tool)
+        unknown = self._stored.unknown_undo
         # What a lookup found before the call still counts after a deploy has removed that lookup.
         if tool.lookup is None and (before := parse_baseline(self._calls.before)) and not before.is_keyed:
             sighting = replace(sighting, before=before)
@@ -623,7 +636,8 @@ class Compensation:
     @property
     def _is_verified(self) -> bool:
         """Whether the lookup runs after the compensation. A `Tool` otherwise checks its own work."""
-        tool, admission = self._tool, self._admission
+        tool = self._tool
+        admission = self._admission
         may_have_second = bool(admission.unproven) and tool.repeats is Repeat.LOOKED_UP
         may_have_copy = self._stored.copy_deadline is not None
         # With a stated delay, the compensation itself waits for an unanswered request.
@@ -643,7 +657,8 @@ class Compensation:
                 if self._stored.undo.was_recreated
                 else sighting
             )
-        tool, params = self._tool, self._calls.params
+        tool = self._tool
+        params = self._calls.params
         # A `Tool` would use up its attempts within a minute of an outage, so the last one waits for its lookup.
         is_last_attempt = 1 < self._admission.tries == tool.undo_retries.tries and params.last_try is None
         may_be_down = is_last_attempt or self._stored.lookup_outage
@@ -675,9 +690,12 @@ class Compensation:
         return _lookup.identify_effect(self._tool, self._receipt.call.request, result)
 
     async def _compensate(self, sighting: Sighting, facts: UndoFacts) -> None:
-        earlier, receipt, arguments = self._stored.undo, self._receipt, self._calls.params.arguments
+        earlier = self._stored.undo
+        receipt = self._receipt
+        arguments = self._calls.params.arguments
         if earlier and isinstance(sighting.result, Applied):  # the workflow's arguments name the first effect
-            receipt, arguments = receipt.model_copy(update={"result": sighting.result.result}), None
+            receipt = receipt.model_copy(update={"result": sighting.result.result})
+            arguments = None
         await self._record_sighting(facts)
         try:
             restoration = await self._calls.compensate(receipt, arguments, self._admission.attempt)
@@ -800,7 +818,8 @@ class Compensation:
 
     async def _grade(self, facts: UndoFacts) -> Restoration:
         """Search the ledger for another saga's equal call only if that would change the grade."""
-        alone, shared = grade_undo(facts), grade_undo(replace(facts, has_twin=True))
+        alone = grade_undo(facts)
+        shared = grade_undo(replace(facts, has_twin=True))
         return shared if shared != alone and await self._calls.has_twin(self._receipt) else alone
 
     @property

@@ -199,10 +199,8 @@ def ledger_rejection_error(refused: LedgerRefusal, step: str) -> ApplicationErro
     cause = f"{refused.hold.who} has held it" if refused.hold else refused.why.sentence
     message = f"{step}{NOT_STARTED_MARK}{cause} (state: {state_name})"
     if refused.why is Refusal.NOT_FITTING:  # an operator's decision keeps the undo from starting
-        state, reason = (
-            RecordState.STUCK,
-            refused.hold.text if refused.hold else "waived, or waits for an operator's decision",
-        )
+        state = RecordState.STUCK
+        reason = refused.hold.text if refused.hold else "waived, or waits for an operator's decision"
         reason = "held back while the saga's pivot may have an effect" if refused.is_held_by_pivot else reason
         message = f"{step} was not undone: it is {reason}"
     return permanent_error(message, state, type=_FAILURE_TYPE_BY_REFUSAL.get(refused.why, "RefusedByLedger"))

@@ -59,7 +59,8 @@ async def describe_applied(
     state: ForwardState, call: Call[Any], attempt: AttemptContext, result: Any, *, recovered: bool
 ) -> AppliedCall:
     """Identify the effect of a call. Raise if the provider only repeated an ID that a saga has undone."""
-    serialized, fingerprint = serialize_result(state.tool, result), None
+    serialized = serialize_result(state.tool, result)
+    fingerprint = None
     is_keyless = not any(key.was_read for key in state.keys)
     try:
         if serialized.value is not None and isinstance(result, Result):

@@ -58,22 +58,29 @@ class ForwardState:
     """
 
     def __init__(self, tool: AnyTool, runtime: _runtime.WorkerRuntime, params: ForwardInput) -> None:
-        self.tool, self.runtime, self.params = tool, runtime, params
-        self.address, self.kind = runtime.effect_address(params), get_step_kind(tool)
+        self.tool = tool
+        self.runtime = runtime
+        self.params = params
+        self.address = runtime.effect_address(params)
+        self.kind = get_step_kind(tool)
         self.attempt_number = self.counted_attempts = 0
         default_limit = 0 if tool.retriable else tool.retries.tries
         self.max_attempts = (default_limit if params.tries is None else params.tries) or math.inf
         self.is_intercepted = self.kind.keeps_temporal_semantics and params.tries is not None
         self.closes_at = _existing_activities.compute_close_time() if params.has_total_timeout else math.inf
-        self.request, self.keys = params.request, list[ProvidedKey]()
-        self.request_reads, self.call_reads = set[str](), set[str]()
+        self.request = params.request
+        self.keys = list[ProvidedKey]()
+        self.request_reads = set[str]()
+        self.call_reads = set[str]()
         # Decided once, because a concurrent step's lookup can change the guess after `begin` has recorded it.
         lookup = self.kind.lookup
         self.needs_baseline = lookup is not None and not lookup.is_keyed
         self.guessed_lookup = (
             lookup.checksum if lookup and lookup.is_keyed and not lookup.is_declared else None
         )
-        self.sighting, self.is_first_call, self.repeats_found_effect = NO_SIGHTING, False, False
+        self.sighting = NO_SIGHTING
+        self.is_first_call = False
+        self.repeats_found_effect = False
         self.baseline: Baseline | None = None
         self.failures = CallFailures()
         self.system: str | None = None
@@ -152,7 +159,8 @@ class ForwardState:
 
     def _describe_key_use(self, outcome: AttemptOutcome) -> dict[str, JsonValue]:
         """Return the facts for a later release's lookup by key. A retry's key says nothing about earlier calls."""
-        now, facts = self.sighting.now, dict[str, JsonValue]()
+        now = self.sighting.now
+        facts = dict[str, JsonValue]()
         lacks_lookup = not now.is_keyed if now else has_no_key_lookup(self.tool)
         if not self.was_called:
             if self.sighting.proves_key and self.counted_attempts == 2:

@@ -84,7 +84,8 @@ class OuterInterceptor(client.Interceptor, Interceptor):
     """
 
     def __init__(self, headers: OriginHeaders, **info: Any) -> None:
-        self.headers, self.info = headers, info
+        self.headers = headers
+        self.info = info
 
     def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:  # noqa: A002  (Temporal's own parameter name)
         """Wrap the next activity interceptor."""
@@ -181,7 +182,9 @@ class InnerInterceptor(Interceptor):
     waits_for_steps = False
 
     def __init__(self, undoable: Collection[str], workflows: Collection[str], memory: AttemptMemory) -> None:
-        self.undoable, self.workflows, self.memory = undoable, workflows, memory
+        self.undoable = undoable
+        self.workflows = workflows
+        self.memory = memory
 
     def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:  # noqa: A002  (Temporal's own parameter name)
         """Wrap the next activity interceptor."""
@@ -191,12 +194,14 @@ class InnerInterceptor(Interceptor):
 class _InnerInbound(WrapperInterceptor):
     def __init__(self, inbound: ActivityInboundInterceptor, root: InnerInterceptor) -> None:
         super().__init__(inbound)
-        self._root, self._added_types = root, set[str]()
+        self._root = root
+        self._added_types = set[str]()
 
     def init(self, outbound: ActivityOutboundInterceptor) -> None:
         get_activity_state().client = self._root.client
         outbound = HeartbeatRelay(outbound)
-        policy, count = outbound.info().retry_policy, len(UNREGISTERED_FAILURE_TYPES)
+        policy = outbound.info().retry_policy
+        count = len(UNREGISTERED_FAILURE_TYPES)
         types = tuple(policy.non_retryable_error_types or ()) if policy else ()
         if policy and types[-count:] == UNREGISTERED_FAILURE_TYPES:
             self._added_types = set(types[-count:]) - set(types[:-count])
@@ -210,7 +215,8 @@ class _InnerInbound(WrapperInterceptor):
             self._reject_if_undoable(activity.info())
         state = get_activity_state()
         state.headers = call.headers
-        params, memory = call.args[0] if call.args else None, self._root.memory
+        params = call.args[0] if call.args else None
+        memory = self._root.memory
         if (
             isinstance(params, ForwardInput)
             and params.tries is not None
@@ -294,7 +300,8 @@ def _mask_log_record(record: logging.LogRecord) -> bool:
     if record.exc_info and (error := record.exc_info[1]):
         trace = "".join(traceback.format_exception(error))
         if mask_text(trace) != trace:
-            record.exc_info, record.exc_text = None, trace
+            record.exc_info = None
+            record.exc_text = trace
     fields = vars(record)
     fields.update({name: mask_text(value) for name, value in fields.items() if isinstance(value, str)})
     return True

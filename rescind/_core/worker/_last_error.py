@@ -33,7 +33,8 @@ async def keep_last_error() -> AsyncGenerator[None]:
         last = await _fetch_call_error() if _is_wait(wait) and activity.info().attempt > 1 else None
         if last is None:
             raise
-        message, kind = get_cause_message(last), last.type if isinstance(last, ApplicationError) else None
+        message = get_cause_message(last)
+        kind = last.type if isinstance(last, ApplicationError) else None
         # A final wait has reached the call's deadline. As in Temporal, the step then fails with the call's error.
         if not wait.non_retryable:
             message = truncate_text(message, _MAX_ERROR_CHARS if message.isascii() else _MAX_ERROR_CHARS // 3)

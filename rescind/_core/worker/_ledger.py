@@ -86,7 +86,8 @@ class WorkerLedger(ObservedLedger):
         super().__init__(dsn, **options)
         self.digests = KeyedDigests(self)
         self.hold: str | None = None
-        self.outage_log, self._is_connected = OutageLog("The ledger"), False
+        self.outage_log = OutageLog("The ledger")
+        self._is_connected = False
         self.steps = StepStore(self, self._metrics)
 
     async def connect(self) -> None:
@@ -170,7 +171,8 @@ class StepStore:
     """
 
     def __init__(self, ledger: WorkerLedger, metrics: WorkerMetrics | None = None) -> None:
-        self._ledger, self._metrics = ledger, metrics
+        self._ledger = ledger
+        self._metrics = metrics
         self._resends: dict[tuple[str, object], asyncio.Task[None]] = {}  # by effect key and write
 
     async def close(self) -> None:
@@ -183,7 +185,8 @@ class StepStore:
 
     async def begin(self, at: EffectAddress, **options: Unpack[BeginOptions]) -> BeginResult:
         """Record an attempt. A step that was begun with a plain digest still matches."""
-        ledger, digest = self._ledger, options["digest"]
+        ledger = self._ledger
+        digest = options["digest"]
         if isinstance(approval := options.get("approval"), dict):
             options["approval"] = {
                 "digest": await ledger.digests.match_approval_digest(at.key, str(approval["digest"]))
@@ -191,7 +194,8 @@ class StepStore:
         if ledger.has_keys:
             options["other_digests"] = (digest, ledger.digests.key_digest(digest))
         if ledger.is_encrypting:
-            options["digest"], options["min_version"] = ledger.digests.key_digest(digest), 5
+            options["digest"] = ledger.digests.key_digest(digest)
+            options["min_version"] = 5
         admission = await self._start_attempt(at, lambda call: ledger.begin(call, **options))
         if isinstance(admission, Go):
             _remember_admission(at, admission, options)
@@ -373,7 +377,8 @@ async def _resend(key: str, write: Callable[[], Awaitable[object]]) -> None:
 
 def _remember_admission(at: EffectAddress, admission: Go, options: BeginOptions) -> None:
     """Copy an admitted attempt into the activity's state, which `AttemptMemory` keeps."""
-    names, origin = ("tool", "version", "repeat", "digest", "request", "labels"), options.get("origin")
+    names = ("tool", "version", "repeat", "digest", "request", "labels")
+    origin = options.get("origin")
     step = RestoredStep.model_validate(
         {
             **{name: options.get(name) for name in names},
@@ -411,7 +416,8 @@ class AttemptMemory:
     @contextmanager
     def track(self, params: ForwardInput) -> Generator[None]:
         """Keep the current activity's attempt while the block runs, and afterwards until its result is safe."""
-        info, attempt = activity.info(), get_activity_state().memory
+        info = activity.info()
+        attempt = get_activity_state().memory
         self._attempts[attempt] = ActivityAttempt(params.saga, params.key, info.scheduled_time, info.attempt)
         if len(self._attempts) > _MAX_REMEMBERED_ATTEMPTS:
             self._attempts.popitem(last=False)

@@ -73,7 +73,8 @@ def build_origin(
     guessed_lookup: str | None = None,
 ) -> StepOrigin:
     """Describe the current forward activity."""
-    info, headers = activity.info(), get_activity_state().step_headers
+    info = activity.info()
+    headers = get_activity_state().step_headers
     dropped = {name: value for name, value in headers.items() if isinstance(value, str)}
     return StepOrigin(
         task_queue=info.task_queue,
@@ -153,7 +154,8 @@ async def choose_undo_specs(
 async def _choose_undo_spec(
     catalogue: Catalogue, queues: UndoQueues, effect: OutstandingEffectRow | OpenEffect
 ) -> UndoSpec | None:
-    tool, origin = find_local_tool(catalogue, effect), parse_origin(effect.origin)
+    tool = find_local_tool(catalogue, effect)
+    origin = parse_origin(effect.origin)
     if origin is None:
         return build_undo_spec(tool) if tool else None
     queue = await queues.choose(origin, effect.tool)
@@ -199,7 +201,8 @@ class OriginHeaders:
     ) -> None:
         if isinstance(stored_headers, str) or isinstance(ignored_headers, str):
             raise ValueError("stored_headers and ignored_headers take a list of names, such as ['tenant']")
-        self._stored, ignored = frozenset(stored_headers), frozenset(ignored_headers)
+        self._stored = frozenset(stored_headers)
+        ignored = frozenset(ignored_headers)
         if both := self._stored & ignored:
             raise ValueError(f"{sorted(both)} is in both stored_headers and ignored_headers; choose one")
         self._ignored = ignored.union(_TRACING_HEADERS) - self._stored

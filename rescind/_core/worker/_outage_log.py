@@ -47,17 +47,24 @@ class OutageLog:
     """Logs the first failure of `subject` with its traceback, then a line at intervals, and the end."""
 
     def __init__(self, subject: str) -> None:
-        self._subject, self._failed_calls, self._count = subject, set[str](), 0
+        self._subject = subject
+        self._failed_calls = set[str]()
+        self._count = 0
         self._started_at = self._failed_at = self._logged_at = -math.inf
 
     def record_failure(self, error: BaseException, call: str = "") -> None:
         """Count a failure of the named kind of call, and log it if a line is due."""
-        now, line = time.monotonic(), f"{type(error).__name__}: {truncated_message(error)}"
-        cause, gap = escape_control_characters(" ".join(line.split())), now - self._failed_at
+        now = time.monotonic()
+        line = f"{type(error).__name__}: {truncated_message(error)}"
+        cause = escape_control_characters(" ".join(line.split()))
+        gap = now - self._failed_at
         vars(error)[_LOGGED_ATTRIBUTE] = True
         self._failed_at, self._count = now, self._count + 1
         if not self._failed_calls or gap > _MAX_GAP_SECONDS:
-            self._failed_calls, self._count, self._started_at, self._logged_at = set(), 1, now, now
+            self._failed_calls = set()
+            self._count = 1
+            self._started_at = now
+            self._logged_at = now
             # A lookup that fails for one order and works for the others begins an outage at each retry.
             trace = error if gap > TIMINGS.outage_log_seconds else None
             OUTAGE_LOGGER.warning("%s is unavailable: %s", self._subject, cause, exc_info=trace)
@@ -103,7 +110,8 @@ def lower_outage_record(record: logging.LogRecord) -> bool:
     """Filter the SDK's and stamina's logs: lower to DEBUG the record of a retry whose cause an `OutageLog` has."""
     is_ledger_retry = getattr(record, "stamina.caused_by", "").startswith("LedgerUnavailable(")
     if is_ledger_retry or _is_waiting_for_outage(record.exc_info[1] if record.exc_info else None):
-        record.levelno, record.levelname = logging.DEBUG, "DEBUG"
+        record.levelno = logging.DEBUG
+        record.levelname = "DEBUG"
         return logging.getLogger(record.name).isEnabledFor(logging.DEBUG)
     return True
 

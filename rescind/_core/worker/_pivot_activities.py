@@ -78,6 +78,7 @@ async def _schedule_next_look(runtime: WorkerRuntime, params: AwaitDecisionInput
     if not params.backs_off or await is_time_skipping(get_client()):  # that server cannot end a backoff
         return compute_poll_delay(_ASSUMED_WAIT_POLLS * TIMINGS.in_flight_poll_seconds)
     with override_info(None):  # after a reset, the run that waits is not the one that made the call
-        info, saga = activity.info(), runtime.ledger_saga_id(params.saga)
+        info = activity.info()
+        saga = runtime.ledger_saga_id(params.saga)
     waiter = Waiter(saga, info.workflow_id or "", params.key, info.workflow_run_id or "", info.activity_id)
     return await register_waiter(runtime, waiter, TIMINGS.in_flight_poll_seconds)

@@ -18,9 +18,11 @@ def list_result_fields(tool: AnyTool) -> list[ResultField]:
         root: dict[str, Any] = tool.result_type.model_json_schema()
     except Exception:  # noqa: BLE001  (not every type has a schema, and the operator can still supply JSON)
         return []
-    schema, model = _follow_references(root, root), tool.result_type
+    schema = _follow_references(root, root)
+    model = tool.result_type
     if is_wrapped_result(tool.result_type):
-        schema, model = _follow_references(schema["properties"]["value"], root), get_wrapped_type(model)
+        schema = _follow_references(schema["properties"]["value"], root)
+        model = get_wrapped_type(model)
     ignored = Result.model_fields.keys() if Result in getattr(model, "__mro__", ()) else ()
     if "properties" not in schema:
         return [ResultField(name="", type=schema["type"])] if "type" in schema else []

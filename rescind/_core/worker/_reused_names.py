@@ -61,7 +61,8 @@ async def list_replaced_steps(
     Raises:
         Exception: The lookup's error.
     """
-    replaced, generated = list[JsonValue](), _list_generated_ids(tool, receipt)
+    replaced = list[JsonValue]()
+    generated = _list_generated_ids(tool, receipt)
     for saga, other_key in await call_function(ledger, list[tuple[str, str]], "list_namesakes", key):
         if not (recorded := await ledger.fetch_step(EffectAddress(saga, 0, other_key, ()))):
             continue
@@ -102,7 +103,8 @@ def _list_generated_ids(tool: AnyTool, receipt: Receipt[Any, Any]) -> set[object
 
 def _declares_name(tool: AnyTool, receipt: Receipt[Any, Any]) -> bool:
     """Return whether the `effect_id` follows from the arguments alone, or is a result that repeats them."""
-    request, result = receipt.call.request, receipt.result
+    request = receipt.call.request
+    result = receipt.result
     if identify_effect(tool, request, tool.result_type()) == identify_effect(tool, request, result):
         return True
     call = get_step_kind(tool).describe_call(request, result)

@@ -21,7 +21,8 @@ from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._step_notices import report_unreadable_call
 from rescind._core.worker._tool_values import build_call_from_input
 
-_ALERT_ATTEMPT, _LAST_ATTEMPT = 24, 48
+_ALERT_ATTEMPT = 24
+_LAST_ATTEMPT = 48
 """With the delays below, these come after four and ten minutes."""
 
 _UNKNOWN = {"extra_forbidden", "unexpected_keyword_argument"}

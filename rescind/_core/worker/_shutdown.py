@@ -23,7 +23,8 @@ T = TypeVar("T")
 
 async def outlast_shutdown(work: Coroutine[Any, Any, T]) -> T:
     """Run an activity's work. Other cancellations reach it at once, but the SDK sends none after a shutdown's."""
-    loop, timeout = asyncio.get_running_loop(), activity.info().start_to_close_timeout
+    loop = asyncio.get_running_loop()
+    timeout = activity.info().start_to_close_timeout
     ends_at = loop.time() + (timeout.total_seconds() if timeout else 0)
     with hide_activity_cancellation() as reveal:  # a step may poll `activity.is_cancelled()`
         task = asyncio.ensure_future(work)

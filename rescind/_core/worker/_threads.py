@@ -32,10 +32,13 @@ class HeldThread(ThreadPoolExecutor):
 
     def __init__(self, pool: ThreadPoolExecutor) -> None:
         super().__init__(1)
-        self._pool, self._latest, self.started = pool, Future[Any](), Future[None]()
+        self._pool = pool
+        self._latest = Future[Any]()
+        self.started = Future[None]()
         self._latest.cancel()
         self._jobs = SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None]()
-        self._loop, self._is_serving = asyncio.get_running_loop(), True
+        self._loop = asyncio.get_running_loop()
+        self._is_serving = True
         pool.submit(self._serve)
 
     def can_replace(self, pool: Executor) -> bool:
@@ -99,7 +102,8 @@ class _ThreadTracker:
         attempt = get_current_attempt()
         if attempt is None or attempt.threads is None or not isinstance(executor, ThreadPoolExecutor | None):
             return self._run_in_executor(executor, function, *args)
-        threads, stopped = attempt.threads, Future[None]()
+        threads = attempt.threads
+        stopped = Future[None]()
 
         def run() -> Any:
             if not stopped.set_running_or_notify_cancel():
@@ -131,7 +135,8 @@ async def keep_in_flight(attempt: AttemptContext, extend: _Extend) -> AsyncGener
     `extend` records that the attempt may take effect for that many more seconds.
     """
     _track_threads(attempt)
-    stopped, deadline = attempt.loop.create_future(), attempt.deadline
+    stopped = attempt.loop.create_future()
+    deadline = attempt.deadline
     extending: list[asyncio.Task[None]] = []
     timer = attempt.loop.call_later(  # most attempts end long before they need the task
         deadline - time.monotonic() - _EXTENSION_MARGIN_SECONDS,

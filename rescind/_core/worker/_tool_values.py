@@ -416,7 +416,8 @@ async def run_precondition_check(
         NothingHappened: The check failed with a retryable error. The next attempt repeats it.
     """
     assert tool.check is not None  # noqa: S101  (checked by the caller)
-    half, started = limit / 2, time.monotonic()
+    half = limit / 2
+    started = time.monotonic()
     check_attempt = dataclasses.replace(attempt, deadline=attempt.deadline - half.total_seconds())
     try:
         await runtime.run_tool_function(tool.check, call, check_attempt, limit=half)

@@ -85,7 +85,9 @@ def create_undo_activity(tool: AnyTool, runtime: _runtime.WorkerRuntime) -> Any:
 
 class _UndoAttempt:
     def __init__(self, tool: AnyTool, runtime: _runtime.WorkerRuntime, params: UndoInput) -> None:
-        self.tool, self.runtime, self.params = tool, runtime, params
+        self.tool = tool
+        self.runtime = runtime
+        self.params = params
         self.address = runtime.effect_address(params)
         options = params.options if isinstance(params, CompensateInput) else None
         self._explicit = ExplicitUndoCalls(tool, runtime, params, options) if options else None

@@ -105,7 +105,8 @@ def get_step_priority() -> Priority | None:
 
 def add_version_note(text: str | None, origin: StepOrigin | None) -> str | None:
     """Append both versions to a message about a step, if this worker's is not the one that ran the step."""
-    recorded, own = origin.deployment_version if origin else None, get_worker_version()
+    recorded = origin.deployment_version if origin else None
+    own = get_worker_version()
     if recorded == own:
         return text
     step = f"the step ran on version {recorded}" if recorded else "the step has no recorded version"
@@ -153,13 +154,16 @@ class UndoQueues:
     """
 
     def __init__(self, ledger: RouteCalls, namespace_id: str, within: timedelta | None = None) -> None:
-        self._ledger, self._namespace_id, self._within = ledger, namespace_id, within
+        self._ledger = ledger
+        self._namespace_id = namespace_id
+        self._within = within
         self._facts: dict[Hashable, asyncio.Future[Any]] = {}
         self._slots = asyncio.Semaphore(_MAX_CONCURRENT_DESCRIBES)
 
     async def choose(self, origin: StepOrigin, tool: str) -> str:
         """Return the queue of the first version that has the tool: the pinned, the current or the step's own."""
-        queue, own = origin.task_queue, origin.deployment_version
+        queue = origin.task_queue
+        own = origin.deployment_version
         # Temporal already sends a run's activities to its own version.
         if not (own or get_worker_version()) or origin.run_id == activity.info().workflow_run_id:
             return queue

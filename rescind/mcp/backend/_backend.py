@@ -32,7 +32,8 @@ _LOG = logging.getLogger(__name__)
 
 _LEDGER_VARIABLE = "RESCIND_LEDGER_DSN"
 _CONNECT_TIMEOUT_SECONDS = 15.0
-_CHECK_INTERVAL_SECONDS, _RESTART_INTERVAL_SECONDS = 0.5, 30.0
+_CHECK_INTERVAL_SECONDS = 0.5
+_RESTART_INTERVAL_SECONDS = 30.0
 
 
 @dataclass(frozen=True)
@@ -192,7 +193,8 @@ async def _keep_running(lease: Lease) -> None:
 
 
 def _load_configured_backend(directory: Path) -> Backend:
-    address, dsn = _load_profile().address, os.environ.get(_LEDGER_VARIABLE)
+    address = _load_profile().address
+    dsn = os.environ.get(_LEDGER_VARIABLE)
     if address and dsn:
         return Backend(directory, address, dsn)
     present = " and ".join(name for name in CONFIGURED_BY if os.environ.get(name))

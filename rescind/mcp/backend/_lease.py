@@ -47,7 +47,8 @@ class Lease:
 
     async def wait_until_ready(self) -> Endpoints:
         """Start the backend if no process is running it. Concurrent callers share one start, and its failure."""
-        starts, is_retry = 0, False
+        starts = 0
+        is_retry = False
         try:
             while (endpoints := self._files.read_endpoints()) is None:
                 may_start = starts < _MAX_STARTS

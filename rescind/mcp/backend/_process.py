@@ -38,7 +38,8 @@ _LOG = logging.getLogger("rescind.mcp.backend")
 _POLL_SECONDS = 0.25
 _PURGE_INTERVAL = timedelta(hours=1)
 # Undo needs only the ledger, so Temporal need not keep histories longer. It rejects less than an hour.
-_MIN_HISTORY_RETENTION, _MAX_HISTORY_RETENTION = timedelta(hours=1), timedelta(days=30)
+_MIN_HISTORY_RETENTION = timedelta(hours=1)
+_MAX_HISTORY_RETENTION = timedelta(days=30)
 
 
 def run_backend(files: BackendFiles) -> None:
@@ -113,7 +114,8 @@ def _publish(files: BackendFiles, endpoints: Endpoints) -> Generator[IO[str]]:
 
 def _wait_for_reason_to_stop(servers: DurableServers, users: IO[str], published: IO[str]) -> str:
     """Return why the backend must stop. If it is unused, `users` is left locked."""
-    idle_seconds, last_used = read_idle_timeout().total_seconds(), time.monotonic()
+    idle_seconds = read_idle_timeout().total_seconds()
+    last_used = time.monotonic()
     while True:
         time.sleep(_POLL_SECONDS)
         if exited := servers.list_exited():

@@ -35,7 +35,8 @@ class GuardedRunner(WorkflowRunner):
     """Wraps a workflow runner so that its workflows see only input from holders of the keys."""
 
     def __init__(self, inner: WorkflowRunner, signer: Signer) -> None:
-        self._inner, self._signer = inner, signer
+        self._inner = inner
+        self._signer = signer
 
     def prepare_workflow(self, defn: Any) -> None:
         """Validate the workflow as the wrapped runner does."""
@@ -59,7 +60,9 @@ class _RunGuard:
         info: workflow.Info,
         signer: Signer,
     ) -> None:
-        self._activate, self._info, self._signer = activate, info, signer
+        self._activate = activate
+        self._info = info
+        self._signer = signer
         self._has_started = False
 
     def activate(self, activation: jobs.WorkflowActivation) -> WorkflowActivationCompletion:
@@ -120,7 +123,9 @@ class _RunGuard:
         return responses
 
     def _is_authentic_message(self, job: jobs.WorkflowActivationJob, now: int) -> bool:
-        workflow_id, signal, update = self._info.workflow_id, job.signal_workflow, job.do_update
+        workflow_id = self._info.workflow_id
+        signal = job.signal_workflow
+        update = job.do_update
         if job.HasField("signal_workflow"):
             is_signed = self._signer.is_valid("signal", (workflow_id, signal.signal_name), signal.headers)
         elif job.HasField("do_update"):
@@ -131,7 +136,8 @@ class _RunGuard:
         return is_signed and not _has_rejected_payload(job)
 
     def _sign_command(self, command: WorkflowCommand) -> None:
-        workflow_id, run_id = self._info.workflow_id, self._info.run_id
+        workflow_id = self._info.workflow_id
+        run_id = self._info.run_id
         match command.WhichOneof("variant"):
             case "schedule_activity":
                 activity = command.schedule_activity

@@ -54,7 +54,9 @@ class ErrorResponse(Exception):
         self, message: str, *, tool: str = "", reply: Any = None, error: dict[str, Any] | None = None
     ) -> None:
         super().__init__(message)
-        self.tool, self.reply, self.error = tool, reply, error
+        self.tool = tool
+        self.reply = reply
+        self.error = error
 
 
 @dataclass(frozen=True)
@@ -90,8 +92,13 @@ class ActionRunner:
         cwd: str,
         data_id: str = "",
     ) -> None:
-        self.declaration, self.name, self.rule = declaration, name, declaration.file.tools[name]
-        self._server, self._is_local, self._cwd, self._data_id = server, is_local, cwd, data_id
+        self.declaration = declaration
+        self.name = name
+        self.rule = declaration.file.tools[name]
+        self._server = server
+        self._is_local = is_local
+        self._cwd = cwd
+        self._data_id = data_id
         self.state_reads = declaration.file.get_state_reads(name)
         reads = self.rule.model_dump(
             include={"before", "state", "find", "added_arguments"},
@@ -272,7 +279,8 @@ def _parse_text(text: str) -> JsonValue:
 
 def _omit_missing(schema: Mapping[str, Any], arguments: dict[str, Any]) -> dict[str, Any]:
     """Leave out optional arguments that are null, unless the server accepts null for them."""
-    properties, required = schema.get("properties", {}), schema.get("required", ())
+    properties = schema.get("properties", {})
+    required = schema.get("required", ())
     definitions = {key: schema[key] for key in ("$defs", "definitions") if key in schema}
     return {
         name: value

@@ -69,7 +69,8 @@ def _lacks_script(start: Sequence[JsonValue]) -> bool:
     """Return whether a command starts a runner without certainly naming what it runs."""
     is_waiting = False
     for index, item in enumerate(map(str, start)):
-        name, previous = PurePath(item).name, str(start[index - 1])
+        name = PurePath(item).name
+        previous = str(start[index - 1])
         if (is_waiting or not index) and (_SCRIPT_RUNNER.fullmatch(name) or _PACKAGE_RUNNER.fullmatch(name)):
             is_waiting = True
         elif not (item.startswith(("-", "$")) or item in _RUN_SUBCOMMANDS):

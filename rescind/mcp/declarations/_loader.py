@@ -178,7 +178,8 @@ class _Source:
             raise DeclarationError([f"{path}: {error}{_suggest_quotes(path, error)}"]) from None
 
     def check(self, tools: Iterable[mcp_types.Tool]) -> tuple[Declaration, list[Problem]]:
-        file, offered = self.file, {tool.name: tool for tool in tools}
+        file = self.file
+        offered = {tool.name: tool for tool in tools}
         try:
             checkers = {name: RuleChecker(file, name, offered).check() for name in file.tools}
         except RecursionError:  # each read can wrap the value of the one before
@@ -221,7 +222,8 @@ class _Source:
 
     def _find_line(self, problem: Problem) -> int:
         """Return the line of the key, or of the nearest enclosing key if it is missing or comes from an alias."""
-        places, location = self._document.places, problem.location
+        places = self._document.places
+        location = problem.location
         while location and location not in places.lines:
             location = location[:-1]
         return places.key_lines.get(location) or places.lines.get(location, 1)

@@ -51,7 +51,8 @@ def _digest_file(path: Path, limit: int) -> str:
 
 
 def _digest_directory(root: Path) -> str:
-    digest, budget = hashlib.sha256(b"directory"), _MAX_HASHED_BYTES
+    digest = hashlib.sha256(b"directory")
+    budget = _MAX_HASHED_BYTES
     for path in islice(_walk(root), _MAX_HASHED_ENTRIES):
         status = path.lstat()
         content = str(path.readlink()) if stat.S_ISLNK(status.st_mode) else ""

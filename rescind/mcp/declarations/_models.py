@@ -147,7 +147,8 @@ def _find_errors(schema: Mapping[str, Any], arguments: object) -> Iterator[InitE
     """Yield Pydantic's errors, so that plans and agents report them like those of any request."""
     validator: Validator = validator_for(schema)(schema, registry=Registry[Any]())  # fetches no remote `$ref`
     for error in validator.iter_errors(cast("Any", arguments)):
-        at, given = tuple(error.absolute_path), cast("Any", error.instance)
+        at = tuple(error.absolute_path)
+        given = cast("Any", error.instance)
         part = cast("dict[str, Any]", error.schema)
         if error.validator == "required":
             name = next(name for name in part["required"] if error.message.startswith(repr(name)))

@@ -108,7 +108,8 @@ class UndoSimulation:
             (undo for undo in reversed(self._undone) if _can_overlap(undo.resources, resources)), None
         )
         state, is_certain = await _predict_state(runner, scope, newer)
-        current, diff = runner.digest_state(state), _format_diff(runner, state, image.state)
+        current = runner.digest_state(state)
+        diff = _format_diff(runner, state, image.state)
         if not (is_certain or left is None):
             reason = "it can only be checked after a newer change to the same resource has been undone"
             preview = UndoPreview(UndoPreviewStatus.DEPENDS, reason, diff if current == left else "")
@@ -136,7 +137,8 @@ async def _predict_state(
 ) -> tuple[dict[str, JsonValue], bool]:
     """Return the state after the newer change's undo, and whether that change stored all of it."""
     state: dict[str, JsonValue] = {}
-    scope, is_certain = {**scope, "state": state}, True
+    scope = {**scope, "state": state}
+    is_certain = True
     for name, read in runner.state_reads.items():
         if newer and not read.is_computed and runner.is_enabled(read, scope):
             identity = _identify_read(runner, read, scope)
@@ -179,12 +181,14 @@ def _format_diff(runner: ActionRunner, current: dict[str, JsonValue], restored: 
 
 
 def _diff_values(label: str, current: JsonValue, restored: JsonValue) -> Iterator[str]:
-    old, new = _split_lines(current), _split_lines(restored)
+    old = _split_lines(current)
+    new = _split_lines(restored)
     first = next(
         (index for index, (a, b) in enumerate(zip(old, new, strict=False)) if a != b), min(len(old), len(new))
     )
     start = max(0, first - 3) if max(len(old), len(new)) > _MAX_COMPARED_LINES else 0
-    end, offset = start + _MAX_COMPARED_LINES, f", from line {start + 1}" if start else ""
+    end = start + _MAX_COMPARED_LINES
+    offset = f", from line {start + 1}" if start else ""
     yield f"--- {label} (now{': absent' if current is None else offset})"
     yield f"+++ {label} (after the undo{': absent' if restored is None else offset})"
     for line in list(difflib.unified_diff(old[start:end], new[start:end]))[2:]:

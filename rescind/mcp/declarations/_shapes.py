@@ -80,7 +80,8 @@ def infer_literal_shape(value: JsonValue) -> Shape:
 
 def convert_schema(schema: Mapping[str, Any] | None) -> Shape:
     """Return the shape that a JSON Schema describes. Anything that it cannot express becomes unknown."""
-    root, references = schema or {}, dict[str, Shape]()
+    root = schema or {}
+    references = dict[str, Shape]()
     definitions = {**root.get("definitions", {}), **root.get("$defs", {})}
 
     def convert(given: object) -> Shape:
@@ -207,7 +208,8 @@ class ShapeInference:
         return build_array_shape(self.infer(projected, item))
 
     def _infer_function(self, node: Node, current: Shape) -> Shape:
-        name, children = node["value"], node["children"]
+        name = node["value"]
+        children = node["children"]
         table = cast("dict[str, Any]", DeclarationFunctions.FUNCTION_TABLE)
         if name not in table:
             self.problems.append(f"there is no function {name}().{nearest(name, table)} Correct the name")

@@ -64,7 +64,8 @@ class DeclaredTools:
         proxy: ProxyHooks | None = None,
     ) -> None:
         # The comparison of states assumes one writer, so writes, lookups and compensations share one lock.
-        lock, directory = asyncio.Lock(), str(Path(cwd or ".").absolute())
+        lock = asyncio.Lock()
+        directory = str(Path(cwd or ".").absolute())
         self._tools: dict[str, Tool[Any, DeclaredResult]] = {}
         self._writes: dict[str, DeclaredWrite] = {}
         for name, rule in declaration.file.tools.items():
@@ -83,7 +84,8 @@ class DeclaredTools:
                     transparent=transparent,
                     proxy=proxy,
                 )
-                self._tools[name], self._writes[builder.name] = builder.build_write(write), write
+                self._tools[name] = builder.build_write(write)
+                self._writes[builder.name] = write
 
     def __getitem__(self, name: str) -> Tool[Any, DeclaredResult]:
         """Return the tool that the server calls `name`, or raise `KeyError`."""
@@ -104,7 +106,9 @@ class DeclaredTools:
 class _ToolBuilder:
     def __init__(self, runner: ActionRunner, data_id: str, *, is_strict: bool) -> None:
         self._data_id = data_id
-        self._runner, self._rule, self._declaration = runner, runner.rule, runner.declaration
+        self._runner = runner
+        self._rule = runner.rule
+        self._declaration = runner.declaration
         self.name = to_tool_name(self._declaration.name, self._rule.name or runner.name)
         self._type_name = self.name.title().replace("_", "").replace(".", "")
         self._request: Any = self._create_request_type(is_strict=is_strict)
@@ -134,8 +138,10 @@ class _ToolBuilder:
         return self._build_tool(read, "", read_only=True, risk=Risk.LOW, timeout=timeout)
 
     def build_write(self, write: DeclaredWrite) -> Tool[Any, DeclaredResult]:
-        rule, server = self._rule, self._declaration.file.server
-        fields, delay = self._request.model_fields, server.max_provider_delay
+        rule = self._rule
+        server = self._declaration.file.server
+        fields = self._request.model_fields
+        delay = server.max_provider_delay
         options: dict[str, Any] = {
             "risk": Risk(rule.risk or ("medium" if rule.undo else "high")),
             **({} if delay is None else {"max_provider_delay": timedelta(seconds=delay)}),

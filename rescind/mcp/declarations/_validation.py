@@ -53,8 +53,11 @@ class RuleChecker:
     """
 
     def __init__(self, file: DeclarationFile, name: str, tools: Mapping[str, mcp_types.Tool]) -> None:
-        self._file, self._name, self._tools = file, name, tools
-        self._rule, self._at = file.tools[name], ("tools", name)
+        self._file = file
+        self._name = name
+        self._tools = tools
+        self._rule = file.tools[name]
+        self._at = ("tools", name)
         self._has_state = bool(file.get_state_reads(name))
         self.problems: list[Problem] = []
         self.unchecked: defaultdict[str, set[str]] = defaultdict(set)
@@ -72,7 +75,9 @@ class RuleChecker:
         return self
 
     def _check_write(self, tool: mcp_types.Tool) -> None:
-        rule, at, request = self._rule, self._at, convert_schema(tool.input_schema)
+        rule = self._rule
+        at = self._at
+        request = convert_schema(tool.input_schema)
         values = build_object_shape(dict.fromkeys(self._file.vars, STRING))
         scope = {"request": request, "key": STRING, "vars": values, "cwd": STRING}
         once = self._check_reads("before", scope)
@@ -172,11 +177,13 @@ class RuleChecker:
     def _find_schemas(self, action: Action, at: Location, *, reads: bool) -> tuple[Any, Any]:
         name, key = (action.tool, "tool") if action.tool is not None else (str(action.local), "local")
         if key == "tool":
-            tool, rule = self._find_tool(name, (*at, key)), self._file.tools.get(name)
+            tool = self._find_tool(name, (*at, key))
+            rule = self._file.tools.get(name)
             writes = rule is not None and not rule.reads
             schemas = (tool.input_schema, tool.output_schema) if tool else (None, None)
         elif operation := LOCAL_OPERATIONS.get(name):
-            writes, schemas = not operation.reads, (operation.input_schema, operation.output_schema)
+            writes = not operation.reads
+            schemas = (operation.input_schema, operation.output_schema)
         else:
             self._report(
                 (*at, key), f"unknown operation {name!r}.{nearest(name, LOCAL_OPERATIONS)} Correct the name"
@@ -236,7 +243,8 @@ class RuleChecker:
     def _check_object(
         self, template: dict[str, JsonValue], scope: Variables, at: Location, wanted: Shape
     ) -> Shape:
-        known, fields = wanted.fields, dict[str, Shape]()
+        known = wanted.fields
+        fields = dict[str, Shape]()
         for name in sorted(wanted.required):
             if template.get(name) is None and (name not in template or (known or {}).get(name, ANY).types):
                 self._report(at, f"the required argument {name!r} is not filled. Add it")

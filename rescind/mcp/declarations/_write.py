@@ -78,8 +78,12 @@ class DeclaredWrite:
         transparent: bool,
         proxy: ProxyHooks | None,
     ) -> None:
-        self.runner, self._rule, self._server = runner, runner.rule, runner.declaration.file.server
-        self._lock, self._guard, self._transparent = lock, guard, transparent
+        self.runner = runner
+        self._rule = runner.rule
+        self._server = runner.declaration.file.server
+        self._lock = lock
+        self._guard = guard
+        self._transparent = transparent
         self._proxy = proxy
         # No client waits for a write that needs an operator's approval.
         self.has_deadline = proxy is None or (self._rule.risk == "critical" and not self._rule.undo)
@@ -219,7 +223,8 @@ class DeclaredWrite:
         if not self.runner.state_reads:
             return result
         state = await self.runner.read_state(scope)
-        digests, is_applied = self.runner.digest_state(state), self._is_applied(state, scope)
+        digests = self.runner.digest_state(state)
+        is_applied = self._is_applied(state, scope)
         has_changed = digests != image.digests
         if is_applied is False and (has_changed or self._server.synchronous):
             return result  # recording this state as the call's would let the undo overwrite another writer
@@ -263,7 +268,8 @@ class DeclaredWrite:
         *,
         is_running: bool,
     ) -> Applied[DeclaredResult] | Absent | Unknown:
-        digests, is_own_find = self.runner.digest_state(state), self._rule.find and not self._rule.state
+        digests = self.runner.digest_state(state)
+        is_own_find = self._rule.find and not self._rule.state
         has_changed = digests != image.digests
         is_attributed = self._is_applied(state, scope) if self._rule.applied else is_own_find
         if found is not None or (is_attributed and has_changed):

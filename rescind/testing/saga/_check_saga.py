@@ -272,7 +272,8 @@ def _format_time_estimate(
     waits = {Fault.LOST: 2.0, Fault.KILLED: 3.0 + _IN_FLIGHT_WAIT_SECONDS * bool(baseline.injector.sagas)}
     per_step = (Fault.FAILS, *STEP_FAULTS, *UNDO_FAULTS, Fault.LOOKUP_LAGS, Fault.REPEATED_REQUEST_LOST)
     delays = [waits.get(fault, 1.0) for fault in per_step if fault in faults]
-    count, mode = steps * len(delays), "sequential"
+    count = steps * len(delays)
+    mode = "sequential"
     seconds = count * baseline.seconds + steps * sum(delays)
     if runner.concurrency > 1:
         mode = "concurrent"

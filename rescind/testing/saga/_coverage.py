@@ -31,7 +31,8 @@ async def find_bypassed_calls(
         finished |= {event.activity_task_failed_event_attributes.scheduled_event_id for event in events}
         for event in events:
             call = event.activity_task_scheduled_event_attributes
-            queue, name = get_application_queue(call.task_queue.name), call.activity_type.name
+            queue = get_application_queue(call.task_queue.name)
+            name = call.activity_type.name
             if _is_application_type(name) and (queue, name, call.activity_id) not in intercepted:
                 yield BypassedCall(f"{name} on task queue {queue!r}", has_run=event.event_id in finished)
             if operation := event.nexus_operation_scheduled_event_attributes.operation:

@@ -57,7 +57,8 @@ class ExpectedState:
     @classmethod
     def from_runs(cls, first: Sequence[RemainingChange], second: Sequence[RemainingChange]) -> Self | None:
         """Learn which parts of each change vary. Return None if the runs made different numbers of changes."""
-        ours, theirs = _normalize(first), Counter(change.what for change in _normalize(second))
+        ours = _normalize(first)
+        theirs = Counter(change.what for change in _normalize(second))
         if len(ours) != theirs.total():
             return None
         expected: list[_ExpectedChange] = []
@@ -79,7 +80,8 @@ class ExpectedState:
 
     def is_renewal(self, old: str, new: str) -> bool:
         """Return whether two items differ only in parts that vary. A number that changes by a fixed amount counts."""
-        old, new = _mask_timestamps(old), _mask_timestamps(new)
+        old = _mask_timestamps(old)
+        new = _mask_timestamps(new)
         for item in self.changes:
             _, separator, amounts = item.change.what.rpartition(_CHANGED_BY)
             numeric_change = NUMBER.sub("N", new) + separator + amounts
@@ -89,7 +91,8 @@ class ExpectedState:
 
     def compare(self, changes: Sequence[RemainingChange]) -> StateDifference:
         """Match each expected change with one of a run's changes."""
-        unmatched, missing = _normalize(changes), list[RemainingChange]()
+        unmatched = _normalize(changes)
+        missing = list[RemainingChange]()
         for item in self.changes:
             if match := next((change for change in unmatched if item.pattern.fullmatch(change.what)), None):
                 unmatched.remove(match)

@@ -202,20 +202,31 @@ class FaultInjector:
         note_progress: Callable[[], None],
         scope: str,
     ) -> None:
-        self.scope, self.tools, self._find_tool = scope, dict[str, AnyTool](), find_tool
-        self.plan, self.steps, self.reached = plan, dict[ActivityKey, str](), set[ActivityKey]()
-        self.failures, self.call_names = dict[ActivityKey, str](), dict[str, str]()
+        self.scope = scope
+        self.tools = dict[str, AnyTool]()
+        self._find_tool = find_tool
+        self.plan = plan
+        self.steps = dict[ActivityKey, str]()
+        self.reached = set[ActivityKey]()
+        self.failures = dict[ActivityKey, str]()
+        self.call_names = dict[str, str]()
         self.steps_by_change = dict[str, tuple[str, ...]]()
         self.durations = dict[ActivityKey, float]()
-        self.sagas, self.sagas_before_restart = dict[str, int](), set[str]()
-        self.steps_by_effect, self.steps_after_commit = dict[str, str](), set[str]()
-        self.intercepted, self.pivots = set[tuple[str, str, str]](), dict[str, str]()
-        self.closed, self.idle = asyncio.Event(), asyncio.Event()
+        self.sagas = dict[str, int]()
+        self.sagas_before_restart = set[str]()
+        self.steps_by_effect = dict[str, str]()
+        self.steps_after_commit = set[str]()
+        self.intercepted = set[tuple[str, str, str]]()
+        self.pivots = dict[str, str]()
+        self.closed = asyncio.Event()
+        self.idle = asyncio.Event()
         self.idle.set()
         self._baseline_seconds = baseline_seconds
         self._snapshot = snapshot
-        self._stop, self._keep_pending = stop, keep_pending
-        self._is_busy, self._note_progress = is_busy, note_progress
+        self._stop = stop
+        self._keep_pending = keep_pending
+        self._is_busy = is_busy
+        self._note_progress = note_progress
         self._calls_by_type = Counter[str]()
         self._calls = Counter[ActivityKey]()
         self._lost = Counter[ActivityKey]()
@@ -223,8 +234,10 @@ class FaultInjector:
         self._numbers = dict[str, int]()
         self._uncalled = dict[tuple[str, str], str]()  # remote steps' keys, by activity type and ID
         self._makers = defaultdict[str, list[tuple[str, ...]]](list)
-        self._made, self._reverting = set[str](), set[str]()
-        self._is_sealed, self._max_hold_seconds = False, _MAX_HOLD_SECONDS
+        self._made = set[str]()
+        self._reverting = set[str]()
+        self._is_sealed = False
+        self._max_hold_seconds = _MAX_HOLD_SECONDS
         self._last_snapshot, self._snapshot_lock = FlatSnapshot(), asyncio.Lock()
 
     async def take_initial_snapshot(self) -> FlatSnapshot:
@@ -285,7 +298,8 @@ class FaultInjector:
 
     def get_steps_after_failure(self) -> list[ActivityKey]:
         """Return the steps that started after the last planned failure, without the compensations."""
-        failed, tracked = next(reversed(self.plan)), set(self.steps_by_effect.values())
+        failed = next(reversed(self.plan))
+        tracked = set(self.steps_by_effect.values())
         return [
             step
             for step, name in list(dropwhile(lambda item: item[0] != failed, self.steps.items()))[1:]
@@ -307,7 +321,8 @@ class FaultInjector:
 
     async def run_attempt(self, step: ActivityKey, params: object, execute: ActivityCall) -> Any:
         """Run one attempt of a step, injecting its fault."""
-        name, started = self._format_step_name(step, params), time.monotonic()
+        name = self._format_step_name(step, params)
+        started = time.monotonic()
         self._name_remote_step(step.activity, name)
         self.steps.setdefault(step, name)
         if self._is_sealed and not isinstance(params, UndoInput):
@@ -444,7 +459,8 @@ class FaultInjector:
         Once February's charge is refunded, the balance, or the one of two equal entries that remains, is January's.
         """
         inverse = invert_change(change)
-        makers, reverted = self._makers[change], self._makers[inverse]
+        makers = self._makers[change]
+        reverted = self._makers[inverse]
         if reverted and any(UNDO_PREFIX + step in running for step in reverted[-1]):
             reverted.pop()
             if reverted:

@@ -125,11 +125,9 @@ class _StepNumberingOutbound(WorkflowOutboundInterceptor):
         info = next.info()  # handlers can start activities before the run method begins
         header = info.headers.get(_POSITION_HEADER)
         position: list[Any] = json.loads(header.data) if header else [info.workflow_id, "", {}]
-        self.root, self.workflow_path, self.counts = (
-            str(position[0]),
-            str(position[1]),
-            Counter[str](position[2]),
-        )
+        self.root = str(position[0])
+        self.workflow_path = str(position[1])
+        self.counts = Counter[str](position[2])
 
     def start_activity(self, input: StartActivityInput) -> ActivityHandle[Any]:  # noqa: A002  (Temporal's own parameter name)
         self._tag_activity(input)

@@ -12,7 +12,8 @@ class Patience:
     """
 
     def __init__(self, seconds: float) -> None:
-        self._seconds, self._loop = seconds, asyncio.get_running_loop()
+        self._seconds = seconds
+        self._loop = asyncio.get_running_loop()
         self._timeouts = set[asyncio.Timeout]()
 
     def note_progress(self) -> None:

@@ -32,7 +32,8 @@ def judge_repetition(
     """
     if first.outcome.status is not WorkflowExecutionStatus.COMPLETED:
         return RunVerdict.OTHER, f"the first run with this input ended as {first.outcome.summary}", ""
-    run, undone = result.injector, result.sagas.undone_steps
+    run = result.injector
+    undone = result.sagas.undone_steps
     reverting = {invert_change(change.what) for change in first.changes}
     written = [
         change

@@ -59,7 +59,8 @@ class FaultRunEvaluator:
         """Return the verdict for one run."""
         plan = result.injector.plan
         if result.repeats:
-            last, saga_fault = next(iter(plan), None), Fault.REPEATED
+            last = next(iter(plan), None)
+            saga_fault = Fault.REPEATED
             verdict, details, advice = judge_repetition(
                 result,
                 result.repeats,
@@ -69,7 +70,8 @@ class FaultRunEvaluator:
                 leftovers=self.leftovers,
             )
         else:
-            last, saga_fault = None if result.undone_after_commit else next(reversed(plan)), Fault.REGRETTED
+            last = None if result.undone_after_commit else next(reversed(plan))
+            saga_fault = Fault.REGRETTED
             verdict, details = self._find_inconclusive_verdict(result) or self._classify_run(result)
             advice = self._advise(result, last, verdict)
         advice = advice or self._advise_on_doubt(result)
@@ -102,7 +104,8 @@ class FaultRunEvaluator:
 
     def _advise(self, result: RunResult, faulted: ActivityKey | None, verdict: RunVerdict) -> str:
         """Return what the run shows about a declaration, or nothing."""
-        run, sagas = result.injector, result.sagas
+        run = result.injector
+        sagas = result.sagas
         if verdict is RunVerdict.CLEAN:
             undone = (step for step in sorted(sagas.unresolved) if UNDO_PREFIX + step in run.steps.values())
             step = next((step for step in undone if step in run.tools and run.tools[step].lookup), None)
@@ -123,7 +126,8 @@ class FaultRunEvaluator:
 
     def _advise_on_doubt(self, result: RunResult) -> str:
         """Name the declaration that would have kept a step from an operator. A permanent failure comes first."""
-        plan, doubts = result.injector.plan, dict(result.sagas.doubts)
+        plan = result.injector.plan
+        doubts = dict(result.sagas.doubts)
         for key, fault in plan.items():
             if fault is Fault.FAILS and (step := self._get_step_name(result, key)) in doubts:
                 return f"{step}: {_advice.explain_undeclared_failure()}"
@@ -237,7 +241,8 @@ class FaultRunEvaluator:
 
     def _describe_unrelated_failures(self, result: RunResult) -> str:
         """Describe the steps that failed without an injected fault, if the faulted step itself recovered."""
-        plan, failures = result.injector.plan, result.injector.failures
+        plan = result.injector.plan
+        failures = result.injector.failures
         if failures.keys() & plan.keys() or not set(plan.values()) <= _RECOVERABLE_FAULTS:
             return ""
         baseline = self.baseline.injector

@@ -101,7 +101,8 @@ class FaultRunner:
         self.concurrency = concurrency if _is_snapshot_per_run(application.world) else 1
         self.can_keep_pending = isinstance(cast("object", application.world), SupportsPendingEffect)
         self.baseline_seconds: Mapping[ActivityKey, float] = {}
-        self._client, self._application = client, application
+        self._client = client
+        self._application = application
         self._slots = asyncio.Semaphore(self.concurrency)
 
     async def run_once(self, plan: dict[ActivityKey, Fault], *, undo_after: bool = False) -> RunResult:
@@ -147,7 +148,8 @@ class FaultRunner:
     async def _run_and_compare(
         self, workflow_id: str, workflow_input: Any, *, undo_after: bool, repeats: RunResult | None = None
     ) -> RunResult:
-        run, started = self.interceptor.runs[workflow_id], time.monotonic()
+        run = self.interceptor.runs[workflow_id]
+        started = time.monotonic()
         before = await run.take_initial_snapshot()
         handle, end, operator_error = await self._execute_workflow(workflow_id, workflow_input)
         if Fault.RESTARTED in run.plan.values() and end.status is WorkflowExecutionStatus.TERMINATED:
@@ -171,7 +173,8 @@ class FaultRunner:
     async def _execute_workflow(
         self, workflow_id: str, workflow_input: Any
     ) -> tuple[AnyWorkflowHandle, WorkflowOutcome, str]:
-        application, run = self._application, self.interceptor.runs[workflow_id]
+        application = self._application
+        run = self.interceptor.runs[workflow_id]
         args = application.build_arguments(workflow_input)
         handle = await self._client.start_workflow(
             application.name, args=args, id=workflow_id, task_queue=application.queue

@@ -62,7 +62,8 @@ def merge_replacements(changes: Sequence[str]) -> dict[int, str]:
 
 def _list_identities(item: str) -> tuple[str, str, str]:
     """Return what stays when a value changes: a mapping's keys, a row's first field, or all but its numbers."""
-    keys, (first, comma, _) = _MAPPING_KEYS.match(item), item.partition(", ")
+    keys = _MAPPING_KEYS.match(item)
+    (first, comma, _) = item.partition(", ")
     return keys[0] if keys else "", first if comma else "", NUMBER.sub("N", item)
 
 

@@ -18,7 +18,9 @@ from rescind.tools._deployment import Unhealthy
 from rescind.tools._settings import settings
 from rescind.tools._system_names import format_address
 
-SERVICE_LABEL, REVISION_LABEL, KEY_LABEL = "rescind.service", "rescind.revision", "rescind.key"
+SERVICE_LABEL = "rescind.service"
+REVISION_LABEL = "rescind.revision"
+KEY_LABEL = "rescind.key"
 
 _REQUEST_TIMEOUT_SECONDS = 10.0
 _POLL_SECONDS = 0.2
@@ -84,7 +86,8 @@ def identify_engine(_: object) -> str:
     """
     with connect_to_docker() as client:
         try:
-            first, second = client.info(), client.info()
+            first = client.info()
+            second = client.info()
         except APIError as error:
             if error.status_code not in _UNAVAILABLE_OPERATION_STATUSES:
                 raise

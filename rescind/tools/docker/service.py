@@ -119,7 +119,8 @@ def deploy_container(call: Call[DeployContainer]) -> DeployedContainer:
 @activity.defn(no_thread_cancel_exception=True)
 def restore_container(receipt: Receipt[DeployContainer, DeployedContainer]) -> Restoration:
     """Restart the previous revision and remove the new one, unless the service has been redeployed."""
-    call, result = receipt.call, receipt.result
+    call = receipt.call
+    result = receipt.result
     if not result.changed:
         return Restoration.nothing("the service was already running the requested revision")
     with connect_to_docker() as client:
@@ -209,7 +210,8 @@ def _look_up_deployment(
     client: docker.DockerClient, call: Call[DeployContainer], before: DeploymentBeforeImage | None
 ) -> Applied[DeployedContainer] | Absent | Unknown:
     """Find the call's container. It is a partial effect until it is healthy and the only one of its service."""
-    service, deployed = call.request.service, get_container(client, _build_container_name(call))
+    service = call.request.service
+    deployed = get_container(client, _build_container_name(call))
     if deployed is None:
         return Absent()
     result = DeployedContainer(
@@ -253,7 +255,8 @@ def _roll_back_container(
     client: docker.DockerClient, call: Call[DeployContainer], previous: str | None
 ) -> bool:
     """Start the previous container and remove the call's container. Return True if a restart was needed."""
-    restarted, deployed = False, get_container(client, _build_container_name(call))
+    restarted = False
+    deployed = get_container(client, _build_container_name(call))
     if previous:
         previous_container = client.containers.get(previous)
         if restarted := previous_container.status != "running":

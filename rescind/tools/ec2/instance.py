@@ -130,7 +130,8 @@ def terminate_instance(receipt: Receipt[LaunchInstance, Instance]) -> Restoratio
             another volume with it.
         NothingHappened: The instance was not found, but it is too new to be considered gone.
     """
-    ec2, instance_id = ec2_client(), receipt.result.instance
+    ec2 = ec2_client()
+    instance_id = receipt.result.instance
     queried_at = datetime.now(UTC)
     with before_writing(proves):
         instance = _describe_instance(ec2, instance_id)
@@ -140,7 +141,8 @@ def terminate_instance(receipt: Receipt[LaunchInstance, Instance]) -> Restoratio
             return Restoration.nothing(f"the instance {instance_id} was already terminated")
         _require_instance_unchanged(instance, receipt.call)
         _require_no_foreign_volume_deleted(instance, receipt.result)
-    launch_disks, retained = receipt.result.disks, _get_attached_volumes(instance, only_retained=True)
+    launch_disks = receipt.result.disks
+    retained = _get_attached_volumes(instance, only_retained=True)
     own_disks = {device: disk for device, disk in retained.items() if disk in (launch_disks or ())}
     # Older results do not list the step's volumes.
     leftovers = sorted(retained.values()) if launch_disks is None else []

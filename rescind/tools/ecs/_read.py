@@ -164,7 +164,8 @@ def describe_service_when_visible(
     Raises:
         NothingHappened: The wait would outlast this attempt.
     """
-    request, deadline = call.request, None
+    request = call.request
+    deadline = None
     while True:
         queried_at = datetime.now(UTC)  # taken first, because the response may be slow
         service = describe_service(client, request.cluster, request.service)

@@ -36,7 +36,9 @@ def roll_back_service(
     Raises:
         StillRollingOut: The rollback is still in progress. Retryable.
     """
-    request, service, restored = call.request, progress.service, None
+    request = call.request
+    service = progress.service
+    restored = None
     if before.previous and (progress.runs_own or progress.runs_previous):
         restored = _redeploy_previous(client, call, progress, before.previous, before.images or {})
     elif service and get_service_call_key(service) == call.key:
@@ -116,7 +118,8 @@ def _has_deployed_moved_tag(
     digests: dict[str, str],
 ) -> bool:
     """Return True if the previous revision may resolve to a build that the call deployed, which may not start."""
-    old, new = get_task_definition(client, previous), get_task_definition(client, progress.running_arn)
+    old = get_task_definition(client, previous)
+    new = get_task_definition(client, progress.running_arn)
     shared = dict(get_tagged_images(old).items() & get_tagged_images(new).items())
     if not shared:
         return False

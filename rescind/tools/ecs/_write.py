@@ -17,7 +17,8 @@ if TYPE_CHECKING:
     )
 
 
-_DEFAULT_CPU_UNITS, _DEFAULT_MEMORY_MIB = 256, 512
+_DEFAULT_CPU_UNITS = 256
+_DEFAULT_MEMORY_MIB = 512
 
 
 def register_task_definition(

@@ -78,7 +78,9 @@ def deploy_service(call: Call[DeployService]) -> DeployedService:
     if before and _is_rolling_back(progress, before):
         failure = Unhealthy("it did not become healthy in an earlier attempt")
         raise _roll_back_and_build_error(client, call, before, failure, progress.own_arns[0])
-    base_definition, definition, since = None, next(iter(progress.own_arns), None), None
+    base_definition = None
+    definition = next(iter(progress.own_arns), None)
+    since = None
     if service and progress.runs_own:
         before = before or ServiceBeforeImage(previous=None)
         since = get_deployment_start_time(service)
@@ -108,7 +110,9 @@ def deploy_service(call: Call[DeployService]) -> DeployedService:
 @activity.defn(no_thread_cancel_exception=True)
 def restore_service(receipt: Receipt[DeployService, DeployedService]) -> Restoration:
     """Redeploy the previous builds or delete the new service, unless the service has been modified."""
-    call, result, client = receipt.call, receipt.result, ecs_client()
+    call = receipt.call
+    result = receipt.result
+    client = ecs_client()
     before = receipt.before_as(DeploymentBeforeImage) or DeploymentBeforeImage(previous=result.previous)
     with before_writing(proves):
         service = describe_service_when_visible(client, call, before.at)
@@ -135,7 +139,9 @@ def find_service(call: Call[DeployService]) -> Applied[DeployedService] | Absent
     Raises:
         NothingHappened: The deployment may not be visible yet. Retryable.
     """
-    request, client, before = call.request, ecs_client(), remembered(DeploymentBeforeImage)
+    request = call.request
+    client = ecs_client()
+    before = remembered(DeploymentBeforeImage)
     if before is None:
         return Absent()  # the before-image is recorded before any write
     service = describe_service_when_visible(client, call, before.at)
@@ -286,7 +292,8 @@ def _roll_back_and_build_error(
 def _require_service_unchanged(
     client: "ECSClient", progress: CallProgress, call: Call[DeployService], result: DeployedService
 ) -> None:
-    service, subject = progress.service, f"the service {result.service!r}"
+    service = progress.service
+    subject = f"the service {result.service!r}"
     if service is None:
         return
     if not (progress.runs_own or progress.runs_previous):

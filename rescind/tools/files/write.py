@@ -86,7 +86,8 @@ def write_file(call: Call[WriteFile]) -> WrittenFile:
     Raises:
         Refused: The path crosses a symlink, or the target is not a regular file owned by the worker's user.
     """
-    request, content = call.request, call.request.text.encode()
+    request = call.request
+    content = call.request.text.encode()
     with open_file_location(request.folder, request.path) as location:
         if remembered(FileBefore):
             location.remove_temp_files(call.key)
@@ -113,7 +114,8 @@ def put_file_back(receipt: Receipt[WriteFile, WrittenFile]) -> Restoration:
     Raises:
         Conflict: The file was modified, replaced or removed after the step. Nothing was changed.
     """
-    call, request = receipt.call, receipt.call.request
+    call = receipt.call
+    request = receipt.call.request
     before = receipt.before_as(FileBefore)
     with open_file_location(request.folder, request.path) as location:
         location.remove_temp_files(call.key, call.undo_key)
@@ -142,7 +144,8 @@ def find_file(call: Call[WriteFile]) -> Applied[WrittenFile] | Absent | Unknown:
 
     A temporary file of an interrupted attempt is partial work, which a retry or the compensation removes.
     """
-    request, before = call.request, remembered(FileBefore)
+    request = call.request
+    before = remembered(FileBefore)
     if before is None:
         return Absent()  # the before-image is recorded before any write
     with open_file_location(request.folder, request.path) as location:

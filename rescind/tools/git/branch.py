@@ -88,7 +88,9 @@ def create_branch(call: Call[CreateBranch]) -> Branch:
         NothingHappened: The remote could not be read, or a ref moved concurrently.
         GitFailed: The outcome is unknown.
     """
-    request, branch, marker = call.request, _branch_ref(call), _marker_ref(call)
+    request = call.request
+    branch = _branch_ref(call)
+    marker = _marker_ref(call)
     with open_git_remote(request.remote) as remote:
         with treat_errors_as_no_effect():
             refs = remote.read_refs(
@@ -120,8 +122,10 @@ def delete_branch(receipt: Receipt[CreateBranch, Branch]) -> Restoration:
         Conflict: The branch has moved, its marker does not match this call, or the remote is empty. Nothing was
             deleted.
     """
-    call, result = receipt.call, receipt.result
-    branch, marker = _branch_ref(call), _marker_ref(call)
+    call = receipt.call
+    result = receipt.result
+    branch = _branch_ref(call)
+    marker = _marker_ref(call)
     tag = compute_object_id("tag", _build_marker_tag(call, result.commit), len(result.commit))
     with open_git_remote(call.request.remote) as remote:
         refs = remote.read_refs(branch, marker, *_list_landmark_refs(call))
@@ -164,7 +168,8 @@ def find_branch(call: Call[CreateBranch]) -> Applied[Branch] | Absent | Unknown:
     Raises:
         GitFailed: The remote could not be read.
     """
-    branch, marker = _branch_ref(call), _marker_ref(call)
+    branch = _branch_ref(call)
+    marker = _marker_ref(call)
     with open_git_remote(call.request.remote) as remote:
         refs = remote.read_refs(branch, marker, f"{marker}^{{}}", *_list_landmark_refs(call))
     if not refs and remembered(NoBranch):

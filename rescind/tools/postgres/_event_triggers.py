@@ -29,7 +29,8 @@ async def suspend_new_event_triggers(
     cursor: AsyncCursor[TupleRow], earlier: set[TupleRow]
 ) -> AsyncGenerator[None]:
     """Disable the triggers that are not in `earlier` during the block. An error must roll the transaction back."""
-    new, alter = await read_event_triggers(cursor) - earlier, sql.SQL("ALTER EVENT TRIGGER {} {}")
+    new = await read_event_triggers(cursor) - earlier
+    alter = sql.SQL("ALTER EVENT TRIGGER {} {}")
     for name, *_ in new:
         await cursor.execute(alter.format(sql.Identifier(name), sql.SQL("DISABLE")))
     yield

@@ -13,7 +13,8 @@ from rescind.tools.postgres._table_diff import WHOLE_ROWS, TableDiff, find_surpl
 MAX_LISTED_ENTRIES = 10_000
 """Bounds the marker, at about 200 kB for each column. A larger footprint is stored only as a checksum."""
 
-_ENTRY_BYTES, _VALUE_BITS = 16, 64
+_ENTRY_BYTES = 16
+_VALUE_BITS = 64
 _ROW_ID_SHIFT = 32  # half of a hash is enough, because a collision only causes a conflict
 
 
@@ -159,7 +160,8 @@ def _iter_entries(diff: TableDiff) -> Iterator[tuple[str, list[int], list[int]]]
     """Yield each affected column with the positions and entries of its missing values. A default is not data."""
     if not (diff.is_compared and (diff.missing or diff.dropped)):
         return
-    table, keys = diff.source, _hash_keys(diff)
+    table = diff.source
+    keys = _hash_keys(diff)
     if deleted := diff.missing.get(WHOLE_ROWS):
         hashes = table.hash_rows(table.columns)
         yield WHOLE_ROWS, deleted, [keys[row] << _VALUE_BITS | hashes[row] for row in deleted]

@@ -65,7 +65,8 @@ def doubt_equal_data(found: Restoration, migration: Migration, current: Snapshot
 
 def _may_be_renamed(migration: Migration, trial: Trial, current: Snapshot, *, has_same_oids: bool) -> bool:
     """Return whether an object that `up` created may still exist under another name."""
-    changes, touched = migration.changes or {}, migration.touched
+    changes = migration.changes or {}
+    touched = migration.touched
     if trial.created is None or not has_same_oids:
         # Only tables can be followed, and only if their OIDs still hold.
         is_gone = has_same_oids and touched and all(entry.made for entry in touched.values())
@@ -92,7 +93,8 @@ def _find_unrestored_tables(
     trial: Trial, current: Snapshot, *, has_objects: bool, has_seed: bool
 ) -> list[str] | None:
     """Return the tables that have changed for other reasons, or None if the data may still be as `up` left it."""
-    checksums, tables = current.compute_checksums(), {table.name: table for table in current.tables}
+    checksums = current.compute_checksums()
+    tables = {table.name: table for table in current.tables}
     unequal = [name for name, checksum in trial.checksums_before.items() if checksums.get(name) != checksum]
     # Rows that `up` added can also be gone because the application deleted them, so their absence shows no undo.
     has_evidence = has_objects or (
@@ -129,7 +131,8 @@ def _has_originals(trial: Trial, table: Table, *, has_objects: bool, has_seed: b
 
 def is_restored_twice(migration: Migration, trial: Trial, diff: TableDiff) -> bool:
     """Return whether `down` has overwritten, or added again, data that was already as it restored it in the trial."""
-    table, target = diff.source, diff.target
+    table = diff.source
+    target = diff.target
     originals = (trial.restored_sample or trial.restored).get(table.name)
     if not (
         originals and target and diff.is_compared

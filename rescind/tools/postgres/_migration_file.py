@@ -163,7 +163,9 @@ def _split_sections(tokens: list[Token]) -> dict[str, list[Token]]:
 
 def _require_one_direction(tokens: list[Token]) -> None:
     """Reject an `up` that seems to continue with its own undo, under a heading that is not a known marker."""
-    heading, previous, is_upgrade = None, None, False
+    heading = None
+    previous = None
+    is_upgrade = False
     for token in tokens:
         if token.kind != "comment":
             previous = token

@@ -175,7 +175,8 @@ def _iter_effects(statement: Statement, alive: list[_Effect], *, in_trial: bool)
     elif match := _CREATE_PATTERN.fullmatch(text):
         target = _build_object(match["kind"] or "index", match["name"] or "", match["rest"] or text)
         found = (_ON_TABLE_PATTERN if target.kind == "index" else _PARTITION_PATTERN).search(text)
-        parent, uses = found["name"] if found else "", frozenset(text.split()) - {target.name}
+        parent = found["name"] if found else ""
+        uses = frozenset(text.split()) - {target.name}
         yield _Effect("create", target, bool(match["optional"]), parent=parent, uses=uses)
     elif match := _DROP_PATTERN.fullmatch(text):
         for item in _split_list(match["names"]):
@@ -197,7 +198,8 @@ def _parse_action(table: str, action: str) -> _Effect:
     match = _ACTION_PATTERN.fullmatch(action)
     if match is None:
         return _Effect("change", _Object("table", table))
-    kind, name = match["kind"] or "column", match["name"]
+    kind = match["kind"] or "column"
+    name = match["name"]
     if not match["kind"] and name in ("primary", "foreign", "unique", "check", "exclude"):
         kind = "constraint"
     target = _Object(kind, name, table)

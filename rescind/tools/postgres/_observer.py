@@ -168,7 +168,8 @@ class Observer:
                 await self.cursor.execute(change.format(relation.identifier, relation.increment))
 
     async def _take_snapshot(self, previous: Snapshot | None) -> Snapshot:
-        cursor, locks = self.cursor, await read_write_locks(self.cursor)
+        cursor = self.cursor
+        locks = await read_write_locks(self.cursor)
         async with use_canonical_settings(cursor):
             relations = await read_relations(cursor)
             if previous and (missed := self._find_missed_targets(relations, locks)):
@@ -182,7 +183,8 @@ class Observer:
                     self.untraced.update(new)
                     raise _RunAgain({})
             observed = self._select_observed(relations, locks)
-            tables, sequences = await self._read_tables(observed), await _read_sequences(cursor, observed)
+            tables = await self._read_tables(observed)
+            sequences = await _read_sequences(cursor, observed)
             return Snapshot(schema, changes, relations, tables, sequences, await read_catalog_writes(cursor))
 
     def _find_missed_targets(self, relations: Relations, locks: dict[int, set[str]]) -> Targets:

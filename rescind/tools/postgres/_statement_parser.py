@@ -73,7 +73,9 @@ def tokenize(text: str) -> Iterator[Token]:
         ScriptError: A quote or comment is not closed, or the text is too long, too deeply nested or not valid UTF-8.
     """
     _validate_text(text)
-    offset, line, depth = 0, 1, 0
+    offset = 0
+    line = 1
+    depth = 0
     while match := _TOKEN_PATTERN.match(text, offset):
         kind = str(match.lastgroup)
         if kind == "unclosed":
@@ -89,13 +91,15 @@ def tokenize(text: str) -> Iterator[Token]:
 def split_statements(text: str, tokens: list[Token]) -> Iterator[Statement]:
     """Group tokens of `text` into statements. Semicolons in parentheses and BEGIN ATOMIC bodies end none."""
     pending: list[Token] = []
-    parentheses, in_body = 0, False
+    parentheses = 0
+    in_body = False
     for token in tokens:
         if token.kind in ("comment", "psql"):
             continue
         if token.text == ";" and parentheses <= 0 and not in_body:
             yield from _build_statement(text, pending)
-            pending, parentheses = [], 0
+            pending = []
+            parentheses = 0
             continue
         parentheses += (token.text == "(") - (token.text == ")")
         if pending and not parentheses:
@@ -134,7 +138,8 @@ def _is_in_function_body(earlier: list[Token], token: Token, *, was_in_body: boo
 
 def _build_statement(text: str, tokens: list[Token]) -> Iterator[Statement]:
     if tokens:
-        first, last = tokens[0], tokens[-1]
+        first = tokens[0]
+        last = tokens[-1]
         shape = " ".join(
             "?" if token.kind in ("string", "identifier") else token.text.upper() for token in tokens
         )

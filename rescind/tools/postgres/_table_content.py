@@ -17,9 +17,11 @@ from rescind.tools.postgres._transaction import Cursor, fetch_one
 
 MAX_ROWS_VARIABLE = "RESCIND_MIGRATION_MAX_ROWS"
 _DEFAULT_MAX_ROWS = 100_000
-_BYTES_PER_ROW, _BYTES_PER_VALUE = 1_000, 80
+_BYTES_PER_ROW = 1_000
+_BYTES_PER_VALUE = 80
 """Wide rows count as one row per kilobyte of text. Each value costs about as much as 80 more bytes."""
-_DISK_BYTES_PER_ROW, _FREE_DISK_BYTES = 5_000, 1_000_000
+_DISK_BYTES_PER_ROW = 5_000
+_FREE_DISK_BYTES = 1_000_000
 """Bounds the scan of a table that is mostly dead rows."""
 _SAMPLE_ROWS = 200
 
@@ -101,7 +103,8 @@ class Table:
         return hashlib.sha256(pack_hashes(sorted(self.hash_rows(self.columns)))).hexdigest()
 
 
-_MULTIPLIER, _MASK = 0x9E3779B97F4A7C15, 2**64 - 1
+_MULTIPLIER = 0x9E3779B97F4A7C15
+_MASK = 2**64 - 1
 
 
 def pack_hashes(hashes: Iterable[int]) -> bytes:
@@ -143,7 +146,8 @@ async def find_unscannable(cursor: Cursor, relations: Iterable[Relation], max_ro
     sizes = [
         (await _measure_table(cursor, table, max_rows), table.oid) for table in relations if table.has_rows
     ]
-    total, skipped = 0, set[int]()
+    total = 0
+    skipped = set[int]()
     for size, oid in sorted(sizes):
         if (total := total + size) > max_rows:
             skipped.add(oid)
@@ -195,7 +199,9 @@ async def read_table(cursor: Cursor, relation: Relation, seed: int, max_rows: in
         rows, (row_ids, *values) = await _scan_table(cursor, relation, [row_id, *hashes], max_rows + 1)
         is_scanned = rows <= max_rows
     else:
-        rows, row_ids, values = 0, b"", [b""] * len(definitions)
+        rows = 0
+        row_ids = b""
+        values = [b""] * len(definitions)
         size = (await fetch_one(cursor, "SELECT pg_relation_size(%s::oid)", (relation.oid,)))[0]
         is_scanned = relation.kind == "r" and size == 0
     columns = [

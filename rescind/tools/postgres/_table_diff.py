@@ -39,7 +39,8 @@ class TableDiff:
 
     def may_change_values(self, ignored_columns: Collection[str] = ()) -> bool:
         """Return whether anything other than inserts and new columns may have happened to the table."""
-        old, new = self.source.relation, self.target.relation if self.target else None
+        old = self.source.relation
+        new = self.target.relation if self.target else None
         if new is None or new.filenode != old.filenode or old.kind == "f":
             return True
         writes = new.writes.count_since(old.writes)
@@ -117,7 +118,8 @@ def _hash_pairs(old: Table, new: Table, pairs: list[tuple[Column, Column]]) -> t
 
 def find_surplus(items: Sequence[int], others: Sequence[int]) -> list[int]:
     """Return the positions of the items that have no counterpart. Duplicates need one each."""
-    available, surplus = Counter(others), list[int]()
+    available = Counter(others)
+    surplus = list[int]()
     for position, item in enumerate(items):
         if available.get(item):
             available[item] -= 1

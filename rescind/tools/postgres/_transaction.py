@@ -35,7 +35,8 @@ LookupT = TypeVar("LookupT")
 # Stored and compared.
 AUTO_CREATED_COMMENT: LiteralString = "Made by Rescind when it was needed; dropped when it is empty."
 # The values are arbitrary, but no other program may use them.
-_SCHEMA_CREATION_LOCK_ID, _MARKERS_LOCK_ID = 7_235_129_006, 7_235_129_007
+_SCHEMA_CREATION_LOCK_ID = 7_235_129_006
+_MARKERS_LOCK_ID = 7_235_129_007
 _CLEANUP_LOCK_TIMEOUT_SECONDS = 2.0
 _LOCK_TIMEOUT_SECONDS = 1.0
 """Kept short because all later queries on the table, including reads, queue behind the lock request."""
@@ -303,7 +304,8 @@ async def _set_timeouts(cursor: Cursor, seconds: float, lock_seconds: float | No
 
     Before PostgreSQL 17 there is no transaction timeout, so the limit applies to each statement and idle period.
     """
-    timeout_ms, lock_ms = int(seconds * 1000), int((lock_seconds or seconds * 0.8) * 1000)
+    timeout_ms = int(seconds * 1000)
+    lock_ms = int((lock_seconds or seconds * 0.8) * 1000)
     # An error in a savepoint stops the transaction timer, and the other two timers run only if they are shorter.
     limits = {"ms": f"{timeout_ms}ms", "total": f"{timeout_ms + 1}ms", "lock": f"{lock_ms}ms"}
     await cursor.execute(_SET_TIMEOUTS_QUERY, limits)
@@ -346,10 +348,8 @@ async def _fetch_optional(cursor: Cursor, query: LiteralString, value: str) -> T
 
 
 async def _write_marker(cursor: Cursor, key: str, tool: str, result: Result) -> None:
-    effect, table = (
-        result.model_dump_json(),
-        await _fetch_optional(cursor, _MARKER_TABLE_QUERY, AUTO_CREATED_COMMENT),
-    )
+    effect = result.model_dump_json()
+    table = await _fetch_optional(cursor, _MARKER_TABLE_QUERY, AUTO_CREATED_COMMENT)
     if table is not None and not table[0]:  # created in advance by an administrator
         row = (key, tool, effect)
         await cursor.execute(

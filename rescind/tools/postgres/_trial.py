@@ -128,7 +128,8 @@ async def _read_conditions(
 
 async def _try_down(observer: Observer, request: Migrate, down: Script, applied: Snapshot) -> Snapshot | None:
     """Return the state after `down`, or None if PostgreSQL cannot run it until `up` is committed."""
-    started_at, subject = time.monotonic(), f"`down` of the migration {request.name!r}"
+    started_at = time.monotonic()
+    subject = f"`down` of the migration {request.name!r}"
     try:
         undone = await observer.run_and_roll_back(down, applied)
     except errors.UnsafeNewEnumValueUsage:
@@ -167,7 +168,8 @@ def _format_approval_reason(request: Migrate, findings: _Findings, *, ran_down: 
 
 
 def _compare_data(before: Snapshot, applied: Snapshot, undone: Snapshot | None) -> _Findings:
-    findings, final = _Findings(), undone or applied
+    findings = _Findings()
+    final = undone or applied
     for diff in diff_tables(before.tables, final.tables, follow_renames=undone is None):
         _compare_table(diff, findings)
     _compare_sequences_and_views(before, final, findings)
@@ -176,7 +178,8 @@ def _compare_data(before: Snapshot, applied: Snapshot, undone: Snapshot | None) 
 
 
 def _compare_table(diff: TableDiff, findings: _Findings) -> None:
-    old, new = diff.source, diff.target
+    old = diff.source
+    new = diff.target
     if diff.is_compared:
         emptied = [
             name
@@ -200,7 +203,8 @@ def _compare_table(diff: TableDiff, findings: _Findings) -> None:
 
 def _compare_sequences_and_views(before: Snapshot, final: Snapshot, findings: _Findings) -> None:
     for oid, relation in sorted(before.relations.items()):
-        name, current = relation.name, final.relations.get(oid)
+        name = relation.name
+        current = final.relations.get(oid)
         if relation.kind == "m" and (
             current is None or current.filenode != relation.filenode or current.writes != relation.writes
         ):
@@ -243,7 +247,8 @@ def _record_trial(before: Snapshot, applied: Snapshot, undone: Snapshot | None, 
     removed = record_footprints(diffs)
     if findings.lost:
         _add_own_values(removed, before, applied)
-    checksums_before, checksums_after = before.compute_checksums(), applied.compute_checksums()
+    checksums_before = before.compute_checksums()
+    checksums_after = applied.compute_checksums()
     restored = record_footprints(written)
     is_listed = all(each.entries for columns in restored.values() for each in columns.values())
     return Trial(

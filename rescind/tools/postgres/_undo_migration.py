@@ -237,7 +237,9 @@ class MigrationUndo:
         )
 
     def _grade(self, effect: _DownEffect) -> Restoration:
-        migration, trial, undone = self.migration, self.trial, effect.undone
+        migration = self.migration
+        trial = self.trial
+        undone = effect.undone
         checksums = undone.compute_checksums()
         unequal = {
             name for name, checksum in trial.checksums_before.items() if checksums.get(name) != checksum
@@ -270,9 +272,11 @@ class MigrationUndo:
 
     def _check_sequences(self, effect: _DownEffect, unequal: set[str]) -> list[str]:
         """Describe the sequences that `down` set back over later values. Raise `Conflict` if rows may hold those."""
-        current, findings = effect.current, list[str]()
+        current = effect.current
+        findings = list[str]()
         for sequence in current.relations.values():
-            name, table = sequence.name, current.relations.get(sequence.parent or 0)
+            name = sequence.name
+            table = current.relations.get(sequence.parent or 0)
             value = current.sequences.get(name)
             if (
                 value is None

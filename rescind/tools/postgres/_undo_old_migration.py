@@ -51,7 +51,8 @@ class OldMigrationUndo:
 
     async def run(self, observer: Observer) -> Restoration:
         """Run `down`. Raise `Conflict`, which rolls it back, if it would destroy data that `up` did not write."""
-        cursor, migration = observer.cursor, self.migration
+        cursor = observer.cursor
+        migration = self.migration
         if migration.own is None:
             inferred = migration.model_copy(update={"own": await self._infer_writes(observer)})
             return await replace(self, migration=inferred).run(observer)
@@ -78,7 +79,8 @@ class OldMigrationUndo:
 
     async def _infer_writes(self, observer: Observer) -> MigrationWrites:
         """Infer what 0.1.0 did not record. If `up` only adds, whatever has the marker's `xmin` is new."""
-        writes, shapes = MigrationWrites(), [statement.shape for statement in self.up]
+        writes = MigrationWrites()
+        shapes = [statement.shape for statement in self.up]
         if all(re.match(r"(CREATE|INSERT) (?!.*\bUPDATE\b)", shape) for shape in shapes):
             writes.rows.update(dict.fromkeys(observer.targets, sys.maxsize))
         if all(
@@ -178,7 +180,8 @@ class OldMigrationUndo:
 
 
 def _deletes_only_own_rows(change: UnexpectedChange, own_deleted: dict[int, int]) -> bool:
-    old, new = change.diff.source.relation, change.diff.target.relation if change.diff.target else None
+    old = change.diff.source.relation
+    new = change.diff.target.relation if change.diff.target else None
     # An update or rewrite also gives rows a new `xmin`, so they would count as deleted.
     only_deletes = new is not None and (new.filenode, new.writes[:2]) == (old.filenode, old.writes[:2])
     return only_deletes and change.column == WHOLE_ROWS and len(change.rows) == own_deleted.get(old.oid)

@@ -70,12 +70,14 @@ async def migrate_back(receipt: Receipt[Migrate, Migration]) -> Restoration:
         Conflict: `down` would destroy data or objects that were written after the migration, or change data that is
             already restored, or the marker is missing. Nothing was changed.
     """
-    call, request = receipt.call, receipt.call.request
+    call = receipt.call
+    request = receipt.call.request
 
     async def undo(cursor: Cursor, marker: MigrationMarker) -> Restoration:
         if marker.trial is None:
             await require_no_dependents(cursor, call.key, marker.objects)
-            up, down = parse_without_sections(request.up), parse_without_sections(request.down)
+            up = parse_without_sections(request.up)
+            down = parse_without_sections(request.down)
             old = OldMigrationUndo(
                 request, up, down, marker, await read_marker_transaction_id(cursor, call.key)
             )
@@ -97,8 +99,10 @@ async def migrate_back(receipt: Receipt[Migrate, Migration]) -> Restoration:
 
 async def _check_unmarked(receipt: Receipt[Migrate, Migration], cursor: Cursor) -> Restoration | None:
     """Grade a migration without a marker, or return None if it may be applied. Its result describes no data."""
-    request, result = receipt.call.request, receipt.result
-    changes, made = result.changes or {}, {oid for oid, entry in result.touched.items() if entry.made}
+    request = receipt.call.request
+    result = receipt.result
+    changes = result.changes or {}
+    made = {oid for oid, entry in result.touched.items() if entry.made}
     async with use_canonical_settings(cursor):
         schema = await read_schema(cursor, {d for c in changes.values() for d in (c.before, c.after) if d})
     kept = made & {entry.oid for entry in schema.values()}
@@ -154,7 +158,8 @@ MIGRATE = Tool(
 def _parse_scripts(request: Migrate, read_up: Callable[[str], Script]) -> tuple[Script, Script]:
     field = "up"
     try:
-        up, field = read_up(request.up), "down"
+        up = read_up(request.up)
+        field = "down"
         return up, parse_down(request.up, request.down)
     except ValueError as error:
         raise Refused(

@@ -104,7 +104,8 @@ def _grade_rewritten_object(
     s3: S3Client, bucket: str, key: str, before: ContentAndMetadata, etag: str
 ) -> Restoration:
     """Read the object back, because a server can accept a put and ignore a part of it, such as the storage class."""
-    subject, snapshot = object_label(bucket, key), read_object_snapshot(s3, bucket, key)
+    subject = object_label(bucket, key)
+    snapshot = read_object_snapshot(s3, bucket, key)
     if snapshot is None or snapshot.etag != etag:
         return Restoration.unverified(f"{subject} was written back, but changed before it could be compared")
     if before.grants is None:

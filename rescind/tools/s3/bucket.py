@@ -126,7 +126,8 @@ def create_bucket(call: Call[CreateBucket]) -> Bucket:
         Refused: The bucket already exists in any account, or the server does not support tags.
         BucketUntagged: The bucket was created but may be untagged. The lookup identifies it by creation time.
     """
-    s3, name = s3_client(), call.request.bucket
+    s3 = s3_client()
+    name = call.request.bucket
     result = Bucket(bucket=name, region=s3.meta.region_name)
     with before_writing(proves):
         state = _read_tags_or_absence(s3, name)
@@ -155,7 +156,9 @@ def delete_bucket(receipt: Receipt[CreateBucket, Bucket]) -> Restoration:
         Conflict: The bucket cannot be attributed to this call, or is not empty. Nothing was deleted.
         NothingHappened: The bucket may not be visible yet.
     """
-    s3, name, before = s3_client(), receipt.call.request.bucket, receipt.before_as(NoBucket)
+    s3 = s3_client()
+    name = receipt.call.request.bucket
+    before = receipt.before_as(NoBucket)
     tags = _read_tags_when_visible(s3, name, before)
     if tags is None:
         return Restoration.nothing(f"the bucket {name!r} was already deleted")
@@ -189,7 +192,9 @@ def find_bucket(call: Call[CreateBucket]) -> Applied[Bucket] | Absent | Unknown:
     Raises:
         NothingHappened: The bucket may not be visible yet.
     """
-    s3, before, name = s3_client(), remembered(NoBucket), call.request.bucket
+    s3 = s3_client()
+    before = remembered(NoBucket)
+    name = call.request.bucket
     tags = _read_tags_when_visible(s3, name, before)
     if tags is None:
         return Absent()

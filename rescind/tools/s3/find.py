@@ -34,7 +34,8 @@ class FoundBucket(Result):
 @activity.defn(no_thread_cancel_exception=True)
 def read_bucket(call: Call[FindBucket]) -> FoundBucket:
     """Return the bucket's region and tags. Raise `Refused` if it is missing or inaccessible."""
-    s3, name = s3_client(), call.request.bucket
+    s3 = s3_client()
+    name = call.request.bucket
     try:
         response = s3.head_bucket(Bucket=name)
     except ClientError as error:

@@ -107,7 +107,8 @@ def put_object(call: Call[PutObject]) -> StoredObject:
         Refused: The existing object could not be restored by an undo.
         NothingHappened: The object was modified concurrently.
     """
-    s3, request = s3_client(), call.request
+    s3 = s3_client()
+    request = call.request
     with before_writing(proves):
         current = read_object_snapshot(s3, request.bucket, request.key)
         if current and current.stored.metadata.get(KEY_METADATA) == call.key:
@@ -129,7 +130,9 @@ def restore_object(receipt: Receipt[PutObject, StoredObject]) -> Restoration:
     Raises:
         Conflict: The object was modified after the step. Nothing was changed.
     """
-    s3, before, result = s3_client(), receipt.before_as(ObjectBeforeImage), receipt.result
+    s3 = s3_client()
+    before = receipt.before_as(ObjectBeforeImage)
+    result = receipt.result
     if not result.changed:
         return Restoration.nothing("the object already matched the request before this step")
     if before is None:
@@ -152,7 +155,9 @@ def restore_object(receipt: Receipt[PutObject, StoredObject]) -> Restoration:
 @activity.defn(no_thread_cancel_exception=True)
 def find_object(call: Call[PutObject]) -> Applied[StoredObject] | Absent | Unknown:
     """Look up whether this call wrote the object, using the call key in its metadata."""
-    s3, request, before = s3_client(), call.request, remembered(ObjectBeforeImage)
+    s3 = s3_client()
+    request = call.request
+    before = remembered(ObjectBeforeImage)
     if before and before.versions:
         result = _find_written_version(s3, call, before)
         return Applied(result=result) if result else Absent()

@@ -20,7 +20,8 @@ from rescind.evidence.smtp import proves, proves_unsent
 from rescind.tools._settings import ToolSettings, build_settings_error, settings
 from rescind.tools.smtp.address import encode_address
 
-_SMTP_START_INPUT, _SMTP_OK = 354, 250
+_SMTP_START_INPUT = 354
+_SMTP_OK = 250
 _STANDARD_PORTS = ("25", "465", "587")
 _LEADING_DOT_PATTERN = re.compile(rb"(?m)^\.")
 

@@ -54,7 +54,8 @@ class Email(Result):
 @activity.defn
 async def send_email(call: Call[SendEmail]) -> Email:
     """Send the email once. If the server does not reply to the final dot, the outcome is unknown."""
-    request, email_id = call.request, build_message_id(call.key)
+    request = call.request
+    email_id = build_message_id(call.key)
     try:
         await send_via_smtp(build_email(call.key, request.to, request.subject, request.text))
     except aiosmtplib.SMTPException as error:
@@ -72,7 +73,8 @@ async def correct_email(receipt: Receipt[SendEmail, Email]) -> Restoration:
     Raises:
         Unproven: The server did not confirm the correction. It may be delivered, so it is not resent automatically.
     """
-    request, sent = receipt.call.request, receipt.result
+    request = receipt.call.request
+    sent = receipt.result
     text = request.correction or (
         f"Our email with the subject “{request.subject}” no longer applies. We apologize for the inconvenience."
     )

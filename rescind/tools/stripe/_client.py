@@ -29,7 +29,8 @@ _REPLAYED_HEADER = "idempotent-replayed"
 @asynccontextmanager
 async def stripe_client() -> AsyncGenerator[stripe.StripeClient]:
     """Yield a client for the configured account, with its own connection pool."""
-    base, seconds = get_api_base(), min(settings().http_seconds, time_left())
+    base = get_api_base()
+    seconds = min(settings().http_seconds, time_left())
     async with httpx.AsyncClient(
         timeout=httpx.Timeout(seconds, connect=min(seconds, _CONNECT_TIMEOUT_SECONDS)),
         verify=get_httpx_verify_option(base, stripe.ca_bundle_path),

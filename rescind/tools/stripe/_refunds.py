@@ -62,7 +62,8 @@ async def _find_or_create_note(
     client: stripe.StripeClient, snapshot: InvoiceSnapshot, undo_key: str
 ) -> stripe.CreditNote:
     """What Stripe took from the customer's balance goes back to the balance, because it has no payment to refund."""
-    invoice, credit = snapshot.invoice, snapshot.paid_from_balance
+    invoice = snapshot.invoice
+    credit = snapshot.paid_from_balance
     notes = await _list_notes(client, invoice)
     if (own := _select_own_note(notes, undo_key)) is not None:
         return own

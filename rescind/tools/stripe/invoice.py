@@ -99,7 +99,8 @@ async def cancel_invoice(receipt: Receipt[CreateInvoice, Invoice]) -> Restoratio
             account.
         Unproven: The refund has failed, or Stripe replays a server error.
     """
-    call, invoice = receipt.call, receipt.result.invoice
+    call = receipt.call
+    invoice = receipt.result.invoice
     async with stripe_client() as client:
         snapshot = await fetch_invoice(client, invoice)
         if snapshot is None:

@@ -70,7 +70,8 @@ class Webhook:
         self, body: Mapping[str, JsonValue], headers: Mapping[str, str]
     ) -> tuple[int, httpx.Headers, str]:
         """Return the status, the headers and the start of the response body."""
-        proxied, verify = not is_loopback(self.url), get_httpx_verify_option(self.url)
+        proxied = not is_loopback(self.url)
+        verify = get_httpx_verify_option(self.url)
         async with (
             httpx.AsyncClient(timeout=time_left(), verify=verify, trust_env=proxied) as client,
             client.stream("POST", self.url, json=body, headers=headers) as response,
