@@ -452,7 +452,8 @@ def fail_on_unreadable_results(make_error: Callable[[str], Exception | None]) ->
     Remove this once the SDK raises a decoding error at the `await`, or an interceptor can decode results.
     """
     instance = _resolve(_CURRENT_RUNTIME)()
-    resolve, pending = instance._apply_resolve_activity, instance._pending_activities  # noqa: SLF001  (see the docstring)
+    resolve = instance._apply_resolve_activity  # noqa: SLF001  (see the docstring)
+    pending = instance._pending_activities  # noqa: SLF001  (see the docstring)
 
     def resolve_or_fail_activity(job: Any, *args: Any, **kwargs: Any) -> None:
         handle = pending.get(job.seq)
@@ -615,7 +616,8 @@ def create_worker_task(worker: Any, run: Coroutine[Any, Any, None]) -> asyncio.T
 
     Remove this once the SDK completes its shutdown in those cases.
     """
-    task, bridge = asyncio.create_task(run), worker._bridge_worker  # noqa: SLF001  (see the docstring)
+    task = asyncio.create_task(run)
+    bridge = worker._bridge_worker  # noqa: SLF001  (see the docstring)
     # Only code that cancels all tasks can reach the sentinel.
     sentinel = asyncio.create_task(asyncio.wait([task]))
     finalize = bridge.finalize_shutdown

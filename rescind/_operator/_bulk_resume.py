@@ -157,7 +157,8 @@ class BulkResume(BulkRun[ResumeTarget]):
                 raise
             if isinstance(stopped, RequestChanged) and not is_repeat:
                 return await self._send(target, is_repeat=True)
-            goes_on, message = False, str(stopped)
+            goes_on = False
+            message = str(stopped)
         if preview.changed_calls:
             message = f"{' '.join(preview.changed_calls).rstrip('.')}. Result: {message}"
         return BulkResult(target, "cleared" if goes_on else "unresolved", message)

@@ -73,7 +73,9 @@ def render_nothing_to_undo(report: SagaReport, step: str | None) -> RenderableTy
 
 def _render_undo_window(step: StepUndoPreview) -> Text:
     is_over = (step.left and not step.undo) or (step.window_left or 0) < 0
-    return Text(format_undo_window(step), "red" if is_over else "dim" if step.window_left is None else "")
+    if is_over:
+        return Text(format_undo_window(step), "red")
+    return Text(format_undo_window(step), "dim" if step.window_left is None else "")
 
 
 def _render_preview_details(step: StepUndoPreview) -> Text:
@@ -142,7 +144,9 @@ def format_step_line(step: StepReport, remark: str | None = None) -> str:
 def _get_status_style(status: SagaStatus) -> str:
     if status.is_alarming:
         return "bold red"
-    return "yellow" if status.is_in_progress else "green" if status is SagaStatus.DONE else "cyan"
+    if status.is_in_progress:
+        return "yellow"
+    return "green" if status is SagaStatus.DONE else "cyan"
 
 
 def format_attempts_by_step(view: SagaView) -> dict[str, str]:

@@ -203,7 +203,9 @@ async def _stream_page(
         try:
             async with aclosing(bulk.run(targets)) as results:
                 async for result in results:
-                    done, cleared = done + 1, cleared + (result.outcome == "cleared")
+                    done += 1
+                    if result.outcome == "cleared":
+                        cleared += 1
                     chunks.put_nowait(render(result))
         except Exception:  # noqa: BLE001  (the page has begun, so it cannot become an error page)
             _LOG.exception("The bulk action of %s failed", remaining)

@@ -50,6 +50,11 @@ async def serve(config: ConsoleConfig, connect: ServerConnector, dsn: str, host:
         typer.echo(f"{problem}\nThe pages work without Temporal, but decisions do not.", err=True)
     http = create_server(config, backend)
     listener = listen(host, port)
-    mode = "with a login" if config.has_login else "read-only" if config.is_read_only else "without a login"
+    if config.has_login:
+        mode = "with a login"
+    elif config.is_read_only:
+        mode = "read-only"
+    else:
+        mode = "without a login"
     typer.echo(f"The console is at {config.url} ({mode}).")
     await http.serve([listener])

@@ -18,7 +18,8 @@ def find_url_passwords(setting: str) -> Iterator[str]:
         pieces = rest.rpartition("@")[0]
         path = ""
         if (port := _PORT.search(pieces)) and float(port[1]) <= _MAX_PORT:
-            pieces, path = pieces[: port.start()], pieces[port.end() :]
+            path = pieces[port.end() :]
+            pieces = pieces[: port.start()]
         yield from re.split("[@/]", pieces)
         # A path's words are probably ordinary ones, so they count only together with the `@`.
         yield from (f"{path[start.end() :]}@" for start in re.finditer("[/?&](?!$)", path))

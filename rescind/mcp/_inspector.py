@@ -135,10 +135,8 @@ class Inspector:
             )
             for change in checked.changes:
                 result = results[change.id]
-                result.status, result.detail = (
-                    change.status,
-                    change.detail and self._source.redact(change.detail),
-                )
+                result.status = change.status
+                result.detail = change.detail and self._source.redact(change.detail)
                 result.unverified = [self._source.redact(text) for text in change.unverified]
 
     async def _overwrite(

@@ -69,7 +69,8 @@ async def select_changes(
             found = await _add_since(selection, ledger, namespace_id, folder, request)
             # One ledger can have several DSNs, so a session whose changes were found is not elsewhere.
             writers = {get_session(name) for name in folder.list_write_ids() if name > request.since}
-            missing, backends = (writers & request.sessions) - found, folder.list_backends()
+            missing = (writers & request.sessions) - found
+            backends = folder.list_backends()
             if any(
                 not backends[name].matches(namespace_id, ledger_dsn) for name in missing & backends.keys()
             ):

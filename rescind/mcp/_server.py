@@ -155,7 +155,9 @@ class ProxyServer:
             on_subscriptions_listen=self._serve_subscription,
         )
         server.middleware = [dispatch]
-        (incoming, outgoing), early, self._early_messages = self._streams, self._early_messages, []
+        incoming, outgoing = self._streams
+        early = self._early_messages
+        self._early_messages = []
         async with relay_messages(incoming, first=early, on_end=lambda: None) as messages:
             await server.run(messages, outgoing, server.create_initialization_options())
 

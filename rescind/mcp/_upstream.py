@@ -125,7 +125,8 @@ class Upstream:
     async def connect(self) -> Client:
         """Return the connected client, and connect first if necessary."""
         if self._connecting is None or self._disconnected.is_set():
-            self._connecting, self._disconnected = asyncio.get_running_loop().create_future(), asyncio.Event()
+            self._connecting = asyncio.get_running_loop().create_future()
+            self._disconnected = asyncio.Event()
             connection = asyncio.create_task(self._keep_connected(self._connecting, self._disconnected))
             self._connections.add(connection)
             connection.add_done_callback(self._connections.discard)

@@ -406,7 +406,9 @@ def _format_resource_segment(tool: AnyTool, arguments: Arguments, name: str) -> 
     value: JsonValue = arguments.get(name, field.get_default(call_default_factory=True, validated_data={}))
     if isinstance(value, dict | list):
         return to_json(value).decode()
-    return value if isinstance(value, str) else None if value is None else str(value)
+    if value is None or isinstance(value, str):
+        return value
+    return str(value)
 
 
 class ResourceOverlapIndex:

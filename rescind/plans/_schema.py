@@ -151,7 +151,9 @@ def _get_map_value_schemas(schema: Schema) -> list[Schema]:
     if patterns := schema.get("patternProperties"):
         return list(patterns.values())
     additional = schema.get("additionalProperties", not schema.get("properties"))
-    return [] if additional is False else [_ANY_SCHEMA if additional is True else additional]
+    if additional is False:
+        return []
+    return [_ANY_SCHEMA if additional is True else additional]
 
 
 def _can_be_missing(schema: Schema, name: str) -> bool:

@@ -198,7 +198,9 @@ def _define_activity(
         return await Change(markers, function, bound.args, is_undo=is_undo).run()
 
     defined = _adapt(run, name, markers)
-    defined.__signature__, defined.__annotations__, defined.__doc__ = signature, hints, call.__doc__
+    defined.__signature__ = signature
+    defined.__annotations__ = hints
+    defined.__doc__ = call.__doc__
     defined.__module__ = getattr(call, "__module__", __name__)
     return activity.defn(defined), function
 

@@ -495,7 +495,8 @@ class StepHarness:
 
         async def run() -> Any:
             state = start_activity_state()
-            state.can_be_late, state.follows_hidden_undo = False, self._has_undo_crashed
+            state.can_be_late = False
+            state.follows_hidden_undo = self._has_undo_crashed
             if isinstance(argument, UndoInput):  # a worker's interceptor does this
                 state.origin = await self.runtime.fetch_origin(argument)
             resource_scope.set(self._scope)

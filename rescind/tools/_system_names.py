@@ -33,7 +33,8 @@ def identify_directory(path: str) -> str:
     Unlike its path, they are equal on workers that mount a shared directory in different places, and differ on workers
     that each have their own directory at the same path.
     """
-    status, file_system = os.stat(path), os.statvfs(path).f_fsid  # noqa: PTH116  (statvfs has no pathlib form)
+    status = os.stat(path)  # noqa: PTH116  (statvfs has no pathlib form)
+    file_system = os.statvfs(path).f_fsid
     # XFS and macOS report the device number as the ID, and it changes when a disk is attached again.
     is_stable = file_system not in (0, status.st_dev)
     return f"inode {status.st_ino}" + (f" of the file system {file_system:x}" if is_stable else "")

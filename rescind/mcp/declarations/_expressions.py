@@ -68,7 +68,9 @@ def _list_children(node: Node) -> list[Node]:
     if node["type"] != "literal":
         return [] if node["type"] == "slice" else node["children"]
     value: JsonValue = node["value"]
-    members = value.values() if isinstance(value, dict) else value if isinstance(value, list) else []
+    if not isinstance(value, dict | list):
+        return []
+    members = value.values() if isinstance(value, dict) else value
     return [{"type": "literal", "value": member} for member in members]
 
 

@@ -37,7 +37,8 @@ class Shape:
         return " or ".join(sorted(self.types or ["null"]))
 
 
-ANY, NULL = Shape(), Shape(frozenset())
+ANY = Shape()
+NULL = Shape(frozenset())
 STRING, NUMBER, BOOLEAN = (Shape(frozenset({kind})) for kind in ("string", "number", "boolean"))
 
 

@@ -238,7 +238,8 @@ class FaultInjector:
         self._reverting = set[str]()
         self._is_sealed = False
         self._max_hold_seconds = _MAX_HOLD_SECONDS
-        self._last_snapshot, self._snapshot_lock = FlatSnapshot(), asyncio.Lock()
+        self._last_snapshot = FlatSnapshot()
+        self._snapshot_lock = asyncio.Lock()
 
     async def take_initial_snapshot(self) -> FlatSnapshot:
         """Take the initial snapshot."""

@@ -78,7 +78,8 @@ def record_row_claims(diffs: list[TableDiff]) -> RowClaims:
     for diff in diffs:
         table = diff.source
         for column in [*diff.missing, *diff.dropped]:
-            rows, columns = diff.missing.get(column, []), claims.setdefault(table.name, {})
+            rows = diff.missing.get(column, [])
+            columns = claims.setdefault(table.name, {})
             known = columns.get(column, [])
             if known is not None and table.row_ids and 0 < len(rows) <= MAX_LISTED_ENTRIES:
                 columns[column] = sorted({*known, *(table.row_ids[row] >> _ROW_ID_SHIFT for row in rows)})

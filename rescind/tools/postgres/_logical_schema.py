@@ -298,15 +298,16 @@ async def find_own_changes(
 
 def describe_unrestored_objects(changes: SchemaChanges, digests: dict[str, str]) -> list[str]:
     """Describe the objects whose hashes differ from those before the changes. A table stands for its columns."""
-    findings = {
-        name: "still exists"
-        if change.before is None
-        else "was not restored"
-        if name in digests
-        else "is missing"
-        for name, change in sorted(changes.items())
-        if digests.get(name) != change.before
-    }
+    findings = dict[str, str]()
+    for name, change in sorted(changes.items()):
+        if digests.get(name) == change.before:
+            continue
+        if change.before is None:
+            findings[name] = "still exists"
+        elif name in digests:
+            findings[name] = "was not restored"
+        else:
+            findings[name] = "is missing"
     return [
         f"{name} {state}"
         for name, state in findings.items()

@@ -52,7 +52,12 @@ async def find_manual_undo(
     residue += [f"permanently lost: {entry}" for entry in migration.lost if trial.ran_down or unequal]
     unknown = [*unequal, *(["renamed objects"] if trial.created is None and objects else [])]
     caveat = [f"not compared with the original: {', '.join(unknown)}"] if unknown else []
-    grade = Grade.RESIDUE if residue else Grade.UNVERIFIED if unknown else Grade.NOTHING
+    if residue:
+        grade = Grade.RESIDUE
+    elif unknown:
+        grade = Grade.UNVERIFIED
+    else:
+        grade = Grade.NOTHING
     return Restoration(grade=grade, detail="; ".join([_REVERTED, *residue, *caveat]))
 
 
@@ -143,7 +148,8 @@ def is_restored_twice(migration: Migration, trial: Trial, diff: TableDiff) -> bo
         entry.endswith(f" remain in {table.name}") for entry in migration.different
     )
     for column, original in originals.items():
-        before, after = find_present(table, column, original), find_present(target, column, original)
+        before = find_present(table, column, original)
+        after = find_present(target, column, original)
         is_overwritten = any(was and not stays for was, stays in zip(before, after, strict=True))
         if is_overwritten or (column == WHOLE_ROWS and has_new_rows and before and all(before)):
             return True

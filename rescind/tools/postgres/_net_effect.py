@@ -105,7 +105,8 @@ def find_self_removal(script: list[Statement], *, in_trial: bool = False) -> Sta
                 first_removal = None
             elif effect.verb != "unknown" and any(_is_own(target, other) for other in reversed(alive)):
                 if effect.verb == "drop":
-                    alive, first_removal = _remove(alive, effect), first_removal or statement
+                    alive = _remove(alive, effect)
+                    first_removal = first_removal or statement
             elif effect.verb == "drop" and effect.is_optional and target.arguments is None:
                 dropped_first.add((target.kind, target.name))
             else:

@@ -132,7 +132,8 @@ class Observer:
                 )
         await self._protect_sequences(self.relations)
         snapshot = await self._take_snapshot(None)
-        self.relations, self._initial_digests = snapshot.relations, snapshot.digests
+        self.relations = snapshot.relations
+        self._initial_digests = snapshot.digests
         return snapshot
 
     async def run(self, script: Script, previous: Snapshot) -> Snapshot:
@@ -246,7 +247,8 @@ async def observe(
             async with cursor.connection.transaction():
                 return await work(observer)
         except _RunAgain as missed:
-            relations, targets = observer.relations, targets | missed.targets
+            relations = observer.relations
+            targets = targets | missed.targets
 
 
 async def select_skipped(cursor: Cursor, targets: list[Relation], scope: Scope) -> set[int]:

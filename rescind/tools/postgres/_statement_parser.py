@@ -85,7 +85,8 @@ def tokenize(text: str) -> Iterator[Token]:
         end = _find_comment_end(text, offset, line) if kind == "block" else match.end()
         if kind not in ("space", "block"):
             yield Token(kind, match[0], line, offset)
-        offset, line = end, line + len(_LINE_BREAK_PATTERN.findall(text, offset, end))
+        line += len(_LINE_BREAK_PATTERN.findall(text, offset, end))
+        offset = end
 
 
 def split_statements(text: str, tokens: list[Token]) -> Iterator[Statement]:

@@ -18,7 +18,9 @@ _accounts_by_configuration: dict[tuple[str, str], str] = {}
 
 async def identify_account(_: object) -> str:
     """Return the account and mode, which stay the same when the key is rotated. Stripe is asked once for each key."""
-    base, key = configuration = get_api_base(), get_api_key()
+    base = get_api_base()
+    key = get_api_key()
+    configuration = (base, key)
     mode = "live" if "_live_" in key else "test"
     account = _accounts_by_configuration.get(configuration) or await _fetch_account_id()
     if account is None:

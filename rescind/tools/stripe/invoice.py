@@ -140,7 +140,8 @@ async def find_invoice(call: Call[CreateInvoice]) -> Applied[Invoice] | Absent |
     async with stripe_client() as client:
         invoices = await list_invoices_by_key(client, call.request.customer, call.key)
         for invoice in (invoice for invoice in invoices if invoice.status != "void"):
-            is_paid, result = invoice.status == "paid", _build_result(invoice)
+            is_paid = invoice.status == "paid"
+            result = _build_result(invoice)
             note = await find_own_note(client, invoice.invoice, call.undo_key) if is_paid else None
             if note is None:
                 return Applied(result=result, partial=invoice.status == "draft")
