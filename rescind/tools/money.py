@@ -140,11 +140,11 @@ from a plan, an agent or an MCP client, but not in calls from your own workflow 
 Pydantic's `Field(strict=True)` is an alternative that also refuses every decimal. With `activity_as_tool` of OpenAI
 Agents, however, a decimal for a strict field fails the call, and the whole saga rolls back.
 
-If the amount has a `currency` field beside it, a plan or an input file may give both as `42.00 EUR`. If a call has
-several amounts, always state its `currency` argument, which applies to all of them. For example, if `currency` defaults
-to euros, Rescind refuses `amount: 4200, fee: 1.00 USD`, because the fee would turn `amount` into dollars too. Rescind
-recognizes amounts by `WHOLE`, or by names such as `price`. A `float` below 1, such as `discount: 0.1`, counts as a
-rate.
+If the amount has a `currency` field beside it, a plan or an input file may give both as `42.00 EUR`. So may an agent or
+an MCP client that calls an activity. If a call has several amounts, always state its `currency` argument, which applies
+to all of them. For example, if `currency` defaults to euros, Rescind refuses `amount: 4200, fee: 1.00 USD`, because the
+fee would turn `amount` into dollars too. Rescind recognizes amounts by `WHOLE`, or by names such as `price`. A `float`
+below 1, such as `discount: 0.1`, counts as a rate.
 """
 
 _WHOLE_AT_STRIPE = WhenNew(partial(_validate_integer_amount, at_stripe=True), first=True)
