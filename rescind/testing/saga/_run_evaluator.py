@@ -1,10 +1,22 @@
-"""Classifies a faulted run by comparing it with the successful paths."""
+"""Gives each faulted run of `check_saga` a verdict, by comparing its changes with those of the successful paths.
+
+A *change* is an item of the test's external state that a run added or removed. `evaluate_run` has two stages, and in
+each the first rule that fits decides, so the order of the rules matters:
+
+1. `_build_point` judges what happened. A repeated input goes to `judge_repetition`. Any other run is inconclusive if
+   `_find_inconclusive_verdict` says so, and is otherwise judged by `_classify_run`.
+2. `evaluate_run` revises a failing verdict if the application reported the problem itself, or if the check was short of
+   time. Nothing else changes a verdict.
+
+The `_advise` methods only explain a verdict. `tests/rescind/testing/test_check_saga_verdicts.py` tests the rules.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from temporalio.client import WorkflowExecutionStatus
 
@@ -19,6 +31,21 @@ from rescind.testing.saga._snapshot_diff import NUMBER
 
 _RECOVERABLE_FAULTS = frozenset({Fault.LOST_ONCE, Fault.LOST, Fault.KILLED, Fault.LOOKUP_LAGS})
 """A saga can continue after these faults, so a failure in another step makes the run inconclusive."""
+
+_WRONG_STATE_VERDICTS = frozenset({RunVerdict.SILENT, RunVerdict.DIFFERENT})
+_INCONCLUSIVE_VERDICTS = frozenset({RunVerdict.UNREACHED, RunVerdict.OTHER})
+
+_REPORTABLE_VERDICTS = _WRONG_STATE_VERDICTS | {RunVerdict.RUNNING}
+"""These failures pass if the application reports them itself. A report excuses neither lost work nor a missed fault."""
+
+_TIMEOUT_MESSAGE = re.compile(r"(?i): .*timed ?out")
+
+
+class _Judgement(NamedTuple):
+    """A verdict, and the text that the report shows beside it."""
+
+    verdict: RunVerdict
+    details: str = ""
 
 
 def find_change_causes(runs: Iterable[RunResult]) -> dict[str, set[str]]:
@@ -57,9 +84,26 @@ class FaultRunEvaluator:
 
     def evaluate_run(self, result: RunResult) -> Point:
         """Return the verdict for one run."""
+        point = self._build_point(result)
+        if point.found in _REPORTABLE_VERDICTS and self.is_reported and self.is_reported(point):
+            return replace(point, found=RunVerdict.TOLD)
+        if result.has_timed_out and not point.is_right:
+            # The run was cut short, so its final state shows nothing.
+            return replace(point, found=RunVerdict.RUNNING, advice=TIMEOUT_ADVICE)
+        was_slow = any(_TIMEOUT_MESSAGE.search(error) for error in result.injector.failures.values())
+        if was_slow and point.found in _INCONCLUSIVE_VERDICTS:
+            return replace(point, advice=TIMEOUT_ADVICE)  # a step without a fault was too slow
+        return point
+
+    def _build_point(self, result: RunResult) -> Point:
+        """Judge a run, and name its fault.
+
+        A plan can have several faults, such as a failing step and then a lost response in a compensation. The point is
+        named after one of them, and lists the failing steps that led to it.
+        """
         plan = result.injector.plan
         if result.repeats:
-            last = next(iter(plan), None)
+            faulted = next(iter(plan), None)
             saga_fault = Fault.REPEATED
             verdict, details, advice = judge_repetition(
                 result,
@@ -70,66 +114,162 @@ class FaultRunEvaluator:
                 leftovers=self.leftovers,
             )
         else:
-            last = None if result.undone_after_commit else next(reversed(plan))
+            faulted = None if result.undone_after_commit else next(reversed(plan))
             saga_fault = Fault.REGRETTED
             verdict, details = self._find_inconclusive_verdict(result) or self._classify_run(result)
-            advice = self._advise(result, last, verdict)
-        advice = advice or self._advise_on_doubt(result)
-        point = Point(
-            step=self._get_step_name(result, last) if last else "",
-            fault=plan[last] if last else saga_fault,
-            after=" and ".join(
-                self._get_step_name(result, step)
-                for step in plan
-                if step != last and plan[step] is Fault.FAILS
-            ),
+            advice = self._advise(result, faulted, verdict)
+        failed_before = [step for step in plan if step != faulted and plan[step] is Fault.FAILS]
+        return Point(
+            step=self._get_step_name(result, faulted) if faulted else "",
+            fault=plan[faulted] if faulted else saga_fault,
+            after=" and ".join(self._get_step_name(result, step) for step in failed_before),
             ended=result.outcome.summary,
             left=result.changes,
             seconds=result.seconds,
             found=verdict,
             why=details,
-            advice=advice,
+            advice=advice or self._advise_on_doubt(result),
         )
-        reported = (
-            self.is_reported
-            and verdict in (RunVerdict.SILENT, RunVerdict.DIFFERENT, RunVerdict.RUNNING)
-            and self.is_reported(point)
-        )
-        if result.has_timed_out and not (reported or point.is_right):
-            return replace(point, found=RunVerdict.RUNNING, advice=TIMEOUT_ADVICE)
-        was_slow = any(re.search(r"(?i): .*timed ?out", error) for error in result.injector.failures.values())
-        if was_slow and verdict in (RunVerdict.UNREACHED, RunVerdict.OTHER):
-            return replace(point, advice=TIMEOUT_ADVICE)  # a step without a fault was too slow
-        return replace(point, found=RunVerdict.TOLD) if reported else point
+
+    def _find_inconclusive_verdict(self, result: RunResult) -> _Judgement | None:
+        """Return a verdict if the run did not test its fault, or did not finish."""
+        run = result.injector
+        missed = [self._get_step_name(result, step) for step in run.plan if step not in run.reached]
+        if missed:
+            reason = f"{', '.join(missed)} was not called"
+            return _Judgement(RunVerdict.UNREACHED, "; ".join([reason, *run.failures.values()]))
+        if result.bypassed_activities:
+            reason = f"the check's workers did not receive {result.bypassed_activities}"
+            return _Judgement(RunVerdict.UNREACHED, reason)
+        if others := self._describe_unrelated_failures(result):
+            return _Judgement(RunVerdict.OTHER, others)
+        if result.outcome.status is WorkflowExecutionStatus.RUNNING or result.sagas.error:
+            return _Judgement(RunVerdict.RUNNING, result.sagas.error or "; ".join(run.failures.values()))
+        return None
+
+    def _classify_run(self, result: RunResult) -> _Judgement:
+        """Judge the final state of a run that finished."""
+        sagas = result.sagas
+        if not result.changes and not sagas.committed_steps:
+            return _Judgement(RunVerdict.TOLD if sagas.pivot else RunVerdict.CLEAN, sagas.alerts)
+        if lost_work := self._find_undo_past_pivot(result):
+            return lost_work
+        is_completed = result.outcome.status is WorkflowExecutionStatus.COMPLETED
+        if is_completed and not sagas.is_any_undone and not result.undone_after_commit:
+            return self._judge_success(result)
+        return self._judge_rollback(result, is_completed=is_completed)
+
+    def _find_undo_past_pivot(self, result: RunResult) -> _Judgement | None:
+        """Return a failing verdict if a pivot took effect, but the effect of a step before it is gone or wrong.
+
+        Only the external state counts, whatever the ledger recorded. For example, a payout was made, and the charge
+        that funded it was refunded.
+        """
+        if result.undone_after_commit:  # the check itself asked for that undo
+            return None
+        for pivot, earlier_steps in iter_pivots(result.injector):
+            lost, difference = self._find_fewest_lost_changes(result, earlier_steps)
+            has_pivot_effect = any(self._is_caused_only_by(change, [pivot]) for change in result.changes)
+            if not (lost and has_pivot_effect):
+                continue
+            # A change that only has other numbers was not undone. After a double charge, "paid: 30" is missing too,
+            # but "paid: 60" has taken its place.
+            shapes = {NUMBER.sub("N", change.what) for change in difference.unexpected}
+            if all(NUMBER.sub("N", change.what) in shapes for change in lost):
+                return _Judgement(RunVerdict.DIFFERENT, str(difference))
+            details = f"the pivot {pivot} took effect, but this is missing: {format_changes(lost)}"
+            return _Judgement(RunVerdict.LOST_WORK, details)
+        return None
+
+    def _find_fewest_lost_changes(
+        self, result: RunResult, steps: Collection[str]
+    ) -> tuple[list[RemainingChange], StateDifference]:
+        """Return the missing changes of these steps and the whole difference, for the path that lacks the fewest."""
+        candidates = list[tuple[list[RemainingChange], StateDifference]]()
+        for difference in self._compare_with_paths(result):
+            lost = [change for change in difference.missing if self._is_caused_only_by(change, steps)]
+            candidates.append((lost, difference))
+        return min(candidates, key=lambda candidate: len(candidate[0]))
+
+    def _judge_success(self, result: RunResult) -> _Judgement:
+        """Judge a run that completed without a rollback. It passes if its changes are those of a successful path."""
+        differences = self._compare_with_paths(result)
+        from_baseline = differences[0]
+        closest_first = sorted(differences, key=len)
+        for difference in closest_first:
+            if not self._lacks_only_optional_steps(difference):
+                continue
+            judgement = self._excuse_changes(result, difference.unexpected)
+            if judgement is None:
+                continue
+            if judgement.verdict is RunVerdict.DONE and from_baseline:
+                return _Judgement(RunVerdict.DONE, f"by a fallback; {from_baseline}")
+            return judgement
+        return _Judgement(RunVerdict.DIFFERENT, str(closest_first[0]))
+
+    def _judge_rollback(self, result: RunResult, *, is_completed: bool) -> _Judgement:
+        """Judge a run that failed or undid a saga. Kept steps must be intact, and other changes need an excuse."""
+        sagas = result.sagas
+        damage = min((self._compare_committed_steps(result, outcome) for outcome in self.outcomes), key=len)
+        if damage:
+            return _Judgement(RunVerdict.DIFFERENT, str(damage))
+        # A final commit holds even if the workflow, or another saga in it, fails afterwards.
+        kept = set(sagas.committed_steps | sagas.unfinished_steps)
+        went_on_after_commit = bool(sagas.committed_steps) and (is_completed or not sagas.is_any_undone)
+        if result.undone_after_commit or went_on_after_commit:
+            kept |= result.injector.steps_after_commit
+        remaining = [change for change in result.changes if not self._is_caused_by(change, kept)]
+        if sagas.pivot and not remaining:
+            return _Judgement(RunVerdict.TOLD, sagas.alerts)
+        return self._excuse_changes(result, remaining) or _Judgement(RunVerdict.SILENT)
+
+    def _excuse_changes(self, result: RunResult, changes: Sequence[RemainingChange]) -> _Judgement | None:
+        """Return a passing verdict if each unwanted change raises an alert, or comes from a step in `leftovers`."""
+        if not changes:
+            return _Judgement(RunVerdict.CLEAN if result.undone_after_commit else RunVerdict.DONE)
+        silent = [change for change in changes if not self._is_caused_by(change, result.sagas.unresolved)]
+        if not silent:
+            return _Judgement(RunVerdict.TOLD, result.sagas.alerts)
+        if all(self._is_caused_by(change, self.leftovers) for change in silent):
+            return _Judgement(RunVerdict.LISTED, result.sagas.alerts)
+        return None
 
     def _advise(self, result: RunResult, faulted: ActivityKey | None, verdict: RunVerdict) -> str:
-        """Return what the run shows about a declaration, or nothing."""
-        run = result.injector
-        sagas = result.sagas
+        """Return what the run shows about a step's declaration, or an empty string."""
         if verdict is RunVerdict.CLEAN:
-            undone = (step for step in sorted(sagas.unresolved) if UNDO_PREFIX + step in run.steps.values())
-            step = next((step for step in undone if step in run.tools and run.tools[step].lookup), None)
-            return f"{step}: {_advice.explain_unverified_undo()}" if step else ""
-        is_wrong = verdict in (RunVerdict.SILENT, RunVerdict.DIFFERENT)
-        if faulted and run.plan[faulted] is Fault.PENDING and is_wrong:
-            return f"{self._get_step_name(result, faulted)}: {_advice.explain_pending_effect()}"
-        if faulted is None or run.plan[faulted] not in _RECOVERABLE_FAULTS:
+            return self._advise_on_unverified_undo(result)
+        if faulted is None or verdict not in _WRONG_STATE_VERDICTS:
             return ""
+        run = result.injector
         step = self._get_step_name(result, faulted)
-        if step not in run.tools or not is_wrong:
+        if run.plan[faulted] is Fault.PENDING:
+            return f"{step}: {_advice.explain_pending_effect()}"
+        if run.plan[faulted] not in _RECOVERABLE_FAULTS or step not in run.tools:
             return ""
-        if step in sagas.absent_steps and run.tools[step].lookup:
-            return f"{step}: {_advice.explain_missed_effect(run.tools[step])}"
-        unexpected = min((outcome.compare(result.changes) for outcome in self.outcomes), key=len).unexpected
-        is_duplicate = any(self._is_caused_by(change, [step]) for change in unexpected)
-        return f"{step}: {_advice.explain_duplicate(run.tools[step])}" if is_duplicate else ""
+        tool = run.tools[step]
+        if step in result.sagas.absent_steps and tool.lookup:
+            return f"{step}: {_advice.explain_missed_effect(tool)}"
+        closest = min(self._compare_with_paths(result), key=len)
+        if any(self._is_caused_by(change, [step]) for change in closest.unexpected):
+            return f"{step}: {_advice.explain_duplicate(tool)}"
+        return ""
+
+    def _advise_on_unverified_undo(self, result: RunResult) -> str:
+        """Name a step that needs an operator although it has a lookup, and its compensation ran and left nothing."""
+        run = result.injector
+        for step in sorted(result.sagas.unresolved):
+            was_compensated = UNDO_PREFIX + step in run.steps.values()
+            if was_compensated and step in run.tools and run.tools[step].lookup:
+                return f"{step}: {_advice.explain_unverified_undo()}"
+        return ""
 
     def _advise_on_doubt(self, result: RunResult) -> str:
         """Name the declaration that would have kept a step from an operator. A permanent failure comes first."""
         plan = result.injector.plan
         doubts = dict(result.sagas.doubts)
         for key, fault in plan.items():
-            if fault is Fault.FAILS and (step := self._get_step_name(result, key)) in doubts:
+            step = self._get_step_name(result, key)
+            if fault is Fault.FAILS and step in doubts:
                 return f"{step}: {_advice.explain_undeclared_failure()}"
         if steps := sorted(result.sagas.unrepeated):
             tools = filter(None, map(result.injector.tools.get, steps))
@@ -137,105 +277,37 @@ class FaultRunEvaluator:
             return f"{', '.join(steps)}: {_advice.explain_unrepeated_undo(unsure)}"
         return next((f"{step}: {advice}" for step, advice in doubts.items() if advice), "")
 
-    def _find_inconclusive_verdict(self, result: RunResult) -> tuple[RunVerdict, str] | None:
-        run = result.injector
-        if missed := [self._get_step_name(result, step) for step in run.plan if step not in run.reached]:
-            reason = f"{', '.join(missed)} was not called"
-            return RunVerdict.UNREACHED, "; ".join([reason, *run.failures.values()])
-        if result.bypassed_activities:
-            return RunVerdict.UNREACHED, f"the check's workers did not receive {result.bypassed_activities}"
-        if others := self._describe_unrelated_failures(result):
-            return RunVerdict.OTHER, others
-        if result.outcome.status is WorkflowExecutionStatus.RUNNING or result.sagas.error:
-            return RunVerdict.RUNNING, result.sagas.error or "; ".join(run.failures.values())
-        return None
-
-    def _classify_run(self, result: RunResult) -> tuple[RunVerdict, str]:
-        sagas = result.sagas
-        if not result.changes and not sagas.committed_steps:
-            return (RunVerdict.TOLD if sagas.pivot else RunVerdict.CLEAN), sagas.alerts
-        if undone := self._find_undo_past_pivot(result):
-            return undone
-        completed = result.outcome.status is WorkflowExecutionStatus.COMPLETED
-        if completed and not sagas.is_any_undone and not result.undone_after_commit:
-            return self._judge_success(result)
-        damage = min((self._compare_committed_steps(result, outcome) for outcome in self.outcomes), key=len)
-        if damage:
-            return RunVerdict.DIFFERENT, str(damage)
-        # A final commit holds even if the workflow, or another saga in it, fails afterwards.
-        kept = set(sagas.committed_steps)
-        if result.undone_after_commit or (kept and (completed or not sagas.is_any_undone)):
-            kept |= result.injector.steps_after_commit
-        kept |= sagas.unfinished_steps
-        remaining = [change for change in result.changes if not self._is_caused_by(change, kept)]
-        if sagas.pivot and not remaining:
-            return RunVerdict.TOLD, sagas.alerts
-        return self._judge_leftovers(result, remaining) or (RunVerdict.SILENT, "")
-
-    def _find_undo_past_pivot(self, result: RunResult) -> tuple[RunVerdict, str] | None:
-        """Name the effects that are gone or wrong although the pivot's remains, whatever the ledger believes."""
-        for pivot, earlier in () if result.undone_after_commit else iter_pivots(result.injector):
-            lost, difference = min(
-                (
-                    ([item for item in each.missing if self._is_caused_only_by(item, earlier)], each)
-                    for each in (outcome.compare(result.changes) for outcome in self.outcomes)
-                ),
-                key=lambda pair: len(pair[0]),
-            )
-            if lost and any(self._is_caused_only_by(change, [pivot]) for change in result.changes):
-                # After a double charge, "paid: 30" is missing too, but "paid: 60" shows that nothing was undone.
-                shapes = {NUMBER.sub("N", change.what) for change in difference.unexpected}
-                if all(NUMBER.sub("N", change.what) in shapes for change in lost):
-                    return RunVerdict.DIFFERENT, str(difference)
-                details = f"the pivot {pivot} took effect, but this is missing: {format_changes(lost)}"
-                return RunVerdict.LOST_WORK, details
-        return None
-
-    def _judge_success(self, result: RunResult) -> tuple[RunVerdict, str]:
-        differences = sorted((outcome.compare(result.changes) for outcome in self.outcomes), key=len)
-        from_baseline = self.outcomes[0].compare(result.changes)
-        for difference in differences:
-            if self._lacks_only_optional_steps(difference) and (
-                verdict := self._judge_leftovers(result, difference.unexpected)
-            ):
-                is_fallback = verdict[0] is RunVerdict.DONE and from_baseline
-                return (RunVerdict.DONE, f"by a fallback; {from_baseline}") if is_fallback else verdict
-        return RunVerdict.DIFFERENT, str(differences[0])
+    def _compare_with_paths(self, result: RunResult) -> list[StateDifference]:
+        """Return how the run differs from each successful path. The first path is the baseline's."""
+        return [outcome.compare(result.changes) for outcome in self.outcomes]
 
     def _compare_committed_steps(self, result: RunResult, outcome: ExpectedState) -> StateDifference:
         """Return the effects of committed steps, or those of an unfinished saga, that are missing or duplicated."""
         difference = outcome.compare(result.changes)
         steps = result.sagas.committed_steps | result.sagas.unfinished_steps
+        unlisted_steps = steps.difference(self.leftovers)
         duplicates = filter(outcome.includes, difference.unexpected)
         return StateDifference(
-            tuple(change for change in difference.missing if self._is_caused_only_by(change, steps)),
-            tuple(
-                change
-                for change in duplicates
-                if self._is_caused_by(change, steps.difference(self.leftovers))
-            ),
+            missing=tuple(change for change in difference.missing if self._is_caused_only_by(change, steps)),
+            unexpected=tuple(change for change in duplicates if self._is_caused_by(change, unlisted_steps)),
         )
 
     def _lacks_only_optional_steps(self, difference: StateDifference) -> bool:
         return all(self._is_caused_by(change, self.optional) for change in difference.missing)
 
-    def _judge_leftovers(
-        self, result: RunResult, changes: Sequence[RemainingChange]
-    ) -> tuple[RunVerdict, str] | None:
-        """Return a passing verdict if each change raises an alert or is listed by the test."""
-        if not changes:
-            return (RunVerdict.CLEAN if result.undone_after_commit else RunVerdict.DONE), ""
-        silent = [change for change in changes if not self._is_caused_by(change, result.sagas.unresolved)]
-        if all(self._is_caused_by(change, self.leftovers) for change in silent):
-            return (RunVerdict.LISTED if silent else RunVerdict.TOLD), result.sagas.alerts
-        return None
-
     def _is_caused_by(self, change: RemainingChange, steps: Collection[str]) -> bool:
+        """Return whether one of these steps, or its compensation, may have made the change.
+
+        `change.whose` has every step that was running when the change appeared. Other runs may have narrowed that down.
+        """
         causes = self.causes.get(change.what, set()).intersection(change.whose) or change.whose
         return any(step.removeprefix(UNDO_PREFIX) in steps for step in causes)
 
     def _is_caused_only_by(self, change: RemainingChange, steps: Collection[str]) -> bool:
-        """Also rule out the concurrent steps, such as the payout of another seller whose saga was rightly undone."""
+        """Return whether one of these steps may have made the change, and no other saga step can have made it.
+
+        For example, a missing payout may be that of a concurrent seller whose own saga was rightly undone.
+        """
         others = set(self.baseline.injector.steps_by_effect.values()).difference(steps)
         return self._is_caused_by(change, steps) and not self._is_caused_by(change, others)
 
@@ -243,14 +315,18 @@ class FaultRunEvaluator:
         """Describe the steps that failed without an injected fault, if the faulted step itself recovered."""
         plan = result.injector.plan
         failures = result.injector.failures
-        if failures.keys() & plan.keys() or not set(plan.values()) <= _RECOVERABLE_FAULTS:
+        has_faulted_step_failed = bool(failures.keys() & plan.keys())
+        if has_faulted_step_failed or not set(plan.values()) <= _RECOVERABLE_FAULTS:
             return ""
         baseline = self.baseline.injector
         reliable = baseline.steps.keys() - baseline.failures.keys()
         return "; ".join(message for step, message in failures.items() if step in reliable)
 
     def _get_step_name(self, result: RunResult, step: ActivityKey) -> str:
-        """A report names a remote call by its activity, `Charge`, and its undo by the step, `undo of charge`."""
+        """Return the name under which the report shows a call.
+
+        A remote call is named by its activity, such as `Charge`, but its undo by the step, as in `undo of charge`.
+        """
         name = result.injector.steps.get(step) or self.baseline.injector.steps.get(step) or step.activity
         undos = {UNDO_PREFIX + call: UNDO_PREFIX + own for own, call in result.injector.call_names.items()}
         return undos.get(name, name)
