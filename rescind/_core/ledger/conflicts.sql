@@ -2,20 +2,38 @@
 --
 -- An effect reads and writes its resources between its `first_turn` and its `last_turn`. Storing a before-image renews
 -- the first turn, so an effect that read another's write always has the higher one.
+--
+-- There are two kinds of conflict, and `find_conflict` looks for both when an undo begins. An undo that restores
+-- earlier state (`detects_conflicts`) would overwrite a later write to the same resource. Or two sagas got the same
+-- external effect, as from a get-or-create, which their `fingerprint` shows. Its prefix says where it comes from:
+--
+--     effect:    The tool's `effect_id`. It matches whatever the requests were, and the others only for equal requests.
+--     id:        An ID that was detected in the result.
+--     previous:  The previous value that a setter returned.
+--     row:       A database step.
+--
+-- The searches read `resource_use`, which `index_resources` keeps and schema.sql describes. The turn
+-- 9223372036854775807 there marks a running call. Each `offset 0` keeps the planner from rearranging a subquery, so
+-- that it probes an index (see locks.sql), and many conditions repeat an index's definition in indexes.sql. Removing
+-- either changes no result, but can make an undo read a whole table.
 
--- A fingerprint that starts with `effect:` is a declared ID, which names the effect whatever the request was.
+-- A fingerprint that starts with `effect:` is a declared ID, which names the effect whatever the request was. Indexes
+-- call this function, so see indexes.sql before changing it.
 create or replace function is_declared_id(fingerprint text) returns boolean language sql immutable as $$
     select coalesce(starts_with(fingerprint, 'effect:'), false)
 $$;
 
+-- The resource path that stands for an effect's ID within its namespace. It is stored, in `resource_use` and
+-- `purged_effect`.
 create or replace function id_path(saga_id text, digest text, fingerprint text) returns text language sql stable as $$
     select left(encode(sha256(convert_to(
         split_part(saga_id, '/', 1) || case when is_declared_id(fingerprint) then '' else digest end || fingerprint,
         'utf8')), 'hex'), 16) || '/'
 $$;
 
--- A declared ID counts as a resource, and comes last. So does a detected one (`id:`) of a step that declares no resources.
--- A step with a declared ID keeps the detected one too, which steps from before the declaration have.
+-- The paths under which the effect is indexed: its resources, and then the path of its ID, which `find_undone_effect`
+-- expects last. A declared ID always counts as a resource, and a detected one (`id:`) only if the step declares no
+-- resources. Such a step with a declared ID keeps the detected one too, which steps from before the declaration have.
 create or replace function used_paths(e effect) returns text[] language plpgsql stable as $$
 begin
     if e.resources is null and starts_with(e.facts ->> 'detected', 'id:') then
@@ -54,7 +72,8 @@ begin
         case when e.state = 'undone' then nextval('turn') else e.last_turn end);
 end $$;
 
--- The caller has locked the saga's row, and so its groups.
+-- Replace the effect's rows in `resource_use`. In each group, only the latest use may be uncovered, and it must be,
+-- because searches start from it. The caller has locked the saga's row, and so its groups.
 create or replace function index_resources(e effect) returns void language plpgsql as $$
 declare
     is_running boolean := e.state in ('intended', 'undoing');
@@ -81,13 +100,15 @@ begin
     end loop;
 end $$;
 
+-- Whether the effect exists externally, or may exist.
 create or replace function may_be_applied(e effect) returns boolean language plpgsql immutable as $$
 begin
     return e.state in ('applied', 'undoing', 'stuck', 'in_doubt') or has_residue(e)
         or (e.state = 'intended' and e.unproven <> '{}');
 end $$;
 
--- An effect that an operator has left in place stays, like a committed one.
+-- Whether the effect's undo has begun or is expected. An effect that an operator has left in place stays, like a
+-- committed one.
 create or replace function is_undo_due(e effect) returns boolean language plpgsql stable as $$
 begin
     return not has_residue(e)
@@ -194,9 +215,9 @@ language plpgsql stable as $$
 declare
     e effect := known_effect(saga_id, effect_key);
     cleared boolean;
-    later record;
+    latest_match record;
     latest_turn bigint := 0;
-    undone_by text;
+    undoing_saga text;
 begin
     e.fingerprint := wanted;
     -- The path of a detected ID can be a resource with a long history, in which a new ID would be sought in vain.
@@ -214,17 +235,17 @@ begin
             select last_turn, case
                 when known_state(step) = 'undone' then (step).saga
                 when (step).state = 'undoing' and (step).facts ? 'compensated_turn' then (step).saga
-            end as saga into later
+            end as saga into latest_match
             from uses_of_path(null, (used_paths(e))[cardinality(used_paths(e))], latest_turn, cleared)
             where (step).key <> effect_key and (step).fingerprint = wanted and is_same_effect(e, step)
               and (may_be_applied(step) or ((step).undo_try > 0 and (step).restoration ->> 'grade' <> 'nothing'))
             limit 1;
             exit when not found;
-            latest_turn := later.last_turn;
-            undone_by := later.saga;
+            latest_turn := latest_match.last_turn;
+            undoing_saga := latest_match.saga;
         end loop;
     end loop;
-    return jsonb_build_object('saga', undone_by);
+    return jsonb_build_object('saga', undoing_saga);
 end $$;
 
 -- The latest effects of other sagas in the namespace that have the same tool and request.
@@ -274,8 +295,9 @@ begin
         where (step).saga <> e.saga and split_part((step).saga, '/', 1) = split_part(e.saga, '/', 1));
 end $$;
 
--- A call has no fingerprint until it reports its result, and then matches any that has an ID. A database step's (`row:`)
--- is the exception, because the steps that earlier releases committed have none either.
+-- Whether two fingerprints can be those of one effect. A call has none until it reports its result, so a null matches
+-- any fingerprint that is not empty. A database step's (`row:`) is the exception, because the steps that earlier
+-- releases committed have none either. Two nulls give null.
 create or replace function may_match(a text, b text) returns boolean language sql immutable as $$
     select coalesce(a = b, coalesce(a, b) <> '' and not starts_with(coalesce(a, b), 'row:'))
 $$;
@@ -292,16 +314,16 @@ $$;
 create or replace function find_previous_use(e effect, wanted text, out previous_saga text, out turn bigint)
 language plpgsql stable as $$
 declare
-    later record;
+    latest_match record;
 begin
     turn := 0;
     loop  -- groups overlap in time, so the first match need not be the latest
-        select last_turn, (step).saga into later from uses_of_path(e.saga, wanted, turn, false)
+        select last_turn, (step).saga into latest_match from uses_of_path(e.saga, wanted, turn, false)
         where last_turn < e.first_turn and may_be_applied(step) and not is_undo_due(step) and not has_residue(step)
         limit 1;
         exit when not found;
-        previous_saga := later.saga;
-        turn := later.last_turn;
+        previous_saga := latest_match.saga;
+        turn := latest_match.last_turn;
     end loop;
 end $$;
 
@@ -311,7 +333,7 @@ create or replace function is_restart_of(saga_id text, other text) returns boole
        and is_predecessor(other, saga_id)
 $$;
 
--- Whether that can hold for any ID between the workflow's lowest and highest.
+-- Whether `is_restart_of` can hold for any saga ID between the workflow's `lowest` and `highest`.
 create or replace function may_be_restart(saga_id text, lowest text, highest text) returns boolean
 language plpgsql immutable as $$
 begin
@@ -319,7 +341,8 @@ begin
        and (unkeyed_id(lowest) <> unkeyed_id(saga_id) or unkeyed_id(highest) <> unkeyed_id(saga_id));
 end $$;
 
--- Tells equal calls apart in an index, such as a nightly job's, which return a new ID each time. It is -1 without an ID.
+-- Tells equal calls apart in an index, such as a nightly job's, which return a new ID each time. It is -1 without an
+-- ID. See indexes.sql before changing it.
 create or replace function result_hash(fingerprint text, facts jsonb) returns int language plpgsql immutable as $$
 begin
     return case when fingerprint <> '' then 2147483647 & hashtext(
@@ -542,11 +565,13 @@ begin
         limit 1);
 end $$;
 
--- The saga that an undo of the effect conflicts with. It is `undecided` if its step is running or about to be undone
--- and it made progress in the last ten seconds: waiting may then spare an escalation.
+-- The saga that an undo of the effect conflicts with, or null. The conflict is `undecided` if that saga's step is
+-- running or about to be undone, and the saga made progress in the last ten seconds: waiting may then spare an
+-- escalation. `find_purged_conflict` applies the same rules to purged sagas, and must change with them.
 create or replace function find_conflict(e effect, out other_saga text, out undecided boolean)
 language plpgsql stable as $$
 declare
+    -- Another saga may have got the same effect if the step has a fingerprint, or an attempt has yet to report one.
     may_share boolean := e.fingerprint is not null or e.unproven <> '{}';
     visible timestamptz := visible_before(e);
     candidate record;
@@ -557,17 +582,21 @@ begin
         return;
     end if;
     for candidate in
+        -- Later uses of the same resources and fields. `is_ordered` says whether the turns show which step came first.
         select later as step, later.before is not null and e.before is not null as is_ordered
         from uses_since(e.saga, e.resources, e.first_turn, false) as later
         where e.detects_conflicts and coalesce(later.fields && e.fields, true)
           and coalesce(later.last_turn > e.first_turn, true)
         union all
+        -- Later steps under the same lock.
         select later, true from uses_under_lock(e) as later
         where e.detects_conflicts and coalesce(later.fields && e.fields, true)
         union all
+        -- Later steps that got the same effect.
         select later, true from uses_since(e.saga, used_paths(e), e.first_turn, false) as later
         where may_share and is_same_effect(e, later)
         union all
+        -- Earlier steps that got the same effect: on the same resource, or before a restart of the workflow ID.
         select shared, true from shared_effects(e) as shared where may_share
         union all
         select shared, true from restarted_effects(e) as shared

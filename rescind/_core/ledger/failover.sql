@@ -1,4 +1,15 @@
 -- Detects and repairs the writes that a restore from backup or a failover lost.
+--
+-- Each namespace has a row in `watermark`, which pauses its sagas in two ways. After a failover, its `timeline` is
+-- outdated (or 'forced' by an operator), and `admit_writer` rejects writes until `finish_repair`. After a restore,
+-- `behind` is set, and `enter_in_sync` rejects attempts until `bring_in_step` or `finish_repair`.
+--
+-- A repair calls the `restore_*` functions with the epoch -1. Each must be repeatable, because another worker can take
+-- over the repair. Their parameter `step` is a `RestoredStep`, and failover/_ledger_calls.py describes it and the
+-- calls.
+--
+-- `entered` and `this` are the saga's row before and after a change, and `was` and `become` the effect's. journal.sql
+-- has the rules for locks, epochs and `store` that every writing function follows.
 
 -- Detection -----------------------------------------------------------------------------------------------------------
 
@@ -13,6 +24,8 @@ exception when others then
     return null;
 end $$;
 
+-- Whether the namespace is paused for a repair. It is not while either timeline is unknown, unless an operator forced
+-- it.
 create or replace function needs_repair(namespace_id text) returns boolean language plpgsql as $$
 begin
     return exists (
@@ -35,24 +48,24 @@ end $$;
 create or replace function compare_sweep_count(namespace_id text, remembered bigint, is_look boolean) returns jsonb
 language plpgsql as $$
 declare
-    this watermark;
+    stored watermark;
 begin
     insert into watermark (namespace) values (namespace_id) on conflict do nothing;
-    select * into this from watermark where namespace = namespace_id for no key update;
-    if remembered > greatest(this.n, this.behind) then
-        this.behind := remembered;
-    elsif is_look and this.behind is null and not needs_repair(namespace_id) then
-        this.n := this.n + 1;
+    select * into stored from watermark where namespace = namespace_id for no key update;
+    if remembered > greatest(stored.n, stored.behind) then
+        stored.behind := remembered;
+    elsif is_look and stored.behind is null and not needs_repair(namespace_id) then
+        stored.n := stored.n + 1;
     end if;
     update watermark
-    set n = this.n, behind = this.behind, looked_at = case when is_look then clock_timestamp() else looked_at end
+    set n = stored.n, behind = stored.behind, looked_at = case when is_look then clock_timestamp() else looked_at end
     where namespace = namespace_id;
     return jsonb_build_object(
-        'n', this.n, 'behind', case when not needs_repair(namespace_id) then this.behind end,
-        'synced_at', greatest(this.looked_at, this.said_at), 'now', clock_timestamp());
+        'n', stored.n, 'behind', case when not needs_repair(namespace_id) then stored.behind end,
+        'synced_at', greatest(stored.looked_at, stored.said_at), 'now', clock_timestamp());
 end $$;
 
--- A sweep that is still running may hold the next count.
+-- Mark a restored ledger as in sync. The count skips one, because a sweep that is still running may hold the next.
 create or replace function bring_in_step(namespace_id text, who text) returns jsonb language sql as $$
     with done as (
         update watermark
@@ -116,7 +129,9 @@ create or replace function note_loss(namespace_id text, is_lost boolean) returns
     select jsonb_build_object('changed', is_lost)
 $$;
 
--- Polled by every worker. If a repair is needed, a `worker` takes or renews the lease on it.
+-- Polled by every worker. If a repair is needed, a `worker` takes or renews the lease on it. Otherwise it records that
+-- the ledger is complete up to now. `seen` is the `complete_at` of the caller's earlier poll, so a ledger with an older
+-- one has lost writes.
 create or replace function watch_timeline(namespace_id text, worker text, task_queue text, seen timestamptz)
 returns jsonb language plpgsql as $$
 declare
@@ -146,6 +161,7 @@ begin
         from watermark where namespace = namespace_id);
 end $$;
 
+-- Pause the namespace as if a failover had lost the last `seconds` of writes, and give `who` the lease on the repair.
 create or replace function force_repair(namespace_id text, seconds float8, who text) returns jsonb language sql as $$
     insert into watermark (namespace) values (namespace_id) on conflict do nothing;
     delete from scanned_run where namespace = namespace_id;
@@ -178,7 +194,7 @@ begin
     end loop;
 end $$;
 
--- Resume, unless the database failed over again. A sweep that is still running may hold the next count.
+-- Resume the sagas, unless the database has failed over again. The sweep count skips one, as in `bring_in_step`.
 create or replace function finish_repair(namespace_id text, checked_timeline text, who text) returns jsonb
 language plpgsql as $$
 begin
@@ -199,14 +215,14 @@ end $$;
 create or replace function declare_lossless(namespace_id text, checked_timeline text, who text) returns jsonb
 language plpgsql as $$
 declare
-    this watermark;
+    stored watermark;
     evidence text;
 begin
-    select * into this from watermark where namespace = namespace_id for no key update;
+    select * into stored from watermark where namespace = namespace_id for no key update;
     evidence := case
-        when this.behind is not null then 'Temporal has recorded more sweeps than the ledger'
-        when this.timeline = 'forced' then 'an operator has forced a repair'
-        when this.has_lost_writes then 'a worker has found that the ledger lacks writes'
+        when stored.behind is not null then 'Temporal has recorded more sweeps than the ledger'
+        when stored.timeline = 'forced' then 'an operator has forced a repair'
+        when stored.has_lost_writes then 'a worker has found that the ledger lacks writes'
         when checked_timeline is distinct from current_timeline() then 'the database has just failed over again' end;
     if evidence is null and finish_repair(namespace_id, checked_timeline, who) ->> 'changed' = 'true' then
         update watermark set is_declared_lossless = true where namespace = namespace_id;
@@ -214,6 +230,7 @@ begin
     return jsonb_build_object('evidence', evidence);
 end $$;
 
+-- Record the Temporal attempts that a worker has restored, or knows made no call: see `count_unknown_attempts`.
 create or replace function report_attempts(sagas text[], keys text[], scheduled_times timestamptz[], attempts int[])
 returns jsonb language sql as $$
     insert into known_attempt select * from unnest(sagas, keys, scheduled_times, attempts) on conflict do nothing;
@@ -239,7 +256,7 @@ create or replace function is_being_repaired(saga_id text) returns boolean langu
         where namespace = split_part(saga_id, '/', 1) and (behind is not null or needs_repair(namespace)))
 $$;
 
--- Must equal LOST_BEFORE_IMAGE in the worker.
+-- The marker for a before-image that is lost. It is stored, and must equal `LOST_BEFORE_IMAGE` in worker/_attempt.py.
 create or replace function lost_before_image() returns jsonb language sql immutable as $$
     select '{"$rescind": "before-image lost"}'::jsonb
 $$;
@@ -254,6 +271,7 @@ begin
     if scheduled_at is null then  -- a local activity, whose attempts Temporal does not count
         return (was.key is null and not exists (select from known_attempt where key = effect_key))::int;
     end if;
+    -- `recorded` is the last of this activity's attempts that the journal has.
     select coalesce((body ->> 'activity_attempt')::int, was.attempt) into recorded
     from journal
     where saga = was.saga and event in ('begin', 'repair') and body ->> 'key' = effect_key
@@ -274,6 +292,8 @@ create or replace function may_lack_before(e effect) returns boolean language sq
           and body -> 'attempt' = to_jsonb(e.attempt))
 $$;
 
+-- Store a repaired effect, and return its row as stored. Workers before version 5 would take `lost_before_image` for a
+-- before-image, so they are kept away from its saga.
 create or replace function store_repair(become effect, detail jsonb default '{}') returns effect
 language plpgsql as $$
 declare
@@ -365,7 +385,8 @@ end $$;
 create or replace function restore_outcome(e effect, step jsonb, result_body jsonb) returns effect
 language plpgsql as $$
 begin
-    if may_lack_before(e) and not starts_with(e.tool, 'remote.') then  -- that has at most a baseline, whose lack shows
+    -- A remote step needs no marker: it stores at most its lookup's baseline, and a missing baseline is noticed.
+    if may_lack_before(e) and not starts_with(e.tool, 'remote.') then
         e.before := lost_before_image();
     end if;
     if step ->> 'state' in ('absent', 'in_doubt') then
@@ -386,7 +407,8 @@ begin
     return case when e is distinct from find_effect(e.saga, e.key) then store_repair(e) else e end;
 end $$;
 
--- Bring an effect up to the outcome of its undo. One with a restoration was applied again after that undo.
+-- Bring an effect up to the outcome of its undo. An effect that already has a restoration was applied again after that
+-- undo, and stays as it is.
 create or replace function restore_undo(e effect, step jsonb) returns effect language plpgsql as $$
 begin
     if e.restoration is not null or e.state = step ->> 'state' then
@@ -415,7 +437,8 @@ begin
     return store_repair(e);
 end $$;
 
--- Restore what the histories show of a step. `RestoredStep` describes `step`.
+-- Restore what the histories show of a step. `step ->> 'state'` is the state that they show, and `e` is the ledger's
+-- row, which moves towards it in the order of a step's life: its attempt, its outcome, and its undo.
 create or replace function restore_step(
     saga_id text, effect_key text, place int[], step jsonb, request_body jsonb, result_body jsonb
 ) returns jsonb language plpgsql as $$
@@ -439,7 +462,8 @@ begin
         e := store_repair(e);
         insert into incomplete_effect values (effect_key);
     end if;
-    -- A reset has called a step again that had failed past the pivot.
+    -- Add an attempt if the histories show a call for which the ledger has none. That includes an absent step that is
+    -- newly applied, because a reset has called it again after it had failed past the pivot.
     if (accepts_attempt(e) or (e.state = 'absent' and is_new and step ->> 'state' = 'applied')) and (case step ->> 'state'
         when 'absent' then false
         when 'intended' then saga_state = 'open' and count_unknown_attempts(e, effect_key, step) > 0
@@ -449,14 +473,15 @@ begin
     end if;
     if step ->> 'only_start' = 'true' then
         return note_loss(split_part(saga_id, '/', 1), e.attempt <> was.attempt);
-    -- A later lookup has settled a step in doubt.
+    -- Restore the outcome of an unfinished step, or of a step in doubt that a later lookup has settled.
     elsif e.state = 'intended' or (
         e.state = 'in_doubt' and not has_had_undo(e) and e.request is not null and case step ->> 'state'
             when 'applied' then is_new or (select goes_forward(s) from saga as s where id = saga_id)
             when 'absent' then is_new end)
     then
         e := restore_outcome(e, step, result_body);
-    -- The same goes for a pending step past a pivot. The history's last word on an earlier call under this key may also be 'absent'.
+    -- A later lookup has ended a pending step past a pivot. 'absent' counts only with `was_pending`, because it may
+    -- otherwise be the outcome of an earlier call under this key.
     elsif (select is_pending(s, e) from saga as s where id = saga_id) and (case step ->> 'state'
         when 'absent' then step ->> 'was_pending' = 'true' when 'applied' then result_body <> 'null' end)
     then
@@ -475,9 +500,12 @@ begin
     return note_loss(split_part(saga_id, '/', 1), (e.state, e.attempt) is distinct from (was.state, was.attempt));
 end $$;
 
--- Add the facts that outstanding steps lack. One that `is_assumed` needs a loss that is known or declared, because a
--- compensation that is unfinished after a lossless switchover has only waited for the ledger. If an attempt on record has
--- ended without `was_seen`, the lookup may never see the effect, and assuming otherwise would drop the compensation.
+-- Add the `known` facts that outstanding steps lack.
+--
+-- Facts that the caller only assumes (`is_assumed`) need a loss that is known or declared, because a compensation that
+-- is unfinished after a lossless switchover has only waited for the ledger. `was_seen` is not assumed if an undo
+-- attempt on record has ended without it: the lookup may never see the effect, and the assumption would drop the
+-- compensation.
 create or replace function restore_facts(saga_id text, keys text[], known jsonb, is_assumed boolean) returns jsonb
 language plpgsql as $$
 declare
@@ -526,7 +554,8 @@ begin
     return e;
 end $$;
 
--- A decision that was accepted proves that its step was unresolved, even if no activity shows how that came about.
+-- Make a step unresolved, so that an operator's decision about it can be restored. A decision that was accepted proves
+-- that its step was unresolved, even if no activity shows how that came about.
 create or replace function restore_escalation(saga_id text, effect_key text, place int[], is_hold boolean) returns jsonb
 language plpgsql as $$
 declare
@@ -610,6 +639,7 @@ begin
     return note_loss(split_part(saga_id, '/', 1), this is distinct from entered);
 end $$;
 
+-- The rebuilt effects that a worker with this task queue and these tools can pass to `complete_effect`.
 create or replace function list_incomplete(namespace_id text, task_queue text, tools text[]) returns jsonb
 language sql stable as $$
     select jsonb_build_object('effects', coalesce(jsonb_agg(found), '[]'))
@@ -623,6 +653,8 @@ language sql stable as $$
         order by e.first_turn limit 100) as found
 $$;
 
+-- Add the `settings` of its tool, and the ID of its result, to a rebuilt effect. The version 0 marks an effect that
+-- lacks the settings.
 create or replace function complete_effect(saga_id text, effect_key text, settings jsonb) returns jsonb
 language plpgsql as $$
 declare
@@ -693,8 +725,9 @@ create or replace function current_repair(namespace_id text) returns text langua
     where namespace = namespace_id and needs_repair(namespace_id)
 $$;
 
--- An idle worker of 0.2.0 or earlier makes no calls, so an earlier release is assumed to run for a week after its last
--- call, and after the upgrade.
+-- Which histories a repair must read (`ScanPlan`). `task_queues` is null, which means all, if the repair is forced or a
+-- release that records no task queues may be running. An idle worker of 0.2.0 or earlier makes no calls, so an earlier
+-- release is assumed to run for a week after its last call, and after the upgrade.
 create or replace function plan_scan(namespace_id text) returns jsonb language sql as $$
     select jsonb_build_object(
         'repair', current.repair, 'complete_at', coalesce(complete_at, now()),

@@ -1,5 +1,9 @@
 -- Forward holds: an operator does the work of a step past the pivot. The hold fences the step, the reconciliation settles
 -- it, and its workflow then waits as for any failed step. The hold of an undo is in operators.sql and undo.sql.
+--
+-- `entered` and `this` are the saga's row before and after a change, and `was` and `become` the effect's. journal.sql
+-- has the rules for locks, epochs and `store` that every writing function follows. A hold is the fact `hold`, which has
+-- `who`, `until` and `is_forward`.
 
 -- Whether the step has a forward hold, even an expired one. The work may have been done without being confirmed yet.
 create or replace function has_forward_hold(e effect) returns boolean language sql immutable as $$
@@ -16,7 +20,8 @@ begin
 end $$;
 
 -- Why the step cannot get a forward hold, or null. A hold makes a retrying step fail, so its workflow must be known to
--- wait then. In a savepoint, it would send the invoice while the operator charges the card.
+-- wait for the operator then ('may_not_wait'). Otherwise a savepoint could catch the failure, and the workflow would
+-- send the invoice while the operator charges the card.
 create or replace function find_hold_obstacle(this saga, e effect) returns text language plpgsql stable as $$
 begin
     return case
@@ -30,6 +35,7 @@ begin
         else 'may_not_wait' end;
 end $$;
 
+-- Whether `find_hold_obstacle` allows a hold. The first test spares a finished step the query.
 create or replace function can_hold_forward(e effect) returns boolean language plpgsql stable as $$
 begin
     if e.state in ('undone', 'resolved') or (e.state = 'applied' and not is_failed(e)) then
@@ -38,7 +44,9 @@ begin
     return (select find_hold_obstacle(s, e) is null from saga as s where id = e.saga);
 end $$;
 
--- Whether a reset must wait at this step. Once the hold has expired, the reset of an unfinished saga is a new decision.
+-- Whether a reset must wait at this step for the operator who holds it. An expired hold still counts, because the work
+-- may have been done. It ends only if the saga is unfinished, or was resumed after the hold expired: that reset is a
+-- new decision.
 create or replace function waits_for_holder(this saga, e effect) returns boolean language plpgsql stable as $$
 begin
     return has_forward_hold(e) and (current_hold(e) is not null or not (has_stopped(this) or exists (

@@ -1,6 +1,17 @@
 -- Resource locks. Only a transaction that has locked a saga's row changes that saga's locks and requests, so a waiter
 -- takes a free lock itself. A `locks` parameter maps paths to names, which may be encrypted. A lock can have several
 -- paths (see `list_lock_paths` in _values.py). Their rows have the same name, and are released together.
+--
+-- A row of `resource_lock` is in one of these states, between which `update_locks` moves it:
+--
+--     held         The saga has the lock.
+--     quarantined  The saga has ended with an unresolved step on the resource. Only another saga's undo may pass.
+--     draining     The saga has ended, but an attempt can still take effect `until` its deadline.
+--     released     The lock is free. The row stays, because an undo takes the lock again.
+--
+-- A resource lock lasts across transactions. A latch is a PostgreSQL advisory lock that lasts for one. To grant a lock,
+-- a transaction locks its saga's row, latches the paths, looks for a blocker and then calls `grant_locks`, in that
+-- order. Only a repair skips the latch and the search. journal.sql has the other rules for a write.
 
 -- Resource paths, which locks and conflict detection share ------------------------------------------------------------
 
@@ -47,8 +58,9 @@ create or replace function own_locks(saga_id text, paths text[]) returns setof r
         select * from resource_lock where saga = saga_id and path between low and high offset 0) as l
 $$;
 
--- Serialize this transaction with those that use an overlapping path, if either is exclusive. To rule out database
--- deadlocks, call this once per transaction, after locking the saga's row.
+-- Serialize this transaction with those that use an overlapping path, if either is exclusive. The ancestors of a path
+-- are only latched as shared, so that its siblings do not wait. To rule out database deadlocks, the latches are taken
+-- in the order of their IDs. So call this only once per transaction, and after locking the saga's row.
 create or replace function latch_paths(paths text[], exclusive boolean) returns void language plpgsql as $$
 declare
     latch record;
@@ -95,6 +107,7 @@ end $$;
 
 -- Holders and the queue -----------------------------------------------------------------------------------------------
 
+-- Whether the saga holds the path or one of its ancestors.
 create or replace function holds_lock(saga_id text, wanted text) returns boolean language plpgsql stable as $$
 begin
     return exists (
@@ -176,14 +189,16 @@ declare
     own_ticket bigint := (select min(ticket) from lock_request where saga = saga_id and request = request_id);
     is_holder boolean := exists (  -- `=` would allow a scan of all of resource_lock_taken
         select from resource_lock where saga = saga_id and state is not distinct from 'held');
-    passed text[];
-    earlier record;
+    passable_sagas text[];
+    earlier_request record;
     ahead int := 0;
 begin
     if blocker ->> 'reason' is not distinct from 'locked' and is_holder and is_deadlock_victim(saga_id, request_id) then
         return blocker || '{"reason": "deadlock"}';
     end if;
-    for earlier in
+    -- Go through the sagas that are ahead in the queue. If there is no blocker yet, the first that cannot be passed
+    -- becomes the blocker. The sagas after the blocker are only counted.
+    for earlier_request in
         select saga, min(wanted) as path
         from (
             select r.saga, r.ticket, wanted
@@ -200,15 +215,17 @@ begin
             continue;
         end if;
         -- Queueing behind a saga that waits for this one would be a deadlock, so a holder passes it.
-        passed := coalesce(passed, case when is_holder then waiting_for(saga_id, true) else '{}' end);
-        if earlier.saga <> all (passed) then
-            blocker := blocked('queued', earlier.saga, earlier.path);
+        passable_sagas :=
+            coalesce(passable_sagas, case when is_holder then waiting_for(saga_id, true) else '{}' end);
+        if earlier_request.saga <> all (passable_sagas) then
+            blocker := blocked('queued', earlier_request.saga, earlier_request.path);
         end if;
     end loop;
     return blocker || jsonb_build_object('ahead', ahead);
 end $$;
 
--- Add a request to the queue, or renew it. Return whether it is new.
+-- Add a request to the queue, or renew its lease. Return whether it is new. An undo gets the ticket 0, which goes
+-- first.
 create or replace function enqueue(saga_id text, request_id text, locks jsonb) returns boolean
 language plpgsql as $$
 declare
@@ -226,11 +243,12 @@ begin
     return found;
 end $$;
 
--- End a request by granting its locks. Return the newly locked names for the journal, or null.
+-- End a request by granting its locks. Return the newly locked names for the journal, or null. This does not look for
+-- other holders, which the caller must have done under `latch_paths`.
 create or replace function grant_locks(saga_id text, request_id text, locks jsonb) returns jsonb
 language plpgsql as $$
 declare
-    names jsonb;
+    locked_names jsonb;
 begin
     delete from lock_request where saga = saga_id and request = request_id;
     with granted as (
@@ -238,8 +256,8 @@ begin
         select saga_id, key, value, 'held' from jsonb_each_text(locks) where not holds_lock(saga_id, key)
         on conflict (saga, path) do update set state = 'held', since = clock_timestamp(), until = null
         returning name)
-    select jsonb_agg(distinct name) into names from granted;
-    return names;
+    select jsonb_agg(distinct name) into locked_names from granted;
+    return locked_names;
 end $$;
 
 -- All rows of the locks that the saga has on the effect's resources.
@@ -267,6 +285,7 @@ end $$;
 create or replace function locks_to_retake(saga_id text, e effect default null) returns jsonb
 language plpgsql stable as $$
 begin
+    -- Usually there are none. The hash and the `is distinct from` match the index resource_lock_to_retake.
     if not exists (
         select from (
             select saga from resource_lock
@@ -315,7 +334,7 @@ end $$;
 -- left to do. Return the changes for the journal.
 create or replace function update_locks(this saga, become effect) returns jsonb language plpgsql as $$
 declare
-    changes jsonb;
+    names_by_state jsonb;
 begin
     delete from lock_request
     where saga = this.id
@@ -325,6 +344,8 @@ begin
     elsif not exists (select from resource_lock where saga = this.id) or has_active_effects(this) or keeps_locks(this) then
         return '{}';
     end if;
+    -- `kept` has the paths that still protect an effect: an unresolved one quarantines its paths, and one with an
+    -- attempt in flight drains them. All other paths are released.
     with kept as (
         select path, bool_or(e.state in ('stuck', 'in_doubt')) as is_unresolved, max(e.landing) as landing
         from effect as e, locks_of_effect(e) as path
@@ -340,22 +361,24 @@ begin
         where l.saga = this.id and l.path = wanted.path
           and (l.state, l.until) is distinct from (wanted.state, wanted.until)
         returning l.state, l.name)
-    select jsonb_object_agg(state, names) into changes
+    select jsonb_object_agg(state, names) into names_by_state
     from (select state, jsonb_agg(distinct name) as names from changed group by state) as grouped;
-    return coalesce(changes, '{}');
+    return coalesce(names_by_state, '{}');
 end $$;
 
 -- Calls of workers and operators; `Ledger` describes their options ----------------------------------------------------
 
+-- Request locks, all or none. Return null if the caller need not wait, and otherwise a `blocked` result. With the
+-- option `take`, free locks are granted here. Without it, the step's `begin` takes them.
 create or replace function acquire(saga_id text, caller_epoch int, request_id text, options jsonb) returns jsonb
 language plpgsql as $$
 declare
     entered saga := enter_in_sync(saga_id, caller_epoch);
     this saga := entered;
     locks jsonb := options -> 'locks';
-    take boolean := (options ->> 'take')::boolean;
+    takes_locks boolean := (options ->> 'take')::boolean;
     blocker jsonb;
-    names jsonb;
+    locked_names jsonb;
 begin
     if this.state <> 'open' or exists (select from effect where key = request_id and fenced) then
         return null;  -- nothing to wait for: `begin` rejects or replays the step
@@ -371,10 +394,10 @@ begin
     perform latch_paths(json_keys(locks), true);
     blocker := find_lock_blocker(saga_id, request_id, json_keys(locks));
     this.min_version := greatest(this.min_version, 5);
-    if blocker is null and take then
-        names := grant_locks(saga_id, request_id, locks);
-        if names is not null then
-            perform store('lock', entered, this, null, null, jsonb_build_object('locked', names));
+    if blocker is null and takes_locks then
+        locked_names := grant_locks(saga_id, request_id, locks);
+        if locked_names is not null then
+            perform store('lock', entered, this, null, null, jsonb_build_object('locked', locked_names));
         end if;
     elsif blocker is null then  -- a step keeps its position until it begins
         update lock_request set expires = in_seconds(60) where saga = saga_id and request = request_id;
@@ -411,36 +434,39 @@ declare
     was effect := find_effect(saga_id, request_id);
     become effect := was;
     locks jsonb := coalesce(case when was.key is null then options -> 'declared' end, options -> 'locks');
-    forced text[] := array(  -- declared locks are restored even if nothing was lost
+    -- Declared locks are restored even if nothing was lost, so those that an operator has released must be left out.
+    force_released_paths text[] := array(
         select listed.key from journal join jsonb_each(locks) as listed on listed.value = locks -> (body ->> 'path')
         where saga = saga_id and event = 'force_release' and was.key is null);
-    names jsonb := grant_locks(saga_id, request_id, locks - forced);
+    locked_names jsonb := grant_locks(saga_id, request_id, locks - force_released_paths);
 begin
     if was.key is not null and was.resources is null and options ? 'resources' then
         become.resources := json_texts(options -> 'resources');
         become.detects_conflicts := options ->> 'detects_conflicts';
         become.first_turn := coalesce(was.first_turn, nextval('turn'));
     end if;
-    if names is not null or become is distinct from was then
-        this.min_version := greatest(this.min_version, case when names is not null then 5 end);
-        perform store('lock', entered, this, was, become, jsonb_build_object('locked', names, 'restored', true));
+    if locked_names is not null or become is distinct from was then
+        this.min_version := greatest(this.min_version, case when locked_names is not null then 5 end);
+        perform store('lock', entered, this, was, become, jsonb_build_object('locked', locked_names, 'restored', true));
     end if;
-    return jsonb_build_object('restored', names is not null);
+    return jsonb_build_object('restored', locked_names is not null);
 end $$;
 
--- The rows are deleted, so that a retry of a stuck step does not quarantine the resource again.
+-- Take a lock, with all its paths, from a saga. The rows are deleted, so that a retry of a stuck step does not
+-- quarantine the resource again.
 create or replace function force_release(saga_id text, lock_path text, author jsonb, why text) returns jsonb
 language plpgsql as $$
 declare
     entered saga := known_saga(saga_id);
-    released text := (select name from resource_lock where saga = saga_id and path = lock_path and state <> 'released');
+    lock_name text :=
+        (select name from resource_lock where saga = saga_id and path = lock_path and state <> 'released');
 begin
-    if released is not null then
-        delete from resource_lock where saga = saga_id and name = released;
+    if lock_name is not null then
+        delete from resource_lock where saga = saga_id and name = lock_name;
         perform store('force_release', entered, entered, null, null,
-            author || jsonb_build_object('forced', released, 'path', lock_path, 'why', why));
+            author || jsonb_build_object('forced', lock_name, 'path', lock_path, 'why', why));
     end if;
-    return jsonb_build_object('released', released is not null);
+    return jsonb_build_object('released', lock_name is not null);
 end $$;
 
 -- One row for each lock that is held or requested, with one of its paths.

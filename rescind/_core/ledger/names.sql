@@ -2,6 +2,10 @@
 --
 -- A saga ID is '<namespace>/<workflow ID>/<execution>[~<key>]', and only the workflow ID can contain slashes. Here a
 -- `workflow` includes its namespace, the key '' selects the sagas without a key, and a null key selects all.
+--
+-- A range from `x || '/'` to `x || '0'` has the IDs that start with `x/`, because '0' is the character after '/'.
+-- Indexes store the results of `workflow_hash`, `name_hash`, `key_of` and `in_utc`, so see indexes.sql before changing
+-- them or what they call. Each `offset 0` keeps the planner from rearranging a subquery.
 
 create or replace function id_suffix(saga_id text) returns text language sql immutable as $$
     select reverse(split_part(reverse(saga_id), '/', 1))
@@ -44,12 +48,14 @@ begin
     return rescind.workflow_hash(saga_id, coalesce(rescind.key_of(saga_id), ''));
 end $$;
 
--- An order by start that `saga_started` cannot serve. The planner would otherwise search it for a name that seems common.
+-- Wraps `started` in an ORDER BY, so that the index saga_started cannot serve it. The planner would otherwise scan that
+-- index for a name that seems common.
 create or replace function in_utc(moment timestamptz) returns timestamp language sql immutable as $$
     select moment at time zone 'UTC'
 $$;
 
--- While an upgrade builds an index, a search by its hash would read the whole table. It reads the workflow's range instead.
+-- Whether an index is ready. While an upgrade builds it, a search by its hash would read the whole table, so the
+-- callers read the workflow's range of the primary key instead.
 create or replace function has_index(name text) returns boolean language plpgsql stable as $$
 begin
     return exists (select from pg_index where indexrelid = to_regclass('rescind.' || name) and indisvalid);
@@ -133,6 +139,7 @@ $$;
 create or replace function match_sagas(namespace_id text, name text, row_limit int) returns jsonb
 language plpgsql stable as $$
 declare
+    -- The ID that the workflow's latest execution gives its saga without a key. That saga need not exist.
     latest text := unkeyed_id(list_saga_ids(namespace_id, name, null, 1) #>> '{ids,0}');
     exact text := coalesce((select id from saga where id = name), (select id from saga where id = latest));
 begin

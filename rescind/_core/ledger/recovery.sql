@@ -1,4 +1,10 @@
 -- Functions for the sweeper and for undo after completion.
+--
+-- `entered` and `this` are the saga's row before and after a change, and `was` and `become` the effect's. journal.sql
+-- has the rules for locks, epochs and `store` that every writing function follows. ledger/_recovery.py describes the
+-- calls and their results.
+--
+-- A range from `x || '/'` to `x || '0'` has the IDs that start with `x/`, because '0' is the character after '/'.
 
 -- Commit a sealed saga. With `is_in_block` it keeps its locks, until another call without it.
 create or replace function promote(saga_id text, is_in_block boolean) returns jsonb language plpgsql as $$
@@ -26,6 +32,7 @@ create or replace function promote(saga_id text) returns jsonb language sql as $
     select promote(saga_id, false)
 $$;
 
+-- Like `enter` in any epoch, but raise an error instead of creating the saga.
 create or replace function known_saga(saga_id text) returns saga language plpgsql as $$
 begin
     if not exists (select from saga where id = saga_id) then
@@ -34,22 +41,29 @@ begin
     return enter(saga_id, null);
 end $$;
 
--- `extent`: 'unfinished' rejects a committed saga, 'whole' accepts one, and 'part' requires one and keeps it committed.
+-- Take a saga over for an undo. The new epoch locks out its workflow and every earlier claimant. The answer is
+-- `claimed`, a rejection, or `blocked` if a committed saga cannot take its locks again yet. `extent` is one of these:
+--
+--     unfinished  Reject a committed saga, so that a delayed sweep cannot undo one.
+--     whole       Accept a committed saga too.
+--     part        Require a committed saga, which stays committed, and undo only the effects with these `keys`.
+--
 -- Keys left by an earlier partial undo stay recorded, and the sweeper undoes them later. `agreed`, if given, is the
--- digest of the approval that the claim consumes. `options` has the journal fields of the undo's requester.
+-- digest of the approval that the claim consumes. The parameter `who` is the new owner. `options` has the journal
+-- fields of the undo's requester, so it has a member `who` only if the undo is not automatic.
 create or replace function claim(
     saga_id text, caller_epoch int, who text, extent text, why text, keys text[], agreed text, options jsonb
 ) returns jsonb language plpgsql as $$
 declare
     entered saga := known_saga(saga_id);
     this saga := entered;
-    locks jsonb;
+    needed_locks jsonb;
     blocker jsonb;
 begin
     if this.epoch = caller_epoch + 1 and this.owner = who then
         return jsonb_build_object('answer', 'claimed', 'epoch', this.epoch);  -- resent after a lost response
     end if;
-    perform enter(saga_id, caller_epoch);
+    perform enter(saga_id, caller_epoch);  -- checks the epoch, which a resent claim would fail
     if this.state = 'closed' then
         return rejection('saga_closed', 'saga', this.state);
     -- Past a pivot, only an operator may claim the saga. Sweepers of every release know this refusal, and accept it.
@@ -58,8 +72,8 @@ begin
     elsif extent = 'part' and this.state <> 'committed' then
         return rejection('not_committed', 'saga', this.state);
     elsif this.state = 'committed' then
-        locks := locks_to_retake(saga_id);
-        blocker := queue_undo(saga_id, locks);
+        needed_locks := locks_to_retake(saga_id);
+        blocker := queue_undo(saga_id, needed_locks);
     end if;
     if blocker is not null then
         return blocker;
@@ -81,7 +95,7 @@ begin
     this.epoch := this.epoch + 1;
     this.owner := who;
     perform store('claim', entered, this, null, null,
-        options || jsonb_build_object('why', why, 'locked', grant_locks(saga_id, 'undo', locks)));
+        options || jsonb_build_object('why', why, 'locked', grant_locks(saga_id, 'undo', needed_locks)));
     return jsonb_build_object('answer', 'claimed', 'epoch', this.epoch);
 end $$;
 
@@ -217,25 +231,25 @@ $$;
 -- before the rollback counts only once its turn has passed, because the rollback may still undo it.
 create or replace function escalation_age(s saga) returns float8 language plpgsql stable as $$
 declare
-    reached int[] := rollback_position(s);
-    began timestamptz;
+    current_position int[] := rollback_position(s);
+    rollback_began_at timestamptz;
 begin
-    if reached is null then
+    if current_position is null then
         return null;
     end if;
-    select at into began from journal
+    select at into rollback_began_at from journal
     where saga = s.id and (event = 'claim' or body -> 'saga' ? 'state') order by n desc limit 1;
     return (
-        select extract(epoch from clock_timestamp() - min(greatest(escalated.at, began)))::float8
+        select extract(epoch from clock_timestamp() - min(greatest(escalated.at, rollback_began_at)))::float8
         from effect as e join (
             select body ->> 'key' as key, max(at) as at from journal
             where saga = s.id and body #>> '{effect,state}' in ('stuck', 'in_doubt') group by 1) as escalated using (key)
         where e.saga = s.id and e.stage = 'unresolved' and not is_conflict_cleared(e)
           and not may_conflict_clear(e, escalated.at)
-          and (escalated.at > began or e.seq > reached));
+          and (escalated.at > rollback_began_at or e.seq > current_position));
 end $$;
 
--- The state and effect counts that the sweeper needs for these sagas.
+-- The state and effect counts that the sweeper needs for these sagas. `Unfinished` describes each member.
 create or replace function looked_at(ids text[], options jsonb) returns jsonb language sql stable as $$
     select jsonb_build_object('sagas', coalesce(jsonb_agg(found order by found.saga collate "C"), '[]'))
     from (
@@ -264,11 +278,14 @@ create or replace function looked_at(ids text[], options jsonb) returns jsonb la
     ) as found
 $$;
 
+-- The next page of sagas for a sweep. The sweep of 0.1.0 and 0.2.0 in compat.sql passes the version 4 instead of 5.
 create or replace function sweep(namespace_id text, after text, row_limit int, options jsonb) returns jsonb
 language sql stable as $$
     select looked_at(array(select unfinished_ids(namespace_id, after, row_limit, 5)), options)
 $$;
 
+-- Record why a saga makes no progress. `since` starts again only if the saga has progressed meanwhile. The stall of a
+-- saga that has stopped past its pivot is not replaced, because `has_stopped` depends on it.
 create or replace function record_stall(saga_id text, new_kind text, new_problem text, new_action text)
 returns jsonb language sql as $$
     insert into stall (saga, kind, problem, action) values (saga_id, new_kind, new_problem, new_action)

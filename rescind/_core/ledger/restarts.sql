@@ -1,5 +1,9 @@
 -- Restarts of a workflow ID. A predecessor is a saga of another execution with the same workflow ID.
+--
+-- A saga's first step waits while a predecessor can still be compensated, because that undo could remove the new saga's
+-- work. names.sql describes saga IDs.
 
+-- Stop restarts from waiting for a sealed saga whose workflow Temporal no longer knows.
 create or replace function mark_orphaned(saga_id text) returns jsonb language sql as $$
     with marked as (
         insert into orphaned_saga select id from saga where id = saga_id and state = 'sealed'
@@ -7,7 +11,8 @@ create or replace function mark_orphaned(saga_id text) returns jsonb language sq
     select jsonb_build_object('marked', exists (select from marked))
 $$;
 
--- The two ranges leave out the keyed sagas of the saga's own execution, of which there can be very many.
+-- Whether the saga `indexed` is a predecessor. The two ranges let an index on that column serve the search. They leave
+-- out the keyed sagas of the saga's own execution, of which there can be very many.
 create or replace function is_predecessor(indexed text, saga_id text) returns boolean language sql immutable as $$
     select ((indexed > (workflow_of(saga_id) || '/') collate "C"
              and indexed < (workflow_of(saga_id) || '/' || execution_of(saga_id) || '~') collate "C")
@@ -23,7 +28,8 @@ create or replace function unresolved_before(saga_id text) returns setof effect 
       and coalesce(key_of(saga) = key_of(saga_id), true)
 $$;
 
--- Most workflow IDs are used once, and this check costs far less than the start of a search by `is_predecessor`.
+-- Whether no other saga's ID starts with this workflow ID. Most workflow IDs are used once, and this check costs far
+-- less than the start of a search by `is_predecessor`.
 create or replace function is_only_saga(saga_id text) returns boolean language plpgsql stable as $$
 declare
     workflow text := workflow_of(saga_id);
@@ -74,6 +80,7 @@ end $$;
 -- Decide whether a saga may start its first effect, and return a `blocked` result if not. The ledger cannot tell a
 -- restart from a delayed activity of a closed run. So the caller first gets 'restarted', checks with Temporal that its
 -- own workflow is running, and then names the owner that it `replaces`.
+-- The caller has locked the saga's row, and latches paths only afterwards: see the lock order in journal.sql.
 create or replace function admit_execution(saga_id text, replaces text) returns jsonb language plpgsql as $$
 declare
     workflow_id text := workflow_of(saga_id);

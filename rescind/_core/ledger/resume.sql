@@ -1,6 +1,7 @@
 -- What `rescind resume` reads and records. The rules for the steps that it then repeats are in repeats.sql.
 
--- What a step from the pivot on means for continuing its saga. `Progress` in _forward_sagas.py describes the values.
+-- What a step from the pivot on means for continuing its saga. The first condition that holds decides. `request` is the
+-- step's row in `gate`, or null. `Progress` in _forward_sagas.py lists the values.
 create or replace function step_progress(e effect, request gate) returns text language sql stable as $$
     select case
         when current_hold(e) is not null then 'held'

@@ -67,16 +67,16 @@ declare
     lines text[] := '{}';
     line text;
     size bigint := 0;
-    reached jsonb;
+    resume_after jsonb;
     s record;
 begin
     if cutoff is not null and prefix not like '%/_%' and (after = '' or after like '[%') then
-        reached := coalesce(nullif(after, ''), '["-infinity", ""]');
+        resume_after := coalesce(nullif(after, ''), '["-infinity", ""]');
         after := null;
         for s in
             select id, started from saga
-            where started >= (reached ->> 0)::timestamptz and started < cutoff
-              and (started > (reached ->> 0)::timestamptz or id > reached ->> 1)
+            where started >= (resume_after ->> 0)::timestamptz and started < cutoff
+              and (started > (resume_after ->> 0)::timestamptz or id > resume_after ->> 1)
             order by started, id limit 200
         loop
             after := jsonb_build_array(s.started, s.id);
@@ -118,13 +118,13 @@ end $$;
 -- Whether a running attempt started before one of the saga's compensations ended. `remember` checks for that.
 create or replace function has_concurrent_reader(s saga) returns boolean language plpgsql stable as $$
 declare
-    restored bigint := (
+    last_undo_turn bigint := (
         select max(u.last_turn) from effect as e join resource_use as u using (key) where e.saga = s.id and state = 'undone');
 begin
-    return restored is not null and exists (
+    return last_undo_turn is not null and exists (
         select from saga as other join effect as e on e.saga = other.id
         where other.state = 'open' and other.started < last_change(s)
-          and e.state = 'intended' and e.resources is null and e.first_turn < restored and e.landing > now());
+          and e.state = 'intended' and e.resources is null and e.first_turn < last_undo_turn and e.landing > now());
 end $$;
 
 -- Whether a step's tool declared an `undo_within` that has not yet passed.
@@ -160,7 +160,8 @@ begin
     end;
 end $$;
 
--- Replace a saga with its tombstone. The caller has locked the saga's row.
+-- Replace a saga with its tombstone. The caller has locked the saga's row. The tombstone must be inserted first,
+-- because the journal's trigger allows a deletion only for a purged saga.
 create or replace function purge_saga(s saga) returns void language plpgsql as $$
 begin
     insert into purged_saga (id, state, has_effects, started, n, head)
@@ -189,29 +190,30 @@ declare
     contested text[] := array(select distinct conflict_saga from effect where stage = 'unresolved');
     s saga;
     reason text;
-    kept text[] := '{}';
-    purged int := 0;
-    reached jsonb;
+    reasons_to_keep text[] := '{}';
+    purged_count int := 0;
+    resume_after jsonb;
 begin
     for s in
         select * from saga
         where started >= after_started and started < cutoff and (started > after_started or id > after_id)
         order by started, id limit row_limit
     loop
-        exit when reached is not null and clock_timestamp() > deadline;
-        reached := jsonb_build_array(s.started, s.id);
+        exit when resume_after is not null and clock_timestamp() > deadline;
+        resume_after := jsonb_build_array(s.started, s.id);
         continue when not starts_with(s.id, prefix) or last_change(s) >= cutoff;
         if not dry_run and not is_unfinished(s) then
+            -- This leaves `s` null if the saga is locked, or has changed since it was listed.
             select * into s from saga where id = s.id and n = s.n for update skip locked;
         end if;
         reason := case when s.id is null then 'in use' else reason_to_keep(s, contested) end;
         if reason is not null then
-            kept := kept || reason;
+            reasons_to_keep := reasons_to_keep || reason;
             continue;
         elsif not dry_run then
             perform purge_saga(s);
         end if;
-        purged := purged + 1;
+        purged_count := purged_count + 1;
     end loop;
-    return jsonb_build_object('purged', purged, 'kept', kept, 'after', reached);
+    return jsonb_build_object('purged', purged_count, 'kept', reasons_to_keep, 'after', resume_after);
 end $$;

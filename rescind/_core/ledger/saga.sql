@@ -1,5 +1,11 @@
 -- Saga-level functions for the owning workflow: seal, unwind and report.
+--
+-- `entered` and `this` are the saga's row before and after a change, and `was` and `become` the effect's. journal.sql
+-- has the rules for locks, epochs and `store` that every writing function follows.
 
+-- The digest of the keys of the saga's applied effects, which must equal the workflow's `seal_digest`
+-- (protocol/_keys.py) byte for byte. A committed step that is stuck only because of a duplicate still counts as
+-- applied.
 create or replace function standing_keys_digest(saga_id text) returns text language plpgsql stable as $$
 begin
     return (
@@ -33,6 +39,8 @@ begin
     return null;
 end $$;
 
+-- Record that the workflow wants to keep its steps, or return a rejection. A repeated call writes nothing. `promote` in
+-- recovery.sql completes the commit.
 create or replace function seal(saga_id text, caller_epoch int, keys_digest text) returns jsonb
 language plpgsql as $$
 declare
@@ -86,9 +94,13 @@ begin
         from newest_effects(this.id, '{active,unresolved}', low, high, row_limit) as e));
 end $$;
 
--- Start unwinding, and return the newest outstanding effects, the `missing` keys and the saga's minimum version.
--- `options` has the `reason`, and the keys that the caller reports as `unresolved`. It would miss any other waived effect,
--- unless it `reports_waivers`: then it gets the newest as `waived`. A closed saga has been reported already.
+-- Start unwinding, and return the newest outstanding effects, those of the `keys` that are `missing`, and the saga's
+-- minimum version. `options` has the `reason` for the unwind.
+--
+-- A caller must not report the saga as undone if an operator has waived an effect. So a waived effect raises an error
+-- (see `reject_waived_effect`), except in two cases. The caller lists the effect in the option `unresolved`, and so
+-- reports it anyway. Or the caller `reports_waivers`, and gets the newest as `waived`. That does not help in a closed
+-- saga, which has been reported already.
 create or replace function open_unwind(saga_id text, caller_epoch int, row_limit int, keys text[], options jsonb)
 returns jsonb language plpgsql as $$
 declare
@@ -116,11 +128,13 @@ begin
             select key from newest_effects(saga_id, '{residue}', '{}', null, 30) where not coalesce(unresolved ? key, false)));
 end $$;
 
+-- Like `open_unwind` without a reason, but return only the outstanding effects.
 create or replace function unwind(saga_id text, caller_epoch int, row_limit int) returns jsonb language sql as $$
     select jsonb_build_object('standing', open_unwind(saga_id, caller_epoch, row_limit, '{}', '{}') -> 'standing')
 $$;
 
--- The same under the position prefix `place` of an open saga. `options` has a `limit`, and the position to start `below`.
+-- For a rollback to a savepoint: `list_effects_to_undo` for the positions that start with `place`. `options` has a
+-- `limit`, and the position to start `below`.
 create or replace function part(saga_id text, caller_epoch int, place int[], options jsonb) returns jsonb
 language sql as $$
     select list_effects_to_undo(
@@ -135,6 +149,8 @@ begin
         select k from unnest(keys) as k where (select true from effect where key = k) is null order by k));
 end $$;
 
+-- Store the report of a block that has ended. An open saga starts to unwind, unless it goes forward. In that case it
+-- stays open, and a report from its own workflow leads to `stop_saga`.
 create or replace function report(saga_id text, caller_epoch int, report_body jsonb) returns jsonb
 language plpgsql as $$
 declare
@@ -152,6 +168,12 @@ begin
     return jsonb_build_object('state', this.state);
 end $$;
 
+-- A step's record (`RecordedStep`), or null if it has no row. Its origin gains what only the outcome showed:
+--
+-- - `has_key` is the fact of that name. Without the fact, a step with a `guessed_lookup` has no key if it `is_keyless`,
+--   and has one if it has a result and no unproven attempt.
+-- - `is_detected` says whether a fingerprint was inferred from the result. It is left out unless the step has a
+--   before-image and no unproven attempt, and has not turned off conflict detection.
 create or replace function fetch_step(saga_id text, effect_key text) returns jsonb language plpgsql stable as $$
 begin
     return (

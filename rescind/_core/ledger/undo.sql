@@ -1,9 +1,18 @@
 -- Functions for the undo activity: `undo_begin` before the compensation, `undo_finish` after it, `give_up` if stuck.
+--
+-- `entered` and `this` are the saga's row before and after a change, and `was` and `become` the effect's. journal.sql
+-- has the rules for locks, epochs and `store` that every writing function follows.
+--
+-- The effect's columns for its undo are `undo_try` (the number of the latest attempt), `undo_landing` (that attempt's
+-- in-flight deadline, or '-infinity' once it has reported) and `restoration` (the grade of a finished undo). The fact
+-- `undo` means that the compensation has returned. forward.sql describes `unproven`, `found` and `dirty`.
 
+-- The restoration of a step that needed no compensation.
 create or replace function nothing_to_undo() returns jsonb language sql immutable as $$
     select '{"grade": "nothing", "detail": null}'::jsonb
 $$;
 
+-- Whether the step certainly changed nothing, so that it is undone without a call. `stage_of` has the same rule.
 create or replace function is_no_op(was effect) returns boolean language sql immutable as $$
     select was.state = 'applied' and not was.changed and not was.dirty and was.unproven = '{}'
 $$;
@@ -39,7 +48,8 @@ create or replace function is_requested_since(saga_id text, after bigint) return
         select body ? 'who' from journal where saga = saga_id and event = 'claim' and n > after order by n desc limit 1), false)
 $$;
 
--- Record that a call of the compensation may have taken effect without returning, and when it ended at the latest.
+-- Record that a call of the compensation may have taken effect without returning, and that it `ended` by that time. The
+-- members of `known` are merged into those of an earlier such call.
 create or replace function with_unknown_undo(e effect, ended timestamptz, known jsonb) returns effect
 language sql stable as $$
     select with_facts(e, jsonb_build_object('unknown_undo',
@@ -53,6 +63,7 @@ create or replace function undo_call_facts() returns text[] language sql immutab
 $$;
 
 -- A workflow that does not know of an operator's waiver, as after a reset, must not report the saga as undone.
+-- In epoch 0, the caller is that workflow.
 create or replace function reject_waived_effect(this saga, was effect) returns void language plpgsql as $$
 begin
     if this.epoch = 0 and has_residue(was) then
@@ -80,6 +91,7 @@ begin
     return this;
 end $$;
 
+-- For a repair: record the reason for an unwind, unless the saga already has one for an unwind.
 create or replace function restore_undo_reason(saga_id text, reason jsonb) returns jsonb language plpgsql as $$
 declare
     entered saga := enter(saga_id, -1);
@@ -90,7 +102,8 @@ begin
     return '{}';
 end $$;
 
--- Why a step is undone apart from the rest of its saga, or null. `given` is a reason, or the key of a step that has it.
+-- Why a step is undone apart from the rest of its saga, or null. A recorded reason wins. `given` is the caller's
+-- reason, or has the key of a step with the same reason in `same_as`.
 create or replace function find_own_reason(this saga, e effect, given jsonb) returns jsonb
 language plpgsql stable as $$
 begin
@@ -109,6 +122,18 @@ create or replace function undo_wait_seconds(was effect) returns float8 language
         seconds_until(was.undo_landing))
 $$;
 
+-- Record an undo attempt before it runs. `ttl` is the seconds in which it can take effect. `whole` is true if the whole
+-- saga is being undone, and false for a partial undo, such as a savepoint's. `Ledger.undo_begin` describes `options`.
+--
+-- The member `answer` of the result is one of these, which _results.py describes:
+--
+--     go       The attempt is recorded. With a `conflict`, it must report that instead of compensating.
+--     done     Nothing is left to undo.
+--     busy     A forward attempt or an earlier undo attempt is still in flight.
+--     blocked  Another saga, or the undo of a dependent step, goes first.
+--     refused  The step is unsettled, committed, or waits for an operator or for the pivot's undo.
+--
+-- An answer other than `go` can still change the step, for example by fencing it or marking it as stuck.
 create or replace function undo_begin(
     saga_id text, caller_epoch int, effect_key text, place int[], ttl float8, whole boolean, options jsonb
 ) returns jsonb language plpgsql as $$
@@ -117,14 +142,15 @@ declare
     this saga := entered;
     was effect := find_effect(saga_id, effect_key);
     become effect := was;
-    wait float8 := undo_wait_seconds(was);
+    wait_seconds float8 := undo_wait_seconds(was);
     answer jsonb;
-    locks jsonb;
-    locked jsonb;
+    needed_locks jsonb;
+    locked_names jsonb;
     other_saga text;
-    is_undecided boolean;
+    is_conflict_undecided boolean;
     own_reason jsonb := find_own_reason(entered, was, options -> 'reason');
 begin
+    -- 1. Check that the saga allows this undo. An operator's waiver, the pivot and a commit can each forbid it.
     if this.epoch = 0 and this.state <> 'closed' and has_residue(was) then  -- the caller continues with its other steps
         return rejection('not_fitting', 'effect', was.state);
     end if;
@@ -153,6 +179,7 @@ begin
         this.state := 'unwinding';
     end if;
 
+    -- 2. Decide by the step. The first branch that fits sets `answer`, and only the last can leave it null.
     if was.key is null and (options ->> 'was_applied')::boolean then
         become := tombstone(saga_id, effect_key, place);
         become.state := 'in_doubt';
@@ -179,27 +206,29 @@ begin
         become.state := 'stuck';
         become.error := case was.state when 'applied' then 'it was reopened, and the lookup finds its effect' else was.error end;
         answer := rejection('not_fitting', 'effect', become.state);
-    elsif wait > 0 then
+    elsif wait_seconds > 0 then
         become.fenced := true;
-        answer := jsonb_build_object('answer', 'busy', 'wait', wait);
+        answer := jsonb_build_object('answer', 'busy', 'wait', wait_seconds);
     elsif is_dependent_undoing(was) then
         become.fenced := true;
         answer := blocked('dependent', saga_id);
     else
         become.fenced := true;
         if this.min_version is not null or used_paths(was) is not null then
-            locks := locks_to_retake(saga_id, was);
-            answer := queue_undo(saga_id, locks, used_paths(was));
+            needed_locks := locks_to_retake(saga_id, was);
+            answer := queue_undo(saga_id, needed_locks, used_paths(was));
         end if;
         if was.facts -> 'undo' is null then  -- once the compensation has returned, it is too late to spare anything
-            select * into other_saga, is_undecided from find_conflict(was);
+            select * into other_saga, is_conflict_undecided from find_conflict(was);
         end if;
-        if answer is null and is_undecided then
+        if answer is null and is_conflict_undecided then
             answer := blocked('in_flight', other_saga);
         end if;
     end if;
+
+    -- 3. Nothing is in the way, so record the attempt.
     if answer is null then
-        locked := case when locks is not null then grant_locks(saga_id, 'undo', locks) end;
+        locked_names := case when needed_locks is not null then grant_locks(saga_id, 'undo', needed_locks) end;
         become.state := 'undoing';
         become.conflict_saga := other_saga;
         become.facts := become.facts - 'is_unrepeated';  -- each attempt decides that again
@@ -221,6 +250,7 @@ begin
             'request', was.request, 'before', was.before, 'origin', origin_of(was), 'conflict', become.conflict_saga,
             'result', was.result, 'unproven', was.unproven, 'tool', was.tool, 'version', was.version,
             'found', was.found, 'dirty', was.dirty, 'unanswered_for', seconds_unanswered(was),
+            -- Workers get durations instead of times, so `unknown_undo` gains `seconds_ago` if it exists.
             'facts', coalesce(jsonb_set(become.facts, '{unknown_undo,seconds_ago}', to_jsonb(
                 extract(epoch from clock_timestamp() - (become.facts #>> '{unknown_undo,at}')::timestamptz))), become.facts),
             'copy_wait', seconds_until(coalesce((was.facts ->> 'copy_deadline')::timestamptz, '-infinity')),
@@ -228,6 +258,8 @@ begin
             'reason', coalesce(own_reason, case when not this.undo_reason ? 'is_partial' then this.undo_reason end),
             'is_unprotected', was.fingerprint is not null and used_paths(was) is null and was.detects_conflicts is null);
     end if;
+
+    -- 4. Store what has changed, whatever the answer is.
     if options ? 'was_delivered' and was.state = 'applied' then
         become := with_facts(become, jsonb_build_object('was_delivered', options -> 'was_delivered'));
     end if;
@@ -236,13 +268,22 @@ begin
     end if;
     if become is distinct from was or this.state <> entered.state then
         this := store('undo_begin', entered, this, was, become, jsonb_build_object(
-            'locked', locked, 'call_id', case when become.undo_try > was.undo_try then options -> 'call_id' end,
+            'locked', locked_names, 'call_id', case when become.undo_try > was.undo_try then options -> 'call_id' end,
             'outcome', case when answer ? 'hold' then 'failed' end));
     end if;
     return answer;
 end $$;
 
--- Record what an undo attempt has learned, such as that its compensation returned. Accepted in any epoch.
+-- Set one fact that an undo attempt has learned, such as that its compensation returned. The call is accepted in any
+-- epoch, but is ignored unless the step is 'undoing' or 'stuck'. These facts are special:
+--
+--     unknown_undo      The value is merged into the earlier one, and gets the ledger's time.
+--     undo              JSON null removes the fact, so that the compensation is called again. `encode_fact` leaves
+--                       that null unencrypted.
+--     compensated_turn  `true` is replaced by the next `turn`. Once recorded, the turn is not moved.
+--     was_seen_last     It is ignored during a hold, as if the hold had come just after the attempt. `resolve` clears
+--                       this fact when a hold stops an undo.
+--     result_fields     It is accepted in any state, because it is for an operator who confirms a failed step.
 create or replace function record_facts(saga_id text, effect_key text, fact text, fact_value jsonb) returns jsonb
 language plpgsql as $$
 declare
@@ -258,7 +299,7 @@ begin
         become := case when was.facts ? 'compensated_turn' then was
             else with_facts(was, jsonb_build_object('compensated_turn', nextval('turn'))) end;
     end if;
-    if fact = 'was_seen_last' and current_hold(was) is not null then  -- as if the hold had come just after the attempt
+    if fact = 'was_seen_last' and current_hold(was) is not null then
         become := was;
     end if;
     if (was.state in ('undoing', 'stuck') or fact = 'result_fields') and become is distinct from was then
@@ -282,7 +323,14 @@ begin
     return jsonb_build_object('state', was.state);
 end $$;
 
--- Accepted from any caller in any epoch. Conflicts and failures count only if they come from the latest attempt.
+-- Record an undo attempt's outcome. The report is accepted from any caller in any epoch. `try_outcome` is one of these:
+--
+--     undone           The effect is gone. A `dirty` step becomes 'applied' again, so that its next effect is undone.
+--     conflict, final  The step becomes 'stuck'.
+--     failed           The step stays 'undoing', for the next attempt.
+--     unmade           The same, but the attempt made no call and does not count.
+--
+-- Only 'undone' counts if it comes from an attempt other than the latest.
 create or replace function undo_finish(
     saga_id text, effect_key text, attempt_n int, try_outcome text, restoration_body jsonb, error_text text
 ) returns jsonb language plpgsql as $$
@@ -290,10 +338,12 @@ declare
     entered saga := enter(saga_id, null);
     was effect := known_effect(saga_id, effect_key);
     become effect := was;
-    is_last boolean := attempt_n = was.undo_try;
+    is_latest_attempt boolean := attempt_n = was.undo_try;
+    -- The results of the step's further effects, which `finish_applied` has queued. Each undo takes the first.
     other_results jsonb := case when was.dirty then was.facts -> 'other_results' end;
 begin
-    if try_outcome = 'undone' and not (is_last and isfinite(was.undo_landing)) then
+    -- The first report of the latest attempt still finds its deadline set. Any other report may have been resent.
+    if try_outcome = 'undone' and not (is_latest_attempt and isfinite(was.undo_landing)) then
         if exists (
             select from journal
             where saga = saga_id and event = 'undo_finish'
@@ -302,7 +352,7 @@ begin
             return jsonb_build_object('state', was.state);
         end if;
     end if;
-    if is_last and was.state in ('undoing', 'stuck') then
+    if is_latest_attempt and was.state in ('undoing', 'stuck') then
         become.undo_landing := '-infinity';
     end if;
     -- An attempt that is later than the last recorded one began before a failover, which lost its start.
@@ -326,11 +376,11 @@ begin
         if is_unrepeated(become) then
             insert into unrepeated_undo values (effect_key) on conflict do nothing;
         end if;
-    elsif try_outcome in ('conflict', 'final') and is_last and was.state = 'undoing' then
+    elsif try_outcome in ('conflict', 'final') and is_latest_attempt and was.state = 'undoing' then
         become.state := 'stuck';
         become.restoration := restoration_body;
         become.error := error_text;
-    elsif try_outcome in ('failed', 'unmade') and is_last and was.state = 'undoing' then
+    elsif try_outcome in ('failed', 'unmade') and is_latest_attempt and was.state = 'undoing' then
         become.error := coalesce(error_text, was.error);  -- an attempt that only waits keeps the provider's error
         if try_outcome = 'unmade' and isfinite(was.undo_landing) then  -- ignore a duplicate report
             become.undo_unmade := coalesce(was.undo_unmade, 0) + 1;
@@ -352,6 +402,8 @@ begin
     return jsonb_build_object('state', become.state);
 end $$;
 
+-- Mark a step as stuck, because it has no compensation or its attempts are exhausted. An applied step of a saga that
+-- goes forward, and a step in any state other than 'applied' or 'undoing', stay as they are.
 create or replace function give_up(saga_id text, caller_epoch int, effect_key text, why text) returns jsonb
 language plpgsql as $$
 declare
@@ -418,6 +470,8 @@ begin
     return jsonb_build_object('concurrent_steps', e.origin -> 'concurrent_steps', 'paths', coalesce(paths, '{}'));
 end $$;
 
+-- Whether two steps may be undone concurrently: the later one lists the earlier one, or the step whose child saga has
+-- it, among its `concurrent_steps`, and their resources do not overlap.
 create or replace function are_independent(earlier effect, later effect) returns boolean language sql stable as $$
     select undo_order(earlier) is not null and undo_order(later) is not null
         and exists (

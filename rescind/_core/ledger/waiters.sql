@@ -1,5 +1,9 @@
 -- What makes a long wait cheap: workflows are woken when their saga changes, and the sweeper remembers its answers.
 -- Both tables are derived. Without its row a workflow continues at its next poll, and the sweeper asks again.
+--
+-- `register_waiter` and `take_waiters` lock the saga's row for sharing, so that no change of the saga falls between
+-- reading its view and writing the waiter. `mark_waiters_due` and `take_waiters` skip locked rows, so neither waits for
+-- the other.
 
 -- What a waiter would see now, or null if it has nothing to wait for. A step's workflow waits for a decision or a
 -- takeover. A reconciliation has an empty key, and waits for whatever changes its alerts, but not for another retry.
