@@ -1,13 +1,22 @@
-"""The guesses of 0.3.0, kept for declarations that state nothing. Do not add to them: add an option instead.
+"""Guesses what a declaration leaves unstated. The guesses date from 0.3.0. Do not add to them: add an option instead.
 
-| Without | This module guesses |
-|---|---|
-| `effect_id` | from the look of a result, whether equal calls yielded one effect |
-| `acts_on` | from the request fields that a tool read, which record its `SetFields` describes |
-| `lookup_by_key` | from its call to `idempotency_key()`, that a lookup searches by key |
+The module has three independent parts, and a comment heads each:
 
-The first two can only stop a saga or an undo, with a message that names the option. `is_name` only limits the
-evidence of `worker/_reused_names.py`.
+| Part | Without | It guesses | Stored as |
+|---|---|---|---|
+| Results | `effect_id` | whether equal calls yielded one effect | the step's `fingerprint`, hashed |
+| Requests | `acts_on` | which record a `SetFields` describes | the step's `resources`, hashed |
+| Bytecode | `lookup_by_key` | whether a function reads `idempotency_key()` | what the step records of its key |
+
+The first two can only stop a saga or an undo, with a message that names the option.
+
+Stored hashes are never recomputed: the ledger compares them with those of later calls, which a later release may make.
+So a refactoring is safe only if every input still gives the same text, byte for byte. If the text changes, open sagas
+still replay and nothing fails, but a step from before the deploy no longer matches an equal step from after it. Its
+undo can then remove the other saga's work without an alert.
+
+`tests/rescind/adapters/test_detection.py` has a table of cases for each function, with the exact texts. A case that
+fails there shows a change to stored data, so correct the code and not the case.
 """
 
 from __future__ import annotations
@@ -20,7 +29,7 @@ import re
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from pydantic import JsonValue
 from pydantic_core import to_jsonable_python
@@ -29,6 +38,13 @@ from rescind._core.adapters._activity_context import idempotency_key
 from rescind._core.contract._models import ALL_FIELDS
 from rescind._core.contract._tool import AnyTool
 
+# Results: did two calls yield the same effect?
+#
+# `worker/_lookup.py` hashes what `detect_shared_effect` returns, and stores it as the step's `fingerprint`. A step that
+# declares `effect_id` keeps it in the fact `detected` instead. `ledger/conflicts.sql` compares both, and has its own
+# copies of the two prefixes. A rule that finds more IDs can stop more undos for an operator. One that finds fewer can
+# let an undo remove a shared effect.
+
 ID_PREFIX = "id:"
 """Marks the fingerprint of a result with an ID, which the ledger compares across workflow IDs without `acts_on`."""
 
@@ -36,16 +52,35 @@ PREVIOUS_VALUE_PREFIX = "previous:"
 """Marks the fingerprint of a setter that is its own undo, which cannot remove what an earlier call did."""
 
 ID_FIELD = re.compile(r"(?:^|_)(?:id|ref|reference|number)$|I[dD]$")
+"""Matches field names such as `id`, `order_ref` and `userId`, but not `paid`. `own_undo/_matching.py` uses it too."""
+
 _TOKEN = re.compile(r"(?=.*[A-Za-z])\S{5,200}")
+"""Matches 5 to 200 characters with a letter and no space: `pi_3n` and `created`, but not `2026-01-01`."""
+
 _WORD = re.compile(r"[^\W_]+")
-_SERIAL = re.compile(r"\d+|(?=.*\d).{4,}")  # but not `s3` or `ec2`
+"""Matches a run of letters and digits, so that `user-ann_2` has three words."""
+
+_LETTER = re.compile(r"[^\W\d_]")
+
+_SERIAL = re.compile(r"\d+|(?=.*\d).{4,}")
+"""Matches a word that a provider may have generated: `17` and `8f3a`, but not `s3` or `ec2`."""
 
 _Scalar = str | int | float
 
 
 @dataclass(frozen=True)
 class CompletedCall:
-    """A call that used no idempotency key. `derive_undo_arguments` is None if the undo never receives the result."""
+    """A call that returned, and whose effect no idempotency key identifies.
+
+    Attributes:
+        arguments: The call's arguments, as JSON.
+        value: What the call returned, as JSON.
+        derive_undo_arguments: Returns the compensation's arguments, for which it may run the author's `undo_args`.
+            None if the compensation never receives the result.
+        has_lookup: Whether the step declares a lookup.
+        is_idempotent: The option `idempotent`, or None if it was omitted.
+        is_own_undo: Whether the compensation is the activity itself, like a setter's.
+    """
 
     arguments: JsonValue
     value: JsonValue
@@ -55,80 +90,103 @@ class CompletedCall:
     is_own_undo: bool = False
 
 
-def detect_shared_effect(call: CompletedCall, scope: str) -> tuple[str, str] | None:
-    """Return the prefix of a fingerprint and the text to hash, or None if an equal call has an effect of its own."""
-    if call.is_idempotent is False and not (call.has_lookup or call.derive_undo_arguments):
-        return None  # declared to add up, like a counter, and nothing uses the result
-    ids, is_passed = _read_result(call)
-    if call.is_own_undo and is_passed:
-        return PREVIOUS_VALUE_PREFIX, json.dumps(call.value, sort_keys=True)
-    if ids:  # the rest of the result may differ, such as `created=False`
-        return ID_PREFIX, json.dumps([scope, sorted({*map(repr, ids)})])
-    if call.has_lookup or is_passed:
-        return "", json.dumps(call.value, sort_keys=True)
+class SharedEffect(NamedTuple):
+    """The parts of a stored fingerprint, which is `prefix` followed by the hash of `text`.
+
+    A database step gets a fingerprint only for `ID_PREFIX`, which `worker/_lookup.py` replaces with `row:`.
+    """
+
+    prefix: str
+    text: str
+
+
+class _ResultReading(NamedTuple):
+    """The new values of a result, which are those that no argument of the call has."""
+
+    ids: list[_Scalar]
+    """The new values that look like IDs."""
+    undo_receives_new_value: bool
+
+
+def detect_shared_effect(call: CompletedCall, scope: str) -> SharedEffect | None:
+    """Return what identifies a call's effect, or None if an equal call has an effect of its own.
+
+    The first row that applies decides:
+
+    | The call | Prefix | Text |
+    |---|---|---|
+    | Has `idempotent=False`, no lookup, and an undo that ignores the result | (no fingerprint) | |
+    | Is its own undo, which receives a new value from the result | `previous:` | The result |
+    | Returned IDs | `id:` | `scope` and the IDs |
+    | Has a lookup, or its undo receives a new value from the result | (empty) | The result |
+    | Any other, such as one that returns "ok" | (no fingerprint) | |
+    """
+    is_result_used = call.has_lookup or bool(call.derive_undo_arguments)
+    if call.is_idempotent is False and not is_result_used:
+        return None  # such calls add up, like a counter's
+    reading = _read_result(call)
+    if call.is_own_undo and reading.undo_receives_new_value:
+        return SharedEffect(PREVIOUS_VALUE_PREFIX, json.dumps(call.value, sort_keys=True))
+    if reading.ids:
+        # Only the IDs count, because the rest of the result may differ, such as `created=False`.
+        ids = sorted({repr(each) for each in reading.ids})
+        return SharedEffect(ID_PREFIX, json.dumps([scope, ids]))
+    if call.has_lookup or reading.undo_receives_new_value:
+        return SharedEffect("", json.dumps(call.value, sort_keys=True))
     return None
 
 
 def list_returned_ids(call: CompletedCall) -> list[_Scalar]:
     """Return the values in a result that look like IDs, and are not arguments of the call."""
-    return _read_result(call)[0]
+    return _read_result(call).ids
 
 
-def _read_result(call: CompletedCall) -> tuple[list[_Scalar], bool]:
-    """Return the result's IDs, and whether the undo receives any value that only the result has."""
-    given = {value for _, value in _iter_scalars(call.arguments)}
-    returned = [(field, value) for field, value in _iter_scalars(call.value) if value not in given]
-    passed = _collect_undo_values(call) if returned else set[_Scalar]()
-    names = {value for value in given if isinstance(value, str)} or given
-    needs_result = passed.isdisjoint(names)  # then only the result can tell the undo what to remove
-    words = {word for name in given for word in _WORD.findall(str(name))[-1:]}
-    ids = [
-        value
-        for field, value in returned
-        if (needs_result and value in passed) or _is_id(call, field, value, words, is_passed=value in passed)
-    ]
-    return ids, any(value in passed for _, value in returned)
+def _read_result(call: CompletedCall) -> _ResultReading:
+    arguments = {value for _, value in _iter_scalars(call.arguments)}
+    new_values = [(field, value) for field, value in _iter_scalars(call.value) if value not in arguments]
+    if not new_values:  # the author's `undo_args` need not run
+        return _ResultReading(ids=[], undo_receives_new_value=False)
+    undo_values = _collect_undo_values(call)
+
+    # The string arguments name what the call acted on. Numbers may be amounts, so they count only without strings.
+    names = {value for value in arguments if isinstance(value, str)} or arguments
+    undo_receives_name = not undo_values.isdisjoint(names)
+    # Only the last word of each argument is distinctive: `ann` in `user-ann`.
+    last_words = {word for value in arguments for word in _WORD.findall(str(value))[-1:]}
+
+    ids = list[_Scalar]()
+    for field, value in new_values:
+        is_passed = value in undo_values
+        # An undo that receives no name can tell only by the result what to remove, whatever the value looks like.
+        is_undo_target = is_passed and not undo_receives_name
+        if is_undo_target or _looks_like_id(call, field, value, last_words, is_passed=is_passed):
+            ids.append(value)
+    return _ResultReading(ids, undo_receives_new_value=any(value in undo_values for _, value in new_values))
 
 
-def is_name(identifier: JsonValue, arguments: JsonValue) -> bool:
-    """Return whether an ID is made of the call's arguments, and not generated by the provider.
-
-    For the user `ada`, both `on-call/ada` and `arn:aws:iam::123456789012:user/ada` are names. For the order `o-17`,
-    neither `ticket-17` nor `o-17-8f3a` is one.
-    """
-    words = _split_words(identifier)
-    given = {*_split_words(arguments)}
-    texts = [
-        _split_words(value) for _, value in _iter_scalars(arguments) if re.search(r"[^\W\d_]", str(value))
-    ]
-    end = max(
-        (at for at, word in enumerate(words) if word not in given and _SERIAL.fullmatch(word)), default=-1
-    )
-    rest = f" {' '.join(words[end + 1 :])} "
-    is_path = any(str(identifier).endswith(f"/{value}") for _, value in _iter_scalars(arguments))
-    return is_path or given.issuperset(words) or any(f" {' '.join(text)} " in rest for text in texts)
-
-
-def _split_words(value: JsonValue) -> list[str]:
-    return [word for _, each in _iter_scalars(value) for word in _WORD.findall(str(each).lower())]
-
-
-def _is_id(
+def _looks_like_id(
     call: CompletedCall, field: str, value: _Scalar, argument_words: set[str], *, is_passed: bool
 ) -> bool:
+    """Return whether a new value of a result is an ID, judging by its field's name and its form.
+
+    `field` is empty if the value is not in a mapping. `is_passed` means that the undo receives the value.
+    """
     is_token = isinstance(value, str) and bool(_TOKEN.fullmatch(value))
-    is_derived = is_token and not argument_words.isdisjoint(_WORD.findall(str(value)))
-    is_opaque = is_token and any(map(str.isdigit, str(value)))
-    is_named = bool(ID_FIELD.search(field))
+    is_derived = is_token and not argument_words.isdisjoint(_WORD.findall(str(value)))  # `credit-ann`
+    is_opaque = is_token and any(map(str.isdigit, str(value)))  # `pi_3n`
+    is_in_id_field = bool(ID_FIELD.search(field))
     if is_passed:
-        return is_named or is_derived or is_opaque
-    if field and not is_named:
+        return is_in_id_field or is_derived or is_opaque
+    if field and not is_in_id_field:  # such as `etag`
         return False
-    # Equal arguments always yield an equal derived name, so the declaration must show that a call is not additive.
-    return (call.has_lookup or bool(call.is_idempotent)) if is_derived else is_named or is_opaque
+    if is_derived:
+        # Equal arguments always yield an equal derived name, so the declaration must show that calls do not add up.
+        return call.has_lookup or bool(call.is_idempotent)
+    return is_in_id_field or is_opaque
 
 
 def _collect_undo_values(call: CompletedCall) -> set[_Scalar]:
+    """Return the values in the compensation's arguments, or none if it never receives the result."""
     if call.derive_undo_arguments:
         with suppress(Exception):  # the undo reports an error in `undo_args`
             arguments = to_jsonable_python(call.derive_undo_arguments(), serialize_unknown=True)
@@ -136,8 +194,43 @@ def _collect_undo_values(call: CompletedCall) -> set[_Scalar]:
     return set()
 
 
+def is_name(identifier: JsonValue, arguments: JsonValue) -> bool:
+    """Return whether an ID is made of the call's arguments, and not generated by the provider.
+
+    For the user `ada`, both `on-call/ada` and `arn:aws:iam::123456789012:user/ada` are names. For the order `o-17`,
+    neither `ticket-17` nor `o-17-8f3a` is one.
+
+    No fingerprint depends on the answer. It only limits the evidence of `worker/_reused_names.py`, and so reaches the
+    fact `new_name`: a name can be used again for a new effect, whereas an equal generated ID means the same effect.
+    """
+    values = [value for _, value in _iter_scalars(arguments)]
+    if any(str(identifier).endswith(f"/{value}") for value in values):  # `groups/7/members/42`
+        return True
+    words = _split_words(identifier)
+    argument_words = set(_split_words(arguments))
+    if argument_words.issuperset(words):  # `7:42`
+        return True
+
+    # Otherwise a whole argument with a letter must follow the last generated word, as in `123456789012:ada`.
+    tail_start = 0
+    for position, word in enumerate(words):
+        if word not in argument_words and _SERIAL.fullmatch(word):
+            tail_start = position + 1
+    tail = _join_words(words[tail_start:])
+    return any(_join_words(_split_words(value)) in tail for value in values if _LETTER.search(str(value)))
+
+
+def _split_words(value: JsonValue) -> list[str]:
+    return [word for _, each in _iter_scalars(value) for word in _WORD.findall(str(each).lower())]
+
+
+def _join_words(words: Sequence[str]) -> str:
+    """Put a space on both sides of each word, so that a search for a substring finds only whole words."""
+    return f" {' '.join(words)} "
+
+
 def _iter_scalars(value: JsonValue, field: str = "") -> Iterator[tuple[str, _Scalar]]:
-    """Yield the numbers and non-empty strings in a value, each with the name of its field."""
+    """Yield the numbers and non-empty strings in a value, each with the name of its innermost field."""
     if isinstance(value, dict):
         for name, item in value.items():
             yield from _iter_scalars(item, name)
@@ -148,79 +241,167 @@ def _iter_scalars(value: JsonValue, field: str = "") -> Iterator[tuple[str, _Sca
         yield field, value
 
 
+# Requests: which record did a `SetFields` tool change?
+#
+# `worker/_isolation.py` hashes each name, and stores the hashes as the step's `resources`. The ledger takes two
+# steps to have changed the same record if they have a name in common.
+
+
 def infer_record_names(
     tool: AnyTool, request: JsonValue, reads: Collection[str], written: dict[str, JsonValue]
 ) -> list[str]:
-    """Name the record of a `SetFields` tool, given the attributes of the request that it has read."""
-    # Equal requests must match even if the tool read different fields, for example because of a cache.
+    """Return two names for the record of a `SetFields` tool: by the whole request, and by the fields that it read.
+
+    The second matches requests that differ only in an unread field, such as a note. The first matches equal requests
+    even if the tool read different fields, for example because of a cache.
+
+    Args:
+        tool: The tool, which declares no `acts_on`.
+        request: The serialized request.
+        reads: The attributes of the request that the tool has read so far.
+        written: The new value of each field that the tool sets.
+    """
     views = (request, _drop_unread_fields(tool, request, reads))
     return [infer_record_name(tool.name, view, written) for view in views]
 
 
 def _drop_unread_fields(tool: AnyTool, request: JsonValue, reads: Collection[str]) -> JsonValue:
-    if (
-        ALL_FIELDS in reads
-        or not reads
-        or not isinstance(request, dict)
-        or tool.request_type.__private_attributes__
-    ):
+    """Return the request without the model's fields that the tool did not read, or whole if those are unknown."""
+    if not reads or ALL_FIELDS in reads:
+        return request
+    if not isinstance(request, dict):
+        return request
+    if tool.request_type.__private_attributes__:  # the tool can learn any field through one of these
         return request
     fields = tool.request_type.model_fields
     return {name: value for name, value in request.items() if name in reads or name not in fields}
 
 
 def infer_record_name(tool: str, request: JsonValue, written: dict[str, JsonValue]) -> str:
-    """Name the record of a tool without `acts_on` by the request fields that do not supply the written values."""
+    """Name a record by the tool and by the request fields that do not supply the written values.
+
+    If `{"user": 5, "new_plan": "gold"}` sets `plan` to "gold", the name is `["set_plan", {"user": 5}]`.
+    """
     given = request if isinstance(request, dict) else {}
+    # A field that is unset, or holds all the written values as one mapping, names nothing.
     identity = {name: value for name, value in given.items() if value not in (None, written)}
     for field, value in written.items():
+        if field in given:
+            identity.pop(field, None)
+            continue
         equal = [name for name in identity if identity[name] == value and name not in written]
         # If several are equal, prefer `new_plan` for `plan`, and then the last: IDs usually come first.
-        sources = [field] if field in given else [name for name in equal if field in name] or equal
-        if sources:
-            identity.pop(sources[-1], None)
+        similar = [name for name in equal if field in name]
+        if sources := similar or equal:
+            del identity[sources[-1]]
     return json.dumps([tool, identity], sort_keys=True)
 
 
-def may_call_idempotency_key(function: Callable[..., Any]) -> bool:
-    """Like `refers_to_idempotency_key`, but also under a decorator, and as `rescind.idempotency_key`.
+# Bytecode: does a function read its idempotency key?
+#
+# These functions run when a tool is built, before any run has shown the answer. They read only the function's own
+# instructions, so they miss a key that a helper or a nested function reads. No result is hashed. The opcodes differ
+# between Python versions, so test an edit on each supported version.
 
-    An attribute of the same name, such as `payment.idempotency_key`, does not count.
-    """
-    function = inspect.unwrap(getattr(function, "__func__", function))
-    return refers_to_idempotency_key(function) or (
-        inspect.isfunction(function)
-        and any(
-            owner.opname == "LOAD_GLOBAL"
-            and inspect.ismodule(module := function.__globals__.get(owner.argval))
-            and attribute.argval == "idempotency_key"
-            and getattr(module, "idempotency_key", None) is idempotency_key
-            for owner, attribute in itertools.pairwise(dis.get_instructions(function))
-        )
-    )
+_CALL_OPNAMES = ("CALL", "CALL_KW", "CALL_FUNCTION_EX")
+"""`f(x)`, `f(x=1)` and `f(*args)`. Before Python 3.13, the second is a `CALL` too."""
 
-
-def can_skip_key(function: Callable[..., Any]) -> bool:
-    """Return whether a lookup's own code can return before it reads its key, or else before its last call."""
-    function = inspect.unwrap(getattr(function, "__func__", function))
-    code = list(dis.get_instructions(function)) if inspect.isfunction(function) else []
-    calls = [each.offset for each in code if each.opname in ("CALL", "CALL_KW", "CALL_FUNCTION_EX")]
-    read = next(
-        (each.offset for each in code if each.argval == "idempotency_key" and each.opcode in dis.hasname),
-        max(calls, default=0),
-    )
-    return any(
-        each.opname in ("RETURN_VALUE", "RETURN_CONST") or (each.opcode in dis.hasjrel and each.argval > read)
-        for each in code
-        if each.offset < read
-    )
+_RETURN_OPNAMES = ("RETURN_VALUE", "RETURN_CONST")
+"""`return x`, and in Python 3.12 and 3.13 `return None`."""
 
 
 def refers_to_idempotency_key(function: Callable[..., Any]) -> bool:
-    """Return whether a function's own code names `idempotency_key`."""
-    function = getattr(function, "__func__", function)
-    return inspect.isfunction(function) and any(
+    """Return whether a function's own code loads a global that is Rescind's `idempotency_key`, under any name.
+
+    | Source | Instructions | Result |
+    |---|---|---|
+    | `idempotency_key()` | `LOAD_GLOBAL idempotency_key` | True |
+    | `rescind.idempotency_key()` | `LOAD_GLOBAL rescind`, and an attribute | False |
+    | Either of these under a decorator | Only the wrapper's are read | False |
+
+    This is the first value of `AdaptedLookup.is_keyed` if `lookup_by_key` is omitted. After False, the lookup also runs
+    before each call. After True that run is normally skipped, and the step stores the lookup's checksum as
+    `guessed_lookup`. So True is the riskier answer, and this test is stricter than `may_call_idempotency_key`.
+    """
+    function = _get_plain_function(function)
+    if not inspect.isfunction(function):
+        return False
+    return any(
         instruction.opname == "LOAD_GLOBAL"
         and function.__globals__.get(instruction.argval) is idempotency_key
         for instruction in dis.get_instructions(function)
     )
+
+
+def may_call_idempotency_key(function: Callable[..., Any]) -> bool:
+    """Like `refers_to_idempotency_key`, but also under a decorator, and as an attribute of a module.
+
+    | Source | Instructions | Result |
+    |---|---|---|
+    | `rescind.idempotency_key()` | `LOAD_GLOBAL rescind`, then `LOAD_ATTR` or `LOAD_METHOD` | True |
+    | `payment.idempotency_key` | `LOAD_FAST payment`, then `LOAD_ATTR` | False |
+
+    The answer for a compensation is stored with each undo attempt, as the fact `undo_names_key`. If an attempt's
+    outcome is unknown and the next one gets another answer, `protocol/_undo_rules.py` concludes that a deploy has added
+    or removed the key. An edit that changes the answer for an unchanged function therefore looks like such a deploy.
+    """
+    function = inspect.unwrap(_get_plain_function(function))
+    if refers_to_idempotency_key(function):
+        return True
+    if not inspect.isfunction(function):
+        return False
+    for owner, attribute in itertools.pairwise(dis.get_instructions(function)):
+        if owner.opname != "LOAD_GLOBAL":
+            continue
+        module = function.__globals__.get(owner.argval)
+        is_named_like_key = inspect.ismodule(module) and attribute.argval == "idempotency_key"
+        if is_named_like_key and getattr(module, "idempotency_key", None) is idempotency_key:
+            return True
+    return False
+
+
+def can_skip_key(function: Callable[..., Any]) -> bool:
+    """Return whether a lookup's own code can return, or jump past its key, before it reads that key.
+
+    | Source | Instructions before the key | Result |
+    |---|---|---|
+    | `return get(idempotency_key())` | No return and no jump | False |
+    | `if voucher: return get(order)`, and then the key | `RETURN_VALUE` | True |
+    | `get(idempotency_key() if card else order)` | A conditional jump to `order`, past the key | True |
+    | `if voucher: log(order)`, and then the key | A conditional jump that lands before the key is read | False |
+    | `await log(order)`, and then the key | The jumps of `await`, which also land before it | False |
+
+    The answer is not stored. After True, `try_baseline` in `worker/_lookup.py` runs the lookup before the call although
+    it is expected to search by key. A wrong True costs that one run. After a wrong False, the step has no baseline that
+    could show an effect to be older than its call.
+    """
+    function = inspect.unwrap(_get_plain_function(function))
+    if not inspect.isfunction(function):
+        return False
+    instructions = list(dis.get_instructions(function))
+    key_offset = _find_key_offset(instructions)
+    for instruction in instructions:
+        if instruction.offset >= key_offset:
+            break
+        if instruction.opname in _RETURN_OPNAMES:
+            return True
+        is_jump = instruction.opcode in dis.hasjrel
+        if is_jump and instruction.argval > key_offset:  # a jump's `argval` is the offset of its target
+            return True
+    return False
+
+
+def _find_key_offset(instructions: Sequence[dis.Instruction]) -> int:
+    """Return the offset of the first global or attribute that is called `idempotency_key`.
+
+    Without one, a helper may read the key, so the last call stands in for it. Without a call, the offset is 0.
+    """
+    for instruction in instructions:
+        if instruction.argval == "idempotency_key" and instruction.opcode in dis.hasname:
+            return instruction.offset
+    return max((each.offset for each in instructions if each.opname in _CALL_OPNAMES), default=0)
+
+
+def _get_plain_function(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return the function of a bound method, and any other callable as it is."""
+    return getattr(function, "__func__", function)
