@@ -22,6 +22,10 @@ in `rejected=[CardDeclined]`. It then counts as a decline despite the 5xx respon
 
 SQLAlchemy and Django wrap the database driver's errors in their own. Rescind finds the driver's error inside, so
 `rejected=` and `refused=` can list the driver's errors.
+
+The first half of this module classifies errors. The second half words the advice in alerts, and decides nothing about a
+step. `tests/rescind/adapters/test_error_rules.py` has cases for both. Most predicates read an error's whole chain of
+causes, and compare class names rather than classes, because no client library is imported.
 """
 
 from __future__ import annotations
@@ -44,7 +48,7 @@ from rescind._core.adapters._catch_alls import (
     is_client_error,
     is_for_the_model,
 )
-from rescind._core.adapters._step_kind import TOOL_KIND, get_step_kind, is_remote_tool
+from rescind._core.adapters._step_kind import TOOL_KIND, StepKind, get_step_kind, is_remote_tool
 from rescind._core.contract._sentences import ADVICE_PREFIX
 from rescind._core.contract._tool import AnyTool
 from rescind.evidence._classification import Evidence, run_classifier
@@ -80,7 +84,7 @@ _UNSENT = re.compile(
 """What common clients raise, or wrap, if they could not even send the request."""
 
 _SENT = re.compile(r"(Read|Write|Socket)(Error|Timeout)|Disconnected$|ProtocolError$|ConnectionClosedError")
-"""The interruptions that cannot be just another form of one of those."""
+"""The interruptions that show that a request was sent, even if the chain also has an error of `_UNSENT`."""
 
 _STATUS_MESSAGE = re.compile(
     r"(?:(?:Server|Client) error '|HTTP Error |failed with status code )([345]\d\d)\b"
@@ -114,14 +118,19 @@ _AWS_DENIAL = re.compile(r"\((AccessDenied|UnauthorizedOperation|ExpiredToken|Un
 """Many AWS services send these codes with a 400."""
 
 _OUTAGE_TYPE = re.compile(r"Internal|Service(Unavailable|Failure)|ServerError|BadGateway|GatewayTimeout")
+"""The names of errors that stand for a 5xx response, although they may carry no status."""
 
 _DECODING_ERROR = re.compile(r"Decod(e|ing)Error$|^(ContentType|Parse|Expat|XMLSyntax)Error$")
+"""The names of errors from parsing a response, which may have reported a success."""
+
+_LOOKUP_ERROR_NAMES = ("LookupError", "KeyError", "IndexError")
+"""Python's `LookupError` and its subclasses, as a remote failure names them. They have nothing to do with `lookup=`."""
 
 _MAX_ADVISED_TYPES = 3
 _MAX_TYPE_CHARS = 100
 
 _LISTING_MARK = "!"
-"""Precedes a recorded type that needs a listing. Workers of 0.7.0 could not read a third item."""
+"""Stored before a type for which `OwnError.needs_listing` is true. Workers of 0.7.0 could not read a third item."""
 
 _GENERAL_TYPE = "ApplicationError"
 """Recorded in place of a class that must not be listed. Every release reads it as a catch-all without a classifier."""
@@ -136,58 +145,7 @@ _INTERNAL_TYPES = ("NothingHappened", "TooLate", "LookupFailed", "InFlight", "No
 """Rescind or Temporal raises these in place of a call, or the step has already classified them."""
 
 
-class OwnError(NamedTuple):
-    """An error that a step's own code raised. `is_final` means that it is non-retryable."""
-
-    type: str
-    is_final: bool
-
-    @property
-    def name(self) -> str:
-        """The failure type."""
-        return self.type.removeprefix(_LISTING_MARK)
-
-    @property
-    def needs_listing(self) -> bool:
-        """Whether neither `NON_RETRYABLE` nor the declared classifier makes it a decline."""
-        return self.type.startswith(_LISTING_MARK)
-
-    def to_facts(self, attempt: int) -> dict[str, JsonValue]:
-        """Return the member of a step's facts from which the ledger's `fence` reads it."""
-        return {f"error_{attempt}": [self.type[:_MAX_TYPE_CHARS], self.is_final]}
-
-
-def describe_for_advice(
-    error: BaseException, own: OwnError, *, is_classified: bool = False
-) -> OwnError | None:
-    """Return what to record of a call's error, or None if an alert must not advise declaring it.
-
-    A SOAP service declines with a 500, and IAM with a 409 that its classifier leaves open. Only the author knows that.
-    """
-    if not _can_be_advised(error):
-        return None
-    if any(map(_covers_any_status, _iter_same_type(error))):
-        own = own._replace(type=_GENERAL_TYPE)
-    is_open = is_classified or is_inconclusive(error, has_lookup=False)
-    return own._replace(type=_LISTING_MARK + own.type) if is_open else own
-
-
-def _can_be_advised(error: BaseException) -> bool:
-    statuses = _find_server_statuses(error)
-    is_wrapped_500 = statuses == {500} and not is_client_error(error)
-    return not (is_interruption(error) or _may_be_unread_response(error)) and (is_wrapped_500 or not statuses)
-
-
-def _covers_any_status(error: BaseException) -> bool:
-    """Return whether an unknown client's class may stand for a 502 as well as for the decline that it now carries.
-
-    A class that fixes its status, as in `class SoldOut: status = 409`, stands for one answer.
-    """
-    is_fixed = any(
-        isinstance(getattr(type(error), name, None), int) and name not in vars(error)
-        for name in _STATUS_ATTRIBUTES
-    )
-    return bool(_read_own_statuses(error)) and not (is_fixed or is_client_error(error))
+# Classification: what an error proves about the call.
 
 
 def classify_call_error(tool: AnyTool, error: BaseException) -> Evidence | None:
@@ -196,16 +154,23 @@ def classify_call_error(tool: AnyTool, error: BaseException) -> Evidence | None:
     evidence: Evidence | None = tool.proves(error) if tool.proves else None
     if evidence and doubts_listing(tool, error, is_catch_all=kind.is_caught_by_catch_all(error)):
         return replace(evidence, nothing_happened=False)
+    if evidence is None and is_for_the_model(error):
+        return _classify_cause(tool, error)
+    return evidence
+
+
+def _classify_cause(tool: AnyTool, error: BaseException) -> Evidence | None:
+    """Classify the client's error that an agent's tool has wrapped for its model, as in `raise ModelRetry from e`."""
     # Without `from`, the tool may have made another request since the error that it was handling.
-    if (
-        evidence is None
-        and is_for_the_model(error)
-        and error.__cause__
-        and (proves := kind.get_classifier(tool))
-    ):
-        evidence = run_classifier(error.__cause__, proves)
+    if not error.__cause__:
+        return None
+    classifier = get_step_kind(tool).get_classifier(tool)
+    if not classifier:
+        return None
+    evidence = run_classifier(error.__cause__, classifier)
+    if evidence and tool.lookup:
         # The tool may have charged a card before its second request got a 404, which only the lookup shows.
-        return replace(evidence, nothing_happened=False) if evidence and tool.lookup else evidence
+        return replace(evidence, nothing_happened=False)
     return evidence
 
 
@@ -233,13 +198,16 @@ def needs_lookup(tool: AnyTool, error: BaseException, *, is_optional: bool = Fal
     """Return whether the lookup decides about an error that only a general class lists.
 
     Without a lookup by key, the declaration stands: a preliminary read that times out would otherwise need an operator.
-    A lost response always needs the lookup. After any other 5xx it `is_optional`, and decides only if it can answer.
+    By default only a lost response counts, which always needs the lookup. With `is_optional`, any 5xx response counts
+    instead, and the caller lets the lookup decide only if it can answer. The lookup is not needed if the declared
+    classifier proves that nothing happened.
     """
     kind = get_step_kind(tool)
     is_open = _find_server_statuses(error) if is_optional else is_lost_response(error)
     if not (kind.lookup and kind.lookup.is_keyed and is_open):
         return False
-    evidence = run_classifier(error, proves) if (proves := kind.get_classifier(tool)) else None
+    classifier = kind.get_classifier(tool)
+    evidence = run_classifier(error, classifier) if classifier else None
     return not (evidence and evidence.nothing_happened)
 
 
@@ -248,8 +216,10 @@ def is_lost_response(error: BaseException) -> bool:
     if not _find_server_statuses(error).isdisjoint((502, 504)):
         return True
     chain = list(_iter_chain(error))
+    # The chain begins with the latest error, so these were raised after the last failure to connect.
     later = list(takewhile(lambda each: not _is_unsent(each), chain))
-    if len(later) == len(chain):
+    has_failed_to_connect = len(later) < len(chain)
+    if not has_failed_to_connect:
         return is_interruption(error)
     # A failure to connect explains its own wrappers and causes, but not another request's error.
     has_later_timeout = any(
@@ -268,7 +238,10 @@ def _is_like_timeout(error: BaseException) -> bool:
 
 
 def _is_grpc_deadline(error: BaseException) -> bool:
-    """Only the first code counts, because a server's `UNKNOWN` may quote the error of another call."""
+    """Return whether an error has gRPC's status `DEADLINE_EXCEEDED`.
+
+    Only the first code in its text counts, because a server's `UNKNOWN` may quote the error of another call.
+    """
     status = None
     with suppress(Exception):  # a client's property may raise anything
         status = repr(getattr(error, "status", None))
@@ -277,7 +250,11 @@ def _is_grpc_deadline(error: BaseException) -> bool:
 
 
 def _is_lost_commit(error: BaseException) -> bool:
-    """An application's own `ProtocolViolation` is none. Of another service's error, only the name is known."""
+    """Return whether a PostgreSQL driver reports that a pooler has lost its server, perhaps during the `COMMIT`.
+
+    An application's own class named `ProtocolViolation` does not count. An `ApplicationError` of that type does,
+    because only the name of another service's error is known.
+    """
     package = type(error).__module__.partition(".")[0]
     may_be_drivers = package in _POSTGRES_PACKAGES or isinstance(error, ApplicationError)
     if not (may_be_drivers and _LOST_COMMIT.fullmatch(_get_type_name(error))):
@@ -290,16 +267,21 @@ def is_own_failure(error: BaseException) -> bool:
 
     A redirect or an unreadable response may report a success, and a 408 is a timeout.
     """
-    if (leaves := list(iter_leaf_errors(error))) != [error]:
+    leaves = list(iter_leaf_errors(error))
+    if leaves != [error]:  # an exception group
         return any(map(is_own_failure, leaves))
-    is_open = any(status == 408 or status // 100 != 4 for status in find_statuses(error)) or any(
-        _OUTAGE_TYPE.search(_get_type_name(each))
-        or _LOST_MESSAGE.search(f"{_get_type_name(each)}: {error_message(each)}")
-        for each in _iter_chain(error)
-    )
+    has_open_status = any(status == 408 or status // 100 != 4 for status in find_statuses(error))
+    is_open = has_open_status or any(map(_reads_like_outage, _iter_chain(error)))
     # SQLite has no connection to lose.
-    is_local = any(type(each).__module__ == "sqlite3" for each in _iter_chain(error))
-    return is_local or not (is_open or is_lost_response(error) or _may_be_unread_response(error))
+    if any(type(each).__module__ == "sqlite3" for each in _iter_chain(error)):
+        return True
+    return not (is_open or is_lost_response(error) or _may_be_unread_response(error))
+
+
+def _reads_like_outage(error: BaseException) -> bool:
+    """Return whether an error's name or message suggests a server's failure or a lost response."""
+    name = _get_type_name(error)
+    return bool(_OUTAGE_TYPE.search(name) or _LOST_MESSAGE.search(f"{name}: {error_message(error)}"))
 
 
 def is_timeout(error: BaseException) -> bool:
@@ -319,7 +301,7 @@ def is_denial(error: BaseException) -> bool:
 def is_temporary_refusal(error: BaseException, evidence: Evidence) -> bool:
     """Return whether the provider cannot take the request for now, so that a later one may work.
 
-    A 500 or a 409 is none, because a provider may give that answer to every repeat of a call that worked.
+    A 500 or a 409 does not count, because a provider may give that answer to every repeat of a call that worked.
     """
     statuses = find_statuses(error)
     if statuses & {409, 500}:
@@ -338,7 +320,9 @@ def is_inconclusive(error: BaseException | None, *, has_lookup: bool) -> bool:
     tell which it was, and otherwise the author's declaration stands.
     """
     has_server_error = bool(_find_server_statuses(error))
-    return is_interruption(error) or has_server_error or (has_lookup and _may_be_unread_response(error))
+    if is_interruption(error) or has_server_error:
+        return True
+    return has_lookup and _may_be_unread_response(error)
 
 
 def is_interruption(error: BaseException | None) -> bool:
@@ -347,13 +331,16 @@ def is_interruption(error: BaseException | None) -> bool:
     For example, `raise ApplicationError(..., non_retryable=True) from timeout` prevents a second charge, but the first
     may have been made.
     """
-    return any(
-        isinstance(each, TimeoutError | ExceptionGroup)
-        or not isinstance(each, Exception)
-        or _INTERRUPTION.search(_get_type_name(each))
-        or _is_like_timeout(each)
-        for each in _iter_chain(error)
-    )
+    return any(map(_is_cut_short, _iter_chain(error)))
+
+
+def _is_cut_short(error: BaseException) -> bool:
+    """Return whether this error is an interruption, whatever its causes are."""
+    if isinstance(error, TimeoutError | ExceptionGroup):
+        return True
+    if not isinstance(error, Exception):  # such as `CancelledError` or `SystemExit`
+        return True
+    return bool(_INTERRUPTION.search(_get_type_name(error))) or _is_like_timeout(error)
 
 
 def _find_server_statuses(error: BaseException | None) -> set[int]:
@@ -382,16 +369,13 @@ def _read_own_statuses(error: BaseException) -> set[int]:
 
 
 def _may_be_unread_response(error: BaseException | None) -> bool:
+    """Return whether the activity may have received a successful response, and only failed to read it."""
     if any(map(_is_decoding_error, _iter_chain(error))):
         return True
     # `except KeyError: raise ApplicationError("no such item", non_retryable=True)` is the author's own verdict.
     if error is None or (isinstance(error, ApplicationError) and error.non_retryable):
         return False
-    is_lookup_error = isinstance(error, LookupError) or _get_type_name(error) in (
-        "LookupError",
-        "KeyError",
-        "IndexError",
-    )
+    is_lookup_error = isinstance(error, LookupError) or _get_type_name(error) in _LOOKUP_ERROR_NAMES
     return is_lookup_error or _is_pydantic_error(error)
 
 
@@ -400,7 +384,10 @@ def _is_decoding_error(error: BaseException) -> bool:
 
 
 def _is_pydantic_error(error: BaseException, kind: str = "") -> bool:
-    """Many applications have a `ValidationError` of their own, and a remote error shows only its name and message."""
+    """Return whether this is Pydantic's `ValidationError`, with an error type that starts with `kind`.
+
+    The message decides, because many applications have a class of that name, and a remote error has no class.
+    """
     return _get_type_name(error) == "ValidationError" and f"[type={kind}" in error_message(error)
 
 
@@ -419,52 +406,164 @@ def _iter_same_type(error: BaseException) -> Iterator[BaseException]:
 
 
 def _get_type_name(error: BaseException) -> str:
-    return (isinstance(error, ApplicationError) and error.type) or type(error).__name__
+    """Return the failure type of an `ApplicationError` that has one, and otherwise the name of the class."""
+    if isinstance(error, ApplicationError) and error.type:
+        return error.type
+    return type(error).__name__
+
+
+# Advice: which declaration would have spared the operator.
+#
+# A failed attempt records an `OwnError`, which `describe_for_advice` prepares. If the step ends in doubt,
+# `format_advice` turns the recorded errors into a sentence, perhaps on a worker of another release.
+
+
+class OwnError(NamedTuple):
+    """An error that a step's own code raised. The ledger stores the two fields as a JSON array, in this order.
+
+    Attributes:
+        type: The failure type, perhaps preceded by `_LISTING_MARK`.
+        is_final: Whether the error is non-retryable.
+    """
+
+    type: str
+    is_final: bool
+
+    @property
+    def name(self) -> str:
+        """The failure type."""
+        return self.type.removeprefix(_LISTING_MARK)
+
+    @property
+    def needs_listing(self) -> bool:
+        """Whether only listing its type makes it a decline, because `NON_RETRYABLE` and the classifier do not."""
+        return self.type.startswith(_LISTING_MARK)
+
+    def to_facts(self, attempt: int) -> dict[str, JsonValue]:
+        """Return the member of a step's facts from which the ledger's `fence` reads it."""
+        return {f"error_{attempt}": [self.type[:_MAX_TYPE_CHARS], self.is_final]}
+
+
+def describe_for_advice(
+    error: BaseException, own: OwnError, *, is_classified: bool = False
+) -> OwnError | None:
+    """Return what to record of a call's error, or None if an alert must not advise declaring it.
+
+    An error that is inconclusive, or that a classifier has already seen (`is_classified`), is marked as needing a
+    listing. It can still be a decline, which only the author knows: a SOAP service declines with a 500, and IAM with a
+    409 that its classifier leaves open.
+    """
+    if not _can_be_advised(error):
+        return None
+    if any(map(_covers_any_status, _iter_same_type(error))):
+        own = own._replace(type=_GENERAL_TYPE)
+    if is_classified or is_inconclusive(error, has_lookup=False):
+        return own._replace(type=_LISTING_MARK + own.type)
+    return own
+
+
+def _can_be_advised(error: BaseException) -> bool:
+    """Return whether an error may be a decline. Of the 5xx responses, only a 500 in no known client's class may."""
+    statuses = _find_server_statuses(error)
+    is_wrapped_500 = statuses == {500} and not is_client_error(error)
+    if is_interruption(error) or _may_be_unread_response(error):
+        return False
+    return is_wrapped_500 or not statuses
+
+
+def _covers_any_status(error: BaseException) -> bool:
+    """Return whether an unknown client's class may stand for a 502 as well as for the decline that it now carries.
+
+    A class that fixes its status, as in `class SoldOut: status = 409`, stands for one answer.
+    """
+    is_fixed = any(
+        isinstance(getattr(type(error), name, None), int) and name not in vars(error)
+        for name in _STATUS_ATTRIBUTES
+    )
+    return bool(_read_own_statuses(error)) and not (is_fixed or is_client_error(error))
 
 
 def format_advice(tool: AnyTool, errors: Sequence[OwnError | None]) -> str:
     """Return the sentence that names what would have settled a step in doubt, or nothing.
 
-    `errors` has an item for each attempt with an unknown outcome. After one timeout, only a lookup would have helped.
+    `errors` has an item for each attempt with an unknown outcome. It is None if the attempt recorded no error, as after
+    a timeout. After even one such attempt, only a lookup would have helped.
     """
-    remedies = [] if tool.lookup else ["declare lookup= with a function that finds the call's effect"]
+    remedies = list[str]()
     known = sorted({error for error in errors if error})
     if all(errors) and 0 < len(known) <= _MAX_ADVISED_TYPES:
-        remedies.insert(0, _format_declaration(tool, known))
-    return ADVICE_PREFIX + "; otherwise ".join(remedies) if remedies else ""
+        remedies.append(_format_declaration(tool, known))
+    if not tool.lookup:
+        remedies.append("declare lookup= with a function that finds the call's effect")
+    if not remedies:
+        return ""
+    return ADVICE_PREFIX + "; otherwise ".join(remedies)
 
 
 def _format_declaration(tool: AnyTool, errors: Sequence[OwnError]) -> str:
+    """Say how to declare these errors as having no effect.
+
+    Each error falls into one of three groups: `NON_RETRYABLE` would cover it, it is a catch-all that the author must
+    replace, or it can be declared by its name.
+    """
     kind = get_step_kind(tool)
-    # `NON_RETRYABLE` is safe for a catch-all, because it leaves out timeouts and 5xx responses.
-    flagged = [each for each in errors if each.is_final and not each.needs_listing and kind is not TOOL_KIND]
-    general = find_catch_alls(*(error.name for error in errors if error not in flagged))
-    others = [error for error in errors if error not in flagged and error.name not in general]
-    options = ["rejected=NON_RETRYABLE"] if flagged else []
-    if final := [error.name for error in flagged if not find_catch_alls(error.name)]:
-        options[0] += f" (or just rejected={json.dumps(final)})"
-    if listed := [error.name for error in others if error.needs_listing]:
-        options.append(f"{kind.decline_option}={json.dumps(listed)}")
-    if retried := [error.name for error in others if not error.needs_listing]:
-        classifier = " (or classify_error=)" if kind.takes_classifier else ""
-        final_option = (
-            "" if kind.decline_option == "refused" else ", or the same in `rejected` to end the retries,"
+    # `NON_RETRYABLE` is safe for a catch-all, because it leaves out timeouts and 5xx responses. A `Tool` cannot use it.
+    non_retryable = list[OwnError]()
+    if kind is not TOOL_KIND:
+        non_retryable = [error for error in errors if error.is_final and not error.needs_listing]
+    uncovered = [error for error in errors if error not in non_retryable]
+    catch_alls = find_catch_alls(*(error.name for error in uncovered))
+    by_name = [error for error in uncovered if error.name not in catch_alls]
+
+    remedies = list[str]()
+    if non_retryable or by_name:
+        action = (
+            _format_raise(by_name) if kind is TOOL_KIND else _format_options(kind, non_retryable, by_name)
         )
-        options.append(f"refused={json.dumps(retried)}{classifier}{final_option}")
-    own = options and f"declare {' and '.join(options)}"
-    if own and kind is TOOL_KIND:
-        name = "Refused" if all(error.is_final for error in others) else "NothingHappened"
-        types = ", ".join(error.name for error in others)
-        own = f"raise rescind.evidence.{name} instead of {types} (or declare classify_error=)"
-    remedies = [f"{own} if such errors always mean that the call had no effect"] if own else []
-    if is_remote_tool(tool.name) and (final or others):
-        remedies[0] += _STATUS_CAVEAT
-    replacement = kind.format_replacement(tool, general, is_open=any(error.needs_listing for error in errors))
-    return "; also ".join([*remedies, replacement] if general else remedies)
+        remedy = f"{action} if such errors always mean that the call had no effect"
+        suggests_type_names = bool(by_name or _list_specific_names(non_retryable))
+        if suggests_type_names and is_remote_tool(tool.name):
+            remedy += _STATUS_CAVEAT
+        remedies.append(remedy)
+    if catch_alls:
+        is_open = any(error.needs_listing for error in errors)
+        remedies.append(kind.format_replacement(tool, catch_alls, is_open=is_open))
+    return "; also ".join(remedies)
+
+
+def _format_raise(errors: Sequence[OwnError]) -> str:
+    """Say what a `Tool`, which lists no errors, should raise instead of these."""
+    name = "Refused" if all(error.is_final for error in errors) else "NothingHappened"
+    types = ", ".join(error.name for error in errors)
+    return f"raise rescind.evidence.{name} instead of {types} (or declare classify_error=)"
+
+
+def _format_options(kind: StepKind, non_retryable: Sequence[OwnError], by_name: Sequence[OwnError]) -> str:
+    """Say which `rejected=` and `refused=` an `undoable` or remote step should declare for these errors."""
+    options = list[str]()
+    if non_retryable:
+        specific = _list_specific_names(non_retryable)
+        alternative = f" (or just rejected={json.dumps(specific)})" if specific else ""
+        options.append(f"rejected=NON_RETRYABLE{alternative}")
+    if listed := [error.name for error in by_name if error.needs_listing]:
+        options.append(f"{kind.decline_option}={json.dumps(listed)}")
+    if retried := [error.name for error in by_name if not error.needs_listing]:
+        option = f"refused={json.dumps(retried)}"
+        if kind.takes_classifier:
+            option += " (or classify_error=)"
+        if kind.decline_option != "refused":
+            option += ", or the same in `rejected` to end the retries,"
+        options.append(option)
+    return f"declare {' and '.join(options)}"
+
+
+def _list_specific_names(errors: Sequence[OwnError]) -> list[str]:
+    """Return the names of the errors that are not catch-alls."""
+    return [error.name for error in errors if not find_catch_alls(error.name)]
 
 
 def format_rejected_undo_advice(tool: AnyTool, error: BaseException) -> str:
-    """Return the sentence for a compensation that is stuck only because a catch-all lists a passing error."""
+    """Return the sentence for a compensation that is stuck only because a catch-all lists a transient error."""
     kind = get_step_kind(tool)
     if not (kind.is_caught_by_catch_all(error) and is_inconclusive(error, has_lookup=True)):
         return ""
@@ -476,11 +575,14 @@ def format_rejected_undo_advice(tool: AnyTool, error: BaseException) -> str:
 def format_stall_advice(error: str, *, is_remote: bool = False) -> str:
     """Return the sentence that shows how to end the retries of a call, given its error as `Type: message`."""
     name = error.partition(": ")[0]
-    # A built-in type such as `TypeError` can also come from the code after a write.
     failure = ApplicationError(error, type=name)
+    # A built-in type such as `TypeError` can also come from the code after a write.
     is_general = find_catch_alls(name) or hasattr(builtins, name)
-    is_outage = not _can_be_advised(failure) or (is_general and _find_server_statuses(failure))
-    if is_outage or _OUTAGE_TYPE.search(name) or name in _INTERNAL_TYPES or not name.isidentifier():
+    if not _can_be_advised(failure) or _OUTAGE_TYPE.search(name):
+        return ""
+    if is_general and _find_server_statuses(failure):  # a 500 can be a decline only in a class of its own
+        return ""
+    if name in _INTERNAL_TYPES or not name.isidentifier():
         return ""
     remedy = (
         format_replacement({}, option="rejected", can_classify=False)
