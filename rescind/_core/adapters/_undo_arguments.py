@@ -1,4 +1,15 @@
-"""Builds a compensation's arguments from a call's arguments and result: by matching names, or with `undo_args`."""
+"""Builds a compensation's arguments from a call's arguments and result: by matching names, or with `undo_args`.
+
+The module has three jobs, and only the first decides what a compensation receives:
+
+1. `call_undo_args` builds the arguments, with the author's `undo_args` or else with the `MatchedArguments` that
+   `match_arguments` has derived from the two signatures. The arguments are derived again for each undo, so an edit to
+   these rules also changes the undo of steps that are already stored. They also enter the fingerprints of
+   `_detection.py`.
+2. `match_arguments` and `find_undo_args_problem` reject a declaration that cannot work. They run on import and when a
+   worker starts, so a stricter check can stop an application that runs today. If in doubt, they accept.
+3. `MatchedArguments.warn_if_misnamed` guesses from similar names that the author meant something else. It only logs.
+"""
 
 from __future__ import annotations
 
@@ -59,6 +70,7 @@ def call_undo_args(undo_args: UndoArgs, args: CallArguments, result: object, und
 
 
 def _takes_whole(undo: Any, value: object) -> bool:
+    """Return whether the undo's first parameter is annotated with the value's class, and no other is required."""
     # The check fails if the undo is only a name, has no parameter, or has an annotation that cannot be checked.
     with suppress(Exception):
         first, *others = AdaptedSignature(undo, "").parameters.values()
@@ -69,10 +81,12 @@ def _takes_whole(undo: Any, value: object) -> bool:
 
 
 def _to_argument_list(returned: object) -> list[Any]:
-    is_several = isinstance(returned, Iterable | CallArguments | _Placeholder) and not isinstance(
-        returned, _SINGLE_VALUES
-    )
-    return list(cast("Iterable[Any]", returned)) if is_several else [returned]
+    if isinstance(returned, _SINGLE_VALUES):
+        return [returned]
+    # A placeholder may stand for a list of any length. Unpacking it raises, which ends the check that passed it.
+    if isinstance(returned, Iterable | CallArguments | _Placeholder):
+        return list(cast("Iterable[Any]", returned))
+    return [returned]
 
 
 @dataclass(frozen=True)
@@ -90,18 +104,29 @@ class MatchedArguments:
     defaulted: frozenset[int]
 
     def __call__(self, args: CallArguments, result: object) -> list[Any]:
-        given: dict[str, Any] = vars(args) | ({self.result_name: result} if self.result_name else {})
-        values = ((item, given.get(item.name, item.default)) for item in self.parameters)
-        return [arg for item, value in values for arg in (value if item.is_variadic else [value])]
+        given: dict[str, Any] = dict(vars(args))
+        if self.result_name:
+            given[self.result_name] = result
+        arguments = list[Any]()
+        for parameter in self.parameters:
+            value = given.get(parameter.name, parameter.default)
+            if parameter.is_variadic:
+                arguments.extend(value)
+            else:
+                arguments.append(value)
+        return arguments
 
     def list_bindings(self) -> list[UndoBinding]:
         """Return the source of each parameter that is passed."""
-        return [
-            UndoBinding(item.name, "result" if item.name == self.result_name else "default")
-            if item.name == self.result_name or position in self.defaulted
-            else UndoBinding(item.name, "argument", item.name)
-            for position, item in enumerate(self.parameters)
-        ]
+        bindings = list[UndoBinding]()
+        for position, parameter in enumerate(self.parameters):
+            if parameter.name == self.result_name:
+                bindings.append(UndoBinding(parameter.name, "result"))
+            elif position in self.defaulted:
+                bindings.append(UndoBinding(parameter.name, "default"))
+            else:
+                bindings.append(UndoBinding(parameter.name, "argument", parameter.name))
+        return bindings
 
     def warn_if_misnamed(self, activity_name: str, forward: AdaptedSignature, undo: AnyFunction) -> None:
         """Log a warning if the parameter that receives the result looks like an argument that the undo does not take.
@@ -111,50 +136,67 @@ class MatchedArguments:
         """
         taken = {item.name: item for item in self.parameters}
         receiver = taken.get(self.result_name or "")
-        for unused in (item for item in forward.parameters.values() if item.name not in taken):
-            if (
-                receiver
-                and _are_similar(receiver.name, unused.name)
-                and _can_mean(receiver.kind, unused.kind, forward.returns)
-            ):
-                sources = (
-                    f"args.{name}" if name in forward.parameters else "result" if item is receiver else "..."
-                    for name, item in taken.items()
-                )
-                _LOG.warning(
-                    "The undo %(undo)s receives the result of %(do)s as %(name)r, although that name resembles the "
-                    "argument %(unused)r, which it does not receive. If it needs that argument, rename the parameter "
-                    "to %(unused)r. If it needs the result, pass undo_args=lambda args, result: [%(sources)s] to "
-                    "silence this warning.",
-                    {
-                        "undo": get_function_name(undo),
-                        "do": activity_name,
-                        "name": receiver.name,
-                        "unused": unused.name,
-                        "sources": ", ".join(sources),
-                    },
-                )
-                return
+        if receiver is None:
+            return
+        for unused in forward.parameters.values():
+            if unused.name in taken or not _are_similar(receiver.name, unused.name):
+                continue
+            if not _can_mean_argument(receiver.kind, argument=unused.kind, result=forward.returns):
+                continue
+            _LOG.warning(
+                "The undo %(undo)s receives the result of %(do)s as %(name)r, although that name resembles the "
+                "argument %(unused)r, which it does not receive. If it needs that argument, rename the parameter "
+                "to %(unused)r. If it needs the result, pass undo_args=lambda args, result: [%(sources)s] to "
+                "silence this warning.",
+                {
+                    "undo": get_function_name(undo),
+                    "do": activity_name,
+                    "name": receiver.name,
+                    "unused": unused.name,
+                    "sources": ", ".join(self._format_source(name, forward) for name in taken),
+                },
+            )
+            return
+
+    def _format_source(self, name: str, forward: AdaptedSignature) -> str:
+        """Return the expression with which an `undo_args` would fill this parameter."""
+        if name in forward.parameters:
+            return f"args.{name}"
+        return "result" if name == self.result_name else "..."
 
 
 def _are_similar(first: str, second: str) -> bool:
-    """Compare names without their case and qualifiers. `bucket_name` is like `bucket`, but unlike `bucket_id`."""
-    words = [
-        [word.lower() for word in re.findall(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+|\d+", name)]
-        for name in (first, second)
-    ]
-    stems = ["".join(word for word in each if word not in _NAME_QUALIFIERS) for each in words]
-    shorter, longer = sorted(map("".join, words), key=len)
-    is_close = all(stems) and SequenceMatcher(None, stems[0], stems[1]).ratio() >= _MIN_NAME_SIMILARITY
-    return is_close or longer in (shorter, f"{shorter}name")
+    """Return whether two parameter names may mean the same value.
+
+    They do if they are nearly equal without their qualifiers, like `account` and `account_id`. They also do if they are
+    equal except for a final `name`. So `bucket_name` is like `bucket`, but unlike `bucket_id`.
+    """
+    first_words = _split_name(first)
+    second_words = _split_name(second)
+    shorter, longer = sorted(["".join(first_words), "".join(second_words)], key=len)
+    if longer in (shorter, f"{shorter}name"):
+        return True
+    first_stem = "".join(word for word in first_words if word not in _NAME_QUALIFIERS)
+    second_stem = "".join(word for word in second_words if word not in _NAME_QUALIFIERS)
+    if not (first_stem and second_stem):
+        return False
+    return SequenceMatcher(None, first_stem, second_stem).ratio() >= _MIN_NAME_SIMILARITY
 
 
-def _can_mean(parameter: Any, argument: Any, result: Any) -> bool:
-    """Return False if the types rule out the argument, as with an `Order`, or a `NewType` that only the result has."""
-    is_only_for_result = (
-        isinstance(parameter, typing.NewType) and parameter == result and argument not in (result, Any)
-    )
-    return not is_only_for_result and any(can_hold(parameter, member) for member in _list_members(argument))
+def _split_name(name: str) -> list[str]:
+    """Return the words of a name in snake case or camel case, in lower case."""
+    return [word.lower() for word in re.findall(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+|\d+", name)]
+
+
+def _can_mean_argument(parameter: Any, *, argument: Any, result: Any) -> bool:
+    """Return whether the three types allow that a parameter was meant for the argument instead of the result.
+
+    They do not if the parameter cannot hold the argument, or has a `NewType` that only the result has.
+    """
+    has_results_new_type = isinstance(parameter, typing.NewType) and parameter == result
+    if has_results_new_type and argument not in (result, Any):
+        return False
+    return any(can_hold(parameter, member) for member in _list_members(argument))
 
 
 def list_parameter_names(undo: object) -> list[str]:
@@ -189,11 +231,12 @@ def match_arguments(
         elif item.name in required[1:]:
             names = " and ".join(map(repr, required))
             problem = f"{names}, which the activity does not take, and only one can receive its result"
-        elif [item.name] == required and (
-            why := _find_result_problem(
+        elif required == [item.name]:
+            why = _find_result_problem(
                 item.kind, forward.returns, has_failed_if=has_failed_if, undo_if_unsure=undo_if_unsure
             )
-        ):
+            if not why:
+                continue
             problem = f"{item.name!r}, which the activity does not take, and {why}"
         else:
             continue
@@ -201,10 +244,13 @@ def match_arguments(
             activity_name, [f"the undo {get_function_name(undo)} takes {problem}; correct it, or {_USAGE}"]
         )
     defaulted = [item for item in unmatched if not item.is_required]
-    while required and parameters[-1] in defaulted:  # as `lambda args, result: [result]` omits them
-        parameters.pop()
+    result_name = required[0] if required else None
+    if result_name:
+        # Defaults at the end are not passed, just as `lambda args, result: [result]` omits them.
+        while parameters[-1] in defaulted:
+            parameters.pop()
     positions = frozenset(position for position, item in enumerate(parameters) if item in defaulted)
-    return MatchedArguments(tuple(parameters), next(iter(required), None), positions)
+    return MatchedArguments(parameters=tuple(parameters), result_name=result_name, defaulted=positions)
 
 
 def _are_compatible(first: Any, second: Any) -> bool:
@@ -217,7 +263,8 @@ def _find_result_problem(kind: Any, returns: Any, *, has_failed_if: bool, undo_i
     name = inspect.formatannotation
     if returns is NoneType:
         return "the activity returns None"
-    if not (any(fits) if has_failed_if else all(fits)):
+    can_hold_result = any(fits) if has_failed_if else all(fits)
+    if not can_hold_result:
         return f"its type {name(kind)} cannot hold the activity's result, which is {name(returns)}"
     if undo_if_unsure and not can_hold(kind, NoneType):
         return f"its type {name(kind)} cannot hold the result None, which undo_if_unsure passes"
@@ -238,12 +285,18 @@ def _list_members(hint: Any) -> list[Any]:
         return [member for arg in args for member in _list_members(arg)]
     if origin is typing.Literal:
         return [type(cast("object", arg)) for arg in args]
-    named = None if origin else getattr(hint, "__supertype__", getattr(hint, "__value__", None))
-    return _list_members(named) if named else [hint]
+    if origin:
+        return [hint]
+    # A `NewType` has `__supertype__`, and an alias from a `type` statement has `__value__`.
+    underlying = getattr(hint, "__supertype__", getattr(hint, "__value__", None))
+    return _list_members(underlying) if underlying else [hint]
 
 
 def _is_subtype(member: Any, holder: Any) -> bool:
-    if Any in (member, holder) or member is object or member == holder or (member, holder) == (int, float):
+    """Return whether a `holder` accepts a `member`, or True if that cannot be checked. Neither is a union."""
+    if Any in (member, holder) or member is object:  # the annotation says nothing
+        return True
+    if member == holder or (member, holder) == (int, float):
         return True
     if typing.is_typeddict(holder):
         holder = dict
@@ -261,7 +314,12 @@ def _is_subtype(member: Any, holder: Any) -> bool:
 def find_undo_args_problem(
     undo_args: UndoArgs, forward: AdaptedSignature, undo: AnyFunction | str
 ) -> str | None:
-    """Check `undo_args` with placeholders. A function that uses outside names could have effects, and is not run."""
+    """Describe a mistake in `undo_args` that would otherwise show only during a rollback, or return None.
+
+    The function is called once, with a `_Placeholder` for each argument and for the result. That trial can show two
+    mistakes: reading a parameter that the activity lacks, and returning a number of values that the undo does not take.
+    Any other error only ends the trial. A function that uses globals or a closure could have effects, and is not run.
+    """
     undo_args = getattr(undo_args, "as_declared", undo_args)  # `undoable_tool` wraps it
     if inspect.iscoroutinefunction(undo_args) or not can_take_arguments(undo_args, range(2, 3)):
         return f"undo_args must be a synchronous function with two parameters; {_USAGE}"
@@ -286,13 +344,17 @@ def find_undo_args_problem(
 
 
 def _is_self_contained(function: AnyFunction) -> bool:
+    """Return whether a function has no closure and names no global other than Python's built-ins."""
     if not inspect.isfunction(function) or function.__closure__:
         return False
     return not inspect.getclosurevars(function).globals
 
 
 class _Placeholder:
-    """Has every attribute and item, but cannot decide a branch or a loop."""
+    """Stands for any value in the trial of `undo_args`, so that `result.items[0].id` works.
+
+    Testing or iterating it raises `TypeError`. That ends the trial, which cannot know the real branch or length.
+    """
 
     __iter__ = __bool__ = None
 
