@@ -41,6 +41,7 @@ def make_blocking(async_form: AsyncFunction) -> AnyFunction:
     def run(argument: Any) -> Any:
         if get_current_attempt():
             return wait_if_awaitable(async_form(argument))
+        # Outside a worker, `call_application` then never suspends, so one `send` runs the coroutine to its end.
         token = _is_blocking.set(True)
         try:
             async_form(argument).send(None)

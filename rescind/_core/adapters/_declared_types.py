@@ -21,13 +21,15 @@ def to_checkable_type(hint: Any, enclosing: tuple[Any, ...] = ()) -> Any:
 
     For example, a dataclass with an `int` and an application's own class becomes a typed dictionary with that `int`.
     A `typing.TypedDict` is rebuilt in the same way, because Pydantic rejects it before Python 3.12.
-    Such a type is expanded once within itself.
+    A recursive type is expanded once within itself, for which `enclosing` lists the types around `hint`.
     """
+    # A type that Pydantic knows as a whole stays as it is.
     with suppress(Exception), warnings.catch_warnings(action="ignore"):
         if hint is not ... and not isinstance(hint, type(BaseModel)):
             TypeAdapter(hint).json_schema()
         return cast("Any", hint)
     origin: Any = typing.Union if isinstance(hint, UnionType) else typing.get_origin(hint)
+    # Any other is rebuilt from its checkable parts. If that fails too, it becomes `Any`.
     with suppress(Exception):
         if enclosing.count(hint) < 2 and (is_typeddict(hint) or is_dataclass(hint)):
             fields = {
@@ -38,6 +40,7 @@ def to_checkable_type(hint: Any, enclosing: tuple[Any, ...] = ()) -> Any:
         members = (to_checkable_type(each, enclosing) for each in typing.get_args(hint))
         if origin is Annotated or not (origin is typing.Union or inspect.isclass(origin)):
             return next(members)  # the type inside a qualifier, such as `NotRequired`
-        TypeAdapter(rebuilt := cast("Any", origin)[tuple(members)]).json_schema()
+        rebuilt = cast("Any", origin)[tuple(members)]
+        TypeAdapter(rebuilt).json_schema()  # raises if Pydantic does not know the container
         return rebuilt
     return Any

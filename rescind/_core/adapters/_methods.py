@@ -32,12 +32,14 @@ def iter_methods(options: Mapping[str, Any]) -> Iterator[tuple[str, AnyFunction]
     """Yield the options that are methods without an instance."""
     for option, function in options.items():
         owner = getattr(function, "__qualname__", "").rpartition(".")[0]
-        if not owner or owner.endswith(">") or inspect.ismethod(function):
+        is_in_class = bool(owner) and not owner.endswith(">")  # a nested function's owner is `f.<locals>`
+        if not is_in_class or inspect.ismethod(function):
             continue
         with suppress(TypeError, ValueError):  # it has no signature
             names = list(read_signature(function).parameters)
             # A classifier may be a method of the error itself.
-            if names[:1] == ["self"] and not (option in ("classify_error", "proves") and len(names) == 1):
+            is_method_of_error = option in ("classify_error", "proves") and len(names) == 1
+            if names[:1] == ["self"] and not is_method_of_error:
                 yield option, function
 
 

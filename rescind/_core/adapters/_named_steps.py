@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 import nexusrpc
 
@@ -14,11 +14,18 @@ from rescind._core.contract._tool_names import list_stored_names
 from rescind._temporal_compat import get_activity_name
 
 
-def _list_declarations() -> list[tuple[str | None, str, AnyTool]]:
-    """Return the Nexus service, if any, the name and the tool of each declared call."""
+class _DeclaredCall(NamedTuple):
+    """An activity, or an operation of a Nexus `service`, with its tool."""
+
+    service: str | None
+    name: str
+    tool: AnyTool
+
+
+def _list_declarations() -> list[_DeclaredCall]:
     return [
-        *((None, item.name, item.tool) for item in UNDOABLE_ACTIVITIES.values()),
-        *((item.service, item.name, item.tool) for item in REMOTE_DECLARATIONS.values()),
+        *(_DeclaredCall(None, item.name, item.tool) for item in UNDOABLE_ACTIVITIES.values()),
+        *(_DeclaredCall(item.service, item.name, item.tool) for item in REMOTE_DECLARATIONS.values()),
     ]
 
 
@@ -26,20 +33,22 @@ def find_declared_tools(step: object) -> list[AnyTool]:
     """Return the tools of a `Tool`, a database step, an activity, a Nexus operation, or the name of a declared one.
 
     A remote call has one tool for each task queue or endpoint for which it is declared. An operation does not know its
-    service, so one whose name several services share has none.
+    service, so the list is empty if several services share its name.
     """
     own: Any = getattr(step, "tool", step)
     if isinstance(cast("object", own), Tool):
         return [own]
-    name = step if isinstance(step, str) else get_activity_name(step) or getattr(step, "name", None)
-    stored = list_stored_names(step) if isinstance(step, str) else []
-    found = [
-        (service, tool)
-        for service, call, tool in _list_declarations()
-        if call == name or tool.name in stored
-        if isinstance(step, str) or isinstance(step, nexusrpc.Operation) is bool(service)
-    ]
-    return [tool for _, tool in found] if len(dict(found)) == 1 else []
+    if isinstance(step, str):
+        stored_names = list_stored_names(step)
+        found = [each for each in _list_declarations() if each.name == step or each.tool.name in stored_names]
+    else:
+        name = get_activity_name(step) or getattr(step, "name", None)
+        is_operation = isinstance(step, nexusrpc.Operation)
+        found = [
+            each for each in _list_declarations() if each.name == name and bool(each.service) is is_operation
+        ]
+    services = {each.service for each in found}
+    return [each.tool for each in found] if len(services) == 1 else []
 
 
 def is_call_to(name: str, tools: Collection[str]) -> bool:

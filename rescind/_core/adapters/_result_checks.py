@@ -72,9 +72,15 @@ def quote_value(value: object) -> str:
 
 
 def find_returned_failure(error: BaseException) -> dict[str, JsonValue] | None:
-    """Return the serialized failure that an undo returned, or the call of a step that therefore had no effect."""
+    """Return the value that `failed_if` or `undo_failed_if` judged a failure, as a serialized result, or None.
+
+    An undo's value comes in an `ActivityError`. A call's comes in `StepFailed`, and counts only if no attempt of the
+    step had an effect.
+    """
     has_value = error.absent if isinstance(error, StepFailed) else isinstance(error, ActivityError)
-    for cause in iter_causes(error) if has_value else ():
+    if not has_value:
+        return None
+    for cause in iter_causes(error):
         if isinstance(cause, ApplicationError) and cause.type == _FAILURE_TYPE:
             details: Any = next(iter(cause.details), None)
             if isinstance(details, dict) and _RETURNED_KEY in details:
@@ -84,12 +90,11 @@ def find_returned_failure(error: BaseException) -> dict[str, JsonValue] | None:
 
 def find_predicate_problems(**predicates: object) -> Iterator[str]:
     """Describe each of these options that is set, but cannot judge a return value."""
-    return (
-        f"{option} must be a synchronous function such as `lambda result: ...`"
-        for option, test in predicates.items()
-        if test is not None
-        and (not callable(test) or is_async(test) or not can_take_arguments(test, range(1, 2)))
-    )
+    for option, predicate in predicates.items():
+        if predicate is None:
+            continue
+        if not callable(predicate) or is_async(predicate) or not can_take_arguments(predicate, range(1, 2)):
+            yield f"{option} must be a synchronous function such as `lambda result: ...`"
 
 
 def is_failure(option: str, failed_if: FailedIf | None, value: object) -> bool:
@@ -116,7 +121,7 @@ class StateCheck:
         self._confirms_success = confirms_success
 
     async def remember(self, call: Call[Any]) -> str | None:
-        """Record the state before the call, and return the first that an attempt in doubt has recorded."""
+        """Record the state before the call, and return its digest. That of an earlier attempt in doubt prevails."""
         try:
             image: JsonValue = {_STATE_KEY: await self._read(call)}
         except Exception as error:  # noqa: BLE001  (any error prevents the call)
@@ -199,11 +204,17 @@ class StateCheck:
         return None
 
     async def _read(self, call: Call[Any]) -> str:
+        """Return the digest of the present state.
+
+        It is compared with digests that earlier releases stored. If `_to_canonical` or this hash changed, the undo of
+        every such step would report a conflict.
+        """
         function = self._function
         args = self._signature.to_positional(get_set_fields(call.request))
         omitted = list(self._signature.parameters.values())[len(args) :]
         args += [item.default for item in omitted if not item.is_variadic]
-        args = args[: count_accepted_arguments(function)[-1]]
+        most_accepted = count_accepted_arguments(function)[-1]
+        args = args[:most_accepted]
         text = json.dumps(_to_canonical(await call_application(function, args)))
         return hashlib.sha256(text.encode()).hexdigest()
 

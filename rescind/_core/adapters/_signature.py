@@ -1,4 +1,10 @@
-"""Maps the arguments and result of an existing activity to a tool's request and result."""
+"""Maps the arguments and result of an existing activity to a tool's request and result.
+
+A request has one field for each parameter, and a result has the field `value`. The fields hold JSON, not the
+application's objects: `encode_value` makes it with the payload converter, and `decode_value` restores what the activity
+would have received without a saga. Histories and the ledger store that JSON, and a request's digest covers it, so the
+encoding and the fields' names must not change.
+"""
 
 from __future__ import annotations
 
@@ -53,8 +59,9 @@ SNAPSHOT_KEY = "rescind.snapshot"
 def encode_value(value: Any, converter: PayloadConverter) -> JsonValue:
     """Encode a value as JSON for the ledger and for reports."""
     payload = converter.to_payload(value)
-    # JSON cannot keep other metadata.
-    match payload.metadata["encoding"] if len(payload.metadata) == 1 else None:
+    if len(payload.metadata) != 1:  # JSON cannot keep any metadata but the encoding
+        return _wrap_payload(payload)
+    match payload.metadata["encoding"]:
         case b"json/plain":
             with suppress(ValueError):  # Temporal's converter can emit JSON that strict parsers reject
                 return cast("JsonValue", from_json(payload.data, allow_inf_nan=False))
@@ -140,12 +147,10 @@ class _DecodableAs:
             return {}
 
     def _validate_value(self, value: object) -> object:
-        if (
-            value is None
-            or self.hint is Any
-            or _is_snapshot(value)
-            or _get_wrapped_payload(value) is not None
-        ):
+        """Return the value unchanged, or raise `ValueError` if the activity could not decode it."""
+        if value is None or self.hint is Any:
+            return value
+        if _is_snapshot(value) or _get_wrapped_payload(value) is not None:  # not JSON of the annotated type
             return value
         # Any one check suffices, and only Pydantic's does not walk the value in Python.
         with suppress(Exception):
@@ -158,6 +163,7 @@ class _DecodableAs:
         with suppress(Exception):
             decode_value(cast("JsonValue", value), self.hint, get_payload_converter())
             return value
+        # Every check has failed. Pydantic's is repeated for its error, which names the invalid field.
         try:
             TypeAdapter(self.hint).validate_json(to_json(value))
         except PydanticUserError:  # only the application's converter knows this type
@@ -203,6 +209,7 @@ class AdaptedSignature:
         target = _get_call_target(function)
         hints = typing.get_type_hints(getattr(target, "func", target))
         self._annotations = typing.get_type_hints(getattr(target, "func", target), include_extras=True)
+        # `undoable_tool` sets this attribute, for the rules that its function's signature lacks.
         self._declared_types = getattr(target, "rescind_declared_types", self._annotations)
         declared = list(inspect.signature(target).parameters.values())
         if declared and not inspect.ismethod(target) and declared[0].name == "self":
@@ -243,6 +250,7 @@ class AdaptedSignature:
         return create_model(f"{name}_result", __base__=base, __doc__=f"The result of {name}.", value=value)
 
     def _annotate(self, name: str, kind: Any) -> Any:
+        """Return the annotation of a field that holds a parameter's JSON, or the result's if `name` is "return"."""
         is_variadic = name in self.parameters and self.parameters[name].is_variadic
         declared = kind if is_variadic else self._declared_types.get(name, kind)
         return Annotated[Any, _DecodableAs(kind, declared), DeclaredAs(self._annotations.get(name))]
@@ -281,9 +289,9 @@ class AdaptedSignature:
             if item.is_required:
                 return value
             # A stored default can decode as another type, such as a list for a tuple.
-            is_untyped = type(value) is not type(item.default) and isinstance(value, dict | list | str)
+            may_be_default = type(value) is not type(item.default) and isinstance(value, dict | list | str)
             with suppress(Exception):
-                if is_untyped and encode_value(item.default, converter) == fields[item.field]:
+                if may_be_default and encode_value(item.default, converter) == fields[item.field]:
                     return item.default
             return cast("Any", value)
 
@@ -295,9 +303,13 @@ class AdaptedSignature:
         while items and items[-1].field not in fields:
             items.pop()
         values = self.decode_arguments(fields)
-        return [
-            arg for item in items for arg in (values[item.name] if item.is_variadic else [values[item.name]])
-        ]
+        args = list[Any]()
+        for item in items:
+            if item.is_variadic:
+                args.extend(values[item.name])
+            else:
+                args.append(values[item.name])
+        return args
 
     def encode_result(self, value: Any) -> Any:
         """Wrap a return value. Like Temporal, accept one that contradicts the annotation."""
@@ -378,10 +390,11 @@ def build_declared_model(model: type[BaseModel]) -> type[BaseModel] | None:
 
 
 def _is_serialized_result(value: object) -> bool:
-    names = set(cast("dict[str, object]", value)) if isinstance(value, dict) else None
-    return names is not None and (
-        names <= {"changed", "value"} or names == {"value", *_ResultWithState.model_fields}
-    )
+    """Return whether a value is the JSON of a `_Result` or a `_ResultWithState`, and not a bare return value."""
+    if not isinstance(value, dict):
+        return False
+    names = set(cast("dict[str, object]", value))
+    return names <= {"changed", "value"} or names == {"value", *_ResultWithState.model_fields}
 
 
 def get_set_fields(request: Request) -> dict[str, Any]:
@@ -439,7 +452,8 @@ def can_take_arguments(function: AnyFunction, counts: range) -> bool:
         items = _read_parameters(function, follow_wrapped=follow_wrapped)
         accepted = _count_positional(items)
         needs_keyword = any(item.kind is item.KEYWORD_ONLY and item.default is _NO_DEFAULT for item in items)
-        if not needs_keyword and max(accepted.start, counts.start) < min(accepted.stop, counts.stop):
+        ranges_overlap = max(accepted.start, counts.start) < min(accepted.stop, counts.stop)
+        if ranges_overlap and not needs_keyword:
             return True
     return False
 
@@ -462,6 +476,7 @@ def _count_positional(items: Sequence[inspect.Parameter]) -> range:
 
 
 def _get_call_target(function: Any) -> Any:
+    """Return a function, method or partial as it is, and the `__call__` of any other callable."""
     is_function = inspect.isroutine(function) or inspect.iscoroutinefunction(function)
     is_partial = type(cast("object", function)) is functools.partial
     return cast("Any", function) if is_function or is_partial else function.__call__
