@@ -80,9 +80,11 @@ def check_tool_activities(activities: Mapping[str, Callable[..., Any] | None]) -
     """Yield a message for each problem in a tool's activities, which are given by role."""
     signatures: dict[str, ActivitySignature] = {}
     for role, activity in activities.items():
-        problems = [] if activity is None else list(_check_activity_definition(activity))
+        if activity is None:
+            continue
+        problems = list(_check_activity_definition(activity))
         yield from (f"{role}: {problem}" for problem in problems)
-        if activity is not None and _is_function(activity):
+        if _is_function(activity):
             try:
                 signatures[role] = read_activity_signature(activity)
             except NameError as error:
@@ -274,9 +276,13 @@ def read_activity_signature(activity: Callable[..., Any]) -> ActivitySignature:
     parameter = hints.get(parameters[0].name) if single else None
     generic = getattr(parameter, "__pydantic_generic_metadata__", {})
     formatted = ", ".join(_format_parameter(param, hints) for param in parameters)
-    origin = generic.get("origin")
-    type_args = tuple(generic.get("args", ()))
-    return ActivitySignature(f"({formatted})", parameter, origin, type_args, hints.get("return"))
+    return ActivitySignature(
+        formatted_parameters=f"({formatted})",
+        parameter=parameter,
+        parameter_origin=generic.get("origin"),
+        parameter_arguments=tuple(generic.get("args", ())),
+        returns=hints.get("return"),
+    )
 
 
 def _format_annotation(annotation: Any) -> str:
@@ -301,7 +307,8 @@ def _find_blocking_call(activity: Callable[..., Any]) -> str | None:
     """Return the name of a blocking function that the activity uses, or None.
 
     The scan follows functions in the activity's own module. It misses clients that are injected or created in other
-    modules, and ignores the exceptions and constants of blocking packages.
+    modules, and ignores the exceptions and constants of blocking packages. Nothing of it is stored, but a match rejects
+    the tool on import, so a wider scan can stop an application that runs today.
     """
     function = inspect.unwrap(activity)
     function = getattr(function, "__func__", function)
@@ -325,6 +332,7 @@ def _iter_blocking_calls(function: FunctionType, seen: set[FunctionType]) -> Ite
 
 
 def _get_name_if_blocking(value: Any, attributes: tuple[str, ...]) -> str | None:
+    """Follow a global's attributes, and return the dotted name if they lead to a blocking function or class."""
     path = value.__name__ if isinstance(value, ModuleType) else _get_qualified_name(value)
     for attribute in attributes:
         if path in _BLOCKING_FUNCTIONS:
@@ -338,7 +346,11 @@ def _get_name_if_blocking(value: Any, attributes: tuple[str, ...]) -> str | None
 
 
 def _iter_global_references(code: CodeType) -> Iterator[tuple[str, tuple[str, ...]]]:
-    """Yield each global name that the code loads, with the attribute chain that follows it."""
+    """Yield each global name that the code loads, with the attribute chain that follows it.
+
+    `urllib.request.urlopen(url)` compiles to a `LOAD_GLOBAL` and two attribute loads, and so yields
+    `("urllib", ("request", "urlopen"))`. Lambdas, comprehensions and nested functions are included.
+    """
     name = ""
     attributes = list[str]()
     for instruction in dis.get_instructions(code):
@@ -347,7 +359,8 @@ def _iter_global_references(code: CodeType) -> Iterator[tuple[str, tuple[str, ..
             continue
         if name:
             yield name, tuple(attributes)
-        name, attributes = (str(instruction.argval), []) if instruction.opname == "LOAD_GLOBAL" else ("", [])
+        name = str(instruction.argval) if instruction.opname == "LOAD_GLOBAL" else ""
+        attributes = []
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
             yield from _iter_global_references(constant)

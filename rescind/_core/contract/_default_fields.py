@@ -10,6 +10,7 @@ from types import NoneType, UnionType
 from typing import Any, cast
 
 from pydantic import BaseModel, JsonValue
+from pydantic.fields import FieldInfo
 from pydantic_core import PydanticUndefined, to_jsonable_python
 
 from rescind._core.contract._sensitive import DeclaredAs, read_type_hints
@@ -30,11 +31,13 @@ def find_default_fields(hint: Any, value: JsonValue, prefix: str = "") -> Iterat
 
 def _unwrap_optional(hint: Any) -> Any:
     options = typing.get_args(hint)
-    return (
-        options[0]
-        if typing.get_origin(hint) in (typing.Union, UnionType) and options[1:] == (NoneType,)
-        else hint
-    )
+    is_optional = typing.get_origin(hint) in (typing.Union, UnionType) and options[1:] == (NoneType,)
+    return options[0] if is_optional else hint
+
+
+def _get_declared_type(field: FieldInfo) -> Any:
+    """Return a field's type. A field that holds an activity's argument as JSON has the parameter's type."""
+    return next((mark.hint for mark in field.metadata if isinstance(mark, DeclaredAs)), field.annotation)
 
 
 @functools.lru_cache(maxsize=1024)
@@ -42,13 +45,7 @@ def _list_fields(cls: type[Any]) -> list[tuple[str, Any, JsonValue]]:
     """Return each field's name, its type without `| None`, and its default as JSON or else None."""
     if issubclass(cls, BaseModel):
         return [
-            (
-                name,
-                _unwrap_optional(
-                    next((m.hint for m in field.metadata if isinstance(m, DeclaredAs)), field.annotation)
-                ),
-                _encode_default(field.default),
-            )
+            (name, _unwrap_optional(_get_declared_type(field)), _encode_default(field.default))
             for name, field in cls.model_fields.items()
         ]
     if dataclasses.is_dataclass(cls):

@@ -1,4 +1,15 @@
-"""Reads a resource's fields as typed values, converts them to JSON, and compares them with stored JSON."""
+"""Reads a resource's fields as typed values, converts them to JSON, and compares them with stored JSON.
+
+`SetFields` passes a value through three forms:
+
+1. Typed, from `read_fields`: containers are dicts and lists, and a `Decimal` or a `datetime` keeps its type.
+2. Dumped, from `dump_value`: JSON, except for binary data, NaN and the infinities. `SetFields` holds this form.
+3. Stored, from `encode_value`: JSON, with tags for those exceptions. Before-images hold this form, so `decode_value`
+   must keep reading what earlier releases wrote.
+
+`is_same_value` compares a typed value with a dumped one. A wrong True lets an undo overwrite another writer's change,
+and a wrong False sends the step to an operator.
+"""
 
 from __future__ import annotations
 
@@ -82,17 +93,18 @@ def decode_value(stored: object) -> Any:
 def is_same_value(value: object, dumped: Any) -> bool:
     """Return whether `dumped`, read as the type that `value` has, equals it. Text is never read as another type."""
     if isinstance(value, dict):
+        if not isinstance(dumped, dict):
+            return False
         members = cast("dict[str, object]", value)
-        other = cast("dict[str, object]", dumped) if isinstance(dumped, dict) else None
-        return (
-            other is not None
-            and members.keys() == other.keys()
-            and all(is_same_value(item, other[name]) for name, item in members.items())
-        )
+        other = cast("dict[str, object]", dumped)
+        if members.keys() != other.keys():
+            return False
+        return all(is_same_value(item, other[name]) for name, item in members.items())
     if isinstance(value, list):
         return isinstance(dumped, list) and _has_same_items(cast("list[object]", value), cast("Any", dumped))
     if encode_value(dump_value(value)) == encode_value(dumped):
         return True
+    # Only a value such as a number or a time can have several spellings.
     if value is None or isinstance(value, str | bytes | bool) or not isinstance(dumped, str | int | float):
         return False
     try:
@@ -129,6 +141,7 @@ def _get_adapter(value_type: type[Any]) -> TypeAdapter[Any]:
 
 
 def _unwrap(value: object) -> object:
+    """Return a value in the typed form: an enum becomes its value, and a container a dict or a list."""
     while isinstance(value, Enum):
         value = value.value
     if isinstance(value, bytearray | memoryview):
@@ -145,6 +158,7 @@ def _unwrap(value: object) -> object:
 
 
 def _dump_key(key: object) -> str:
+    """Return a mapping's key as Pydantic writes it in JSON."""
     return key if type(key) is str else str(next(iter(to_jsonable_python({key: None}))))
 
 
@@ -153,9 +167,9 @@ def _read_model(model: BaseModel, names: Collection[str] | None) -> dict[str, ob
     declared = {field.serialization_alias or name: name for name, field in type(model).model_fields.items()}
     declared |= {field.alias or name: name for name, field in type(model).model_computed_fields.items()}
     declared |= {name: name for name in model.model_extra or ()}
-    include = (
-        {declared[name] for name in names} if names is not None and declared.keys() >= {*names} else None
-    )
+    include = None
+    if names is not None and declared.keys() >= {*names}:
+        include = {declared[name] for name in names}
     return cast("dict[str, object]", _dump_model(model, include))
 
 
@@ -172,6 +186,7 @@ def _dump_model(model: BaseModel, include: set[str] | None) -> object:
 
 
 def _prefer_typed(typed: object, dumped: object) -> object:
+    """Merge a model's Python and JSON dumps. A typed value is kept only if `dump_value` gives the model's JSON."""
     if isinstance(typed, dict) and isinstance(dumped, dict):
         members = cast("dict[str, object]", typed)
         return {

@@ -19,7 +19,11 @@ NEW: Mapping[str, bool] = {"rescind_new": True}
 """The Pydantic validation context that marks input as new."""
 
 _READS_BY_REQUEST: dict[int, set[str]] = {}
-"""By `id`. A context variable would miss reads in the tool's own threads."""
+"""The attributes read so far, by the `id` of each request or call that `record_reads` is watching.
+
+A context variable would miss reads in the tool's own threads. `adapters/_detection.py` derives a stored resource name
+from a request's reads.
+"""
 
 ALL_FIELDS = "__dict__"
 """The attribute that dumping, copying, formatting or iterating a request reads."""

@@ -75,7 +75,10 @@ def find_names_in_values(parameters: Sequence[str], values: Sequence[object]) ->
 
     The last parameter takes any further values.
     """
-    pending = [(tuple(parameters[min(n, len(parameters) - 1) :][:1]), item) for n, item in enumerate(values)]
+    pending = list[tuple[tuple[str, ...], object]]()  # each value, after the names of the field that holds it
+    for position, item in enumerate(values):
+        names: tuple[str, ...] = (parameters[min(position, len(parameters) - 1)],) if parameters else ()
+        pending.append((names, item))
     found = set[str]()
     seen = dict[tuple[int, tuple[str, ...]], object]()
     while pending:
@@ -121,6 +124,7 @@ def _collect_names(types: tuple[Any, ...], outer_names: tuple[str, ...] = ()) ->
 
 
 def _iter_names(hint: Any, field_names: tuple[str, ...], seen: set[object]) -> Iterator[str]:
+    """Yield the names that a type marks. `field_names` are those of the field that has this type."""
     if hint is SensitiveMark:
         yield from field_names
         return
@@ -149,9 +153,10 @@ def _iter_fields(cls: type[Any], outer_names: tuple[str, ...]) -> Iterator[tuple
             names = outer_names if is_root else _list_aliases(name, field)
             yield from ((names, hint) for hint in (field.annotation, *field.metadata))
         yield from (((name,), field.return_type) for name, field in cls.model_computed_fields.items())
-    elif (is_tuple := tuple in cls.__mro__) or dict in cls.__mro__ or dataclasses.is_dataclass(cls):
-        for name, hint in read_type_hints(cls).items():
-            yield outer_names if is_tuple else (name,), hint
+    elif tuple in cls.__mro__:  # a named tuple becomes a JSON array
+        yield from ((outer_names, hint) for hint in read_type_hints(cls).values())
+    elif dict in cls.__mro__ or dataclasses.is_dataclass(cls):
+        yield from (((name,), hint) for name, hint in read_type_hints(cls).items())
 
 
 def read_type_hints(cls: type[Any]) -> dict[str, Any]:
@@ -189,7 +194,10 @@ def find_secrets(data: JsonValue, names: Collection[str], *, is_sensitive: bool 
     elif isinstance(data, list):
         for item in data:
             yield from find_secrets(item, names, is_sensitive=is_sensitive)
-    elif is_sensitive and not isinstance(data, bool | None) and len(text := str(data)) >= _MIN_MASKED_CHARS:
+    elif is_sensitive and not isinstance(data, bool | None):
+        text = str(data)
+        if len(text) < _MIN_MASKED_CHARS:
+            return
         raw = text.encode(errors="replace")
         yield from (text, repr(text)[1:-1], repr(raw)[2:-1], quote(raw), quote(raw, safe=""), quote_plus(raw))
         yield from (json.dumps(text, ensure_ascii=is_ascii)[1:-1] for is_ascii in (True, False))
@@ -200,6 +208,7 @@ def mask_text(text: str, secrets: Collection[str] | None = None) -> str:
     secrets = tuple(activity_secrets.get() or ()) if secrets is None else secrets
     if not secrets:
         return text
+    # The longest comes first, because masking a part of a secret would leave its rest unrecognized.
     for secret in sorted((item for item in secrets if item in text), key=lambda item: (-len(item), item)):
         if len(secret) >= _MIN_SUBSTRING_CHARS:
             text = text.replace(secret, MASK)

@@ -14,14 +14,14 @@ NOT_OUR_UNDO_SUFFIX = ", but Rescind did not undo it"
 """Ends the detail of an effect that disappeared while its step was stuck. An encrypted all-clear keeps only this."""
 
 UNREPEATED_MARK = "It never returned, so check that it did all of its work"
-"""A repair finds this in a result, because workflows reject a `Restoration` with a new field."""
+"""A repair after a failover looks for this in an undo's result, because workflows reject a new `Restoration` field."""
 
 REPEAT_MESSAGE = "this call repeats the finished step {step}"
 REPEAT_REMEDY = (
     "Keep the step only if the work must happen again, for example to set a value back, and then give it an ID of its "
     "own. Otherwise omit it, and refer to the finished step"
 )
-"""What a model is told of a replan's repeat. The next validations recognize by these two that it was told."""
+"""Tell a model that its new plan repeats a finished step. Later validations look for both, to see that it was told."""
 
 NOT_STARTED_MARK = " was not started: "
 """Tells a repair that the ledger rejected an attempt before its call."""

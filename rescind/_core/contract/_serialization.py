@@ -30,6 +30,8 @@ _UNKNOWN_FIELD_ERRORS = ("extra_forbidden", "unexpected_keyword_argument")
 def dump_request(request: BaseModel) -> JsonValue:
     """Serialize a request to a JSON value that is identical in every process.
 
+    `request_digest` hashes this value, so it must also stay the same from one release to the next.
+
     Raises:
         ValueError: A value is not JSON-serializable, such as a lone surrogate or bytes that are not UTF-8.
     """
@@ -91,8 +93,11 @@ def _sort_serialized_sets(value: object, data: JsonValue) -> JsonValue:
 def _pair_keys_with_originals(value: object, data: dict[str, JsonValue]) -> Iterator[tuple[str, object]]:
     """Yield each JSON key with the Python value it came from, or None if that is unknown."""
     if isinstance(value, Mapping):
+        # Serialization may turn the keys into strings, so the members are paired by position.
         members = list(cast("Mapping[object, object]", value).values())
-        yield from zip(data, members if len(members) == len(data) else [None] * len(data), strict=True)
+        if len(members) != len(data):
+            members = [None] * len(data)
+        yield from zip(data, members, strict=True)
         return
     names = {name: name for name in data}
     if isinstance(value, BaseModel):
@@ -196,7 +201,11 @@ def parse_stored_model(model: type[ModelT], value: JsonValue) -> ModelT:
 
 
 def _prune(value: JsonValue, problems: list[_Problem]) -> JsonValue:
-    """Return the value without its unknown fields. Raise LookupError if it has any other problem."""
+    """Return the value without its unknown fields. Raise LookupError if it has any other problem.
+
+    The problems' locations are relative to `value`. Their first item is either a key or an index of `value`, or the
+    label that Pydantic gives to a member of a union. Keys are tried first, and then the members with fewest problems.
+    """
     groups: dict[int | str, list[_Problem]] = defaultdict(list)
     for location, kind in problems:
         if not location:
@@ -213,6 +222,7 @@ def _prune(value: JsonValue, problems: list[_Problem]) -> JsonValue:
 
 
 def _prune_members(value: JsonValue, groups: dict[int | str, list[_Problem]]) -> JsonValue:
+    """Prune each member of a list or dict, given the problems by index or key. Raise LookupError for another key."""
     if isinstance(value, list) and all(isinstance(index, int) for index in groups):
         return [_prune(item, groups.get(index, [])) for index, item in enumerate(value)]
     if not isinstance(value, dict) or not groups.keys() <= value.keys():
@@ -220,8 +230,13 @@ def _prune_members(value: JsonValue, groups: dict[int | str, list[_Problem]]) ->
     return {
         name: _prune(member, groups.get(name, []))
         for name, member in value.items()
-        if not any(((), kind) in groups.get(name, []) for kind in _UNKNOWN_FIELD_ERRORS)
+        if not _is_unknown_field(groups.get(name, []))
     }
+
+
+def _is_unknown_field(problems: list[_Problem]) -> bool:
+    """Return whether the field itself is unknown, as opposed to one inside it."""
+    return any(not location and kind in _UNKNOWN_FIELD_ERRORS for location, kind in problems)
 
 
 def request_digest(tool: str, request: JsonValue) -> str:

@@ -73,9 +73,14 @@ class SetFields(FrozenModel, extra="forbid"):
         """
         current = read_fields(thing, wanted)
         new = read_fields(wanted)
-        was, left = ({name: dump_value(fields[name]) for name in wanted} for fields in (current, new))
+        was = {name: dump_value(current[name]) for name in wanted}
+        left = {name: dump_value(new[name]) for name in wanted}
         # The types are not stored, so equal values get one spelling.
-        same = [n for n in wanted if is_same_value(current[n], left[n]) and is_same_value(new[n], was[n])]
+        same = [
+            name
+            for name in wanted
+            if is_same_value(current[name], left[name]) and is_same_value(new[name], was[name])
+        ]
         return cls(was=was | {name: left[name] for name in same}, left=left)
 
     @property

@@ -337,6 +337,7 @@ class Tool(
         try:
             super().__init__(**declared)
         except ValidationError as error:
+            # Pydantic's message for an unknown option is replaced by one that suggests a fix.
             known = list_option_names(type(self))
             described = zip(error.errors(), format_validation_errors(error, "options"), strict=True)
             unknown = {(name,) for name in declared.keys() - known}
@@ -414,7 +415,8 @@ def _validate_tool(tool: Tool[Any, Any]) -> None:
         *find_callback_problems(tool.effect_id, tool.system),
         *check_tool_activities(activities),
     ]
-    problems += [] if problems else _check_options_against_models(tool)
+    if not problems:  # the models can be read only from valid activities
+        problems += _check_options_against_models(tool)
     if problems:
         raise ToolRefused(tool.name, problems)
 
@@ -431,7 +433,8 @@ def _check_reversibility(tool: Tool[Any, Any]) -> Iterator[str]:
         yield "a reversible tool needs a compensation; pass compensate=..., or is_reversible=False with risk=Risk.HIGH"
     if not tool.is_reversible and tool.compensate is not None:
         yield "the tool has a compensation but is not declared reversible; set is_reversible=True or remove compensate"
-    if tool.read_only and (tool.is_reversible or tool.retriable or tool.lookup or tool.check):
+    has_options_for_effects = tool.is_reversible or tool.retriable or tool.lookup or tool.check
+    if tool.read_only and has_options_for_effects:
         yield "a read-only tool cannot set is_reversible, retriable, lookup or check; remove them or read_only"
     if not (tool.read_only or tool.is_reversible) and tool.risk not in ("high", "critical"):
         yield f"an irreversible tool cannot have {tool.risk.value} risk; set Risk.HIGH or Risk.CRITICAL"

@@ -16,11 +16,11 @@ def format_tool_name(tool: str) -> str:
 
 
 def list_stored_names(name: str) -> list[str]:
-    """Return the stored names that a typed one can stand for. `ChargeCard` is stored as `activity.charge_card`."""
+    """Return the stored names that a user's input can mean. `ChargeCard` is stored as `activity.charge_card`."""
     spellings = (name.lower(), ".".join(map(to_identifier, name.split("."))), to_identifier(name))
     return list(dict.fromkeys([name, *(prefix + spelling for prefix in _PREFIXES for spelling in spellings)]))
 
 
 def to_identifier(name: str) -> str:
-    """Return a name in snake case, as part of a stored tool name."""
+    """Return a name in snake case. Default tool names are made with it and stored, so its result must not change."""
     return re.sub(r"[^A-Za-z0-9]+|(?<=[a-z0-9])(?=[A-Z])", "_", name).strip("_").lower()
