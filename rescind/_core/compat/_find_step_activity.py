@@ -35,6 +35,8 @@ def create_find_step_activity(runtime: WorkerRuntime) -> Callable[..., Any]:
         ]
         if not matches:
             await record_overlap(runtime, RecordOverlappingCallInput(root=root, tools=tools, call=call))
-        return BeginUnwindResult(standing=[max(matches, key=lambda match: match.seq)] if matches else [])
+            return BeginUnwindResult(standing=[])
+        newest = max(matches, key=lambda match: match.seq)
+        return BeginUnwindResult(standing=[newest])
 
     return find_compensated_step

@@ -27,9 +27,8 @@ class FindCompensatedStepInput(SagaRef):
     def is_eligible(self, match: MatchedStep) -> bool:
         """Return whether the run can undo this step."""
         inherited = (self.inherited.step_prefix + step for step in self.inherited.standing())
-        is_known = (
-            match.step.startswith(tuple(f"{child}/" for child in self.children)) or match.step in inherited
-        )
+        is_childs_step = match.step.startswith(tuple(f"{child}/" for child in self.children))
+        is_known = is_childs_step or match.step in inherited
         is_free = match.step not in self.claimed and match.state in COMPENSATED_STATES
         return match.saga == self.saga and is_known and is_free
 

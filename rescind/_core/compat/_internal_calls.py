@@ -14,10 +14,7 @@ from rescind._core.saga._registry import find_registry, find_unkeyed_block
 
 def depends_on_argument_types(name: str, args: Sequence[object], queue: str) -> bool:
     """Return whether the application's call runs differently if it is taken for Rescind's, as it was in 0.3.0."""
-    modules = (type(arg).__module__ for arg in args)
-    if not any(
-        module.startswith("rescind.") and not module.startswith("rescind.tools.") for module in modules
-    ):
+    if not any(_has_internal_type(arg) for arg in args):
         return False
     # Any other call runs unchanged either way. It gets no marker, which a worker of 0.3.0 could not replay.
     unkeyed = find_unkeyed_block()
@@ -25,3 +22,8 @@ def depends_on_argument_types(name: str, args: Sequence[object], queue: str) -> 
     declaration = UNDOABLE_ACTIVITIES.get(name) or find_remote_declaration(None, name, queue)
     is_declared = bool(declaration or find_compensated_tools(None, name))
     return is_in_saga or (is_declared and find_registry() is not None)
+
+
+def _has_internal_type(argument: object) -> bool:
+    module = type(argument).__module__
+    return module.startswith("rescind.") and not module.startswith("rescind.tools.")

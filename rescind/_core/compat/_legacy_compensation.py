@@ -74,11 +74,16 @@ class LegacyCompensationCalls:
         """Remember the sagas whose steps a later call may compensate."""
         for block in blocks:
             if block and block not in self._claims:
-                ended = [saga for saga in self._claims if saga.has_ended and saga.context.key]
-                kept = [saga for saga in ended if not saga.is_sealed][-_MAX_ENDED_SAGAS:]
-                self._claims = {
-                    saga: claims for saga, claims in self._claims.items() if saga in kept or saga not in ended
-                } | {block: _Claims()}
+                self._forget_ended_sagas()
+                self._claims[block] = _Claims()
+
+    def _forget_ended_sagas(self) -> None:
+        """Forget the keyed sagas that have ended, except for the last ones that were undone."""
+        ended = [block for block in self._claims if block.has_ended and block.context.key]
+        kept = [block for block in ended if not block.is_sealed][-_MAX_ENDED_SAGAS:]
+        self._claims = {
+            block: claims for block, claims in self._claims.items() if block in kept or block not in ended
+        }
 
     def start(self, call: OutboundCall) -> asyncio.Task[Any] | None:
         """Return a task that stands in for the call if it may compensate a step, or None."""
@@ -102,15 +107,8 @@ class LegacyCompensationCalls:
     def _match(
         self, call: OutboundCall, tools: Mapping[str, Declaration], current: SagaBlock | None
     ) -> asyncio.Task[Any] | None:
-        untracked = {name for block in self._claims for name in block.context.untracked_calls}
-        # The call may be meant to undo an untracked one.
-        is_ambiguous = any(item.name in untracked for item in tools.values())
-        candidates = [
-            (block, claims)
-            for block, claims in sorted(self._claims.items(), key=lambda item: item[0] is current)[::-1]
-            if (block is current or (_is_cleaning_up_after(block) and not is_ambiguous))
-            and claims.tools.isdisjoint(tools)
-        ]
+        """Search this run's records for the call's step, and then the ledger. Return None if neither can have it."""
+        candidates = self._list_candidates(tools, current)
         for block, claims in candidates:
             if record := _find_record(block, claims, call.encode(), tools):
                 if not Patch.EXPLICIT_UNDO.is_active():
@@ -123,6 +121,22 @@ class LegacyCompensationCalls:
             if has_others and Marker.COMPENSATION.is_active(shorten_id(call.name, MAX_MARKER_NAME_BYTES)):
                 return asyncio.create_task(_undo_step_in_ledger(block, claims, call))
         return None
+
+    def _list_candidates(
+        self, tools: Mapping[str, Declaration], current: SagaBlock | None
+    ) -> list[tuple[SagaBlock, _Claims]]:
+        """Return the sagas whose steps the call may undo: the current one, and then the others, newest first."""
+        untracked = {name for block in self._claims for name in block.context.untracked_calls}
+        # The call may be meant to undo an untracked one.
+        is_ambiguous = any(item.name in untracked for item in tools.values())
+        current_last = sorted(self._claims, key=lambda block: block is current)
+        candidates: list[tuple[SagaBlock, _Claims]] = []
+        for block in reversed(current_last):
+            claims = self._claims[block]
+            is_in_scope = block is current or (_is_cleaning_up_after(block) and not is_ambiguous)
+            if is_in_scope and claims.tools.isdisjoint(tools):
+                candidates.append((block, claims))
+        return candidates
 
 
 def _is_cleaning_up_after(block: SagaBlock) -> bool:
@@ -153,7 +167,8 @@ async def _undo_step_in_ledger(block: SagaBlock, claims: _Claims, call: Outbound
     record = await run_shielded(_claim_step_in_ledger(block, claims, call))
     if record is None:
         raise_if_task_cancelled()
-    return await (_undo_once(block, claims, record, call) if record else call.send())
+        return await call.send()
+    return await _undo_once(block, claims, record, call)
 
 
 async def _claim_step_in_ledger(block: SagaBlock, claims: _Claims, call: OutboundCall) -> Record | None:
@@ -217,7 +232,8 @@ async def _undo_unless_undone(block: SagaBlock, record: Record, call: OutboundCa
         if record.state is RecordState.APPLIED and not context.closed:
             return (await run_as_compensation(context, record, call)).value
     await wait_shielded(lambda: block.has_ended or not context.closed)
-    if record.state in CLEARED_STATES or (block.has_ended and not (block.is_incomplete or block.is_sealed)):
+    is_saga_undone = block.has_ended and not (block.is_incomplete or block.is_sealed)
+    if record.state in CLEARED_STATES or is_saga_undone:
         workflow.logger.info(f"{call.name} was not run again: the saga has already undone {record.step}")
         return None
     raise make_stuck_error(record, call)
@@ -273,19 +289,24 @@ def _has_arguments(
         return all(encode_value(value, converter) == arg for value, arg in zip(expected, given, strict=False))
     parameters = list(AdaptedSignature(declared.undo, declared.name).parameters.values())
     optional = adapter.defaulted_positions
-    if must_be_whole and any(
-        _may_limit_undo(arg) and arg != fields.get(item.name) and arg != encode_value(item.default, converter)
-        for position, (item, arg) in enumerate(zip(parameters, given, strict=False))
-        if position >= len(expected) or position in optional
-    ):
-        return False
-    return all(
-        encode_value(value, converter) == given[position]
-        if position < len(given)
-        else value == parameters[position].default
-        for position, value in enumerate(expected)
-        if position not in optional
-    )
+    if must_be_whole:
+        for position, (parameter, arg) in enumerate(zip(parameters, given, strict=False)):
+            is_additional = position >= len(expected) or position in optional
+            if not (is_additional and _may_limit_undo(arg)):
+                continue
+            # An amount limits nothing if it is the step's own, or the parameter's default.
+            if arg != fields.get(parameter.name) and arg != encode_value(parameter.default, converter):
+                return False
+    for position, value in enumerate(expected):
+        if position in optional:
+            continue
+        if position < len(given):
+            is_equal = encode_value(value, converter) == given[position]
+        else:
+            is_equal = value == parameters[position].default
+        if not is_equal:
+            return False
+    return True
 
 
 def _may_limit_undo(argument: JsonValue) -> bool:

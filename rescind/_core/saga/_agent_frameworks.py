@@ -69,11 +69,13 @@ def find_framework_failure(error: BaseException) -> BaseException | None:
         name = f"{type(cause).__module__}.{type(cause).__qualname__}".removeprefix(
             "strands.types.exceptions."
         )
-        if name != "EventLoopException":
-            is_limit = name in ("MaxTokensReachedException", "StructuredOutputException")
-            return (
-                cause if is_limit or (cause is not error and workflow.is_failure_exception(cause)) else None
-            )
+        if name == "EventLoopException":
+            continue
+        # The first error below the wrappers decides.
+        if name in ("MaxTokensReachedException", "StructuredOutputException"):
+            return cause
+        was_wrapped = cause is not error
+        return cause if was_wrapped and workflow.is_failure_exception(cause) else None
     return None
 
 
@@ -85,18 +87,23 @@ def _classify_call(call: StartActivityInput | StartLocalActivityInput) -> Activi
         return kind
     if _DISCOVERY_PATTERN.fullmatch(call.activity):
         return "read"
-    return found if (found := _classify_by_types(call)) and Patch.FRAMEWORK_READS.is_active() else None
+    kind_by_types = _classify_by_types(call)
+    if kind_by_types and Patch.FRAMEWORK_READS.is_active():
+        return kind_by_types
+    return None
 
 
 def _classify_by_types(call: StartActivityInput | StartLocalActivityInput) -> ActivityKind | Literal["read"]:
-    modules = [
-        getattr(kind, "__module__", "") for kind in (*map(type, call.args[:1]), *get_args(call.ret_type))
-    ]
+    """Classify a call by the modules of its first argument's type, and of the types inside its result type."""
+    types = (*map(type, call.args[:1]), *get_args(call.ret_type))
+    modules = [getattr(each, "__module__", "") for each in types]
     if any(module.startswith("temporalio.langgraph.") for module in modules):
-        return next(filter(None, (classify(call.activity) for classify in node_classifiers)), None)
-    if (match := _TYPED_READ_PATTERN.fullmatch(call.activity)) and any(
-        map(_FRAMEWORK_MODULE_PATTERN.match, modules)
-    ):
+        for classify in node_classifiers:
+            if kind := classify(call.activity):
+                return kind
+        return None
+    match = _TYPED_READ_PATTERN.fullmatch(call.activity)
+    if match and any(_FRAMEWORK_MODULE_PATTERN.match(module) for module in modules):
         return "model request" if match["model"] else "read"
     return None
 
@@ -111,9 +118,9 @@ def track_activity_call(context: SagaContext, call: StartActivityInput | StartLo
     if kind == "model request":
         call.headers = {**call.headers, MODEL_REQUEST_HEADER: mark}
         model_request_counts[context] = model_request_counts.get(context, 0) + 1
-    elif (
-        kind == "read" or not context.untracked_calls
-    ):  # a node's tools that may write have been noted by now
+    elif kind == "read" or not context.untracked_calls:
+        # A call that is "tracked elsewhere", such as a node, has had those of its tools that may write noted by now.
+        # If the saga lists no untracked call, it has none.
         call.headers = {**call.headers, _READ_HEADER: mark}
     if context.undoable_only and not Patch.AGENT_STATE.is_active():
         context.track_call(call.activity)

@@ -29,7 +29,9 @@ def get_root_saga() -> str:
 def get_child_key_prefix() -> str:
     """Return the prefix of the effect keys of this child saga, or an empty string in a root workflow."""
     checkpoint = get_inherited_checkpoint()
-    return f"{checkpoint.under.saga}/{checkpoint.under.step}/" if checkpoint and checkpoint.under else ""
+    if checkpoint and checkpoint.under:
+        return f"{checkpoint.under.saga}/{checkpoint.under.step}/"
+    return ""
 
 
 def find_block(saga: str) -> SagaBlock | None:
@@ -69,9 +71,10 @@ def is_cleaning_up() -> bool:
 def is_in_scope(match: MatchedStep, *, is_cleanup: bool) -> bool:
     """Return whether a call can be this step's undo. After a keyed block, only `except` and `finally` count."""
     block = find_block(match.saga)
-    own = (find_default_block(), *enclosing_blocks.get())
-    is_own = any(item and item.context.saga == match.saga for item in own)
-    return is_own or is_cleanup or bool(block and not block.has_exited)
+    callers_blocks = (find_default_block(), *enclosing_blocks.get())
+    is_callers_saga = any(each and each.context.saga == match.saga for each in callers_blocks)
+    is_block_open = block is not None and not block.has_exited
+    return is_callers_saga or is_cleanup or is_block_open
 
 
 def _was_undo_requested(match: MatchedStep) -> bool:
@@ -83,21 +86,26 @@ def is_undone_by_another_task(match: MatchedStep) -> bool:
     """Return whether `Saga.undo` may be working on this step of an ended saga."""
     registry = find_registry()
     block = find_block(match.saga)
-    is_held = registry is not None and match.saga in registry.held
-    return is_held and (block is None or block.has_ended) and _was_undo_requested(match)
+    if registry is None or match.saga not in registry.held:
+        return False
+    has_saga_ended = block is None or block.has_ended
+    return has_saga_ended and _was_undo_requested(match)
 
 
 def is_undone_in_this_run(match: MatchedStep) -> bool:
     """Return whether `Saga.undo` or the rollback of the saga without a key has undone the step, in any handler."""
-    block = find_default_block()
-    is_rolled_back = (
-        block is not None
-        and block.context.saga == match.saga
-        and block.has_ended
-        and not block.is_sealed
-        and _is_among(match, block.context.list_ended_steps())
-    )
+    is_rolled_back = _was_rolled_back_with_default_saga(match)
     return match.state is RecordState.UNDONE and (is_rolled_back or _was_undo_requested(match))
+
+
+def _was_rolled_back_with_default_saga(match: MatchedStep) -> bool:
+    """Return whether the step belongs to this run's first `Saga()`, and that saga has ended without a seal."""
+    block = find_default_block()
+    if block is None or block.context.saga != match.saga:
+        return False
+    if not block.has_ended or block.is_sealed:
+        return False
+    return _is_among(match, block.context.list_ended_steps())
 
 
 def list_callers_sagas() -> dict[str, str]:

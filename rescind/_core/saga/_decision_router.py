@@ -7,7 +7,7 @@ replayed, compares a decision with the request that the code makes now.
 """
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from pydantic import JsonValue
 from temporalio import workflow
@@ -54,8 +54,12 @@ class ApprovalRequest:
         return next(each for each in digests if each and each.startswith(prefix or ""))
 
 
-_Waiting = dict[str, tuple[str, ApprovalRequest, PendingApproval]]
-"""By qualified step name: the saga's key, the request, and its status with the digest of the history."""
+class _WaitingStep(NamedTuple):
+    """A step that waits for a decision. `pending` has the history's digest, if the history has one."""
+
+    saga_key: str
+    request: ApprovalRequest
+    pending: PendingApproval
 
 
 class DecisionRouter:
@@ -76,28 +80,30 @@ class DecisionRouter:
     def _validate_approve(self, argument: JsonValue) -> None:
         decision = parse_approval_decision(Verdict.APPROVE, argument)
         self._validate_decision(decision)
-        # The activity checks this too, but not on a worker before 0.8.0.
+        if decision.digest is not None:
+            return
+        # The approval of a changed request must name its digest. The activity checks this too, but not on a worker
+        # before 0.8.0.
         for name, (_, request, pending) in self._list_waiting(decision.step).items():
-            if (
-                decision.digest is None
-                and request.current.has_changed
-                and pending.digest == request.current.digest
-            ):
+            if request.current.has_changed and pending.digest == request.current.digest:
                 raise make_invalid_decision_error(format_changed_request(name, pending.digest))
 
     def _validate_reject(self, argument: JsonValue) -> None:
         self._validate_decision(parse_approval_decision(Verdict.REJECT, argument))
 
     def _validate_decision(self, decision: ApprovalDecision) -> None:
+        """Raise `ApplicationError` unless the decision identifies one waiting step, or it is too early to tell."""
         if any(coordinator.is_requesting(decision.step) for coordinator in self.coordinators.values()):
-            return
+            return  # the handler checks the decision once the request's activity has returned
         named = self._list_waiting(decision.step)
-        may_be_meant = any(
+        # A digest that the history lacks is still valid if it is that of the current request, and cannot be checked
+        # in a history before 0.8.0. The step's name alone must then identify the request.
+        may_have_other_digest = any(
             request.recorded_digest is None or request.current.digest.startswith(decision.digest or "")
             for _, request, _ in named.values()
         )
-        if not may_be_meant or _match_digest(decision, named):
-            self._find_request(decision, is_validated=False)
+        if not may_have_other_digest or _match_digest(decision, named):
+            self._find_request(decision, is_validated=False)  # raises unless exactly one step matches
         elif len(named) > 1 and decision.step not in named:  # a saga without a key has no longer name
             raise make_invalid_decision_error(
                 f"the request may have changed, so its digest does not identify it; name one of {', '.join(named)}"
@@ -118,41 +124,46 @@ class DecisionRouter:
             await workflow.wait_condition(
                 lambda: not any(each.is_requesting(decision.step) for each in early)
             )
-        key, request = self._find_request(decision, is_validated=not early)
-        return await self.coordinators[key].apply_decision(request, verdict, decision)
+        found = self._find_request(decision, is_validated=not early)
+        return await self.coordinators[found.saga_key].apply_decision(found.request, verdict, decision)
 
-    def _list_waiting(self, step: str | None = None) -> _Waiting:
-        """Return the pending requests of a step, whose name may omit `<key>~`, or all of them."""
-        return {
-            qualify_step(key, name): (
-                key,
-                request,
-                waits.model_copy(update={"digest": request.recorded_digest or waits.digest}),
-            )
-            for key, coordinator in self.coordinators.items()
-            for name, request in coordinator.requests.items()
-            if (waits := request.record.waits) and step in (None, name, qualify_step(key, name))
-        }
+    def _list_waiting(self, step: str | None = None) -> dict[str, _WaitingStep]:
+        """Return the waiting steps by qualified name: all of them, or those called `step`, which may omit `<key>~`."""
+        waiting: dict[str, _WaitingStep] = {}
+        for key, coordinator in self.coordinators.items():
+            for name, request in coordinator.requests.items():
+                waits = request.record.waits
+                qualified_name = qualify_step(key, name)
+                if waits and step in (None, name, qualified_name):
+                    pending = waits.model_copy(update={"digest": request.recorded_digest or waits.digest})
+                    waiting[qualified_name] = _WaitingStep(key, request, pending)
+        return waiting
 
-    def _find_request(self, decision: ApprovalDecision, *, is_validated: bool) -> tuple[str, ApprovalRequest]:
-        """Return the saga key and the request of a decision. A digest that `is_validated` need not match again."""
+    def _find_request(self, decision: ApprovalDecision, *, is_validated: bool) -> _WaitingStep:
+        """Return the step that a decision is about, or raise `ApplicationError`.
+
+        If the decision `is_validated`, its digest need not match, because the validator has accepted its step's name.
+        """
         named = self._list_waiting(decision.step)
         matches = _match_digest(decision, named)
         if len(matches) > 1:
             raise make_invalid_decision_error(
                 f"several sagas wait at {decision.step}; add the digest or name one of {', '.join(matches)}"
             )
-        # Only a history before 0.8.0 can leave several steps without a match. The activity's ID names the step, so if
-        # the oldest is the wrong one, the replay fails instead of approving it.
-        if candidates := matches or (is_validated and sorted(named, key=lambda name: name != decision.step)):
-            return named[candidates[0]][:2]
+        if matches:
+            return named[matches[0]]
+        if is_validated and named:
+            if decision.step in named:
+                return named[decision.step]
+            # Only a history before 0.8.0 can leave several steps without a match. The activity's ID names the step, so
+            # if the oldest is the wrong one, the replay fails instead of approving it.
+            return next(iter(named.values()))
+        # Nothing matches, so this raises the error that lists the waiting steps.
         waiting = self._list_waiting()
-        return waiting[match_decision_to_step(decision, {name: each[2] for name, each in waiting.items()})][
-            :2
-        ]
+        name = match_decision_to_step(decision, {name: each.pending for name, each in waiting.items()})
+        return waiting[name]
 
 
-def _match_digest(decision: ApprovalDecision, waiting: _Waiting) -> list[str]:
-    return [
-        name for name, (_, _, pending) in waiting.items() if pending.digest.startswith(decision.digest or "")
-    ]
+def _match_digest(decision: ApprovalDecision, waiting: dict[str, _WaitingStep]) -> list[str]:
+    """Return the steps whose digest begins with the decision's. A decision without a digest matches all of them."""
+    return [name for name, each in waiting.items() if each.pending.digest.startswith(decision.digest or "")]

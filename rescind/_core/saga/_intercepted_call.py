@@ -162,8 +162,11 @@ def _to_plain_activity_error(failure: BaseException, call: ActivityCallInput) ->
     is_cancelled = is_workflow_cancelled() or bool(task and task.cancelling())
     if isinstance(original, ActivityError) and not is_cancelled:
         error = rebuild_activity_error(original, call)
+        # The SDK raises a local activity's `ApplicationError` without an `ActivityError` around it.
         is_unwrapped = isinstance(call, StartLocalActivityInput) and isinstance(error.cause, ApplicationError)
-        return error.cause if is_unwrapped and Patch.LOCAL_CALL_ERRORS.is_active() else error
+        if is_unwrapped and Patch.LOCAL_CALL_ERRORS.is_active():
+            return error.cause
+        return error
     if not (is_cancelled or isinstance(failure, asyncio.CancelledError)):
         return None
     error = make_activity_error(call.activity, "Activity cancelled", RetryState.CANCEL_REQUESTED)
@@ -179,6 +182,8 @@ def rebuild_activity_error(original: ActivityError, call: ActivityCallInput) -> 
         cause = cause.cause  # the activity's own error
         types = (call.retry_policy or RetryPolicy()).non_retryable_error_types or ()
         is_final = isinstance(cause, ApplicationError) and (cause.non_retryable or cause.type in types)
+        # The wrapper also stops the retries of a retryable error, for example once the ledger has counted the last
+        # attempt. The caller must not conclude that its own error was non-retryable.
         if state is RetryState.NON_RETRYABLE_FAILURE and not is_final and not is_cancelled_exception(cause):
             state = RetryState(
                 read_failed_attempt(original).retry_state or RetryState.MAXIMUM_ATTEMPTS_REACHED

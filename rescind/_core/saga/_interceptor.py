@@ -187,28 +187,25 @@ class _SagaInboundInterceptor(WorkflowInboundInterceptor):
             raise
 
     async def _validate_and_execute(self, input: ExecuteWorkflowInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
-        if (registry := find_registry()) and registry.has_handler_failed:  # before the run method could start
+        registry = find_registry()
+        if registry and registry.has_handler_failed:  # before the run method could start
             raise asyncio.CancelledError
-        if (
-            _is_validation_error_fatal()
-            and _uses_saga(input.type)
-            and (
-                mismatch := describe_argument_mismatch(
-                    workflow.info().workflow_type, input.run_fn, input.args
+        if _is_validation_error_fatal() and _uses_saga(input.type):
+            mismatch = describe_argument_mismatch(workflow.info().workflow_type, input.run_fn, input.args)
+            if mismatch:
+                raise ApplicationError(
+                    f"{mismatch}. Nothing was started and nothing has changed. Start the workflow again with valid "
+                    "input.",
+                    type=ValidationError.__name__,
+                    non_retryable=True,
                 )
-            )
-        ):
-            raise ApplicationError(
-                f"{mismatch}. Nothing was started and nothing has changed. Start the workflow again with valid input.",
-                type=ValidationError.__name__,
-                non_retryable=True,
-            )
         return await super().execute_workflow(input)
 
     async def handle_query(self, input: HandleQueryInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
-        for header in input.headers if input.query == OPEN_SAGA_QUERY else ():
-            if header.startswith(OPEN_SAGA_HEADER_PREFIX):
-                return owns_saga(header.removeprefix(OPEN_SAGA_HEADER_PREFIX))
+        if input.query == OPEN_SAGA_QUERY:  # the name of a header carries the saga's ID
+            for header in input.headers:
+                if header.startswith(OPEN_SAGA_HEADER_PREFIX):
+                    return owns_saga(header.removeprefix(OPEN_SAGA_HEADER_PREFIX))
         result = await super().handle_query(input)
         if isinstance(result, WorkflowMetadata):
             self._add_details(result)
@@ -244,7 +241,9 @@ def _uses_saga(cls: type) -> bool:
     seen = set(pending)
     while pending:
         function = inspect.unwrap(pending.pop())
-        for name in function.__code__.co_names if inspect.isfunction(function) else ():
+        if not inspect.isfunction(function):
+            continue
+        for name in function.__code__.co_names:
             value = function.__globals__.get(name)
             if name == Saga.__name__ or (inspect.isclass(value) and issubclass(value, Saga)):
                 return True
@@ -280,9 +279,9 @@ class _RoutingOutboundInterceptor(worker.WorkflowOutboundInterceptor):
             chosen = functions[ROUTE_EXTERN_FUNCTION](
                 requested, input.activity, _get_needed_tool(input), own_queue
             )
-        return super().start_activity(
-            input if chosen == requested else dataclasses.replace(input, task_queue=chosen)
-        )
+        if chosen == requested:
+            return super().start_activity(input)
+        return super().start_activity(dataclasses.replace(input, task_queue=chosen))
 
     def start_local_activity(self, input: worker.StartLocalActivityInput) -> workflow.ActivityHandle[Any]:  # noqa: A002  (Temporal's own parameter name)
         if not workflow.unsafe.is_replaying():
@@ -314,6 +313,7 @@ def _warn_if_tool_is_missing(args: Sequence[object], queue: str) -> None:
 
 
 def _get_needed_tool(call: worker.StartActivityInput) -> str | None:
-    if not (call.args and is_internal_activity(call.activity)) or call.activity in LEDGER_ONLY_ACTIVITIES:
+    """Return the tool that a worker must have to run one of Rescind's activities, or None if it needs none."""
+    if not call.args or not is_internal_activity(call.activity) or call.activity in LEDGER_ONLY_ACTIVITIES:
         return None
     return getattr(call.args[0], "tool", None)

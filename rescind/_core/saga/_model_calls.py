@@ -96,9 +96,11 @@ class ToolFunction:
     def find(cls, context: SagaContext) -> ToolFunction | None:
         """Return the current task's function. A task that outlives it counts until a model is asked again."""
         found = cls.source.get()()
-        if found and found.context is context and found.ended_at in (None, ModelResponse.count(context)):
-            return found if Patch.TOOL_TASKS.is_active_for(context.key) else None
-        return None
+        if found is None or found.context is not context:
+            return None
+        if found.ended_at not in (None, ModelResponse.count(context)):
+            return None
+        return found if Patch.TOOL_TASKS.is_active_for(context.key) else None
 
     def end(self) -> None:
         """Note that the function has returned or raised."""
@@ -141,7 +143,7 @@ class ModelCall:
         """Return a call that `AgentCalls` has received, possibly from a tool function of the application."""
         found = None if knows_response else cls.find(context)
         if found is None:
-            return cls(_get_response(context, 0))
+            return cls(_get_response(context, number=0))
         _calling_tasks.set(_calling_tasks.get() | {found.function_task})
         return replace(found, kind=None, earlier_tasks=_calling_tasks.get())
 
@@ -154,22 +156,24 @@ class ModelCall:
         function = ToolFunction.find(context)
         kind, package = _find_tool_kind(task) or (None, None)
         is_in_new_task = kind is None and function is not None and task is not function.task
-        # The tools of another framework's agent, which the function may run, do not see each other's results.
         if function and package in (None, function.package):
             kind = "function"
-        # A tool function that opens a saga of its own is that saga's workflow code.
-        elif kind is None or (kind == "function" and task is context.task):
+        elif kind is None:  # neither an adapter nor the stack shows a tool
             return None
+        elif kind == "function" and task is context.task:
+            return None  # a tool function that opens a saga of its own is that saga's workflow code
         else:
+            # The stack decides. If a function runs another framework's agent, that agent's tools do not see each
+            # other's results, so they do not count as calls of the function.
             function = None
         requests = ModelResponse.count(context)
         function_task = ref(task) if kind == "function" else None
         return cls(
-            _get_response(context, requests),
-            kind,
-            function_task,
-            requests,
-            function,
+            response=_get_response(context, requests),
+            kind=kind,
+            function_task=function_task,
+            requests=requests,
+            function=function,
             is_in_new_task=is_in_new_task,
         )
 
@@ -280,8 +284,12 @@ class ModelCall:
         # A condition is checked once no task can run, so the calls that come later in the response have begun by then.
         await workflow.wait_condition(lambda: not any(map(self._must_await, self.response.running)))
         self.reject_in_doubt(context, tool.name)
-        failures = self.response.failed.items()
-        if failed := [name for call, (name, at) in failures if at >= self.requests and self._is_unseen(call)]:
+        failed = [
+            name
+            for call, (name, requests_at_failure) in self.response.failed.items()
+            if requests_at_failure >= self.requests and self._is_unseen(call)
+        ]
+        if failed:
             self.is_skipped = True
             raise SagaRefused(
                 f"{format_tool_name(tool.name)} was not run, because {failed[0]} failed in the same "
@@ -294,30 +302,38 @@ class ModelCall:
         return self.is_in_new_task and self.function is not None and self.function.ended_at is not None
 
     def _must_await(self, other: ModelCall) -> bool:
-        """Permanent calls are among the running ones, and must not wait for themselves or each other."""
-        return (
-            self._is_unseen(other)
-            and not other.is_detached
-            and not (self.is_permanent and other.is_permanent)
-        )
+        """Return whether this irreversible call has to wait for a running call of its response."""
+        # Permanent calls are among the running ones, and must not wait for themselves or each other.
+        if self.is_permanent and other.is_permanent:
+            return False
+        return self._is_unseen(other) and not other.is_detached
 
     def _is_unseen(self, other: ModelCall) -> bool:
-        """One tool function may find a hotel sold out, book another and send the confirmation."""
+        """Return whether this call was chosen without a chance to see the other call's outcome.
+
+        That is true unless one tool function makes both calls. Such a function may find a hotel sold out, book another
+        and send the confirmation. Without an adapter, a function is identified by its task.
+        """
         if self.function:
             return not self._shares_function(other)
         return self.function_task is None or self.function_task != other.function_task
 
     def _shares_function(self, other: ModelCall) -> bool:
-        """Calls that a function passes to `AgentCalls` at once are a model's response, and not its own sequence."""
-        is_own = bool(self.kind or other.kind) or other.function_task in self.earlier_tasks
-        return is_own and self.function is not None and self.function is other.function
+        """Return whether both calls belong to the own sequence of one tool function that an adapter has reported."""
+        if self.function is None or self.function is not other.function:
+            return False
+        if self.kind or other.kind:
+            return True
+        # The function has passed both to `AgentCalls`. Calls that it passes at once, from sibling tasks, are a model's
+        # response and not its own sequence.
+        return other.function_task in self.earlier_tasks
 
 
 def _find_tool_kind(task: asyncio.Task[Any] | None) -> tuple[str | None, str] | None:
     """Return the kind and package of the innermost framework tool on the current task's stack, or None."""
-    root = getattr(task and task.get_coro(), "cr_frame", None)  # the frames above it are the worker's own
+    root = getattr(task.get_coro(), "cr_frame", None) if task else None
     frame = inspect.currentframe()
-    end = root and root.f_back
+    end = root.f_back if root else None  # the frames above the task's coroutine are the worker's own
     while frame is not end and frame:
         if found := _classify_module(frame.f_globals.get("__name__")):
             return found
@@ -332,10 +348,20 @@ def _classify_module(name: str | None) -> tuple[str | None, str] | None:
 
 
 def _get_response(context: SagaContext, number: int) -> ModelResponse:
+    """Return the response that a new call belongs to. `number` counts the saga's recognized model requests."""
     if source := ModelResponse.source.get():
         return source()
     latest = _latest_responses.get(context)
-    # Without recognized model requests, only calls that overlap in time are known to belong together.
-    if latest is None or latest.number != number or (not number and latest.failed and not latest.running):
+    if latest is None or not _is_same_response(latest, number):
         latest = _latest_responses[context] = ModelResponse(number)
     return latest
+
+
+def _is_same_response(latest: ModelResponse, number: int) -> bool:
+    if latest.number != number:
+        return False
+    if number:
+        return True
+    # Without recognized model requests, only calls that overlap in time are known to belong together. So a failure
+    # stops no further calls once nothing is running.
+    return bool(latest.running) or not latest.failed

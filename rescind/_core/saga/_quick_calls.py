@@ -93,9 +93,8 @@ class _RunModes:
     """Records in the history which of a run's local calls and their compensations may be local activities."""
 
     def __init__(self) -> None:
-        is_wanted = (
-            QUICK_STEPS_EXTERN_FUNCTION in workflow.extern_functions() or workflow.unsafe.is_replaying()
-        )
+        has_quick_steps = QUICK_STEPS_EXTERN_FUNCTION in workflow.extern_functions()
+        is_wanted = has_quick_steps or workflow.unsafe.is_replaying()
         self._is_enabled = is_wanted and Patch.QUICK_CALLS.is_active()
         self._counts = Counter[str]()
         self._regular: set[str] = set()
@@ -108,19 +107,22 @@ class _RunModes:
             _warnings.add(warning)
             workflow.logger.warning(warning)
         self._counts[name] += 1
-        may_switch = self._is_enabled and (is_replaying or (name in self._regular) != bool(problem))
-        if may_switch and Marker.SWITCH_LOCAL_CALL.is_active(
-            f"{shorten_id(name, MAX_MARKER_NAME_BYTES)}-{self._counts[name]}"
-        ):
-            self._regular ^= {name}
-        return self._is_enabled and name not in self._regular
+        if not self._is_enabled:
+            return False
+        # A live run switches if its mode contradicts `problem`. A replay switches wherever the history did.
+        if is_replaying or (name in self._regular) != bool(problem):
+            suffix = f"{shorten_id(name, MAX_MARKER_NAME_BYTES)}-{self._counts[name]}"
+            if Marker.SWITCH_LOCAL_CALL.is_active(suffix):
+                self._regular ^= {name}
+        return name not in self._regular
 
 
 _modes_by_run: WeakKeyDictionary[asyncio.AbstractEventLoop, _RunModes] = WeakKeyDictionary()
 
 
 def _get_run_modes() -> _RunModes:
-    if (run := asyncio.get_running_loop()) not in _modes_by_run:
+    run = asyncio.get_running_loop()
+    if run not in _modes_by_run:
         _modes_by_run[run] = _RunModes()
     return _modes_by_run[run]
 
@@ -147,11 +149,9 @@ def can_end_task_with_step(*, can_roll_back: bool) -> bool:
         return False
     call = local_call.get()
     has_deadline = call is not None and bool(call.schedule_to_close_timeout or call.schedule_to_start_timeout)
-    needs_timer = (
-        not can_roll_back or has_deadline or NO_ACTIVITIES_EXTERN_FUNCTION in workflow.extern_functions()
-    )
+    may_lack_worker = NO_ACTIVITIES_EXTERN_FUNCTION in workflow.extern_functions()
+    needs_timer = not can_roll_back or has_deadline or may_lack_worker
     ends.count += 1
-    ends.uses_timer = (
-        needs_timer or workflow.unsafe.is_replaying()
-    ) and Marker.END_TASKS_WITH_TIMER.is_active(str(ends.count))
+    if needs_timer or workflow.unsafe.is_replaying():
+        ends.uses_timer = Marker.END_TASKS_WITH_TIMER.is_active(str(ends.count))
     return not ends.uses_timer

@@ -98,11 +98,12 @@ class _ForwardedHeadersOutbound(worker.WorkflowOutboundInterceptor):
         self,
         input: worker.StartNexusOperationInput[Any, Any],  # noqa: A002  (Temporal's own parameter name)
     ) -> workflow.NexusOperationHandle[Any]:
-        if texts := {
+        texts = {
             name: value.data.decode()
             for name, value in (_forwarded_headers.get() or {}).items()
             if value.metadata.get("encoding") == _NEXUS_HEADER_ENCODING
-        }:
+        }
+        if texts:
             input.headers = {**(input.headers or {}), **texts}
         return await super().start_nexus_operation(input)
 
@@ -133,10 +134,9 @@ class RemoteStep:
         self._call = call
         self._outbound = outbound
         self._timeout = call.schedule_to_close_timeout
-        self._activity = call if isinstance(call, StartActivityInput) else None
-        args, call_id = (
-            (call.args, call.activity_id) if isinstance(call, StartActivityInput) else ([call.input], None)
-        )
+        self._activity = call if isinstance(call, StartActivityInput) else None  # None for a Nexus operation
+        args = call.args if isinstance(call, StartActivityInput) else [call.input]
+        call_id = self._activity.activity_id if self._activity else None
         self._request = declared.build_request(args, target, call_id, workflow.payload_converter())
         self._sensitive = find_names_in_values(tuple(declared.parameters), args)
         self._error: BaseException | None = None
@@ -193,15 +193,17 @@ class RemoteStep:
             too_large = ApplicationError("the result is too large to record; return a reference instead")
             await self._fail(params, began, too_large, AttemptOutcome.UNKNOWN)
         in_flight = self._bound_earlier_attempts(workflow.now() - sent_at)
+        # The activity that records the result applies `failed_if`. A match counts as an error of the other service.
+        in_flight_if_failed = self._bound_in_flight_time(
+            ApplicationError("returned"), sent_at + self._timeout - workflow.now()
+        )
         recorded = await self._record_outcome(
             params,
             began,
             AttemptOutcome.APPLIED,
             result=value,
             in_flight=in_flight,
-            in_flight_if_failed=self._bound_in_flight_time(
-                ApplicationError("returned"), sent_at + self._timeout - workflow.now()
-            ),
+            in_flight_if_failed=in_flight_if_failed,
         )
         if recorded.why:  # `failed_if` matches
             cause = ApplicationError(
@@ -244,7 +246,10 @@ class RemoteStep:
         }
 
     def _get_call_id(self, params: ForwardInput) -> str:
-        return (self._activity and self._activity.activity_id) or provider_key(params.key)
+        """Return the call's activity ID or Nexus key: the application's own ID, or else the step's key."""
+        if self._activity and self._activity.activity_id:
+            return self._activity.activity_id
+        return provider_key(params.key)
 
     async def _send(self, key: str, first_run_id: str | None) -> Any:
         """Make the call. The result stays encoded, so that it is recorded even if the caller cannot decode it."""
@@ -273,9 +278,11 @@ class RemoteStep:
     ) -> RetryPolicy | None:
         if not self._declared.idempotent:
             policy = dataclasses.replace(policy or RetryPolicy(), maximum_attempts=1)
-        if added := sorted(self._declared.rejected) + (
-            [FIRST_RUN_PREFIX + first_run_id] if first_run_id else []
-        ):
+        added = sorted(self._declared.rejected)
+        if first_run_id:
+            # This entry is no error type. It tells the other worker which run's idempotency key to use after a reset.
+            added.append(FIRST_RUN_PREFIX + first_run_id)
+        if added:
             policy = policy or RetryPolicy()
             types = [*(policy.non_retryable_error_types or ()), *added]
             policy = dataclasses.replace(policy, non_retryable_error_types=types)
@@ -283,19 +290,27 @@ class RemoteStep:
 
     @property
     def _rejected_event_id(self) -> int:
-        """The event that started a rejected or refused attempt, or 0. Only that event has the attempt's number."""
+        """The event that started a rejected or refused attempt, or 0.
+
+        Such an error proves that the call had no effect only if this was its first attempt. Only that event has the
+        attempt's number, so the activity that records the outcome reads it from the history.
+        """
         error = self._error
-        types = self._declared.rejected | (
-            frozenset[str]() if self._has_one_attempt else self._declared.refused
-        )
+        if not isinstance(error, ActivityError):
+            return 0
+        if self._is_non_retryable_decline:
+            return error.started_event_id
+        # If the call has only one attempt, `_classify` has already dealt with a refusal.
+        refused = frozenset[str]() if self._has_one_attempt else self._declared.refused
+        return error.started_event_id if self._is_listed(error, self._declared.rejected | refused) else 0
+
+    @property
+    def _is_non_retryable_decline(self) -> bool:
+        """Whether the declaration has `rejected=NON_RETRYABLE`, and that covers the call's error."""
         own = self._own_error
-        is_decline = own and own.is_final and self._declared.rejected.has_non_retryable
-        is_decline = is_decline and not self._is_inconclusive
-        return (
-            error.started_event_id
-            if isinstance(error, ActivityError) and (is_decline or self._is_listed(error, types))
-            else 0
-        )
+        if own is None or not own.is_final:
+            return False
+        return self._declared.rejected.has_non_retryable and not self._is_inconclusive
 
     def _is_listed(self, error: BaseException, types: Collection[str]) -> bool:
         """Return whether a failure has one of these types, unless that is a catch-all for a lost response."""
@@ -305,7 +320,8 @@ class RemoteStep:
 
     @property
     def _is_inconclusive(self) -> bool:
-        cause = self._error and self._error.__cause__
+        """Whether the error leaves open what the provider did, as a gateway's 504 does, even if it is non-retryable."""
+        cause = self._error.__cause__ if self._error else None
         return is_inconclusive(cause, has_lookup=self._declared.lookup is not None)
 
     @property
@@ -315,23 +331,31 @@ class RemoteStep:
         cause = next((each for each in iter_causes(error) if isinstance(each, ApplicationError)), None)
         if cause is None:
             return None
-        is_final = self._activity is not None and self._has_failed_definitely
-        can_be_listed = is_final or (self._has_one_attempt if self._activity else not self._declared.lookup)
+        if self._activity:
+            is_final = self._has_failed_definitely
+            can_be_listed = is_final or self._has_one_attempt
+        else:  # as in `_classify`, a Nexus operation's declared errors count only without a lookup
+            is_final = False
+            can_be_listed = not self._declared.lookup
         return OwnError(cause.type or "ApplicationError", is_final) if can_be_listed else None
 
     @property
     def _advised_error(self) -> OwnError | None:
+        """The error that an alert may advise the author to declare, or None."""
         own = self._own_error
-        cause = self._error and self._error.__cause__
-        return describe_for_advice(cause, own) if own and cause and self._is_inconclusive else own
+        cause = self._error.__cause__ if self._error else None
+        if own and cause and self._is_inconclusive:
+            return describe_for_advice(cause, own)
+        return own
 
     @property
     def _failed_event_id(self) -> int:
         """The event that started an attempt which ended with the provider's final answer, or 0."""
         error = self._error
-        if isinstance(error, ActivityError) and isinstance(error.cause, ApplicationError):
-            return error.started_event_id if error.cause.non_retryable and not self._is_inconclusive else 0
-        return 0
+        if not (isinstance(error, ActivityError) and isinstance(error.cause, ApplicationError)):
+            return 0
+        is_final_answer = error.cause.non_retryable and not self._is_inconclusive
+        return error.started_event_id if is_final_answer else 0
 
     def _bound_earlier_attempts(self, duration: timedelta) -> timedelta:
         """Return the default delay for a call that has returned, unless it cannot have had an earlier attempt."""
@@ -369,17 +393,20 @@ class RemoteStep:
 
     def _bound_in_flight_time(self, error: BaseException, remaining: timedelta) -> timedelta:
         """Return how long an attempt may still run. Neither a cancellation nor a missed heartbeat stops one."""
+        until_deadline = max(timedelta(), remaining)
         call = self._activity
-        has_ended = _is_own_failure(error) or (
-            call and _get_timeout_type(error) is TimeoutType.START_TO_CLOSE
-        )
-        if has_ended and (call is None or call.heartbeat_timeout is None or self._has_one_attempt):
+        if call is None:
+            return timedelta() if _is_own_failure(error) else until_deadline
+        has_ended = _is_own_failure(error) or _get_timeout_type(error) is TimeoutType.START_TO_CLOSE
+        # An earlier attempt may have missed a heartbeat, and still be running.
+        may_overlap = call.heartbeat_timeout is not None and not self._has_one_attempt
+        if has_ended and not may_overlap:
             return timedelta()
         # Temporal is not told that a call was abandoned, so it starts further attempts until the call's deadline.
-        may_abandon = call and call.cancellation_type is workflow.ActivityCancellationType.ABANDON
+        may_abandon = call.cancellation_type is workflow.ActivityCancellationType.ABANDON
         if may_abandon and exceptions.is_cancelled_exception(error):
-            return max(timedelta(), remaining)
-        return max(timedelta(), min(remaining, (call and call.start_to_close_timeout) or remaining))
+            return until_deadline
+        return max(timedelta(), min(remaining, call.start_to_close_timeout or remaining))
 
     async def _fail(
         self,
@@ -478,16 +505,17 @@ class NexusTaskHandle(NexusOperationHandle[Any]):
 
 def _has_changed_since(params: ForwardInput, began: BeginRemoteResult) -> bool:
     """Return whether the ledger admitted another request than the one to send. No worker checks the call itself."""
-    return (params.has_changed or workflow.unsafe.is_replaying()) and Marker.CHANGED_REMOTE_CALL.is_active(
-        f"{provider_key(params.key)[-8:]}-{began.attempt}"
-    )
+    # A replay may compute another `has_changed`, so it follows the marker alone.
+    if not (params.has_changed or workflow.unsafe.is_replaying()):
+        return False
+    return Marker.CHANGED_REMOTE_CALL.is_active(f"{provider_key(params.key)[-8:]}-{began.attempt}")
 
 
 def _get_timeout_type(error: BaseException) -> TimeoutType | None:
     cause = error.__cause__
-    return (
-        (cause.type or TimeoutType.SCHEDULE_TO_CLOSE) if isinstance(cause, exceptions.TimeoutError) else None
-    )
+    if not isinstance(cause, exceptions.TimeoutError):
+        return None
+    return cause.type or TimeoutType.SCHEDULE_TO_CLOSE
 
 
 def _is_own_failure(error: BaseException) -> bool:

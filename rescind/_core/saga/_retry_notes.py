@@ -42,7 +42,8 @@ class RetryNote(FrozenModel):
 @contextmanager
 def noting_retries(waited: timedelta = timedelta()) -> Generator[Callable[[RetryNote], None]]:
     """Yield a function that stores its first note until the block ends. `waited` is the time of earlier retries."""
-    key, run = "", asyncio.get_running_loop()
+    key = ""  # the memo's key, once a note is stored
+    run = asyncio.get_running_loop()
 
     def store(note: RetryNote) -> None:
         nonlocal key

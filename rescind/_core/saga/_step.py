@@ -105,7 +105,8 @@ async def _run_when_registered(
             attempt = next(attempts)
             if attempt == 1:
                 workflow.logger.warning(f"{record.step} waits, because {note.cause}. {note.advice}")
-            if attempt >= (_MAX_ATTEMPTS if has_plugin else _PROMPT_ATTEMPTS) or context.closed:
+            max_attempts = _MAX_ATTEMPTS if has_plugin else _PROMPT_ATTEMPTS
+            if attempt >= max_attempts or context.closed:
                 await _give_up(context, record, note, identity)
             store_note(note)
             delay = timedelta(seconds=1) if attempt < _PROMPT_ATTEMPTS else TIMINGS.deploy_retry_interval
@@ -123,13 +124,17 @@ def _describe_unregistered(
     context: SagaContext, record: Record, error: ActivityError, *, has_plugin: bool
 ) -> RetryNote:
     name = error.activity_type.removesuffix(".step")
+    if has_plugin:
+        advice = format_registration_advice(name)
+    else:
+        advice = (
+            f"{PLUGIN_ADVICE}. If it cannot have the plugin, declare the call with `undoable_remote`, which breaks "
+            "the replay of earlier calls"
+        )
     return RetryNote(
         saga=context.saga,
         cause=f"{name} is not registered as a step on the worker {error.identity}",
-        advice=format_registration_advice(name)
-        if has_plugin
-        else f"{PLUGIN_ADVICE}. If it cannot have the plugin, declare the call with `undoable_remote`, which breaks "
-        "the replay of earlier calls",
+        advice=advice,
         step=record.step,
         activity=error.activity_type,
         activity_id=error.activity_id,
@@ -137,24 +142,23 @@ def _describe_unregistered(
 
 
 def _is_unregistered(error: ActivityError) -> bool:
+    """Return whether a worker's SDK did not know the activity. The failure of a step that ran has details."""
     cause = error.cause
-    return (
-        error.retry_state is RetryState.NON_RETRYABLE_FAILURE
-        and isinstance(cause, ApplicationError)
-        and cause.type in UNREGISTERED_FAILURE_TYPES
-        and not cause.details
-    )
+    if error.retry_state is not RetryState.NON_RETRYABLE_FAILURE or not isinstance(cause, ApplicationError):
+        return False
+    return cause.type in UNREGISTERED_FAILURE_TYPES and not cause.details
 
 
 async def _give_up(context: SagaContext, record: Record, note: RetryNote, identity: str) -> NoReturn:
     """Fail the step. The ledger knows whether another worker started an attempt, in which case it is settled."""
     state = await _fence_step(context, record, f"give up: {record.summary}")
-    message = (  # a running workflow may have quoted the earlier text in a request that awaits approval
-        f"{note.cause}, which did not call it. {note.advice}"
-        if Patch.NOTE_RETRIES.is_active_for(context.key)
-        else f"the worker {identity} cannot run {record.step} as a step, and did not call it. Give that worker the "
-        "plugin and the `undoable` declaration, or declare the call with `undoable_remote`"
-    )
+    if Patch.NOTE_RETRIES.is_active_for(context.key):
+        message = f"{note.cause}, which did not call it. {note.advice}"
+    else:  # a running workflow may have quoted this text in a request that awaits approval
+        message = (
+            f"the worker {identity} cannot run {record.step} as a step, and did not call it. Give that worker the "
+            "plugin and the `undoable` declaration, or declare the call with `undoable_remote`"
+        )
     details = FailedAttempt(state=state).model_dump(mode="json")
     cause = ApplicationError(message, details, type="StepNotRegistered", non_retryable=True)
     raise make_activity_error(
@@ -187,13 +191,13 @@ def raise_if_cancelled() -> None:
 
 
 def waits_on_failure(context: SagaContext, record: Record) -> bool:
-    """Return whether an operator decides about the step's failure. In a savepoint, its author already has."""
-    return (
-        context.standing_pivot is not None
-        and record is not context.declared_pivot
-        and context.has_approval_handlers
-        and get_savepoint_scope(context.saga) is None
-    )
+    """Return whether an operator decides what follows if this step fails, which is the rule past a pivot."""
+    if context.standing_pivot is None or record is context.declared_pivot:
+        return False
+    if not context.has_approval_handlers:  # no decision could reach the workflow
+        return False
+    # In a savepoint, the workflow's author has already decided what follows a failure.
+    return get_savepoint_scope(context.saga) is None
 
 
 async def execute_step(
@@ -296,9 +300,10 @@ async def _handle_forward_failure(context: SagaContext, record: Record, error: A
     settle = _settle_or_escalate if may_lack_worker else _settle_after_failure
     result = await settle(context, record, error)
     record.error = message if result.why is None else f"{message}; {result.why}"
-    if result.state is not RecordState.APPLIED or result.result is None or _is_contract_violation(error):
+    is_applied = result.state is RecordState.APPLIED
+    if not is_applied or result.result is None or _is_contract_violation(error):
         context.set_headline("running")
-        unusable = result.state is RecordState.APPLIED and result.why is not None
+        unusable = is_applied and result.why is not None
         _raise_step_failure(record, error, unusable=unusable)
     record.error = None
 
@@ -357,8 +362,11 @@ def _raise_step_failure(record: Record, error: ActivityError, *, unusable: bool 
 
 
 def _mark_applied(context: SagaContext, record: Record, result: StepResult) -> None:
-    record.result, record.changed, record.recovered = result.result, result.changed, result.recovered
-    record.has_possible_duplicate, record.undone_by = read_possible_duplicate(result), result.undone_by
+    record.result = result.result
+    record.changed = result.changed
+    record.recovered = result.recovered
+    record.has_possible_duplicate = read_possible_duplicate(result)
+    record.undone_by = result.undone_by
     context.set_state(record, RecordState.APPLIED)
 
 
@@ -392,7 +400,10 @@ async def run_on_step_queue(
     queues = context.step_queues
     if record.reversal is None:
         await work()
-    elif escalated := await queues.run_or_escalate(context.make_step_ref(record), record.reversal, run_with):
+        return
+    # `run_with` returns None, so a result means that the step was escalated.
+    escalated = await queues.run_or_escalate(context.make_step_ref(record), record.reversal, run_with)
+    if escalated:
         context.set_state(record, escalated.state, error=escalated.why)
         if queues.is_unserved(context.task_queue):
             context.task_queue = None  # store the report on this workflow's queue

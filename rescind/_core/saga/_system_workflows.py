@@ -132,9 +132,8 @@ def _apply_undo_report(context: SagaContext, report: SagaReport) -> None:
     unlisted = [record for record in workflow_only if record.step not in listed]
     context.unlisted_grades.update(context.list_grades(), report.grades)
     context.counts_waivers = report.outcome is Outcome.LEFT
-    context.records = [
-        _copy_report_to_record(by_step.get(step.step), step) for step in report.steps
-    ] + unlisted
+    reported = [_copy_report_to_record(by_step.get(step.step), step) for step in report.steps]
+    context.records = reported + unlisted
     context.unlisted_counts = report.tally - count_by_status(context.records)
 
 
@@ -142,7 +141,8 @@ def _copy_report_to_record(record: Record | None, step: StepReport) -> Record:
     if record is None:
         record = Record(step=step.step, seq=(0,), tool=step.tool, summary=step.summary)
     record.change_state(step.state, step.error)
-    record.changed, record.restoration = step.changed, step.restoration
+    record.changed = step.changed
+    record.restoration = step.restoration
     return record
 
 

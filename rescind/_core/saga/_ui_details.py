@@ -55,11 +55,16 @@ _STATE_SYMBOLS = {
 
 def needs_operator(record: Record) -> bool:
     """Return whether a step past the pivot is unresolved or pending, or has failed and waits for a decision."""
-    return (
-        record.state.is_unresolved
-        or (record.is_pending and record.stands)
-        or (record.waits is not None and record.settled)
-    )
+    if record.state.is_unresolved:
+        return True
+    if record.is_pending and record.stands:
+        return True
+    return record.waits is not None and record.settled
+
+
+def _waits_for_approval(record: Record) -> bool:
+    """Return whether the step waits to begin. A settled step that waits has failed, and needs a decision instead."""
+    return record.waits is not None and not record.settled
 
 
 def render_step_table(
@@ -77,7 +82,7 @@ def render_step_table(
     A headline that is a status gets the grades that limit it.
     """
     shown = records[-_MAX_TABLE_ROWS:]
-    waiting = [record.step for record in shown if record.waits and not record.settled]
+    waiting = [record.step for record in shown if _waits_for_approval(record)]
     undecided = [record for record in shown if pivot and needs_operator(record)]
     if undecided:
         headline = f"{SagaStatus.NEEDS_A_PERSON.label}: {', '.join(record.step for record in undecided)}"
@@ -85,7 +90,8 @@ def render_step_table(
         headline = f"{SagaStatus.WAITS_FOR_APPROVAL.describe(grades)}: {', '.join(waiting)}"
     elif status := _STATUSES_BY_LABEL.get(headline):
         headline = status.describe(grades)
-    headline += f", {format_past_pivot(pivot)}" if pivot else ""
+    if pivot:
+        headline += f", {format_past_pivot(pivot)}"
     if key:
         headline = f"saga {key}: {headline}"
     lines = [f"**{escape_markdown(headline)}**", ""]
@@ -96,10 +102,9 @@ def render_step_table(
     lines += ["| step | state | details |", "|---|---|---|"]
     lines += [_render_step_row(record) for record in shown]
     for record in shown:
-        if record.waits and not record.settled:
-            lines += _render_approval_request(
-                record, record.waits, f"{key}~{record.step}" if key else record.step
-            )
+        if record.waits and _waits_for_approval(record):
+            qualified_step = f"{key}~{record.step}" if key else record.step
+            lines += _render_approval_request(record, record.waits, qualified_step)
     if pivot and (undecided or headline.startswith(SagaStatus.STALLED.label)):
         lines += ["", "Nothing is undone automatically. This command lists each way to proceed:"]
         lines += format_code_block(format_command("rescind", "show", saga))
@@ -144,7 +149,8 @@ def render_ended_sagas(reports: Sequence[SagaReport], total: int) -> str:
             for step in report.steps
             if step.undone_by
         )
-        details += f". {format_untracked_calls(report.beside)}" if report.beside else ""
+        if report.beside:
+            details += f". {format_untracked_calls(report.beside)}"
         status = report.status.describe(report.grades)
         lines.append(table_row((parse_saga_id(report.saga).key, status, details)))
     return "\n".join(lines)
@@ -161,7 +167,7 @@ def _render_approval_request(record: Record, pending: PendingApproval, step: str
     approved_by = f"{'; '.join(pending.given) or 'none yet'}; needs {format_approver_count(pending.people)}"
     facts = [
         ("tool", f"{format_tool_name(record.tool)} (risk {pending.risk}, {undo})"),
-        *(fact for fact in values if fits_in_table_cell(fact[1])),
+        *((name, text) for name, text in values if fits_in_table_cell(text)),
         ("approved by", approved_by),
         ("until", f"{pending.until:%Y-%m-%d %H:%M:%S} UTC"),
         ("digest", pending.digest),
@@ -190,8 +196,10 @@ def _format_step_note(record: Record) -> str:
     if record.waits:
         return f"waits for an operator: {record.error}" if record.settled else "waits for approval"
     step = to_step_report(record, unwound=False)
-    detail = record.restoration and record.restoration.detail
-    has_failed = record.state is not RecordState.APPLIED and not (detail and record.settled)
+    detail = record.restoration.detail if record.restoration else None
+    # Once a step is settled, what its undo has reported takes precedence over an earlier error.
+    has_final_detail = bool(detail) and record.settled
+    has_failed = record.state is not RecordState.APPLIED and not has_final_detail
     if step.error and (has_failed or step.has_possible_duplicate):
         return step.error
     if detail:
@@ -210,7 +218,8 @@ class LazyStepTable:
     def add_to(self, metadata: WorkflowMetadata, keyed_sagas: str) -> None:
         """Append the table and the rendered keyed sagas to the details that the workflow has set itself."""
         table = self.render() if self.render else ""
-        sections = (metadata.current_details, table, keyed_sagas, (table or keyed_sagas) and HISTORICAL_NOTE)
+        note = HISTORICAL_NOTE if table or keyed_sagas else ""
+        sections = (metadata.current_details, table, keyed_sagas, note)
         metadata.current_details = "\n\n".join(filter(None, sections))
 
 
