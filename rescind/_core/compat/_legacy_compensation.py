@@ -1,6 +1,12 @@
 """How 0.3.0 recognized a workflow's own call to a compensation. Frozen: only its runs use this, so that they replay.
 
-Delete it together with `Patch.EXACT_COMPENSATION`.
+`saga/_outbound.py` offers a call to `LegacyCompensationCalls.start` if `own_undo/_compensation_calls.py` has not taken
+it. If the call has the arguments of a step's undo, it claims that step and becomes its undo, or is skipped if the saga
+has already undone the step. The steps of earlier runs and of child sagas are searched in the ledger.
+
+Do not improve these rules. A recorded run must match the same step, and reach the same patch checks, as it did then.
+
+Delete this module together with `Patch.EXACT_COMPENSATION`.
 """
 
 from __future__ import annotations
@@ -150,6 +156,7 @@ def _is_cleaning_up_after(block: SagaBlock) -> bool:
 def _find_record(
     block: SagaBlock, claims: _Claims, call: CompensationCall, tools: Mapping[str, Declaration]
 ) -> Record | None:
+    """Return the saga's newest unclaimed step in this run whose undo the call matches, or None."""
     states = (RecordState.APPLIED,) if block.is_sealed else COMPENSATED_STATES
     is_unwinding = block.context.closed and not block.is_sealed
     for record in reversed(block.context.records):
@@ -164,6 +171,7 @@ def _find_record(
 
 
 async def _undo_step_in_ledger(block: SagaBlock, claims: _Claims, call: OutboundCall) -> Any:
+    """Undo the step that the ledger finds for the call, or make the call as written if it finds none."""
     record = await run_shielded(_claim_step_in_ledger(block, claims, call))
     if record is None:
         raise_if_task_cancelled()
@@ -196,6 +204,7 @@ async def _claim_step_in_ledger(block: SagaBlock, claims: _Claims, call: Outboun
 
 
 async def _undo_once(block: SagaBlock, claims: _Claims, record: Record, call: OutboundCall) -> Any:
+    """Run the call as the undo of a step that it has claimed, and return the result that its caller expects."""
     try:
         if block.is_sealed and block.context.closed:
             return await _send_and_record(block.context, record, call)
@@ -227,6 +236,7 @@ async def _send_and_record(context: SagaContext, record: Record, call: OutboundC
 
 
 async def _undo_unless_undone(block: SagaBlock, record: Record, call: OutboundCall) -> JsonValue:
+    """Undo an applied step of an open saga. Otherwise wait for any rollback, and raise unless the step is undone."""
     context = block.context
     async with context.undo_lock:
         if record.state is RecordState.APPLIED and not context.closed:

@@ -2,6 +2,10 @@
 
 This is all that the core knows about agents. It cannot be registered by `rescind.agents`, because an application can
 run a framework's agent in a saga, with `undoable` activities as its tools, and never import that package.
+
+An activity without an undo is normally listed in the saga's report, and rejected under `undoable_only`. A framework's
+model requests and other reads are exempt, and `_classify_call` recognizes them. So a wider pattern changes which calls
+a replay rejects, and needs a `Patch`, as `Patch.FRAMEWORK_READS` is for `_classify_by_types`.
 """
 
 from __future__ import annotations
@@ -26,11 +30,15 @@ _MODEL_REQUEST_PATTERN = re.compile(
     r"agent__.+__model_(request|request_stream|count_tokens|compact_messages|cancel_suspended_response)"
     r"|invoke_model_activity(_streaming)?|deepagents\.invoke_model(_streaming)?"
 )
+"""The activities with which pydantic-ai, the OpenAI Agents SDK and Deep Agents call a model."""
 _DISCOVERY_PATTERN = re.compile(
     r"agent__.+__(get_tools|get_instructions|validate_args)|.+-state(less|ful)-(list-tools|list-prompts|get-prompt.*)"
 )
+"""The activities that only fetch an agent's tools, instructions or prompts, or validate a tool's arguments."""
 _READ_HEADER = "rescind-read"
+"""Marks a read in the history, where `get_recorded_name` could not classify it otherwise. The name is stored."""
 _TOOL_CALL_PATTERN = re.compile(r"agent__.+__call_tool")
+"""The activity that runs any tool of a pydantic-ai toolset. Its first argument has the tool's name."""
 _TYPED_READ_PATTERN = re.compile(
     r"(?P<model>invoke_model(_streaming)?)|agent__.+__event_stream_handler|.+-list-tools"
 )
@@ -42,6 +50,7 @@ AGENT_STOP_ERRORS = {"agents.exceptions.AgentsException", "langgraph.errors.Grap
 """Raised when an agent hits a turn limit or guardrail. Temporal treats them as bugs. `rescind.agents` adds its own."""
 
 ActivityKind: TypeAlias = Literal["model request", "tracked elsewhere"] | None
+"""An adapter says "tracked elsewhere" if it notes the activity's writes itself. None means an unknown activity."""
 
 activity_classifier = ContextVar[Callable[[str], ActivityKind]](
     "rescind_activity_kind", default=lambda _: None
@@ -119,11 +128,11 @@ def track_activity_call(context: SagaContext, call: StartActivityInput | StartLo
         call.headers = {**call.headers, MODEL_REQUEST_HEADER: mark}
         model_request_counts[context] = model_request_counts.get(context, 0) + 1
     elif kind == "read" or not context.untracked_calls:
-        # A call that is "tracked elsewhere", such as a node, has had those of its tools that may write noted by now.
-        # If the saga lists no untracked call, it has none.
+        # A call that is "tracked elsewhere", such as a node, is also a read if the saga lists no untracked call,
+        # because its tools that may write have been noted by now.
         call.headers = {**call.headers, _READ_HEADER: mark}
     if context.undoable_only and not Patch.AGENT_STATE.is_active():
-        context.track_call(call.activity)
+        context.track_call(call.activity)  # a run before 0.3.0 rejected the framework's own activities too
 
 
 def get_untracked_name(call: StartActivityInput | StartLocalActivityInput) -> str | None:

@@ -1,4 +1,13 @@
-"""Says which release's rules judge the arguments that a model or a plan gives to an activity."""
+"""Says which release's rules judge the arguments that a model or a plan gives to an activity.
+
+A replay must accept and refuse the same calls as the release that made them:
+
+- Before 0.9.0, arguments were not checked, so 149.99 could reach an `int` parameter as 149.
+- 0.9.0 refuses such a call (`Patch.CHECKS_ACTIVITY_ARGUMENTS`), but can take a count or a rate for an amount.
+- Since 0.10.0, those are exempt (`Patch.ACCEPT_WHOLE_DECIMALS`).
+
+Outside a workflow, the newest rules apply.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +22,7 @@ _old_calls_by_run = WeakKeyDictionary[asyncio.AbstractEventLoop, int]()
 
 
 class ArgumentRules:
-    """The rules for one call. Ask only where the releases differ, because an answer can write a marker."""
+    """The rules for one call. Each method can write a marker, so call it only where the releases differ."""
 
     def __init__(self, saga_key: str = "") -> None:
         self._saga_key = saga_key
@@ -36,7 +45,11 @@ class ArgumentRules:
         return self._is_new_call
 
     def _mark_or_count_call(self) -> bool:
-        """A run remembers a patch's first answer, so it asks under a new ID after each call of an earlier release."""
+        """Write the marker and return True, or count a replayed call of an earlier release and return False.
+
+        The SDK keeps the first answer for a patch ID for the whole run. So that the run's new calls get the new rules,
+        each old call changes the ID's suffix to the number of old calls.
+        """
         run = asyncio.get_running_loop()
         old_calls = _old_calls_by_run.get(run, 0)
         if Patch.ACCEPT_WHOLE_DECIMALS.is_active(f"-{old_calls}" if old_calls else ""):

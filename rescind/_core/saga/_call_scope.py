@@ -1,4 +1,12 @@
-"""The sagas and steps that a workflow's plain call to a compensation can concern, given where it is made."""
+"""The sagas and steps that a workflow's plain call to a compensation can concern, given where it is made.
+
+`own_undo/_compensation_calls.py` gets from the ledger the steps whose undo has the arguments of a call such as
+`refund(...)`. Each is a `MatchedStep`, and may belong to any saga of the workflow. These functions tell it how the
+calling task relates to such a step, and it decides from that whether the call becomes the undo, is skipped or runs as
+written. They only read the run's state, but their results choose commands, so changing a result needs a `Patch`.
+
+The caller's *handler* is the signal or Update handler, or the run method, from which the current task descends.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +49,11 @@ def find_block(saga: str) -> SagaBlock | None:
 
 
 def is_callers_step(match: MatchedStep) -> bool:
-    """Return whether this run has the step in a saga that is open, or that the caller's own handler has left."""
+    """Return whether this run has the step, no longer running, in a saga that the caller may mean.
+
+    Any caller may mean an open saga, or a sealed one without a key. Only the handler that ran an undone saga may mean
+    that one.
+    """
     registry = find_registry()
     block = find_block(match.saga)
     if block:
@@ -69,7 +81,11 @@ def is_cleaning_up() -> bool:
 
 
 def is_in_scope(match: MatchedStep, *, is_cleanup: bool) -> bool:
-    """Return whether a call can be this step's undo. After a keyed block, only `except` and `finally` count."""
+    """Return whether a call that is made here can be this step's undo.
+
+    It can in the step's own block, while that block is open in another task, and anywhere for the run's first
+    `Saga()`. After a keyed block has exited, it can only if `is_cleanup`, which means in `except` or `finally`.
+    """
     block = find_block(match.saga)
     callers_blocks = (find_default_block(), *enclosing_blocks.get())
     is_callers_saga = any(each and each.context.saga == match.saga for each in callers_blocks)
@@ -78,6 +94,7 @@ def is_in_scope(match: MatchedStep, *, is_cleanup: bool) -> bool:
 
 
 def _was_undo_requested(match: MatchedStep) -> bool:
+    """Return whether this run has passed the step to `Saga.undo`."""
     registry = find_registry()
     return registry is not None and _is_among(match, registry.requested_undos.get(match.saga, ()))
 

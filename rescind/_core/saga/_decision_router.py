@@ -2,7 +2,9 @@
 
 The Updates take plain JSON, because Temporal drops input that it cannot decode.
 
-A deploy can change a request, so a handler goes by the digest in the history. Only a validator, which is never
+A decision names a step, the digest of a request, or both. The digest may be a prefix. A deploy can change a request
+while it waits, so the request that the code builds can have another digest than the one in the history. A handler is
+replayed and must find the same step again, so it goes by the digest in the history. Only a validator, which is never
 replayed, compares a decision with the request that the code makes now.
 """
 
@@ -34,8 +36,13 @@ if TYPE_CHECKING:
 class ApprovalRequest:
     """A step's request as the code makes it now, and the digest with which the history has it.
 
-    Histories before 0.8.0 have no digest. The current one takes its place, as it did in those releases. Their
-    decisions may still name it, so `decided_digest` has that of the last one which the ledger accepted.
+    Attributes:
+        record: The step.
+        current: The request as the running code has built it.
+        recorded_digest: The digest that an activity has returned. Histories before 0.8.0 have none, and the current
+            digest takes its place, as it did in those releases.
+        decided_digest: The digest of the last decision that the ledger accepted. In a history before 0.8.0, only a
+            decision can show which request was approved.
     """
 
     record: Record
@@ -45,11 +52,17 @@ class ApprovalRequest:
 
     @property
     def is_outdated(self) -> bool:
-        """Whether the two differ. A replay may answer otherwise, so this can choose an input but never a command."""
+        """Whether the approvers were asked about another request than the current one.
+
+        A replay with other code may get another result, so this can choose an activity's input, but never a command.
+        """
         return (self.decided_digest or self.recorded_digest) not in (None, self.current.digest)
 
     def expand_digest(self, prefix: str | None) -> str:
-        """Return the whole digest that a decision means. One that fits neither request is left to the ledger."""
+        """Return the whole digest that a decision's `prefix` means, preferring the recorded one to the current one.
+
+        A prefix that fits neither is returned as it is, and left for the ledger to judge.
+        """
         digests = (self.recorded_digest, self.current.digest, prefix)
         return next(each for each in digests if each and each.startswith(prefix or ""))
 

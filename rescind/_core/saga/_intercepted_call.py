@@ -1,5 +1,15 @@
 """Runs an intercepted call as a step, with the call's options, and gives the caller the errors that it expects.
 
+`_outbound.py` runs `run_call_as_step` in a new task. That function calls `Saga.step`, which knows only tools and their
+requests, so three context variables carry the rest of the application's call:
+
+- `start_forward` is read by `_outbound.py`, when `Saga.step` starts the step's activity and that is intercepted in
+  turn. It holds the function that gives this activity the call's options and starts it.
+- `local_call` is read by `_scheduling.py` and `_quick_calls.py`, to decide whether the step runs as a local activity.
+- `sensitive_in_call` is read by `Saga.step`, to mask the arguments whose types are marked as sensitive.
+
+They are never reset, because they end with the task. In a shared task they would also apply to later steps.
+
 The manual's `differences.md` lists how such a call differs from a plain activity call. These are the rarer cases:
 
 - A lookup that runs before the call, to see what already exists, may use up to half of the call's timeout.
@@ -68,7 +78,12 @@ from rescind._core.saga._step import read_failed_attempt
 ActivityCallInput = StartActivityInput | StartLocalActivityInput
 
 start_forward = ContextVar[Callable[[Any], Any] | None]("rescind_start_forward", default=None)
-"""Starts the forward activity in place of the SDK, in a task that runs an intercepted call as a step."""
+"""In a task that runs an intercepted call as a step, the function that starts the step's forward activity.
+
+`SagaOutboundInterceptor` calls it instead of the next interceptor, with the input of the activity that `Saga.step` is
+starting. It returns that activity's handle, or a task in its place. It is called again whenever the activity is
+scheduled again, for example after an approval. `run_call_as_step` and `RemoteStep.run` set it.
+"""
 
 
 def get_call_queue(call: ActivityCallInput) -> str:
@@ -86,6 +101,7 @@ async def run_call_as_step(
     """Run a call to an `undoable` activity as a step. This must have a task of its own."""
 
     def start(step: ActivityCallInput) -> Any:
+        """Start `step`, such as `charge.step`, with the options of `call`, which is the application's `charge`."""
         if isinstance(call, StartActivityInput):
             get_saga_context(saga).set_step_placement(
                 step.args[0].step, call.task_queue or None, call.priority
@@ -101,7 +117,9 @@ async def run_call_as_step(
     try:
         result = await saga.step(activity.tool, request, name=activity.name)
     except (StepFailed, asyncio.CancelledError) as failure:
-        if returned := find_returned_failure(failure):
+        if returned := find_returned_failure(
+            failure
+        ):  # the result matched `failed_if`; the caller still gets it
             return decode_value(returned["value"], call.ret_type, workflow.payload_converter())
         error = _to_plain_activity_error(failure, call)
         if error is None:
@@ -150,6 +168,7 @@ def _apply_call_options(step: ActivityCallInput, call: ActivityCallInput) -> Act
 
 
 def _pad_timeout(timeout: timedelta | None) -> timedelta | None:
+    """Add time for Rescind's own work in the activity, so that the application's code keeps its whole timeout."""
     return None if timeout is None else timeout + ATTEMPT_OVERHEAD
 
 
@@ -202,11 +221,16 @@ def rebuild_activity_error(original: ActivityError, call: ActivityCallInput) -> 
 
 
 def _is_step_wrapper_error(error: ApplicationError) -> bool:
+    """Return whether a step's activity built this error, in which case its first detail is a `FailedAttempt`."""
     return bool(error.details) and isinstance(error.details[0], Mapping) and "state" in error.details[0]
 
 
 class ChildSagaHandle(ChildWorkflowHandle[Any, Any]):
-    """Presents a child saga step as an ordinary child workflow handle."""
+    """Presents a child saga step as an ordinary child workflow handle.
+
+    A handle is a task, so creating one starts the step. When the step starts its child workflow, `_outbound.py` finds
+    this handle in `intercepted_child`, starts the application's `call` instead, and sets `started` to the SDK's handle.
+    """
 
     def __init__(self, saga: Saga, call: StartChildWorkflowInput) -> None:
         self.call = call

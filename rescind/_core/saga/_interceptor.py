@@ -1,5 +1,10 @@
 """The workflow interceptors that the plugin installs: one runs workflows and their handlers, one routes activities.
 
+`SagaInterceptor` wraps the run method and the handlers, and installs `SagaOutboundInterceptor`, which turns calls into
+steps. `RoutingInterceptor` sees each activity after that, and may change its task queue. Both run in every workflow of
+a worker, so they must add no command to one without a saga. Workflow code reaches the worker's own state through extern
+functions, whose results can differ on replay, and so must not choose a command without a marker.
+
 Invalid input fails a workflow only if the workflow declares `failure_exception_types=[ValidationError]`. By default,
 Temporal retries the workflow task forever, although no deployment can fix bad input. Other workflows keep that default,
 because their mismatch may come from a bad deployment that can be reverted.
@@ -87,7 +92,7 @@ def describe_argument_mismatch(name: str, run: Callable[..., Any], args: Sequenc
 
     The data converter has already validated JSON payloads. This catches a wrong argument count, null and bytes.
     """
-    parameters = list(inspect.signature(run, eval_str=True).parameters.values())[1:]
+    parameters = list(inspect.signature(run, eval_str=True).parameters.values())[1:]  # without `self`
     if any(param.kind is param.VAR_POSITIONAL for param in parameters):
         return ""
     required = [param for param in parameters if param.default is param.empty]
@@ -301,7 +306,10 @@ def find_unregistered_tools(task_queue: str, tools: list[str]) -> dict[str, bool
 
 
 def _warn_if_tool_is_missing(args: Sequence[object], queue: str) -> None:
-    """The step is scheduled anyway, because a deploy may be under way. The sweeper alerts if it keeps waiting."""
+    """Log a warning if no known worker has the tool of a `Tool` step.
+
+    The step is scheduled anyway, because a deploy may be under way. The sweeper alerts if it keeps waiting.
+    """
     params = args[0] if args else None
     # Remote steps have a subclass as their input, and `undoable` calls set `tries`.
     if (

@@ -3,6 +3,18 @@
 A model asks for a booking and its confirmation in one response, so the email must not be sent if the booking fails.
 A model that reads "timed out" wires the money again, so nothing may be written once a step is in doubt.
 The workflow's own calls are never stopped, because its code has seen the failure.
+
+`Saga.step` uses this module in three stages:
+
+1. `ModelCall.find` tells whether a model makes the call. An adapter of `rescind.agents` says so through context
+   variables. Without an adapter, a framework's module on the call stack shows it.
+2. `ModelCall.watch` notes in the call's `ModelResponse` that a reversible call is running, or has failed.
+3. `ModelCall.admit` makes an irreversible call wait for the response's reversible calls, and rejects it if one failed.
+
+The calls that one tool function of the application makes are an exception to the last rule, because that function sees
+each result before its next call. `ModelCall._is_unseen` decides this.
+
+These decisions choose commands. Recognizing another framework or stopping another call therefore needs a `Patch`.
 """
 
 from __future__ import annotations
@@ -33,9 +45,11 @@ from rescind._core.saga._concurrency import is_workflow_cancelled
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._state import SagaContext
 
-# An application needs no adapter to give a framework its activities, and then only the stack shows who calls.
+# An application needs no adapter to give a framework its activities, and then only the stack shows who calls. The name
+# of the group that matches a module on the stack becomes `ModelCall.kind`.
 _TOOL_MODULE_PATTERN = re.compile(
-    # These are `activity_as_tool`, which makes one call. The first kind ends the run if that call raises.
+    # These are `activity_as_tool`, which makes one call. With `needs_text`, an error would end the agent's run, so a
+    # skipped call returns its reason as text. With `shows_errors`, the framework shows the error to the model.
     r"(?P<needs_text>temporalio\.(contrib\.)?(openai_agents|google_adk(_agents)?)\.workflow)"
     r"|(?P<shows_errors>temporalio\.strands_agents\.\w+_tool)"
     # These run a function of the application, which may make several calls and handle their errors.
@@ -94,7 +108,10 @@ class ToolFunction:
 
     @classmethod
     def find(cls, context: SagaContext) -> ToolFunction | None:
-        """Return the current task's function. A task that outlives it counts until a model is asked again."""
+        """Return the tool function that the current task belongs to, or None. This may write a marker.
+
+        A task that outlives its function still belongs to it until the saga's next model request.
+        """
         found = cls.source.get()()
         if found is None or found.context is not context:
             return None
@@ -108,8 +125,13 @@ class ToolFunction:
 
 
 _latest_responses = WeakKeyDictionary[SagaContext, ModelResponse]()
+"""Each saga's current response, for the calls whose adapter does not supply one."""
+
 _current_call = ContextVar["ModelCall | None"]("rescind_model_call", default=None)
+"""Set by `ModelCall.run` while it runs a step."""
+
 _calling_tasks = ContextVar[frozenset[object]]("rescind_calling_tasks", default=frozenset())
+"""The `function_task` of each call that this task has passed to `AgentCalls`. A new task inherits its creator's."""
 
 
 @dataclass(eq=False)
@@ -121,9 +143,11 @@ class ModelCall:
         kind: The group of `_TOOL_MODULE_PATTERN` that recognized it, or None if it came through an adapter.
         function_task: The task of the application's tool function that makes it.
         requests: The saga's number of model requests when it began. An earlier failure belongs to another response.
-        function: That function, if an adapter has reported it.
-        earlier_tasks: For a function's call to `AgentCalls`, its task and the ancestors that made such a call first.
-        is_in_new_task: Whether a task that the function has started makes it, which may call a deferred tool at once.
+        function: The tool function that makes it, if an adapter has reported that function.
+        earlier_tasks: If a tool function passes the call to `AgentCalls`, the calling task, and those of its ancestors
+            that had made such a call before they created it.
+        is_in_new_task: Whether it is made by a task that the tool function has started. Such a task may call a deferred
+            tool directly.
         is_skipped: Whether it was not run because of its arguments, or because another call of the response failed.
         is_permanent: Whether the model chose a request that matches `stands_if`, which makes the call irreversible.
     """
@@ -140,7 +164,10 @@ class ModelCall:
 
     @classmethod
     def from_adapter(cls, context: SagaContext, *, knows_response: bool) -> ModelCall:
-        """Return a call that `AgentCalls` has received, possibly from a tool function of the application."""
+        """Return a call that `AgentCalls` has received, possibly from a tool function of the application.
+
+        With `knows_response`, the adapter knows the response that has the call, so no tool function is looked for.
+        """
         found = None if knows_response else cls.find(context)
         if found is None:
             return cls(_get_response(context, number=0))
@@ -149,7 +176,11 @@ class ModelCall:
 
     @classmethod
     def find(cls, context: SagaContext) -> ModelCall | None:
-        """Return the model's call that the current task makes, or None if the workflow acts by itself."""
+        """Return the model's call that the current task makes, or None if the workflow acts by itself.
+
+        This reads the call stack, so call it in the caller's task, and use `run` to carry the result into another
+        task. It may write a marker.
+        """
         if call := _current_call.get():
             return call
         task = asyncio.current_task()
@@ -204,7 +235,7 @@ class ModelCall:
         parsing = importlib.import_module("rescind.parsing._typed_input")
         rules = ArgumentRules(context.key)
         problems = ""
-        with suppress(ValueError):  # as above
+        with suppress(ValueError):  # the step is rejected as not serializable
             problems = parsing.explain_refused_arguments(
                 tool.request_type, dump_request(request), rules.allow_exemptions
             )
@@ -226,7 +257,7 @@ class ModelCall:
 
     @contextmanager
     def watch(self, context: SagaContext, tool: AnyTool) -> Generator[None]:
-        """Let the response's irreversible calls wait for the block, and learn whether it failed."""
+        """Count a reversible call as running while the `with` block runs, and as failed if that block raises."""
         if tool.read_only or not tool.is_reversible:
             yield
             return
@@ -240,7 +271,7 @@ class ModelCall:
             self.response.running.remove(self)
 
     def note_failure(self, context: SagaContext, name: str) -> None:
-        """Stop the response's irreversible calls."""
+        """Record that this call has failed, which stops the response's irreversible calls."""
         self.response.failed[self] = name, ModelResponse.count(context)
 
     def begin_delegation(self) -> None:
@@ -264,7 +295,7 @@ class ModelCall:
 
     async def wait_for_delegations(self) -> None:
         """Wait for the response's sub-agents. The caller must not hold a lock that their calls need."""
-        # A function's savepoint may itself wait for the function's email.
+        # A savepoint of this call's own tool function may be waiting for this call, so waiting for it could deadlock.
         await workflow.wait_condition(
             lambda: all(self._shares_function(each) or each.is_detached for each in self.response.delegations)
         )
@@ -274,7 +305,7 @@ class ModelCall:
         if self.kind and not self.is_in_new_task:
             context.extension.reject_if_deferred(tool.name)
         if self.is_permanent or (not tool.is_reversible and Patch.SKIP_AFTER_FAILED_CALL.is_active()):
-            if self.kind:  # an adapter has waited for them before it took its turn
+            if self.kind:  # a call through an adapter has already waited for the delegations
                 await self.wait_for_delegations()
             await self.require_other_calls(context, tool)
         self.reject_in_doubt(context, tool.name)
@@ -298,7 +329,11 @@ class ModelCall:
 
     @property
     def is_detached(self) -> bool:
-        """Whether its task has outlived its function. It may await the payment whose link another call sends."""
+        """Whether the call's task has outlived the tool function that started it.
+
+        No other call waits for such a call, because it may depend on them. For example, it may await a payment whose
+        link another call has yet to send.
+        """
         return self.is_in_new_task and self.function is not None and self.function.ended_at is not None
 
     def _must_await(self, other: ModelCall) -> bool:

@@ -73,7 +73,10 @@ def can_call_locally(call: StartLocalActivityInput) -> bool:
 
 
 def can_undo_locally(activity: str) -> bool:
-    """Return the same for the compensation of a quick call. The default `undo_timeout` is too long for that."""
+    """Return whether the compensation of a quick call may be a local activity. This may write a marker.
+
+    The declaration must set `undo_timeout`, because the default is too long.
+    """
     is_slow = UNDOABLE_ACTIVITIES[activity].tool.undo_timeout > MAX_QUICK_TIMEOUT
     problem = f"its declaration needs an undo_timeout of {_LIMIT}" if is_slow else None
     return _get_run_modes().is_local(f"{activity}.undo", _find_worker_problem(activity) or problem)
@@ -90,14 +93,18 @@ def _find_worker_problem(activity: str) -> str | None:
 
 
 class _RunModes:
-    """Records in the history which of a run's local calls and their compensations may be local activities."""
+    """Records in the history which of a run's local calls and their compensations may be local activities.
+
+    The activities of each name begin as local ones. A marker with the name and a call's number switches them to regular
+    activities from that call on, and a later marker switches them back. So each call must be counted exactly once.
+    """
 
     def __init__(self) -> None:
         has_quick_steps = QUICK_STEPS_EXTERN_FUNCTION in workflow.extern_functions()
         is_wanted = has_quick_steps or workflow.unsafe.is_replaying()
         self._is_enabled = is_wanted and Patch.QUICK_CALLS.is_active()
         self._counts = Counter[str]()
-        self._regular: set[str] = set()
+        self._regular: set[str] = set()  # the names that currently run as regular activities
 
     def is_local(self, name: str, problem: str | None) -> bool:
         """Return whether the next activity of this name may be local. `problem` prevents that, except in a replay."""
@@ -129,7 +136,11 @@ def _get_run_modes() -> _RunModes:
 
 @dataclass
 class _TaskEnds:
-    """How a run ends its long workflow tasks. It never returns from timers to steps, so one marker records that."""
+    """Whether a run ends its long workflow tasks with a step, as it does at first, or with a timer.
+
+    Once a run has needed a timer, it keeps using timers, so that one marker is enough. `count` numbers the decisions
+    until then, and is the suffix of that marker's ID.
+    """
 
     count: int = 0
     uses_timer: bool = False

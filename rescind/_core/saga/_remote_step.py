@@ -1,7 +1,18 @@
 """Calls to workers without the plugin.
 
-A step records the attempt, makes the unchanged call and records the outcome. `rescind.RemoteCall` makes the calls of
-its compensation and lookup, with the step's headers.
+Such a worker cannot write to the ledger, so the workflow does the work of a step's forward activity in three parts:
+
+1. `_record_begin` records the attempt with an activity, together with the time for which it may be in flight.
+2. `_send` makes the application's call, with its arguments unchanged.
+3. `_record_outcome` records the result or the error with another activity.
+
+`RemoteStep.run` calls `Saga.step`, and sets the context variable `start_forward` first. When `Saga.step` starts the
+forward activity, `_outbound.py` therefore runs `_execute` in its place, which has these three parts.
+
+The workflow sees only the error of a call's last attempt. That error proves nothing about earlier attempts, so most
+rules below ask whether the call could have had any. Without proof, the outcome is recorded as unknown.
+
+`rescind.RemoteCall` makes the calls of the step's compensation and lookup, with the step's headers.
 """
 
 from __future__ import annotations
@@ -73,7 +84,11 @@ _forwarded_headers = ContextVar[Mapping[str, Payload] | None]("rescind_forwarded
 
 
 class ForwardedHeadersInterceptor(client.Interceptor, worker.Interceptor):
-    """Must precede the application's interceptors, because the first is the last to see outbound calls."""
+    """Gives the call of `rescind.RemoteCall` the headers of its step's call.
+
+    It must precede the application's interceptors. The first interceptor is the last to see an outbound call, so the
+    step's headers then replace those that the others have set.
+    """
 
     def workflow_interceptor_class(
         self,
@@ -139,6 +154,7 @@ class RemoteStep:
         call_id = self._activity.activity_id if self._activity else None
         self._request = declared.build_request(args, target, call_id, workflow.payload_converter())
         self._sensitive = find_names_in_values(tuple(declared.parameters), args)
+        # What the call has raised. The properties below describe this error, and `run` raises it to the caller.
         self._error: BaseException | None = None
         self._sent_after_event_id = 0
         self.operation_token: str | None = None
@@ -147,6 +163,7 @@ class RemoteStep:
         """Return the call's result, or raise the error that it would raise without a saga."""
 
         def start(forward: StartActivityInput) -> asyncio.Task[StepResult]:
+            """Return a task in place of the handle of `forward`, the activity that `Saga.step` is starting."""
             if self._activity:  # the activity that records the step also records its priority
                 get_saga_context(saga).set_step_placement(forward.args[0].step, None, self._activity.priority)
                 forward = dataclasses.replace(forward, priority=self._activity.priority)
@@ -173,7 +190,7 @@ class RemoteStep:
         params: ForwardInput = forward.args[0]
         self._error = None  # past a pivot, an operator can have a failed call made again
         began = await self._record_begin(forward)
-        if began.state is not RecordState.INTENDED:
+        if began.state is not RecordState.INTENDED:  # the step was applied before a reset
             return began
         task = asyncio.current_task()
         if task and task.cancelling():  # the SDK drops a cancellation if the activity succeeds
@@ -216,6 +233,11 @@ class RemoteStep:
         return recorded
 
     async def _record_begin(self, forward: StartActivityInput) -> BeginRemoteResult:
+        """Record an attempt in the ledger, and return once the call may be sent or the step is already applied.
+
+        The recorded in-flight deadline covers the call only if it is sent within `margin`. If the workflow continues
+        later than that, the attempt is recorded as not sent, and another one begins with twice the margin.
+        """
         params = forward.args[0]
         margin = TIMINGS.remote_scheduling_margin
         headers = {**self._get_call_headers(), **forward.headers}
@@ -226,7 +248,7 @@ class RemoteStep:
             began: BeginRemoteResult = await self._outbound.start_activity(
                 dataclasses.replace(forward, args=args, ret_type=BeginRemoteResult, headers=headers)
             )
-            if began.began_at is None:
+            if began.began_at is None:  # no attempt was recorded
                 return began
             has_changed = _has_changed_since(params, began)
             if not has_changed and workflow.now() - began.began_at <= margin:
@@ -276,6 +298,7 @@ class RemoteStep:
     def _limit_retries(
         self, policy: RetryPolicy | None, first_run_id: str | None = None
     ) -> RetryPolicy | None:
+        """Return the call's retry policy, changed to retry only an idempotent call, and never a rejected one."""
         if not self._declared.idempotent:
             policy = dataclasses.replace(policy or RetryPolicy(), maximum_attempts=1)
         added = sorted(self._declared.rejected)
@@ -358,7 +381,12 @@ class RemoteStep:
         return error.started_event_id if is_final_answer else 0
 
     def _bound_earlier_attempts(self, duration: timedelta) -> timedelta:
-        """Return the default delay for a call that has returned, unless it cannot have had an earlier attempt."""
+        """Return how long an earlier attempt of a call that has returned after `duration` may still take effect.
+
+        There was no earlier attempt if the call allows only one, or returned before its first retry was due. Otherwise
+        the provider's delay applies. `_record_outcome` adds the declared delay, `late_for`, so this returns only the
+        default for a tool that declares none.
+        """
         policy = (self._activity and self._activity.retry_policy) or RetryPolicy()
         tool = self._declared.tool
         is_first = self._has_one_attempt or duration < policy.initial_interval
@@ -366,6 +394,7 @@ class RemoteStep:
 
     @property
     def _has_one_attempt(self) -> bool:
+        """Whether the declaration or the call's retry policy rules out a second attempt."""
         policy = self._activity and self._activity.retry_policy
         return not self._declared.idempotent or bool(policy and policy.maximum_attempts == 1)
 
@@ -379,6 +408,7 @@ class RemoteStep:
         return error is not None and is_final and _is_own_failure(error)
 
     def _classify(self, error: BaseException) -> AttemptOutcome:
+        """Return `REFUSED` if the error alone proves that the call had no effect, and otherwise `UNKNOWN`."""
         if timeout := _get_timeout_type(error):  # its cause is the failure of an earlier attempt
             is_refused = timeout is TimeoutType.SCHEDULE_TO_START and self._has_one_attempt
         elif self._activity:  # for a later attempt, `_rejected_event_id` decides
@@ -392,7 +422,10 @@ class RemoteStep:
         return AttemptOutcome.REFUSED if is_refused else AttemptOutcome.UNKNOWN
 
     def _bound_in_flight_time(self, error: BaseException, remaining: timedelta) -> timedelta:
-        """Return how long an attempt may still run. Neither a cancellation nor a missed heartbeat stops one."""
+        """Return how long an attempt of a failed call may still run. `remaining` is the time until its deadline.
+
+        Neither a cancellation nor a missed heartbeat stops an attempt.
+        """
         until_deadline = max(timedelta(), remaining)
         call = self._activity
         if call is None:
@@ -416,6 +449,7 @@ class RemoteStep:
         outcome: AttemptOutcome,
         in_flight: timedelta = timedelta(),
     ) -> NoReturn:
+        """Record a failed attempt, and raise the `ActivityError` with which a forward activity would report it."""
         secrets = set(find_secrets(params.request, params.sensitive))
         message = truncate_and_escape(
             mask_text(error_message(error.__cause__ or error) or "cancelled", secrets)
@@ -439,6 +473,7 @@ class RemoteStep:
         in_flight: timedelta = timedelta(),
         in_flight_if_failed: timedelta = timedelta(),
     ) -> StepResult:
+        """Record the attempt's outcome, even if the step is cancelled. `FinishRemoteInput` describes the facts."""
         step = {name: getattr(params, name) for name in StepRef.model_fields}
         is_cancelled = self._error is not None and exceptions.is_cancelled_exception(self._error)
         finish = FinishRemoteInput(
@@ -504,7 +539,10 @@ class NexusTaskHandle(NexusOperationHandle[Any]):
 
 
 def _has_changed_since(params: ForwardInput, began: BeginRemoteResult) -> bool:
-    """Return whether the ledger admitted another request than the one to send. No worker checks the call itself."""
+    """Return whether a deploy has changed the approved request since its attempt was recorded. This may write a marker.
+
+    The call must then not be sent. The other service's worker has no plugin, so it would not notice the difference.
+    """
     # A replay may compute another `has_changed`, so it follows the marker alone.
     if not (params.has_changed or workflow.unsafe.is_replaying()):
         return False

@@ -27,7 +27,12 @@ _keys_by_run: WeakKeyDictionary[asyncio.AbstractEventLoop, set[str]] = WeakKeyDi
 
 
 class RetryNote(FrozenModel):
-    """Why a workflow repeats a step's call or, without a `step`, its rollback. `activity_id` is that of each retry."""
+    """Why a workflow repeats a step's call or, without a `step`, its rollback.
+
+    The note is stored in the memo as JSON, and read by `reports/_wait_reader.py`, possibly of another release.
+    `activity` and `activity_id` identify the activity that each retry schedules. `noting_retries` sets `workflow_id`
+    and `since`.
+    """
 
     saga: str
     cause: str
@@ -41,7 +46,11 @@ class RetryNote(FrozenModel):
 
 @contextmanager
 def noting_retries(waited: timedelta = timedelta()) -> Generator[Callable[[RetryNote], None]]:
-    """Yield a function that stores its first note until the block ends. `waited` is the time of earlier retries."""
+    """Yield a function that stores a note in the memo, and remove the note when the block ends.
+
+    Only the first note is stored. `waited` is the time that earlier retries have taken, by which it is backdated.
+    Storing and removing the note are commands, so moving either one needs a `Patch`.
+    """
     key = ""  # the memo's key, once a note is stored
     run = asyncio.get_running_loop()
 
@@ -58,7 +67,7 @@ def noting_retries(waited: timedelta = timedelta()) -> Generator[Callable[[Retry
     try:
         yield store
     except GeneratorExit:  # the garbage collector may be running in another workflow
-        key = ""
+        key = ""  # so `finally` must not touch the memo
         raise
     finally:
         if key:

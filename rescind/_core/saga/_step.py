@@ -1,4 +1,14 @@
-"""One step: runs it, settles it (finds out whether it took effect) after a failure, and prepares its undo."""
+"""One step: runs it, settles it (finds out whether it took effect) after a failure, and prepares its undo.
+
+`execute_step` starts the forward activity. `run_when_admitted` starts it again if it had to wait for another saga, and
+`_run_when_registered` does while no worker knows it. If it fails, `_handle_forward_failure` marks the step absent only
+if the attempt or the ledger reports that it had no effect. Otherwise it settles the step, which can succeed after all
+if the lookup finds its result.
+
+For an intercepted call, the activity that starts here is not sent as it is: `_outbound.py` explains how it gets the
+options of the application's call, or is replaced by a remote call. Replay compares activity IDs such as
+`charge#1/settle-1`, so they must not change.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +78,11 @@ PLUGIN_ADVICE = "Add RescindPlugin to that worker's client, and restart the work
 
 
 def fail_if_unregistered(call: StartActivityInput) -> StartActivityInput:
-    """Make the server report an unregistered step, which its unlimited retry policy would hide forever."""
+    """Make an intercepted call's step fail on a worker that does not know it, instead of retrying without limit.
+
+    `_run_when_registered` handles that failure. The added types must stay at the end of the list, from where
+    `worker/_interceptors.py` removes them before the application's activity sees its retry policy.
+    """
     params = call.args[0] if call.args else None
     policy = call.retry_policy
     if not isinstance(params, ForwardInput) or params.tries is None or policy is None:
@@ -209,7 +223,7 @@ async def execute_step(
     asked: bool,
     has_changed: bool,
 ) -> None:
-    """Run a step's forward activity and record the outcome.
+    """Run a step's forward activity and record the outcome. `ForwardInput` describes the keyword arguments.
 
     Raises:
         StepFailed: The step is absent or in doubt, or its result is unusable.
@@ -220,7 +234,8 @@ async def execute_step(
         **context.make_step_ref(record).model_dump(),
         request=record.request,
         approval=approval,
-        asked=asked or has_changed,  # the ledger then refuses a worker that ignores the next field
+        # An older worker ignores `has_changed`. With `asked`, the ledger still refuses its unapproved request.
+        asked=asked or has_changed,
         has_changed=has_changed,
         resources=render_resources(tool, record.request),
         lock=tool.lock,
@@ -287,7 +302,7 @@ async def _handle_forward_failure(context: SagaContext, record: Record, error: A
     message = get_cause_message(error)
     record.error = message
     raise_if_taken_over(error)
-    state = read_failed_attempt(error).state
+    state = read_failed_attempt(error).state  # None if no attempt reported one, as after a timeout
     may_lack_worker = (
         state is None and _may_lack_worker(record, error) and Patch.SETTLE_WITHOUT_WORKER.is_active()
     )
@@ -309,13 +324,14 @@ async def _handle_forward_failure(context: SagaContext, record: Record, error: A
 
 
 def _may_lack_worker(record: Record, error: ActivityError) -> bool:
+    """Return whether the step's task queue may have no worker: it is another queue, or the activity never started."""
     queue = record.reversal.queue if record.reversal else None
     return queue not in (None, workflow.info().task_queue) or _scheduling.is_schedule_to_start_timeout(error)
 
 
 async def _settle_or_escalate(context: SagaContext, record: Record, error: ActivityError) -> StepResult:
     """Settle a step on its task queue, or leave it to an operator if that queue has no workers."""
-    results: list[StepResult] = []
+    results: list[StepResult] = []  # stays empty if the step is escalated
     reversal = record.reversal
 
     async def settle() -> None:
@@ -421,7 +437,11 @@ async def mark_not_undoable(context: SagaContext, record: Record, params: UndoIn
 
 
 def needs_undo(record: Record, *, whole: bool) -> bool:
-    """Return whether a settled step's compensation must run. A partial rollback also verifies no-ops."""
+    """Return whether a settled step's undo activity must run.
+
+    `whole` means that the whole saga is being undone. A partial rollback also runs it for a step that changed nothing,
+    to verify that.
+    """
     if record.state is RecordState.STUCK:
         return not record.undoings  # after exhausted attempts or a conflict, an operator must decide
     if record.state not in (RecordState.APPLIED, RecordState.UNDOING):

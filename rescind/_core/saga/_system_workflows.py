@@ -60,6 +60,7 @@ _WORKFLOW_ONLY_STATES = frozenset({RecordState.IN_DOUBT, RecordState.ABSENT})
 
 
 def _choose_workflow_id(make_id: Callable[[str, int], str], saga: str) -> str:
+    """Return the ID of a saga's system workflow. For a long saga ID, this may write a marker."""
     return choose_id(make_id(saga, MAX_ID_BYTES), make_id(saga, _LEGACY_MAX_ID_BYTES))
 
 
@@ -115,6 +116,7 @@ async def _run_undo_workflow(context: SagaContext, error: BaseException) -> Saga
 
 
 def _get_report_from_failure(failure: ChildWorkflowError) -> SagaReport | None:
+    """Return the report of an incomplete undo, or None if the workflow left none. Raise if it was taken over."""
     cause = failure.cause
     if isinstance(cause, ApplicationError) and cause.type == TAKEN_OVER_FAILURE_TYPE:
         raise SagaTakenOver(get_cause_message(failure)) from failure
@@ -134,6 +136,7 @@ def _apply_undo_report(context: SagaContext, report: SagaReport) -> None:
     context.counts_waivers = report.outcome is Outcome.LEFT
     reported = [_copy_report_to_record(by_step.get(step.step), step) for step in report.steps]
     context.records = reported + unlisted
+    # The report's tally also counts the steps that it does not list.
     context.unlisted_counts = report.tally - count_by_status(context.records)
 
 
@@ -147,10 +150,12 @@ def _copy_report_to_record(record: Record | None, step: StepReport) -> Record:
 
 
 def _mark_undo_interrupted(context: SagaContext) -> None:
+    """Report every step that changed something as outstanding, because no report says which of them were undone."""
     expected = context.make_checkpoint().changes()
     for record in context.records:
         if record.step in expected:
             record.error = _UNDO_INTERRUPTED_MESSAGE
+    # `expected` includes steps of earlier runs and of child sagas, which have no record here and are only counted.
     own = count_by_status(context.records)
     inherited = StepCounts(steps=context.inherited.steps, standing=len(expected))
     context.unlisted_counts = inherited - StepCounts(standing=own.standing)

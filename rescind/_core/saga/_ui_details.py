@@ -1,4 +1,8 @@
-"""The table of steps that the Temporal Web UI shows as the workflow's details, in Markdown."""
+"""The table of steps that the Temporal Web UI shows as the workflow's details, in Markdown.
+
+Rendering issues no command, so the wording can change without a `Patch`. The exception is the line that `append_grades`
+adds: it is stored in histories, and `read_grades` must still parse it.
+"""
 
 from __future__ import annotations
 
@@ -62,11 +66,6 @@ def needs_operator(record: Record) -> bool:
     return record.waits is not None and record.settled
 
 
-def _waits_for_approval(record: Record) -> bool:
-    """Return whether the step waits to begin. A settled step that waits has failed, and needs a decision instead."""
-    return record.waits is not None and not record.settled
-
-
 def render_step_table(
     headline: str,
     records: Sequence[Record],
@@ -79,10 +78,18 @@ def render_step_table(
 ) -> list[str]:
     """Render a headline and the newest steps as Markdown lines. Other steps are only counted.
 
-    A headline that is a status gets the grades that limit it.
+    Args:
+        headline: What the saga is doing. It is replaced if a shown step waits for approval or needs an operator.
+        records: This run's steps, oldest first.
+        unlisted: The counts of the steps that have no record in this run.
+        key: The saga's key, if it has one.
+        grades: The grades that qualify the headline, if that is the label of a status.
+        pivot: The pivot step, if the saga is past it.
+        saga: The saga's ID, for the command that the table suggests.
     """
     shown = records[-_MAX_TABLE_ROWS:]
-    waiting = [record.step for record in shown if _waits_for_approval(record)]
+    # A step waits for approval before it begins. One that waits although it is settled has failed past the pivot.
+    waiting = [record.step for record in shown if record.waits and not record.settled]
     undecided = [record for record in shown if pivot and needs_operator(record)]
     if undecided:
         headline = f"{SagaStatus.NEEDS_A_PERSON.label}: {', '.join(record.step for record in undecided)}"
@@ -102,7 +109,7 @@ def render_step_table(
     lines += ["| step | state | details |", "|---|---|---|"]
     lines += [_render_step_row(record) for record in shown]
     for record in shown:
-        if record.waits and _waits_for_approval(record):
+        if record.waits and not record.settled:
             qualified_step = f"{key}~{record.step}" if key else record.step
             lines += _render_approval_request(record, record.waits, qualified_step)
     if pivot and (undecided or headline.startswith(SagaStatus.STALLED.label)):
@@ -193,6 +200,7 @@ def _render_step_row(record: Record) -> str:
 
 
 def _format_step_note(record: Record) -> str:
+    """Return the most important remark about a step, or an empty string."""
     if record.waits:
         return f"waits for an operator: {record.error}" if record.settled else "waits for approval"
     step = to_step_report(record, unwound=False)
