@@ -9,7 +9,9 @@ same ID. The second effect is a new one, and its undo is no conflict, if all of 
 4. The two calls did not return the same ID of the provider's own making.
 5. The earlier effect had been complete for longer than the provider's delay.
 
-`is_name_reused` in conflicts.sql checks the last, and for equal requests without a generated ID it needs no more.
+`describe_new_name` checks the first condition, its caller in the undo the second, and `list_replaced_steps` the third
+and fourth. `is_name_reused` in conflicts.sql checks the last. It does not require the third and fourth for equal
+requests without a generated ID.
 """
 
 from __future__ import annotations
@@ -38,13 +40,18 @@ from rescind._core.worker._tool_values import UnreadableStepError, read_receipt,
 def describe_new_name(
     tool: AnyTool, receipt: Receipt[Any, Any], before: JsonValue
 ) -> dict[str, JsonValue] | None:
-    """Return the fact `new_name`, or None if the step may have got an earlier effect whenever that was made."""
+    """Return the fact `new_name` if the step's effect is identified by a name, and did not exist before the call.
+
+    None means that the call may have received an earlier effect, however old. conflicts.sql reads the fact's members.
+    The baseline can have seen an earlier effect only if that was complete `lead` seconds before the step began.
+    """
     baseline = parse_baseline(before)
     if not (baseline and baseline.lookup == "absent" and _is_keyless(baseline)):
         return None
     with suppress(Exception):  # the result may not suit the author's functions
         generated = _list_generated_ids(tool, receipt)
-        if _declares_name(tool, receipt) if tool.effect_id else not generated:
+        is_named = _declares_name(tool, receipt) if tool.effect_id else not generated
+        if is_named:
             return {"lead": get_repeat_delay(tool) + (baseline.age or 0), "generated_ids": len(generated)}
     return None
 
@@ -63,8 +70,10 @@ async def list_replaced_steps(
     """
     replaced = list[JsonValue]()
     generated = _list_generated_ids(tool, receipt)
-    for saga, other_key in await call_function(ledger, list[tuple[str, str]], "list_namesakes", key):
-        if not (recorded := await ledger.fetch_step(EffectAddress(saga, 0, other_key, ()))):
+    namesakes = await call_function(ledger, list[tuple[str, str]], "list_namesakes", key)
+    for saga, other_key in namesakes:
+        recorded = await ledger.fetch_step(EffectAddress(saga, epoch=0, key=other_key, seq=()))
+        if recorded is None:
             continue
         try:
             other = read_receipt(tool, to_stored_step(other_key, recorded))
@@ -73,7 +82,9 @@ async def list_replaced_steps(
         if generated & _list_generated_ids(tool, other):
             continue
         if other.call.request != receipt.call.request:
-            if (found := await look_up(other.call)).error:
+            # The third condition: given the earlier step's arguments, the lookup must find an effect too.
+            found = await look_up(other.call)
+            if found.error:
                 raise found.error
             if not (found.now and found.now.lookup == "found" and _is_keyless(found.now)):
                 continue
@@ -82,14 +93,16 @@ async def list_replaced_steps(
 
 
 async def fetch_conflict(ledger: Ledger, key: str, new_name: JsonValue) -> str | None:
-    """Return the ledger ID of the saga with which the undo of a step that has this fact conflicts."""
+    """Return the ledger ID of the saga with which the step's undo would conflict, given the fact `new_name`."""
     saga: str | None = await call_function(ledger, str | None, "conflict_of", key, JsonDocument(new_name))
     return saga
 
 
 def has_generated_id(tool: AnyTool, receipt: Receipt[Any, Any]) -> bool:
     """Return whether the call returned an ID that a second effect under the same name would not have."""
-    return not _declares_name(tool, receipt) if tool.effect_id else bool(_list_generated_ids(tool, receipt))
+    if tool.effect_id:
+        return not _declares_name(tool, receipt)
+    return bool(_list_generated_ids(tool, receipt))
 
 
 def _is_keyless(found: Baseline) -> bool:
@@ -105,8 +118,9 @@ def _declares_name(tool: AnyTool, receipt: Receipt[Any, Any]) -> bool:
     """Return whether the `effect_id` follows from the arguments alone, or is a result that repeats them."""
     request = receipt.call.request
     result = receipt.result
+    # If an empty result gives the same ID, the ID does not depend on the result.
     if identify_effect(tool, request, tool.result_type()) == identify_effect(tool, request, result):
         return True
     call = get_step_kind(tool).describe_call(request, result)
-    effect_id = tool.effect_id and to_jsonable_python(tool.effect_id(request, result), fallback=str)
+    effect_id = to_jsonable_python(tool.effect_id(request, result), fallback=str) if tool.effect_id else None
     return call is not None and is_name(effect_id, call.arguments)
