@@ -74,19 +74,26 @@ async def describe_applied(
         await reject_undone_effect(
             state.tool, state.runtime, state.address, call, attempt, fingerprint=fingerprint
         )
+
+    # `ledger/_facts.py` describes these facts. Most steps store none of them.
+    facts: dict[str, JsonValue] = {}
     baseline = parse_baseline(attempt.before)
-    facts: dict[str, JsonValue] = (
-        {"is_keyless": True}
-        if is_keyless and ((state.guessed_lookup and not recovered) or (baseline and baseline.digest))
-        else {}
-    )
-    is_declared = fingerprint and is_keyless and state.tool.effect_id
-    if is_declared and (detected := detect_fingerprint(state.tool, call.request, result)):
-        facts["detected"] = detected
+    if is_keyless:
+        has_skipped_baseline = state.guessed_lookup and not recovered
+        has_earlier_effect = baseline and baseline.digest
+        if has_skipped_baseline or has_earlier_effect:
+            facts["is_keyless"] = True
+        if fingerprint and state.tool.effect_id:
+            # The inferred fingerprint lets the ledger match calls of a release that declared no `effect_id`.
+            detected = detect_fingerprint(state.tool, call.request, result)
+            if detected:
+                facts["detected"] = detected
     if not recovered:
         facts |= describe_return(state.tool, state.now())
     changed = not isinstance(result, Result) or result.changed
-    return AppliedCall(serialized, changed, recovered, fingerprint, facts or None)
+    return AppliedCall(
+        serialized, changed=changed, recovered=recovered, fingerprint=fingerprint, facts=facts or None
+    )
 
 
 async def record_success(state: ForwardState, applied: AppliedCall) -> StepResult:
@@ -116,13 +123,16 @@ async def _has_recorded_change(state: ForwardState) -> bool:
     if state.attempt_number == 1:
         return False
     recorded = await retry_ledger_call(state.runtime.ledger.fetch_step, state.address)
-    return (
-        recorded is not None and isinstance(recorded.result, dict) and recorded.result.get("changed") is True
-    )
+    if recorded is None or not isinstance(recorded.result, dict):
+        return False
+    return recorded.result.get("changed") is True
 
 
 async def note_possible_duplicate(state: ForwardState, result: StepResult) -> StepResult:
-    """Add the ledger's answer to a result. Workflows of earlier releases read it from `why`."""
+    """Mark the result if the ledger says that the step may have taken effect twice.
+
+    The message is also put in `why`, where workflows of earlier releases read it.
+    """
     if not await retry_ledger_call(fetch_possible_duplicate, state.runtime.ledger, state.address):
         return result
     return result.model_copy(update={"why": POSSIBLE_DUPLICATE_MESSAGE, "has_possible_duplicate": True})

@@ -39,6 +39,7 @@ class ForwardState:
     Attributes:
         attempt_number: The attempt's number in the ledger, or 0 until `begin` has admitted it.
         counted_attempts: How many of the step's attempts count towards `max_attempts`, including this one.
+        max_attempts: The call's own limit, or else the tool's. It is infinite if there is none.
         is_intercepted: Whether the workflow called an `undoable` activity, which keeps Temporal's timeouts and errors.
         closes_at: The monotonic time of the call's Schedule-To-Close timeout.
         call_ends_at: The monotonic time of the call's own timeout. It is infinite until the call is made.
@@ -46,6 +47,7 @@ class ForwardState:
         keys: The idempotency keys that the call was offered. Each notes whether it was read.
         request_reads: The fields of the request that the call has read.
         call_reads: The attributes of the `Call` that a `Tool` has read.
+        needs_baseline: Whether the lookup is not expected to search by key, and so must run before the first call.
         guessed_lookup: The checksum of a lookup that is expected, but not declared, to search by key.
         sighting: What the lookup found before the call.
         baseline: That result, or that of a guessed lookup's trial, if this is the first call.
@@ -63,9 +65,12 @@ class ForwardState:
         self.params = params
         self.address = runtime.effect_address(params)
         self.kind = get_step_kind(tool)
-        self.attempt_number = self.counted_attempts = 0
-        default_limit = 0 if tool.retriable else tool.retries.tries
-        self.max_attempts = (default_limit if params.tries is None else params.tries) or math.inf
+        self.attempt_number = 0
+        self.counted_attempts = 0
+        limit = params.tries
+        if limit is None:
+            limit = 0 if tool.retriable else tool.retries.tries
+        self.max_attempts = limit or math.inf  # as in Temporal, 0 means unlimited
         self.is_intercepted = self.kind.keeps_temporal_semantics and params.tries is not None
         self.closes_at = _existing_activities.compute_close_time() if params.has_total_timeout else math.inf
         self.request = params.request
@@ -84,7 +89,8 @@ class ForwardState:
         self.baseline: Baseline | None = None
         self.failures = CallFailures()
         self.system: str | None = None
-        self.step_version, self.call_ends_at = tool.version, math.inf
+        self.step_version = tool.version
+        self.call_ends_at = math.inf
         self.earlier_undo: EarlierUndo | None = None
         self._started = time.monotonic()
 
@@ -106,7 +112,9 @@ class ForwardState:
     @property
     def own_retry_seconds(self) -> float:
         """For how much longer the call is retried before the step adopts what its lookup finds."""
-        return 0 if self.sighting.is_complete or self.tool.undo_if_unsure else self.failures.retry_seconds
+        if self.sighting.is_complete or self.tool.undo_if_unsure:
+            return 0
+        return self.failures.retry_seconds
 
     def now(self) -> datetime:
         """Return the time by the clock of Temporal's server, which all workers share."""
@@ -145,10 +153,12 @@ class ForwardState:
             if self.earlier_undo:
                 await report_second_undo(self.runtime, self.params, self.earlier_undo.step)
             facts = self._describe_key_use(outcome)
-            # As a before-image, this would make the ledger treat a keyed payment as a change of shared state.
+            # A trial that found nothing is stored as a fact. As a before-image, it would make the ledger treat a keyed
+            # payment as a change of shared state.
             if self.guessed_lookup and self.baseline and self.baseline.lookup in ("absent", "empty"):
                 facts["trial_baseline"] = self.baseline.lookup
-            options["facts"] = (options.get("facts") or {}) | facts or None
+            given_facts = options.get("facts") or {}
+            options["facts"] = (given_facts | facts) or None
         options.setdefault("late", self.tool.late_for.total_seconds())
         report = functools.partial(
             self.runtime.steps.finish, self.address, self.attempt_number, outcome, **options
@@ -158,28 +168,47 @@ class ForwardState:
         return await retry_ledger_call(report)
 
     def _describe_key_use(self, outcome: AttemptOutcome) -> dict[str, JsonValue]:
-        """Return the facts for a later release's lookup by key. A retry's key says nothing about earlier calls."""
-        now = self.sighting.now
-        facts = dict[str, JsonValue]()
-        lacks_lookup = not now.is_keyed if now else has_no_key_lookup(self.tool)
+        """Return the facts that tell a later release's lookup by key whether it can see this step's calls.
+
+        `_key_use.py` reads them, and its table says what a missing fact means. They are omitted where the step's origin
+        already gives the answer, as with `lookup_by_key=True`.
+        """
         if not self.was_called:
-            if self.sighting.proves_key and self.counted_attempts == 2:
+            return self._describe_found_key(outcome)
+        facts: dict[str, JsonValue] = {}
+        has_returned = outcome is AttemptOutcome.APPLIED
+        observed = self.sighting.now
+        lacks_key_lookup = not observed.is_keyed if observed else has_no_key_lookup(self.tool)
+
+        if "key" in self.call_reads or any(key.was_read for key in self.keys):
+            if not self.is_first_call:  # a retry's key says nothing about the earlier calls
+                return facts
+            # If a call returned under a guessed lookup, the ledger infers its key from the lack of `is_keyless`.
+            is_unanswered_guess = self.guessed_lookup and not has_returned
+            if lacks_key_lookup or self.needs_baseline or is_unanswered_guess:
                 facts["has_key"] = True
-            elif outcome is AttemptOutcome.APPLIED and self.sighting.lacks_key:
-                facts["has_key"] = False
-        elif "key" in self.call_reads or any(key.was_read for key in self.keys):
-            # For a call that returned under a guessed lookup, the lack of `is_keyless` says the same at no cost.
-            is_unanswered = self.guessed_lookup and outcome is not AttemptOutcome.APPLIED
-            if self.is_first_call and (lacks_lookup or self.needs_baseline or is_unanswered):
-                facts["has_key"] = True
-        elif outcome is not AttemptOutcome.APPLIED and self.kind.lookup and not has_no_key_lookup(self.tool):
-            # The call may have failed before the request that carries its key. Under a guessed lookup, this fact only
-            # makes another lookup doubt the call.
+            return facts
+
+        # The call has read no key.
+        if not has_returned and self.kind.lookup and not has_no_key_lookup(self.tool):
+            # It may have failed before the request that carries its key, so this is normally not recorded. Under a
+            # guessed lookup the fact is harmless, because it only makes a different lookup doubt the call.
             if self.guessed_lookup and self.attempt_number == 1:
                 facts["has_key"] = False
-        elif lacks_lookup:
+        elif lacks_key_lookup:
             facts["has_key"] = False
-        # No baseline shows how a `Tool`'s lookup searches.
         elif self.kind is TOOL_KIND and self.tool.lookup:
+            # A `Tool` takes no baseline that would show how its lookup searches, so the lookup's checksum is kept.
             facts["keyless_lookup"] = compute_checksum(self.tool.lookup)
+        return facts
+
+    def _describe_found_key(self, outcome: AttemptOutcome) -> dict[str, JsonValue]:
+        """Return what the lookup has shown about the key of an earlier call, for an attempt that made no call."""
+        facts: dict[str, JsonValue] = {}
+        # An effect that is found by its key shows only that one call sent the key, so there must be just one.
+        follows_single_call = self.counted_attempts == 2
+        if self.sighting.proves_key and follows_single_call:
+            facts["has_key"] = True
+        elif outcome is AttemptOutcome.APPLIED and self.sighting.lacks_key:
+            facts["has_key"] = False
         return facts
