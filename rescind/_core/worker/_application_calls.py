@@ -3,6 +3,11 @@
 The wrapper of an `undoable` step passes through the worker's interceptors twice. The wrapper itself passes only
 through Rescind's. Each function that it calls then passes only through the application's, which therefore see that
 function, its arguments, and its result or exception.
+
+1. On the first pass, `WrapperInterceptor.proceed` keeps the rest of the chain in the activity's state, as
+   `application_interceptors`. It then calls Rescind's remaining interceptors and the wrapper directly.
+2. On the second pass, `ApplicationCaller.call` sends a function down that chain. Rescind's interceptors see that
+   `application_interceptors` is set, and only pass the function on. The last of them binds it to `_run_function`.
 """
 
 from __future__ import annotations
@@ -81,8 +86,9 @@ class WrapperInterceptor(ActivityInboundInterceptor):
             if not hasattr(call.fn, ADAPTED_WRAPPER_ATTRIBUTE):
                 return await self.next.execute_activity(call)
             state.application_interceptors = self.next
-        for following in state.wrapper_interceptors[state.wrapper_interceptors.index(self) + 1 :]:
-            return await following.intercept(call)
+        following = state.wrapper_interceptors[state.wrapper_interceptors.index(self) + 1 :]
+        if following:
+            return await following[0].intercept(call)
         return await call.fn(*call.args)
 
 
@@ -121,7 +127,8 @@ class ApplicationCaller:
                 else:
                     value = await self.run_in_thread(target, call.args, call.executor)
                     value = await value if inspect.isawaitable(value) else value
-            self.attempt.has_returned |= is_forward
+            if is_forward:
+                self.attempt.has_returned = True
             return value
 
         executor = None if is_async(function) else self.executor
@@ -146,6 +153,7 @@ class ApplicationCaller:
             NothingHappened: No thread became free in that time.
         """
         context = contextvars.copy_context()
+        # The thread and the timer race for this future. Either the function starts, or it is certain never to start.
         started = Future[None]()
         loop = asyncio.get_running_loop()
 
@@ -159,16 +167,20 @@ class ApplicationCaller:
             except StopIteration as error:  # asyncio would never wake the awaiting task
                 raise mark_stand_in(RuntimeError("the tool was interrupted by StopIteration")) from error
 
+        def give_up_unless_started() -> None:
+            if started.cancel():
+                result.cancel()
+
         pool = executor if isinstance(executor, ThreadPoolExecutor) else self.executor
         held = held_thread.get()
         result = loop.run_in_executor(held if held and held.can_replace(pool) else pool, run)
-        timer = loop.call_later(self.ends_at - time.monotonic(), lambda: started.cancel() and result.cancel())
+        timer = loop.call_later(self.ends_at - time.monotonic(), give_up_unless_started)
         try:
             return await result
         except asyncio.CancelledError:
             if not started.cancelled():
                 raise
-            # Like a timeout in Temporal, this uses up one of a call's attempts.
+            # Only a forward call has `cancellation`. Like a timeout in Temporal, this uses up one of its attempts.
             error_type = NothingHappened if self.attempt.cancellation else TooLate
             raise error_type(NO_THREAD_MESSAGE) from None
         finally:

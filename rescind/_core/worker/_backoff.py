@@ -19,8 +19,9 @@ from rescind._core.worker._attempt import counted_attempt_number, get_activity_s
 def compute_retry_delay() -> float:
     """Return the seconds that the activity's retry policy waits after the attempts that count."""
     policy = activity.info().retry_policy or RetryPolicy()
-    delay = (policy.maximum_interval or 100 * policy.initial_interval).total_seconds()
-    with suppress(OverflowError):
+    maximum_interval = policy.maximum_interval or 100 * policy.initial_interval  # Temporal's default
+    delay = maximum_interval.total_seconds()
+    with suppress(OverflowError):  # after very many attempts, the maximum applies
         growth = policy.backoff_coefficient ** (_count_attempts() - 1)
         delay = min(delay, policy.initial_interval.total_seconds() * growth)
     return delay
@@ -28,7 +29,10 @@ def compute_retry_delay() -> float:
 
 @contextmanager
 def correct_backoff() -> Generator[None]:
-    """Give a retryable failure without a delay that of `compute_retry_delay`, if Temporal's would differ."""
+    """Set the retry delay of a failure in the block to `compute_retry_delay()`, if Temporal's own would differ.
+
+    A failure that is non-retryable, or already has a delay, is left as it is.
+    """
     try:
         yield
     except (ApplicationError, LedgerUnavailable) as error:

@@ -15,7 +15,10 @@ async def fetch_call_events(
 ) -> dict[str, Any]:
     """Return the attributes of a call's events, by names such as `scheduled` and `timed_out`.
 
-    Name the call by its activity ID or Nexus key and an earlier event. `started_event_id` selects only that event.
+    Args:
+        call_id: The call's activity ID or Nexus key.
+        after: The ID of an event that precedes the call's events.
+        started_event_id: Pass this instead of `call_id` to get only the event with this ID.
     """
     info = activity.info()
     events = dict[str, Any]()
@@ -24,17 +27,12 @@ async def fetch_call_events(
     async for event in handle.fetch_history_events():
         field = event.WhichOneof("attributes") or ""
         attributes: Any = getattr(event, field, None)
-        name = (
-            field.removeprefix("activity_task_")
-            .removeprefix("nexus_operation_")
-            .removesuffix("_event_attributes")
-        )
+        name = _shorten_event_name(field)
         if event.event_id == started_event_id:
             return {name: attributes}
-        if call_id and name == "scheduled" and not scheduled_id and event.event_id > after:
-            if call_id == (
-                getattr(attributes, "activity_id", None) or attributes.nexus_header.get(STEP_KEY_HEADER)
-            ):
+        if scheduled_id is None:  # the call has not been found yet
+            is_candidate = name == "scheduled" and event.event_id > after
+            if call_id and is_candidate and _read_call_id(attributes) == call_id:
                 scheduled_id = event.event_id
                 events[name] = attributes
         elif getattr(attributes, "scheduled_event_id", 0) == scheduled_id:
@@ -42,6 +40,17 @@ async def fetch_call_events(
             if name in CALL_ENDINGS:
                 break
     return events
+
+
+def _shorten_event_name(field: str) -> str:
+    """Give the events of activities and Nexus operations the same names, such as `scheduled`."""
+    name = field.removeprefix("activity_task_").removeprefix("nexus_operation_")
+    return name.removesuffix("_event_attributes")
+
+
+def _read_call_id(scheduled: Any) -> object:
+    """Return the ID of a scheduled activity, or the step's key in the header of a Nexus operation."""
+    return getattr(scheduled, "activity_id", None) or scheduled.nexus_header.get(STEP_KEY_HEADER)
 
 
 def is_first_attempt(events: dict[str, Any]) -> bool:

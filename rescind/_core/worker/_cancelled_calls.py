@@ -32,7 +32,10 @@ from rescind.evidence._classification import AttemptOutcome
 
 
 async def follow_cancelled_call(runtime: WorkerRuntime, params: FinishRemoteInput) -> FinishRemoteInput:
-    """Return what to record about a call. For a cancelled one, that is how it ended.
+    """Return what to record about a remote call: `params` itself, unless the workflow has cancelled the call.
+
+    A cancelled call that has completed is recorded as applied. Otherwise its outcome stays unknown, and `seconds` says
+    for how much longer it can take effect.
 
     Raises:
         ApplicationError: Type `CallNotEnded`, which makes Temporal repeat the activity.
@@ -40,15 +43,18 @@ async def follow_cancelled_call(runtime: WorkerRuntime, params: FinishRemoteInpu
     info = activity.info()
     address = runtime.effect_address(params.step)
     declared = REMOTE_DECLARATIONS.get(params.step.tool)
+    if not (declared and params.cancelled_call):
+        return params
     # After a reset, this history does not show what became of the call that the earlier run sent.
-    if not (declared and params.cancelled_call and params.begun_by == info.workflow_run_id):
+    if params.begun_by != info.workflow_run_id:
         return params
     tool = declared.tool
     waited = (info.started_time - info.scheduled_time).total_seconds()
     left = params.seconds
     if await runtime.ledger.fetch_step(address):  # a fence would take a lost record for an absent step
         with suppress(TakenOver):
-            left = max(0, min(left - waited, (await runtime.steps.fence(address)).wait))
+            fenced = await runtime.steps.fence(address)
+            left = max(0, min(left - waited, fenced.wait))
     events = await fetch_call_events(params.cancelled_call, params.sent_after_event_id) if left else {}
     if "completed" in events:
         with suppress(Exception):  # without the result, the lookup decides
@@ -61,6 +67,7 @@ async def follow_cancelled_call(runtime: WorkerRuntime, params: FinishRemoteInpu
     if not events or events.keys() & CALL_ENDINGS:
         left = min(left, _bound_remaining_seconds(events) + tool.late_for.total_seconds())
     elif tool.lookup or tool.undo_if_unsure or waited < TIMINGS.max_in_flight_wait_seconds:
+        # The call is still running. A step that only an operator could settle waits for a limited time.
         raise call_not_ended_error(
             f"the cancelled call {declared.name} with the ID {params.cancelled_call}", left
         )
@@ -68,7 +75,11 @@ async def follow_cancelled_call(runtime: WorkerRuntime, params: FinishRemoteInpu
 
 
 def _bound_remaining_seconds(events: dict[str, Any]) -> float:
-    """Return how long an attempt may run after its call has ended. A missed heartbeat does not stop one."""
+    """Return for how long an attempt may still run after the history shows the end of its call.
+
+    A missed heartbeat ends an attempt for Temporal, but does not stop its code. The history shows only the last
+    attempt, so any retried call with a heartbeat timeout may have left such an attempt running.
+    """
     scheduled = events.get("scheduled")
     timed_out = events.get("timed_out")
     if scheduled is None or not hasattr(scheduled, "heartbeat_timeout"):
@@ -78,8 +89,10 @@ def _bound_remaining_seconds(events: dict[str, Any]) -> float:
         and timed_out.failure.timeout_failure_info.timeout_type == TimeoutType.TIMEOUT_TYPE_HEARTBEAT
     )
     is_only_attempt = is_first_attempt(events) or scheduled.retry_policy.maximum_attempts == 1
-    if has_missed_heartbeat or (scheduled.heartbeat_timeout.ToNanoseconds() and not is_only_attempt):
-        return float(scheduled.start_to_close_timeout.ToTimedelta().total_seconds() or math.inf)
+    may_have_missed_earlier = scheduled.heartbeat_timeout.ToNanoseconds() and not is_only_attempt
+    if has_missed_heartbeat or may_have_missed_earlier:
+        seconds = float(scheduled.start_to_close_timeout.ToTimedelta().total_seconds())
+        return seconds or math.inf  # 0 means that no timeout is set
     return 0
 
 
@@ -100,5 +113,6 @@ async def _decode_result(events: dict[str, Any], name: str) -> JsonValue:
             is_local=False,
         )
         converter = converter.with_context(context)
-    values = await converter.decode(getattr(result, "payloads", [result]), [RawValue])
+    payloads = getattr(result, "payloads", [result])  # a Nexus operation returns a single payload
+    values = await converter.decode(payloads, [RawValue])
     return encode_value(next(iter(values), None), get_payload_converter())

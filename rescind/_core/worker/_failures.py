@@ -78,7 +78,7 @@ def convert_base_exceptions() -> Generator[None]:
 
 def _to_runtime_error(error: BaseException) -> RuntimeError:
     message = error_message(error)
-    cause = f"{type(error).__name__}{message and f': {message}'}"
+    cause = f"{type(error).__name__}: {message}" if message else type(error).__name__
     return mark_stand_in(RuntimeError(f"the tool was interrupted by {cause}"))
 
 
@@ -151,7 +151,11 @@ def get_tool_error_type(error: BaseException) -> str:
 
 
 def compute_poll_delay(wait: float) -> float:
-    """Return when to look again during a wait. That is before its end, because the attempt may report or land."""
+    """Return the seconds until the next attempt, during a wait of `wait` seconds.
+
+    The next attempt normally starts before the wait ends, because the earlier attempt may report or take effect sooner.
+    The interval grows with the attempt number, so that a long wait needs few attempts.
+    """
     backoff = min(wait / 60, activity.info().attempt if activity.in_activity() else wait)
     return min(wait + _RETRY_MARGIN_SECONDS, max(TIMINGS.in_flight_poll_seconds, backoff))
 
@@ -200,8 +204,12 @@ def ledger_rejection_error(refused: LedgerRefusal, step: str) -> ApplicationErro
     message = f"{step}{NOT_STARTED_MARK}{cause} (state: {state_name})"
     if refused.why is Refusal.NOT_FITTING:  # an operator's decision keeps the undo from starting
         state = RecordState.STUCK
-        reason = refused.hold.text if refused.hold else "waived, or waits for an operator's decision"
-        reason = "held back while the saga's pivot may have an effect" if refused.is_held_by_pivot else reason
+        if refused.is_held_by_pivot:
+            reason = "held back while the saga's pivot may have an effect"
+        elif refused.hold:
+            reason = refused.hold.text
+        else:
+            reason = "waived, or waits for an operator's decision"
         message = f"{step} was not undone: it is {reason}"
     return permanent_error(message, state, type=_FAILURE_TYPE_BY_REFUSAL.get(refused.why, "RefusedByLedger"))
 

@@ -17,8 +17,10 @@ from rescind._core.worker._existing_activities import decode_failure, fetch_last
 from rescind._core.worker._failures import TooLate
 
 _WAIT_TYPES = ("InFlight", "LookupFailed", "TooLate")
+"""The failure types of attempts that made no call and only wait."""
 
 _OWN_TYPES = (*_WAIT_TYPES, "EffectRemains", "Overloaded", "WaitingForSaga")
+"""Rescind's own failure types, which are never carried as the provider's error."""
 
 _MAX_ERROR_CHARS = 500
 """The server drops the details of a pending failure of over 4 KiB."""
@@ -30,18 +32,24 @@ async def keep_last_error() -> AsyncGenerator[None]:
     try:
         yield
     except ApplicationError as wait:
-        last = await _fetch_call_error() if _is_wait(wait) and activity.info().attempt > 1 else None
+        if not _is_wait(wait) or activity.info().attempt <= 1:
+            raise
+        last = await _fetch_call_error()
         if last is None:
             raise
         message = get_cause_message(last)
         kind = last.type if isinstance(last, ApplicationError) else None
         # A final wait has reached the call's deadline. As in Temporal, the step then fails with the call's error.
         if not wait.non_retryable:
-            message = truncate_text(message, _MAX_ERROR_CHARS if message.isascii() else _MAX_ERROR_CHARS // 3)
+            max_chars = (
+                _MAX_ERROR_CHARS if message.isascii() else _MAX_ERROR_CHARS // 3
+            )  # the limit is in bytes
+            message = truncate_text(message, max_chars)
             if kind and any(isinstance(detail, FailedUndo) for detail in wait.details):
-                # Its traceback could push out the details, which a repair needs.
+                # Drop the cause's traceback. It could make the server drop the details, which a repair needs.
                 last = ApplicationError(message, type=kind)
-            message = f"{f'{kind}: ' if kind else ''}{message}; {wait.message}"
+            prefix = f"{kind}: " if kind else ""
+            message = f"{prefix}{message}; {wait.message}"
         raise ApplicationError(
             message,
             *wait.details,
@@ -53,17 +61,22 @@ async def keep_last_error() -> AsyncGenerator[None]:
 
 
 def _is_wait(failure: ApplicationError) -> bool:
+    """Return whether the attempt only waited. A failure with a cause of its own, such as a lookup's error, keeps it."""
     has_own_error = not isinstance(failure.__cause__, TooLate | None)
     is_undo_wait = failure.type == "EffectRemains" and failure.message.endswith(WAIT_SUFFIX)
     return (failure.type in _WAIT_TYPES or is_undo_wait) and not has_own_error
 
 
 async def _fetch_call_error() -> BaseException | None:
+    """Return the provider's error or the timeout that the previous attempt ended with or carried, if any."""
     failure = await fetch_last_failure()
     if failure.HasField("timeout_failure_info"):
-        failure.ClearField("cause")  # an earlier wait, so the chain would keep growing
+        failure.ClearField("cause")  # the cause is an earlier wait, so the chain would keep growing
     elif not failure.message or failure.application_failure_info.type.startswith("Ledger"):
         return None
     elif failure.HasField("cause"):
-        failure = failure.cause  # leave out the wrapper's own failure, which has none if the error was masked
-    return None if failure.application_failure_info.type in _OWN_TYPES else await decode_failure(failure)
+        # The outer failure is the wrapper's. If the error was masked, it has no cause and is used itself.
+        failure = failure.cause
+    if failure.application_failure_info.type in _OWN_TYPES:
+        return None
+    return await decode_failure(failure)

@@ -58,14 +58,16 @@ class OutageLog:
         line = f"{type(error).__name__}: {truncated_message(error)}"
         cause = escape_control_characters(" ".join(line.split()))
         gap = now - self._failed_at
-        vars(error)[_LOGGED_ATTRIBUTE] = True
-        self._failed_at, self._count = now, self._count + 1
+        vars(error)[_LOGGED_ATTRIBUTE] = True  # lets `lower_outage_record` recognize the error
+        self._failed_at = now
+        self._count += 1
         if not self._failed_calls or gap > _MAX_GAP_SECONDS:
             self._failed_calls = set()
             self._count = 1
             self._started_at = now
             self._logged_at = now
-            # A lookup that fails for one order and works for the others begins an outage at each retry.
+            # Omit the traceback if the last failure was recent. A lookup that fails for one order and works for the
+            # others begins a new outage at each retry.
             trace = error if gap > TIMINGS.outage_log_seconds else None
             OUTAGE_LOGGER.warning("%s is unavailable: %s", self._subject, cause, exc_info=trace)
         elif now - self._logged_at >= TIMINGS.outage_log_seconds:
@@ -76,7 +78,10 @@ class OutageLog:
         self._failed_calls.add(call)
 
     def record_success(self, call: str = "") -> None:
-        """End the outage if such a call has failed in it. Others prove nothing: a paused ledger still serves reads."""
+        """End the outage if this kind of call has failed in it.
+
+        The success of another kind proves nothing. For example, a paused ledger still serves reads.
+        """
         if call in self._failed_calls:
             self._failed_calls.clear()
             OUTAGE_LOGGER.warning("%s is available again after %s.", self._subject, self._summarize())
@@ -95,12 +100,15 @@ def create_lookup_log(tool: str) -> OutageLog:
 
 @contextmanager
 def log_temporal_outage() -> Generator[None]:
-    """Run one of Rescind's activities. A step wraps the application's errors, so an `RPCError` here is Rescind's."""
+    """Log an outage of Temporal that one of Rescind's activities meets in the block.
+
+    A step wraps the application's errors, so an `RPCError` that arrives here comes from Rescind's own call.
+    """
     activity_type = activity.info().activity_type
     try:
         yield
     except RPCError as error:
-        if error.status in (*OUTAGE_STATUSES, RPCStatusCode.UNKNOWN):  # a reset connection gives the last
+        if error.status in (*OUTAGE_STATUSES, RPCStatusCode.UNKNOWN):  # a reset connection gives UNKNOWN
             _TEMPORAL.record_failure(error, activity_type)
         raise
     _TEMPORAL.record_success(activity_type)
@@ -117,6 +125,7 @@ def lower_outage_record(record: logging.LogRecord) -> bool:
 
 
 def _is_waiting_for_outage(error: BaseException | None) -> bool:
+    """Return whether an attempt will be retried, and failed only because of an outage that is already logged."""
     if isinstance(error, ApplicationError):
         if error.non_retryable:
             return False
@@ -124,7 +133,9 @@ def _is_waiting_for_outage(error: BaseException | None) -> bool:
         if error.type == "LookupFailed" or (error.type == "EffectRemains" and error.__cause__):
             return any(isinstance(detail, FailedAttempt) for detail in error.details)
     # Anything else that was raised while an outage was being handled is a bug, and keeps its traceback.
-    chain: list[BaseException] = [error] if isinstance(error, (ApplicationError, *_OUTAGE_ERRORS)) else []
+    if not isinstance(error, (ApplicationError, *_OUTAGE_ERRORS)):
+        return False
+    chain: list[BaseException] = [error]
     for each in chain:  # grows while it is read
         chain += [
             cause for cause in (each.__cause__, each.__context__) if cause is not None and cause not in chain

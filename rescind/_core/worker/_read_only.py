@@ -54,7 +54,9 @@ async def _run_read_only_tool(
         except Exception as error:  # noqa: BLE001  (every tool error is classified and re-raised)
             evidence = classify_error(error, tool.proves)
             should_retry = evidence.try_again and counted_attempt_number() < tool.retries.tries
-            evidence = Evidence(evidence.nothing_happened, should_retry, evidence.retry_after)
+            evidence = Evidence(
+                evidence.nothing_happened, try_again=should_retry, retry_after=evidence.retry_after
+            )
             raise _failures.to_application_error(
                 error, evidence, RecordState.ABSENT
             ) from error_if_serializable(error)

@@ -20,11 +20,12 @@ def list_result_fields(tool: AnyTool) -> list[ResultField]:
         return []
     schema = _follow_references(root, root)
     model = tool.result_type
-    if is_wrapped_result(tool.result_type):
+    if is_wrapped_result(tool.result_type):  # an operator supplies the activity's own return value
         schema = _follow_references(schema["properties"]["value"], root)
         model = get_wrapped_type(model)
-    ignored = Result.model_fields.keys() if Result in getattr(model, "__mro__", ()) else ()
-    if "properties" not in schema:
+    is_result_class = Result in getattr(model, "__mro__", ())
+    ignored = Result.model_fields.keys() if is_result_class else ()  # Rescind's own fields, such as `changed`
+    if "properties" not in schema:  # a plain value is one field without a name
         return [ResultField(name="", type=schema["type"])] if "type" in schema else []
     fields = [
         ResultField(
@@ -39,7 +40,10 @@ def list_result_fields(tool: AnyTool) -> list[ResultField]:
 
 
 def is_missing_value(tool: AnyTool, result: object) -> bool:
-    """Return whether a result wraps None, as `{}` does, although the activity's return type rules that out."""
+    """Return whether a result holds None although the activity's return type rules that out.
+
+    That happens if an operator supplies `{}` for an activity that returns a value.
+    """
     model = tool.result_type
     return (
         is_wrapped_result(model)

@@ -1,4 +1,8 @@
-"""Alerts about a step that is settled on doubtful evidence. Each is sent once, and nothing waits for an answer."""
+"""Alerts about a step that is settled on doubtful evidence. Each is sent once, and nothing waits for an answer.
+
+A function that uses `_send` raises if Temporal is unavailable, so its caller must be safe to repeat. One that uses
+`_send_or_resend` retries in the background instead.
+"""
 
 import asyncio
 from contextlib import suppress
@@ -132,13 +136,15 @@ async def report_second_undo(runtime: WorkerRuntime, step: StepRef, undone: Work
             "remains, declare undoes_remainder=True"
         ),
     )
-    await _send_or_resend(
-        runtime, step.model_copy(update={"tool": undone.tool}), text
-    )  # the advice is for that tool
+    # `_send` adapts the advice to the step's tool, and this advice is about the declaration of the undone step.
+    await _send_or_resend(runtime, step.model_copy(update={"tool": undone.tool}), text)
 
 
 async def report_contradicted_confirm(runtime: WorkerRuntime, step: StepRef, who: str) -> None:
-    """Alert to a step that counts as applied only on an operator's word. Raises as `report_unrepeated_undo` does."""
+    """Alert to a step that an operator has confirmed, although its lookup does not find the effect.
+
+    Raises as `report_unrepeated_undo` does.
+    """
     text = NoticeText(
         key=f"contradicted-confirm/{step.step}",
         what=f"{who} confirmed {step.step}, but its lookup does not find the effect",
@@ -154,7 +160,8 @@ async def report_contradicted_confirm(runtime: WorkerRuntime, step: StepRef, who
 async def report_abandoned_hold(runtime: WorkerRuntime, step: StepRef) -> None:
     """Alert if a step is held when its workflow's own code stops waiting for it, which no hold can prevent."""
     outline = await runtime.ledger.outline(runtime.ledger_saga_id(step.saga), keys=[step.key])
-    if outline and outline.effects and (hold := outline.effects[0].hold):
+    hold = outline.effects[0].hold if outline and outline.effects else None
+    if hold:
         text = NoticeText(
             key=f"abandoned-hold/{step.step}",
             what=f"the workflow's own code stopped waiting for {step.step} while {hold.who} held it",
@@ -165,7 +172,10 @@ async def report_abandoned_hold(runtime: WorkerRuntime, step: StepRef) -> None:
 
 
 async def report_unreadable_call(runtime: WorkerRuntime, step: StepRef) -> None:
-    """Alert to a call for which no worker has had the right fields. No replay finds that before the deploy."""
+    """Alert to a call whose fields or parameters no worker has accepted so far.
+
+    A replay before the deploy does not find such a mismatch.
+    """
     text = NoticeText(
         key=f"unreadable-call/{step.step}",
         what=f"{step.step} was scheduled with other fields or parameters than its workers accept",
@@ -179,7 +189,10 @@ async def report_unreadable_call(runtime: WorkerRuntime, step: StepRef) -> None:
 
 
 async def _send_or_resend(runtime: WorkerRuntime, step: StepRef, text: NoticeText) -> None:
-    """Retry in the background. Failing the attempt would repeat a call that has returned, or raised a final error."""
+    """Send an alert, and retry it in the background if Temporal is unavailable.
+
+    Failing the attempt instead would repeat a call that has already returned or raised a final error.
+    """
     try:
         await _send(runtime, step, text)
     except RPCError as error:
