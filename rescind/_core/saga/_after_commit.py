@@ -26,11 +26,16 @@ def watch_what_follows(block: SagaBlock, *, should_warn: bool) -> None:
     was_in_block = not block.has_exited
 
     def is_continuing() -> bool:
-        return not (block.is_ending if was_in_block else registry.has_run_ended)
+        if was_in_block:
+            return not block.is_ending
+        return not registry.has_run_ended
 
     async def act_when_idle() -> None:
         await workflow.wait_condition(lambda: True)  # conditions are checked once no task can run
-        if is_continuing() and not block.hold_commit() and should_warn:
+        if not is_continuing():
+            return
+        has_final_commit = block.hold_commit()  # this starts the seal of a final commit
+        if should_warn and not has_final_commit:
             _warn_about_plain_commit()
 
     def start() -> None:

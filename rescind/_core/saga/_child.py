@@ -193,11 +193,12 @@ async def _check_child(context: SagaContext, record: Record, params: CheckChildI
         start_internal_activity(CHECK_CHILD_ACTIVITY, params, None, summary), lambda: None
     )
     context.unlisted_grades.update(checked.grades)
-    context.add_untracked_calls(() if context.undoable_only else checked.untracked_calls)
+    if not context.undoable_only:
+        context.add_untracked_calls(checked.untracked_calls)
     if checked.state is RecordState.IN_DOUBT:
-        record.is_saga = (
-            False  # its steps in the ledger do not cover its effects, so an unwind must not clear it
-        )
+        # The child's steps in the ledger do not cover its effects, so an unwind must not clear this record, as it
+        # does with every record that `is_saga`.
+        record.is_saga = False
         context.set_state(record, RecordState.IN_DOUBT, error=checked.why)
 
 
@@ -223,7 +224,8 @@ def _add_child_report(context: SagaContext, child: asyncio.Future[Any]) -> None:
     """
     with suppress(asyncio.CancelledError, ValidationError):
         error = child.exception()
-        if report := _read_report(error.__cause__) if error else _read_result(child.result()).part:
+        report = _read_report(error.__cause__) if error else _read_result(child.result()).part
+        if report:
             context.add_untracked_calls(report.beside)
             context.unlisted_grades.update(report.grades)
 

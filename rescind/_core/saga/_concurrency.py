@@ -108,8 +108,11 @@ class StepThrottle:
         """Wait until a request of `size` bytes can be scheduled."""
         is_full = self._running_count >= _MAX_CONCURRENT_STEPS
         at_capacity = is_full and Patch.LIMIT_CONCURRENT_STEPS.is_active()
-        if not at_capacity and (self._try_reserve_bytes(size) or not Patch.LIMIT_PENDING_BYTES.is_active()):
-            return
+        if not at_capacity:
+            if self._try_reserve_bytes(size):
+                return
+            if not Patch.LIMIT_PENDING_BYTES.is_active():
+                return
         self.waiting.append(step)
         try:
             async with self._lock:
@@ -135,8 +138,10 @@ class StartingSteps:
     """Tracks steps until they have a record, to find those that a commit or continue-as-new overtakes unnoticed."""
 
     def __init__(self) -> None:
-        self.has_block_exited = self.has_continued = False
+        self.has_block_exited = False
+        self.has_continued = False
         self._starting: list[str] = []
+        # The label of each overtaken step, and the task that got its error, or None if the block had exited by then.
         self._rejected: list[tuple[str, asyncio.Task[Any] | None]] = []
 
     @contextmanager
@@ -224,7 +229,8 @@ async def await_shielded(task: asyncio.Task[T], on_cancel: Callable[[], object])
                 on_cancel()
                 # An AnyIO scope, as behind pydantic-ai's tool timeout, cancels again in each iteration of the event
                 # loop, so the workflow task would never end.
-                if "cancel scope" in str(error) and (anyio := sys.modules.get("anyio")):
+                anyio = sys.modules.get("anyio") if "cancel scope" in str(error) else None
+                if anyio:
                     stack.enter_context(anyio.CancelScope(shield=True))
 
 

@@ -95,20 +95,17 @@ def classify_exit(error: BaseException | None, *, committed: bool) -> ExitAction
     if is_takeover(error):
         return ExitAction.LEAVE
     failures = [leaf for leaf in errors if not isinstance(leaf, asyncio.CancelledError)]
-    return (failures or errors)[0]
+    return failures[0] if failures else errors[0]
 
 
 def _unwrap_cancellation(error: BaseException) -> BaseException:
     """Return the workflow's cancellation if an agent framework has wrapped it, and otherwise the error."""
     cause = find_framework_failure(error)
-    return (
-        cause
-        if cause
-        and is_cancelled_exception(cause)
-        and is_workflow_cancelled()
-        and Patch.FRAMEWORK_READS.is_active()
-        else error
-    )
+    if not cause or not is_cancelled_exception(cause):
+        return error
+    if is_workflow_cancelled() and Patch.FRAMEWORK_READS.is_active():
+        return cause
+    return error
 
 
 def should_undo_if_caught(error: BaseException) -> bool:
@@ -136,11 +133,9 @@ def to_failure(error: BaseException) -> ApplicationError:
     leaf = next(iter(iter_leaf_errors(error)), error)
     name = type(leaf).__name__
     cause = find_framework_failure(leaf)
-    return ApplicationError(
-        truncate_and_escape(f"{name}: {get_cause_message(cause) if cause else leaf}".removesuffix(": ")),
-        type=name,
-        non_retryable=True,
-    )
+    detail = get_cause_message(cause) if cause else leaf
+    message = f"{name}: {detail}".removesuffix(": ")
+    return ApplicationError(truncate_and_escape(message), type=name, non_retryable=True)
 
 
 def raise_wrapped_failure(error: BaseException | None) -> None:
@@ -149,17 +144,18 @@ def raise_wrapped_failure(error: BaseException | None) -> None:
     That is a `SagaTakenOver` in an exception group, or a model's failure in an agent framework's exception.
     """
     errors = [] if error is None else list(iter_leaf_errors(error))
-    others = [leaf for leaf in errors if not _is_failure_or_cancellation(leaf)]
+    non_failures = [leaf for leaf in errors if not _is_failure_or_cancellation(leaf)]
     taken_over = next((leaf for leaf in errors if isinstance(leaf, SagaTakenOver)), None)
-    if taken_over is not None and taken_over is not error and not others:
+    if taken_over is not None and taken_over is not error and not non_failures:
         raise taken_over
-    if others and all(map(find_framework_failure, others)):
+    if non_failures and all(map(find_framework_failure, non_failures)):
         # The failure also has the framework's type and fields, so that `except EventLoopException` still catches it.
-        failure = to_failure(others[0])
-        kind = type(others[0])
+        wrapper = non_failures[0]
+        failure = to_failure(wrapper)
+        kind = type(wrapper)
         failure.__class__ = cast("Any", type(kind.__name__, (ApplicationError, kind), {}))
-        vars(failure).update(vars(others[0]))
-        raise failure from others[0].__cause__
+        vars(failure).update(vars(wrapper))
+        raise failure from wrapper.__cause__
 
 
 def _make_not_committed_error() -> ApplicationError:
@@ -220,8 +216,10 @@ async def _seal_provisionally(context: SagaContext) -> BaseException | None:
         return error
     if not was_cancelled and workflow.cancellation_reason() is not None:
         return asyncio.CancelledError(workflow.cancellation_reason())
-    if context.abort_cause or not context.final:
+    if context.abort_cause:
         return context.abort_cause
+    if not context.final:
+        return None
     return await _run_seal(context, "commit", final=True)
 
 
@@ -326,7 +324,9 @@ async def find_dropped_steps(context: SagaContext) -> list[str]:
         or has_runnable_tasks(context.commit_callback)
         or context.starting_steps.get_dropped()
     )
-    if not context.key and not (is_possible and Marker.REJECT_UNAWAITED_STEPS.is_active()):
+    # A saga with a key always waits, and needs no marker.
+    must_wait = context.key or (is_possible and Marker.REJECT_UNAWAITED_STEPS.is_active())
+    if not must_wait:
         return []
     await workflow.wait_condition(lambda: True)  # conditions are checked once no task can run
     return context.starting_steps.get_dropped()
@@ -361,8 +361,10 @@ async def send_failure_notices(
         return
     steps = [step.model_copy(update={"result": None}) for step in report.steps]
     saga = parse_saga_id(report.saga)
+    if not reference:
+        reference = saga.short_name if saga.key else workflow.info().workflow_id
     notice = FailureNotice(
-        reference=reference or (saga.short_name if saga.key else workflow.info().workflow_id),
+        reference=reference,
         key=provider_key(f"{report.saga}/notice"),
         report=report.model_copy(update={"steps": steps}),
     )

@@ -47,10 +47,11 @@ class KeptCommitAlert:
     def __init__(self, context: SagaContext, wait_for_seal: Callable[[], Awaitable[bool]]) -> None:
         self._context = context
         self._wait_for_seal = wait_for_seal
-        self.is_declared_final = self.is_from_old_release = False
+        self.is_declared_final = False
+        self.is_from_old_release = False
         self._rejection: SagaRefused | None = None
         self._task: asyncio.Task[None] | None = None
-        self._events = 0
+        self._events = 0  # the calls of `_start`, whose number is part of the marker's ID
 
     def note_rollback(self) -> SagaRefused:
         """Alert if this call to `rollback` needs it, and return its error. No release allowed one after the block."""
@@ -78,16 +79,15 @@ class KeptCommitAlert:
         self._events += 1
         # On replay only the marker counts, so that adding `final=True` stays a compatible change.
         is_possible = is_needed or self.is_from_old_release or workflow.unsafe.is_replaying()
-        if (
-            is_possible
-            and not self._task
-            and Marker.KEPT_COMMIT.is_active(f"{self._context.key}-{self._events}")
-        ):
+        if not is_possible or self._task:
+            return
+        if Marker.KEPT_COMMIT.is_active(f"{self._context.key}-{self._events}"):
             _unsent_by_run.setdefault(asyncio.get_running_loop(), set()).add(self._context.saga)
             self._task = asyncio.ensure_future(self._send(event))
 
     async def _send(self, event: str) -> None:
-        if await self._wait_for_seal() and self._context.get_applied_keys():
+        is_sealed = await self._wait_for_seal()
+        if is_sealed and self._context.get_applied_keys():
             notice = _build_notice(self._context, event)
             with suppress(ActivityError):  # it is retried until an operator fails it
                 await start_internal_activity(SEND_NOTICE_ACTIVITY, notice, None, "alert an operator")

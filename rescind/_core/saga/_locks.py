@@ -56,9 +56,14 @@ def validate_locks(names: Iterable[_locks.ResourceName], timeout: timedelta) -> 
         normalized = _locks.normalize_resource_names(names, Patch.ANY_LOCK_PATH.is_active)
     except (TypeError, ValueError) as error:
         raise SagaRefused(f"the saga's locks are invalid: {error}. Nothing was done") from None
-    if any(all(isinstance(name, str) and "/" not in name for name in pair) for pair in pairwise(names)):
+    # `locks=("orders", order)` was probably meant as one path, but declares two locks.
+    if any(_is_single_word(first) and _is_single_word(second) for first, second in pairwise(names)):
         _warn_about_split_lock()
     return normalized
+
+
+def _is_single_word(name: _locks.ResourceName) -> bool:
+    return isinstance(name, str) and "/" not in name
 
 
 def _warn_about_split_lock() -> None:
@@ -123,12 +128,14 @@ async def run_when_admitted(
             is_blocked = isinstance(cause, ApplicationError) and cause.type == _locks.BLOCKED_FAILURE_TYPE
             if not is_blocked or _is_cancelled(context):
                 raise
-            _, names, *must_take = cast("ApplicationError", cause).details
-            if not (Patch.STEP_WAITS.is_active() or any(must_take)):
+            # `BLOCKED_FAILURE_TYPE` describes the details. Failures of earlier releases lack the third.
+            _, names, *optional = cast("ApplicationError", cause).details
+            must_take = any(optional)
+            if not (Patch.STEP_WAITS.is_active() or must_take):
                 raise
         blocked_since = blocked_since or workflow.now()
         timeout = context.lock_timeout - (workflow.now() - blocked_since)
-        wait = _start_wait(context, record.step, tuple(names), timeout, take=any(must_take))
+        wait = _start_wait(context, record.step, tuple(names), timeout, take=must_take)
         await context.in_flight.wait_for_step(record.step, wait)
         context.set_headline("running")
 

@@ -64,7 +64,8 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
         set_savepoint_scope(self._scope)
         self._context.open_savepoints.append(self._scope)
         # A response may ask a sub-agent to book, through a tool with a savepoint, and send the confirmation beside it.
-        self._model_call, self._outer_source = ModelCall.find(self._context), ModelResponse.source.get()
+        self._model_call = ModelCall.find(self._context)
+        self._outer_source = ModelResponse.source.get()
         if self._model_call:
             self._model_call.begin_delegation()
             inner = ModelResponse()  # the block's own calls must not wait for the block
@@ -162,14 +163,10 @@ async def undo_abandoned_steps(context: SagaContext, *, patch: Patch) -> None:
         return
     cancelled: list[Record] = []
     if not context.closed and context.may_have_cancelled_steps() and Patch.UNDO_CANCELLED_STEPS.is_active():
-        scope = get_savepoint_scope(context.saga)
-        await workflow.wait_condition(lambda: not _is_cancelling(context, scope))
-        while _is_cancelling(context, scope):  # another condition has woken a task at the same time
-            await workflow.wait_condition(lambda: not _is_cancelling(context, scope))
+        await _wait_for_cancellations(context)
         cancelled = context.list_cancelled_steps()
-    abandoned = list(
-        {record.step: record for record in (*context.get_abandoned_steps(), *cancelled)}.values()
-    )
+    by_step = {record.step: record for record in (*context.get_abandoned_steps(), *cancelled)}
+    abandoned = list(by_step.values())  # a step may be in both lists
     if not abandoned or not patch.is_active():  # older runs did not undo at this point
         return
     message = abandoned[0].error or "the step was cancelled after it had taken effect"
@@ -183,13 +180,26 @@ async def undo_abandoned_steps(context: SagaContext, *, patch: Patch) -> None:
     raise_if_cancelled()
 
 
+async def _wait_for_cancellations(context: SagaContext) -> None:
+    """Wait until the cancelled steps and savepoints, and any running undo, have ended."""
+    scope = get_savepoint_scope(context.saga)
+    # The first wait is unconditional. It lets the other tasks run, so that their cancellations reach the steps.
+    await workflow.wait_condition(lambda: not _is_cancelling(context, scope))
+    while _is_cancelling(context, scope):  # another condition has woken a task at the same time
+        await workflow.wait_condition(lambda: not _is_cancelling(context, scope))
+
+
 def _is_cancelling(context: SagaContext, own: SavepointScope | None) -> bool:
     """Return whether a cancelled step or savepoint, or an undo, has yet to end. Call it once no task can run."""
+    if context.closed:
+        return False
     is_undoing = context.undo_lock.locked() or not all(task.done() for task in context.rollbacks)
-    if context.closed or is_undoing or context.unrecorded_calls or context.has_running_cancelled_step():
-        return not context.closed
-    if (own and own.is_cancelled) or not any(scope.is_cancelled for scope in context.open_savepoints):
-        return False  # the cleanup of a savepoint must not wait for it
+    if is_undoing or context.unrecorded_calls or context.has_running_cancelled_step():
+        return True
+    if own and own.is_cancelled:  # the cleanup of a savepoint must not wait for that savepoint
+        return False
+    if not any(scope.is_cancelled for scope in context.open_savepoints):
+        return False
     # In an idle workflow, the savepoint has ignored its cancellation, and may be waiting for the caller.
     return has_pending_commands() or has_runnable_tasks()
 

@@ -120,11 +120,12 @@ async def _run_compensation(
     local = allow_local and context.local_activities.should_undo_locally(
         record.step, undo, context.task_queue
     )
+    suffix = f"-{record.undoings}" if record.undoings > 1 else ""
     handle = _scheduling.start_saga_activity(
         undo.compensate,
         params,
         Restoration,
-        activity_id=f"{record.step}/undo" + (f"-{record.undoings}" if record.undoings > 1 else ""),
+        activity_id=f"{record.step}/undo{suffix}",
         summary=undo.format_label(record.summary),
         # The backoff is the tool's `undo_retries`. The ledger counts the attempts, so that its own outage uses none,
         # and the activity fails as non-retryable after the last one.
