@@ -21,7 +21,11 @@ _warned_workflow_types: set[str] = set()
 
 
 def watch_what_follows(block: SagaBlock, *, should_warn: bool) -> None:
-    """Call this at a commit. For the warning, call it again at the block's exit, to watch the rest of the workflow."""
+    """If the workflow waits for anything after its commit, record a final commit, or warn about a plain one.
+
+    `Saga.commit` calls this to watch the rest of the block. For the warning, the block's exit calls it again, to watch
+    the rest of the workflow.
+    """
     registry = ensure_registry()
     was_in_block = not block.has_exited
 
@@ -42,6 +46,7 @@ def watch_what_follows(block: SagaBlock, *, should_warn: bool) -> None:
         if is_continuing():
             asyncio.ensure_future(act_when_idle())  # noqa: RUF006  (the SDK keeps a workflow's tasks)
 
+    # `find_dropped_steps` needs the handle, so that it does not take this callback for a task that could start a step.
     block.context.commit_callback = asyncio.get_running_loop().call_soon(start)
 
 

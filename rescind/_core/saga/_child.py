@@ -3,6 +3,9 @@
 A child undoes its own steps, because it knows which are running. If it is terminated, the root uses the ledger. Nested
 positions such as `(2, 1)` order the steps without a clock.
 
+This module is the parent's side: `run_child_saga` pushes one record for the child, and starts it with its position in a
+header. The child's side is `_run_as_child_saga` in `_workflow_end.py`.
+
 A child's result lists its applied steps in the field `part`. The seal compares the workflow's view with the ledger's,
 so that view cannot come from the ledger. A child cannot return a header, and a signal would add history events.
 
@@ -134,7 +137,7 @@ async def run_child_saga(
         with context.throttle.count_running():
             child_result = await _execute_child_step(context, record, workflow_type, arg, child_id)
         context.child_checkpoints[record.step] = child_result.part
-        record.changed = False
+        record.changed = False  # the effects belong to the child's own steps, and not to this record
         context.set_state(record, RecordState.APPLIED)
         raise_if_cancelled()
         result_type: Any = Any if isinstance(run, str) else get_type_hints(run).get("return", Any)
@@ -145,6 +148,7 @@ async def run_child_saga(
 async def _execute_child_step(
     context: SagaContext, record: Record, workflow_type: str, arg: object, child_id: str
 ) -> ChildSagaResult:
+    """Run the child workflow and return its result. If it fails, set the step's state and raise the step's error."""
     parent = ChildSagaPosition(
         saga=context.saga,
         epoch=context.epoch,
@@ -175,7 +179,7 @@ async def _execute_child_step(
 async def _fail_unrecorded_child(
     context: SagaContext, record: Record, workflow_type: str, child_id: str
 ) -> NoReturn:
-    """Fail the step of a child that completed as an ordinary workflow."""
+    """Fail the step of a child that completed as an ordinary workflow, because its worker lacks the plugin."""
     step = context.make_step_ref(record)
     await _check_child(
         context, record, CheckChildInput(step=step, workflow_id=child_id, run_id=None, has_completed=True)
@@ -205,6 +209,7 @@ async def _check_child(context: SagaContext, record: Record, params: CheckChildI
 async def _execute_child_workflow(
     context: SagaContext, header: Payload, workflow_type: str, arg: object, child_id: str, *, summary: str
 ) -> object:
+    """Start the child and await it. This needs a task of its own, because it never resets `pending_child_header`."""
     pending_child_header.set(header)
     handle = await workflow.start_child_workflow(
         workflow_type,
@@ -218,9 +223,10 @@ async def _execute_child_workflow(
 
 
 def _add_child_report(context: SagaContext, child: asyncio.Future[Any]) -> None:
-    """Take over a closed child's calls without an undo, and the grades of its own undos.
+    """Add a closed child's untracked calls, and the grades of its own undos, to the parent's saga.
 
-    The caller cannot do that, because it never sees the outcome if it is cancelled in the same workflow task.
+    This is a callback, because the task that awaits the child never sees the outcome if it is cancelled in the same
+    workflow task.
     """
     with suppress(asyncio.CancelledError, ValidationError):
         error = child.exception()
@@ -244,6 +250,7 @@ async def _record_child_failure(context: SagaContext, record: Record, error: Chi
     nothing_left = failure_type == "SagaUndone" or is_cancelled_exception(error)
     state = RecordState.ABSENT if nothing_left else RecordState.IN_DOUBT
     context.set_state(record, state, error=get_cause_message(error))
+    # A child that ran but gave no report of this saga may have run on a worker without the plugin.
     has_started = bool(error.run_id)
     has_reported = report is not None and report.saga == context.saga
     if has_started and not has_reported and Patch.CHECK_FAILED_CHILD.is_active():

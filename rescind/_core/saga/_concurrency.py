@@ -1,4 +1,8 @@
-"""Deterministic cancellation, step throttling, shielding and eviction handling in workflows."""
+"""Deterministic cancellation, step throttling, shielding and eviction handling in workflows.
+
+The event loop's order decides the order of a workflow's commands. An added or removed task, callback or wait in these
+helpers can therefore break the replay of their callers. So can a changed limit of steps, bytes or undos.
+"""
 
 from __future__ import annotations
 
@@ -28,9 +32,10 @@ _MAX_CONCURRENT_STEPS = 500
 """With more than 2,000 pending activities, the server fails the workflow task indefinitely."""
 
 MAX_CONCURRENT_UNDOS = 32
+"""How many compensations a saga with `parallel_undo` runs at a time."""
 
 _MAX_LISTED_BYTES = 1_000
-"""The list is part of each step's input, and a workflow task can schedule 500 steps."""
+"""Limits the names of a step's concurrent steps. They are in its input, and a workflow task can schedule 500 steps."""
 
 
 def is_workflow_cancelled() -> bool:
@@ -47,7 +52,10 @@ def mark_cancellation_handled() -> None:
 
 
 def is_result_dropped(caller: asyncio.Task[Any] | None, call: asyncio.Task[Any]) -> bool:
-    """Return whether a task that awaits a finished call will get a cancellation instead. asyncio has no accessor."""
+    """Return whether a task that awaits a finished call will get a cancellation instead of the result.
+
+    This reads private attributes of the task, because asyncio has no public accessor.
+    """
     return getattr(caller, "_fut_waiter", None) is call and bool(getattr(caller, "_must_cancel", False))
 
 
@@ -105,7 +113,7 @@ class StepThrottle:
             self._running_count -= 1
 
     async def admit(self, step: str, size: int) -> None:
-        """Wait until a request of `size` bytes can be scheduled."""
+        """Wait until a request of `size` bytes can be scheduled. Do not yield if it can be scheduled immediately."""
         is_full = self._running_count >= _MAX_CONCURRENT_STEPS
         at_capacity = is_full and Patch.LIMIT_CONCURRENT_STEPS.is_active()
         if not at_capacity:
@@ -118,14 +126,15 @@ class StepThrottle:
             async with self._lock:
                 if at_capacity:
                     await workflow.wait_condition(lambda: self._running_count < _MAX_CONCURRENT_STEPS)
-                while not self._try_reserve_bytes(size):
+                while not self._try_reserve_bytes(size):  # the timer starts a new workflow task
                     await workflow.sleep(timedelta(milliseconds=1), summary="throttle large requests")
         finally:
             self.waiting.remove(step)
 
     def _try_reserve_bytes(self, size: int) -> bool:
+        """Add a request to the current workflow task's total, if it fits. The task's first request always fits."""
         history_length = workflow.info().get_current_history_length()
-        if history_length != self._history_length:
+        if history_length != self._history_length:  # a new workflow task has begun
             self._history_length = history_length
             self._bytes = 0
         if self._bytes and self._bytes + size > _MAX_WORKFLOW_TASK_BYTES:
@@ -135,7 +144,16 @@ class StepThrottle:
 
 
 class StartingSteps:
-    """Tracks steps until they have a record, to find those that a commit or continue-as-new overtakes unnoticed."""
+    """Tracks steps until they have a record, to find those that a commit or continue-as-new overtakes unnoticed.
+
+    For example, a block calls `start_activity` and commits without awaiting the handle. The step's task runs only after
+    the commit and is rejected, but no code sees that error. `get_dropped` reports the step, so that the seal fails.
+
+    Attributes:
+        has_block_exited: Whether the code has left the saga block. It is set when `SagaBlock.exit` begins, whereas
+            `SagaBlock.has_exited` is set only after the seal or unwind.
+        has_continued: Whether the saga has been passed to the next run.
+    """
 
     def __init__(self) -> None:
         self.has_block_exited = False
@@ -194,14 +212,17 @@ async def wait_shielded(condition: Callable[[], bool]) -> None:
 
 @contextmanager
 def redeliver_cancellation(*, when: Callable[[], bool] = lambda: True) -> Generator[None]:
-    """Raise a cancellation that the block ignored at the task's next `await`, so that a long-lived task still stops."""
+    """Cancel the current task again at its next `await` if the `with` block has ignored a cancellation.
+
+    Shielded code swallows cancellations, and a long-lived task must still stop. `when` is checked as the block exits.
+    """
     task = asyncio.current_task()
     requests = task.cancelling() if task else 0
 
     def cancel_again() -> None:
         # An `asyncio.timeout` may have withdrawn its request by now.
         if task and task.cancelling() > requests:
-            task.uncancel()
+            task.uncancel()  # the repeated request must not count as a further one
             task.cancel()
 
     def schedule() -> None:

@@ -2,6 +2,11 @@
 
 Failure notices are ordinary activities and not steps. A saga that is being undone accepts no new steps, and a notice
 that fails must not change the saga's outcome.
+
+`SagaBlock.exit` calls `classify_exit`, and after a commit `seal_saga`, whose three forms `_SealMode` describes. A
+rejected seal returns its error instead of raising it, and the block then unwinds with that error as the cause.
+
+Histories record the activity IDs in this module, and every `Patch` or `Marker` check, so replay depends on their order.
 """
 
 from __future__ import annotations
@@ -200,17 +205,23 @@ async def seal_saga(context: SagaContext, *, has_continued: bool = False) -> Bas
 
 
 def _choose_seal_mode(context: SagaContext) -> _SealMode:
+    """Choose how to seal a root saga at its block's exit. This may write a marker."""
     if not must_record_before_seal(context):
         return _SealMode.LOCAL
-    # A cancellation that was sent during quick steps arrives only with the seal's result, and must still win,
-    # except past a pivot.
+    # A cancellation that was sent during quick steps arrives only with the seal's result, and must still undo the
+    # saga. So a final commit after quick steps is sealed provisionally first, except past a pivot.
     if context.final and (context.declared_pivot or not context.local_activities.was_used):
         return _SealMode.FINAL
     return _SealMode.PROVISIONAL
 
 
 async def _seal_provisionally(context: SagaContext) -> BaseException | None:
-    """Seal the saga, then make the commit final if it asks for that and nothing has stopped it meanwhile."""
+    """Seal the saga so that it can still be undone, and then record a final commit with a second activity.
+
+    Returns:
+        The cause for an unwind if the ledger rejects either, or the workflow was cancelled or began to close during
+            the first. Otherwise None.
+    """
     was_cancelled = workflow.cancellation_reason() is not None
     if error := await _seal_claimed_steps(context, final=False):
         return error
@@ -232,7 +243,7 @@ async def _seal_claimed_steps(context: SagaContext, *, final: bool) -> Exception
 
 
 async def commit_earlier_saga() -> None:
-    """Make the commit of the saga without a key final, which an earlier block or run has sealed."""
+    """Finalize the commit of the saga without a key, which an earlier block or run has sealed. Only log a failure."""
     info = workflow.info()
     saga = str(SagaId(info.workflow_id, info.first_execution_run_id))
     params = SealInput(saga=saga, epoch=0, digest="", table=[], final=True)
@@ -243,7 +254,7 @@ async def commit_earlier_saga() -> None:
 
 
 async def release_locks(context: SagaContext) -> None:
-    """Release any locks of a saga whose final commit was recorded inside its block."""
+    """Release any locks of a saga whose final commit was recorded inside its block, by a seal without a digest."""
     params = SealInput(saga=context.saga, epoch=context.epoch, digest="", table=[], final=True)
     with suppress(ActivityError):  # an operator is undoing the saga, which releases them
         await start_internal_activity(SEAL_ACTIVITY, params, "release", "release the saga's locks")
@@ -253,17 +264,19 @@ def must_record_before_seal(context: SagaContext) -> bool:
     """Return whether the seal must be a regular activity, which runs only once the history has the decision.
 
     A local seal saves a workflow task, but Temporal can discard the task in which it ran. That is harmless only if the
-    seal can still be undone, every step is in the history, and no new event can send a repeated task elsewhere.
+    seal can still be undone, every step is in the history, and no new event can make a repeated task take another path.
     """
     if context.key:
         return True
     is_needed = context.final or context.local_activities.was_used or context.can_receive_events()
-    is_needed |= WORKFLOW_CACHE_EXTERN_FUNCTION not in workflow.extern_functions()  # the SDK could drop it
+    # On a worker without a workflow cache, the SDK could drop the local activity.
+    is_needed |= WORKFLOW_CACHE_EXTERN_FUNCTION not in workflow.extern_functions()
     # On replay only the marker counts, so that adding or removing a handler stays a compatible change.
     return (is_needed or workflow.unsafe.is_replaying()) and Marker.RECORD_BEFORE_SEAL.is_active()
 
 
 async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> Exception | None:
+    """Close the saga to new steps and run the seal activity once. Return its error, but raise `SagaTakenOver`."""
     await context.wait_for_undo_tasks()
     keys = context.get_applied_keys()
     context.set_headline("done")
@@ -315,9 +328,10 @@ async def _undo_unclaimed_steps(context: SagaContext, error: Exception) -> bool:
 
 
 async def find_dropped_steps(context: SagaContext) -> list[str]:
-    """Return the steps that were started in the block, but that the commit or continue-as-new has overtaken.
+    """Return the steps that the block started but did not await, and that had not run by the commit or continue-as-new.
 
-    Call it once per saga and run. The SDK's state decides only whether the marker is written, and replay follows that.
+    Call it once per saga and run. Finding them means yielding to the other tasks, which a saga without a key does only
+    if it may have such a step. That guess reads the SDK's state, so a marker records it, and replay follows the marker.
     """
     is_possible = (
         workflow.unsafe.is_replaying()

@@ -1,6 +1,7 @@
 """Alerts an operator if a final commit keeps steps that the workflow may have expected to be undone.
 
-Until 0.5.0, a final commit took effect when its block exited, so a block could still refund a guest who withdrew.
+Up to 0.5.0, a final commit took effect only when its block exited, so a later `rollback()` or error in the block still
+undid the saga. Code that relies on that, for example to refund a guest who withdrew, must not silently keep the steps.
 
 | In the block, after the commit | An operator is alerted |
 |---|---|
@@ -8,7 +9,8 @@ Until 0.5.0, a final commit took effect when its block exited, so a block could 
 | Its rejection ends the block or the workflow | Yes |
 | Any other error, or a cancellation | Only if the history shows a commit under the earlier rule |
 
-A failed mail must alert nobody, and in a new run nothing tells it from an error that was raised to get a refund.
+Other errors alert nobody in a new run. A harmless failure after the commit, such as that of a confirmation mail, cannot
+be told apart from an error that the code raised in order to undo the saga.
 """
 
 from __future__ import annotations
@@ -54,7 +56,10 @@ class KeptCommitAlert:
         self._events = 0  # the calls of `_start`, whose number is part of the marker's ID
 
     def note_rollback(self) -> SagaRefused:
-        """Alert if this call to `rollback` needs it, and return its error. No release allowed one after the block."""
+        """Return the error for a `rollback` after the final commit, and start the alert if the module's table says so.
+
+        A call after the block has exited never alerts, because no release allowed it.
+        """
         error = SagaRefused(
             "the saga can't be rolled back after its final commit; nothing was changed. Use `saga.undo` for single "
             "steps, or `rescind undo` for the whole saga. To allow a rollback, commit at the end of the block"
@@ -66,7 +71,7 @@ class KeptCommitAlert:
         return error
 
     def note_failure(self, error: BaseException) -> None:
-        """Alert if the error that ends the block needs it."""
+        """Start the alert for the error that ends the block, if the module's table says so."""
         if error is self._rejection:
             self._start(_ROLLBACK_EVENT, is_needed=True)
         else:
@@ -76,6 +81,7 @@ class KeptCommitAlert:
             )
 
     def _start(self, event: str, *, is_needed: bool) -> None:
+        """Start sending the alert if it `is_needed` or the commit `is_from_old_release`, unless it has started."""
         self._events += 1
         # On replay only the marker counts, so that adding `final=True` stays a compatible change.
         is_possible = is_needed or self.is_from_old_release or workflow.unsafe.is_replaying()
@@ -95,7 +101,7 @@ class KeptCommitAlert:
 
 
 async def wait_for_kept_commit_alerts() -> None:
-    """Wait until this run's alerts no longer depend on it, ignoring cancellation."""
+    """Wait for this run's unsent alerts, which would be lost if it closed. Ignore cancellation."""
     if unsent := _unsent_by_run.get(asyncio.get_running_loop()):
         await wait_shielded(lambda: not unsent)
 

@@ -37,10 +37,13 @@ T = TypeVar("T")
 _MAX_LISTED_SAGAS = 3
 
 _MAX_REPEATED_LOCK_BYTES = 500
-"""A workflow task can schedule 500 steps, and the server terminates a workflow if the task exceeds 4 MiB."""
+"""Limits the held locks that each step's input repeats.
+
+A workflow task can schedule 500 steps, and the server terminates a workflow if the task exceeds 4 MiB.
+"""
 
 _PARENT_LOCKS_MEMO = "rescind-locks"
-"""Names can contain personal data, and payload codecs skip headers."""
+"""Passes lock names to a child saga. It is a memo, because names can contain personal data and codecs skip headers."""
 
 _warned_workflow_types: set[str] = set()
 
@@ -78,7 +81,7 @@ def _warn_about_split_lock() -> None:
 
 
 async def acquire_declared_locks(context: SagaContext, names: tuple[str, ...]) -> None:
-    """Wait until the saga holds all of the locks.
+    """Wait until the saga holds the locks in `names`. Its steps take any that a parent saga has passed on.
 
     Raises:
         StepFailed: A lock is quarantined, or the wait timed out or would never end.
@@ -100,7 +103,7 @@ async def acquire_declared_locks(context: SagaContext, names: tuple[str, ...]) -
 
 
 def list_step_locks(context: SagaContext) -> tuple[str, ...]:
-    """Return the locks for the ledger to check before a step. A long list is omitted once the saga has taken it."""
+    """Return the locks for the ledger to check before a step. A long list is omitted once the saga holds them."""
     is_long = len(to_json(context.locks)) > _MAX_REPEATED_LOCK_BYTES
     return () if is_long and context.has_taken_locks else context.locks
 
@@ -150,6 +153,7 @@ def _is_cancelled(context: SagaContext) -> bool:
 def _start_wait(
     context: SagaContext, requester: str, names: tuple[str, ...], timeout: timedelta, *, take: bool
 ) -> ActivityHandle[None]:
+    """Start the activity that waits until the resources are free, and with `take` also locks them."""
     request = _locks.LockRequest(
         saga=context.saga,
         epoch=context.epoch,

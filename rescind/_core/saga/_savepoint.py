@@ -3,6 +3,8 @@
 A savepoint tracks steps by task, because a position on the stack would include concurrent branches. For the same reason
 it cannot span a continue-as-new. An incomplete rollback blocks all further steps, since a commit would seal unwanted
 effects.
+
+All three end in `_roll_back_steps`, which holds `undo_lock`, so that only one rollback or unwind runs at a time.
 """
 
 from __future__ import annotations
@@ -63,7 +65,8 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
         self._scope = SavepointScope(self._context.saga)
         set_savepoint_scope(self._scope)
         self._context.open_savepoints.append(self._scope)
-        # A response may ask a sub-agent to book, through a tool with a savepoint, and send the confirmation beside it.
+        # In a model's tool call, the whole savepoint counts as one reversible call, for which the irreversible calls of
+        # the same response wait. For example, one tool books in a savepoint while another would send the confirmation.
         self._model_call = ModelCall.find(self._context)
         self._outer_source = ModelResponse.source.get()
         if self._model_call:
@@ -88,21 +91,29 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
             self._model_call.end_delegation(self._context, has_failed=error is not None)
             ModelResponse.source.set(self._outer_source)
         if isinstance(cause, BaseException) and not _is_workflow_cancellation(cause):
+            # A failure, or a cancellation of only this task: undo the steps before the error propagates.
             scope.rolled_back = True
             await self._roll_back(scope, cause)
             raise_if_cancelled()
         elif error is not None and cause is _exit.ExitAction.LEAVE and _exit.should_undo_if_caught(error):
+            # Any other exception may be a bug, which must undo nothing. If it fails the workflow task, Temporal
+            # discards the commands of this background rollback.
             scope.rolled_back = True
             self._context.rollbacks.append(
                 asyncio.ensure_future(self._roll_back_quietly(scope, _exit.to_failure(error)))
             )
         else:
+            # The block has succeeded, or the error concerns the whole saga, as the workflow's cancellation does.
             scope.exited = True
             if isinstance(cause, BaseException) and asyncio.current_task() is self._context.task:
                 asyncio.get_running_loop().call_soon(self._roll_back_if_cancellation_caught, scope, cause)
 
     def _roll_back_if_cancellation_caught(self, scope: SavepointScope, cause: BaseException) -> None:
-        """Runs at the task's next `await`. If the cancellation has propagated, the whole saga is being undone."""
+        """Roll back the savepoint if the workflow's cancellation was caught inside the saga block.
+
+        This runs at the task's next `await`. If the cancellation has left the saga block by then, the whole saga is
+        being undone instead.
+        """
         if not self._context.closed and _exit.should_undo_if_caught(cause):
             self._context.rollbacks.append(asyncio.ensure_future(self._roll_back_quietly(scope, cause)))
 
@@ -141,7 +152,10 @@ async def roll_back_to_mark(context: SagaContext, mark: Mark) -> list[Record]:
 
 
 async def roll_back_records(context: SagaContext, records: list[Record]) -> None:
-    """Undo steps of an open saga, or stop it and raise `RollbackIncomplete`. Adds the steps of their child sagas."""
+    """Undo steps of an open saga, or stop it and raise `RollbackIncomplete`.
+
+    The steps of any child sagas among `records` are appended to that list.
+    """
     if unresolved := await run_shielded(_roll_back_steps(context, records, None)):
         raise _stop_saga(context, unresolved)
 
@@ -156,7 +170,9 @@ async def wait_for_rollbacks(context: SagaContext) -> None:
 async def undo_abandoned_steps(context: SagaContext, *, patch: Patch) -> None:
     """Undo steps that took effect although their caller saw a failure or timeout, or cancelled them.
 
-    This runs before anything can replace those steps. If one cannot be undone, the saga is stopped.
+    This runs before each step that writes, each child saga and the commit, so that nothing can replace those steps
+    while they are applied. If one cannot be undone, the saga is stopped. `patch` is the one that added the caller's use
+    of this function.
     """
     await wait_for_rollbacks(context)
     if context.committed or is_workflow_cancelled():
@@ -190,7 +206,10 @@ async def _wait_for_cancellations(context: SagaContext) -> None:
 
 
 def _is_cancelling(context: SagaContext, own: SavepointScope | None) -> bool:
-    """Return whether a cancelled step or savepoint, or an undo, has yet to end. Call it once no task can run."""
+    """Return whether a cancelled step or savepoint, or an undo, has yet to end. Call it once no task can run.
+
+    `own` is the savepoint scope of the task that waits.
+    """
     if context.closed:
         return False
     is_undoing = context.undo_lock.locked() or not all(task.done() for task in context.rollbacks)
@@ -200,7 +219,8 @@ def _is_cancelling(context: SagaContext, own: SavepointScope | None) -> bool:
         return False
     if not any(scope.is_cancelled for scope in context.open_savepoints):
         return False
-    # In an idle workflow, the savepoint has ignored its cancellation, and may be waiting for the caller.
+    # Wait for a cancelled savepoint only while something can still happen. In an idle workflow, it has ignored its
+    # cancellation, and may itself be waiting for the caller.
     return has_pending_commands() or has_runnable_tasks()
 
 
@@ -213,8 +233,14 @@ async def _roll_back_steps(
 ) -> list[Record]:
     """Undo some steps while the saga stays open, and return those that remain outstanding.
 
-    No-ops are also checked against the ledger, which alone has the result of every attempt. Does nothing if the whole
-    saga, or an outer savepoint (`unless`), is already being undone. Without a `cause`, the workflow has asked for it.
+    No-ops are also checked against the ledger, which alone has the result of every attempt. Nothing is done if the saga
+    is closed or stopped.
+
+    Args:
+        context: The saga.
+        records: The steps to undo. The steps of any child sagas among them are appended to this list.
+        cause: The error that caused the rollback, or None if the workflow has asked for it.
+        unless: Checked once the lock is held. True skips the rollback, because an outer savepoint's covers it.
     """
     async with context.undo_lock:
         if context.closed or context.stop_reason or unless():

@@ -2,6 +2,8 @@
 
 The `finally` reaches the loop through `SagaBlock.exit` and `unwind_saga`. They first wait for the running steps and
 record the decision in the ledger, and afterwards store the report.
+
+The repository's README quotes `push_step`, `run_block` and `undo_in_reverse`, and a test compares the quotations.
 """
 
 from __future__ import annotations
@@ -60,11 +62,13 @@ async def undo_in_reverse(context: SagaContext, stack: Sequence[Record], *, whol
 async def verify_postponed_steps(context: SagaContext, stack: Sequence[Record], *, whole: bool) -> None:
     """Finish each undo that only waits to see whether its effect appears late.
 
-    That wait comes last, because an earlier step may be an order that can be cancelled only for seconds.
+    `undo_step` postpones that wait and leaves the step `UNDOING`. The wait comes after all other compensations, because
+    those may be urgent: an earlier step may be an order that can be cancelled only for seconds.
     """
     compensated = sort_newest_first(record for record in stack if record.undoings)
     for record in compensated:
         if record.state is RecordState.UNDOING:
+            # The lookup of any but the oldest step may need something that has been undone since.
             late_look = LateLook.WAIT if record is compensated[-1] else LateLook.AFTER_EARLIER_STEPS
             await undo_step(context, record, whole=whole, allow_local=False, late_look=late_look)
 
@@ -77,7 +81,16 @@ async def undo_step(
     allow_local: bool = True,
     late_look: LateLook = LateLook.POSTPONE,
 ) -> None:
-    """Undo one step. If that fails, leave the step to an operator and return, so that the loop continues."""
+    """Undo one step. If that fails, leave the step to an operator and return, so that the loop continues.
+
+    Args:
+        context: The step's saga.
+        record: The step, whose state this function updates.
+        whole: False if the saga stays open, as after a savepoint.
+        allow_local: Whether the compensation may run as a local activity.
+        late_look: What to do if the undo only waits to see whether its effect appears late. With `POSTPONE`, the
+            caller must call `verify_postponed_steps` afterwards.
+    """
 
     async def settle_and_compensate() -> None:
         if record.state is RecordState.INTENDED:  # the step may or may not have taken effect
@@ -87,13 +100,14 @@ async def undo_step(
                 context, record, whole=whole, allow_local=allow_local, late_look=late_look
             )
 
-    await wait_shielded(lambda: not context.unrecorded_calls)  # one of them may overlap this undo
+    # The workflow's own call to a compensation may be for this step. The ledger must know it first, or both would run.
+    await wait_shielded(lambda: not context.unrecorded_calls)
     try:
         await _step.run_on_step_queue(context, record, settle_and_compensate)
     except ActivityError as error:  # the retries are exhausted, or another attempt could not succeed
         raise_if_taken_over(error)
         if late_look is LateLook.POSTPONE and get_failure_type(error) == EFFECT_REMAINS_FAILURE_TYPE:
-            return
+            return  # `verify_postponed_steps` finishes this undo
         state = RecordState.IN_DOUBT if record.state is RecordState.INTENDED else RecordState.STUCK
         context.set_state(record, state, error=get_cause_message(error))
     _step.log_undo_result(record)
@@ -139,12 +153,15 @@ async def _run_compensation(
     record.restoration = await context.local_activities.await_activity(
         handle, name=undo.compensate, local=local
     )
-    if reason:  # the ledger has it now, so later compensations need not repeat it in the history
+    # The ledger has stored the reason with this step. Later compensations name the step instead of repeating the reason
+    # in the history.
+    if reason:
         context.partial_reason = record.step
     context.set_state(record, RecordState.UNDONE)
 
 
 def _find_run_end() -> datetime | None:
+    """Return when the workflow run times out, or None if it has no timeout."""
     info = workflow.info()
     timeout = info.run_timeout or info.execution_timeout
     # `workflow_start_time` precedes a start delay or a cron's wait, which the timeout does not include.
