@@ -30,7 +30,7 @@ from typing import Any
 from apprise import Apprise, AppriseAsset, NotifyBase, NotifyFormat, NotifyType
 
 from rescind._core.alerts._models import Alert, Severity
-from rescind._core.alerts._shorten import shorten_alert_text
+from rescind._core.alerts._shorten import shorten_alert
 from rescind._core.alerts._url_channels import OTHER_PAGER_ADVICE, DeliveryError
 
 _OTHER_PAGERS = (
@@ -119,17 +119,22 @@ class AppriseSender:
     def _format(self, alert: Alert, service: NotifyBase) -> tuple[str, str]:
         if self._kind == "email":
             return alert.headline, alert.text
-        text = _MENTION.sub(lambda match: _LOOKALIKES[match[0]], alert.text)
         if self._kind == "pagerduty":
-            return "", text[: min(len(alert.headline), service.body_maxlen)]
+            return "", _disarm_mentions(alert.text)[: min(len(alert.headline), service.body_maxlen)]
         link = f"\n{alert.url}" if alert.url else ""
         frame = f"```\n\n```{link}" if self._kind in _FENCED_FORMATS else ""
         # A service would reject a longer message, or split it and so end its code block.
-        text = shorten_alert_text(text, min(service.body_maxlen, _MAX_CHAT_CHARS) - len(frame))
+        limit = min(service.body_maxlen, _MAX_CHAT_CHARS) - len(frame)
+        text = shorten_alert(alert, limit, escape=_disarm_mentions)
         if not frame:
             return "", text
         # The link is repeated, because it cannot be clicked in the block.
         return "", "```\n" + re.sub("`(?=``)|(?<=``)`", "'", text) + f"\n```{link}"
+
+
+def _disarm_mentions(text: str) -> str:
+    """Replace the first character of each mention with a lookalike. The text keeps its length."""
+    return _MENTION.sub(lambda match: _LOOKALIKES[match[0]], text)
 
 
 def _describe_pagerduty_event(fields: dict[str, Any], alert: Alert) -> None:

@@ -12,9 +12,18 @@ from urllib.parse import quote, urlsplit
 
 from pydantic import Field
 
+from rescind._core.alerts._layout import (
+    HeaderLine,
+    Item,
+    Layout,
+    Line,
+    parse_action,
+    parse_problem,
+    render_lines,
+)
 from rescind._core.contract._models import FrozenModel, Grade
 from rescind._core.contract._sentences import LAST_ERROR_PREFIX, NOT_OUR_UNDO_SUFFIX
-from rescind._core.protocol._formatting import escape_control_characters, quote_text
+from rescind._core.protocol._formatting import quote_text
 from rescind._core.protocol._keys import provider_key
 from rescind._core.protocol._pivot_advice import format_past_pivot
 from rescind._core.protocol._remains import Remains, read_advice
@@ -30,6 +39,10 @@ APPROVERS = "approvers/"
 LATE = "late-delivery/"
 """Precedes a channel's name for a saga's last alert, once its reconciliation has ended. The worker must first check
 that the alert is still true. One of an earlier release would not, but knows no such channel and leaves it alone."""
+
+_BULLET = "- "
+
+_ACTION_LABEL = "  action: "
 
 _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
 
@@ -74,13 +87,7 @@ class OpenLine(FrozenModel):
     @property
     def text(self) -> str:
         """The step as plain text."""
-        remains = Remains(
-            call=self.summary, result=self.result, compensation=self.compensation, error=self.known
-        )
-        facts = (f"  {label}: {text}" for label, text in (*remains.list_facts(), ("action", self.to_do)))
-        return _join_lines(
-            f"{quote_text(self.step)}: {self.how}, since {self.since:%Y-%m-%d %H:%M} UTC", *facts
-        )
+        return render_lines(_lay_out_step(self, bullet="").list_lines())
 
 
 class SweepFinding(FrozenModel):
@@ -101,9 +108,7 @@ class SweepFinding(FrozenModel):
     @property
     def text(self) -> str:
         """The finding as plain text."""
-        return _join_lines(
-            quote_text(self.what), f"  state: {quote_text(self.world)}", f"  action: {self.to_do}"
-        )
+        return render_lines(_lay_out_finding(self, bullet="").list_lines())
 
 
 class Alert(FrozenModel):
@@ -172,56 +177,107 @@ class Alert(FrozenModel):
     @property
     def headline(self) -> str:
         """A one-line summary with the reference and the number of unresolved items, escaped like `text`."""
-        return quote_text(self._summarize())
-
-    def _summarize(self) -> str:
-        if not self.number and any(line.how != "disputed" for line in self.effects):
-            return f"{self.reference}: no step is stuck, but an undo may have stopped halfway"
-        if not self.number and self.effects:
-            return f"{self.reference}: marked as resolved, but the lookup still finds an effect"
-        if not self.number:
-            return f"{self.reference}: all resolved" + (
-                " for now; the saga has yet to commit" if self.pivot else ""
-            )
-        if self.saga and self.questions:
-            return f"{self.severity.value.upper()}: {self.reference}: {self.questions[0].what}"
-        noun = "finding" if self.questions else "step"
-        count = f"1 {noun}" if self.total == 1 else f"{self.total} {noun}s"
-        past = f" {format_past_pivot(self.pivot)}" if self.pivot else ""
-        return f"{self.severity.value.upper()}: {self.reference} needs an operator: {count} unresolved{past}"
+        return quote_text(_summarize(self))
 
     @property
     def text(self) -> str:
         """The full alert as plain text, with terminal codes and other invisible characters escaped."""
-        lines = [self.headline + ".", *([self.url] if self.url else [])]
-        if self.status:
-            lines.append(f"Status: {self.status.describe(self.grades)}")
-        if self.error:
-            lines.append(f"Cause: {format_undo_reason(self.failed_at, self.error)}")
-        if self.termination and self.termination not in self._summarize():
-            lines.append(f"Workflow: {quote_text(self.termination)}")
-        if self.expires_at:
-            lines.append(f"The wait expires at {self.expires_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC.")
-        texts = [each.text for each in self.effects] + [each.text for each in reversed(self.questions)]
-        items = [f"- {text}".split("\n") for text in texts]
-        if len(items) == 1 and self.questions and self._summarize().endswith(f": {self.questions[0].what}"):
-            del items[0][0]  # the headline has it
-        for item in items:
-            lines += ["", *item]
-        if more := self.total - len(self.effects) - len(self.questions):
-            lines += ["", f"And {more} more."]
-        if self.closed:
-            lines += ["", *(f"- {quote_text(line)}" for line in self.closed)]
-        if self.is_redacted and self.total:
-            reader = "approvals" if self.group_key.startswith("approval/") else "unresolved"
-            lines += ["", f"Encrypted values and errors are omitted. `rescind {reader}` shows them."]
-        footer = f"Saga {self.saga}, alert {self.key}" if self.saga else f"Alert {self.key}"
-        return _join_lines(*lines, "", quote_text(footer))
+        return render_lines(lay_out_alert(self).list_lines())
 
 
-def _join_lines(*lines: str) -> str:
-    """Escape and join an alert's lines. Only an action has further lines, which are indented below it."""
-    return escape_control_characters("\n".join(line.replace("\n", "\n    ") for line in lines))
+def _summarize(alert: Alert) -> str:
+    """Return the headline before it is quoted."""
+    if not alert.number:
+        return f"{alert.reference}: {_summarize_last_alert(alert)}"
+    prefix = f"{alert.severity.value.upper()}: {alert.reference}"
+    if alert.saga and alert.questions:
+        return f"{prefix}: {alert.questions[0].what}"
+    noun = "finding" if alert.questions else "step"
+    count = f"1 {noun}" if alert.total == 1 else f"{alert.total} {noun}s"
+    past = f" {format_past_pivot(alert.pivot)}" if alert.pivot else ""
+    return f"{prefix} needs an operator: {count} unresolved{past}"
+
+
+def _summarize_last_alert(alert: Alert) -> str:
+    # "disputed" is a label of `format_unresolved_cause`. Any other step that is still listed has an unrepeated undo.
+    if any(line.how != "disputed" for line in alert.effects):
+        return "no step is stuck, but an undo may have stopped halfway"
+    if alert.effects:
+        return "marked as resolved, but the lookup still finds an effect"
+    if alert.pivot:
+        return "all resolved for now; the saga has yet to commit"
+    return "all resolved"
+
+
+def lay_out_alert(alert: Alert) -> Layout:
+    """Return the parts of an alert's text. Any text from the application or a provider must pass `quote_text`."""
+    return Layout(
+        headline=Line(f"{alert.headline}."),
+        header=_lay_out_header(alert),
+        items=_lay_out_items(alert),
+        footer=_lay_out_footer(alert),
+    )
+
+
+def _lay_out_header(alert: Alert) -> list[HeaderLine]:
+    lines: list[HeaderLine] = []
+    if alert.url:
+        lines.append(HeaderLine(alert.url, is_urgent=True))
+    if alert.status:
+        lines.append(HeaderLine(f"Status: {alert.status.describe(alert.grades)}"))
+    if alert.error:
+        lines.append(HeaderLine(f"Cause: {format_undo_reason(alert.failed_at, alert.error)}"))
+    if alert.termination and alert.termination not in _summarize(alert):
+        lines.append(HeaderLine(f"Workflow: {quote_text(alert.termination)}"))
+    if alert.expires_at:
+        deadline = alert.expires_at.astimezone(UTC)
+        lines.append(HeaderLine(f"The wait expires at {deadline:%Y-%m-%d %H:%M} UTC.", is_urgent=True))
+    return lines
+
+
+def _lay_out_items(alert: Alert) -> list[Item]:
+    """Return the steps, and then the findings from the newest. A sole finding does not repeat the headline."""
+    steps = [_lay_out_step(step, bullet=_BULLET) for step in alert.effects]
+    has_sole_finding = len(alert.questions) == 1 and not steps
+    is_in_headline = has_sole_finding and _summarize(alert).endswith(f": {alert.questions[0].what}")
+    findings = [
+        _lay_out_finding(finding, bullet=_BULLET, with_problem=not is_in_headline)
+        for finding in reversed(alert.questions)
+    ]
+    return steps + findings
+
+
+def _lay_out_step(step: OpenLine, *, bullet: str) -> Item:
+    remains = Remains(call=step.summary, result=step.result, compensation=step.compensation, error=step.known)
+    title = f"{bullet}{quote_text(step.step)}: {step.how}, since {step.since:%Y-%m-%d %H:%M} UTC"
+    return Item(
+        description=[Line(title)],
+        details=[Line(f"  {label}: {text}") for label, text in remains.list_facts()],
+        action=parse_action(_ACTION_LABEL, step.to_do),
+    )
+
+
+def _lay_out_finding(finding: SweepFinding, *, bullet: str, with_problem: bool = True) -> Item:
+    problem = [parse_problem(bullet, quote_text(finding.what))] if with_problem else []
+    return Item(
+        description=[*problem, Line(f"  state: {quote_text(finding.world)}")],
+        details=[],
+        action=parse_action(_ACTION_LABEL, finding.to_do),
+    )
+
+
+def _lay_out_footer(alert: Alert) -> list[Line]:
+    texts: list[str] = []
+    if more := alert.total - len(alert.effects) - len(alert.questions):
+        texts += ["", f"And {more} more."]
+    if alert.closed:
+        texts += ["", *(_BULLET + quote_text(line) for line in alert.closed)]
+    if alert.is_redacted and alert.total:
+        reader = "approvals" if alert.group_key.startswith("approval/") else "unresolved"
+        texts += ["", f"Encrypted values and errors are omitted. `rescind {reader}` shows them."]
+    identifiers = f"Saga {alert.saga}, alert {alert.key}" if alert.saga else f"Alert {alert.key}"
+    texts += ["", quote_text(identifiers)]
+    return [Line(text) for text in texts]
 
 
 def redact_alert(alert: Alert) -> Alert:

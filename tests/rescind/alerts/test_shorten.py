@@ -3,7 +3,8 @@
 import pytest
 
 from rescind._core.alerts._dispatch import _to_alert_line
-from rescind._core.alerts._shorten import shorten_alert_text
+from rescind._core.alerts._models import Alert
+from rescind._core.alerts._shorten import shorten_alert
 from rescind._core.sweeper._findings import add_show_command, sweep_error_finding
 from tests.rescind.alerts.test_alerts import FINDING, SWEEPER, build_alert
 from tests.rescind.alerts.test_dispatch import status, step
@@ -11,12 +12,12 @@ from tests.rescind.alerts.test_dispatch import status, step
 SAGA, LONG = f"order-{'1' * 36}/{'2' * 36}", "a long error " * 60
 
 
-def describe(*steps, **facts) -> str:
+def describe(*steps, **facts) -> Alert:
     lines = [_to_alert_line(SAGA, status(*steps, **facts), each) for each in steps]
     url = f"https://console.invalid/saga?id={SAGA}"
     return build_alert(
         saga=SAGA, reference=SAGA[:42], effects=lines, total=len(lines), error=LONG, url=url, **facts
-    ).text
+    )
 
 
 STUCK = describe(step(known=LONG))
@@ -27,10 +28,11 @@ BOTH = describe(step(known=LONG), step("book", known=LONG))
 
 
 @pytest.mark.parametrize(
-    ("text", "limit"), [(STUCK, 1000), (FAILED, 1000), (BOTH, 2000)], ids=["stuck", "failed", "two"]
+    ("alert", "limit"), [(STUCK, 1000), (FAILED, 1000), (BOTH, 2000)], ids=["stuck", "failed", "two"]
 )
-def test_commands_and_warnings_stay_and_no_line_is_cut(text, limit) -> None:
-    *lines, _ = shorten_alert_text(text, limit).splitlines()
+def test_commands_and_warnings_stay_and_no_line_is_cut(alert, limit) -> None:
+    text = alert.text
+    *lines, _ = shorten_alert(alert, limit).splitlines()
     needed = {
         line for line in text.splitlines() if any(word in line for word in ("  rescind ", "twice", "WARNING"))
     }
@@ -39,8 +41,8 @@ def test_commands_and_warnings_stay_and_no_line_is_cut(text, limit) -> None:
 
 @pytest.mark.parametrize("limit", [10, 160, *range(300, 2400, 150)])
 def test_command_never_appears_without_its_warning_or_before_the_hold(limit) -> None:
-    for text in (STUCK, FAILED, BOTH):
-        short = shorten_alert_text(text, limit)
+    for alert in (STUCK, FAILED, BOTH):
+        short = shorten_alert(alert, limit)
         assert len(short) <= limit
         assert short.count("  rescind retry") <= short.count("  rescind hold")
         assert short.count("  rescind resume") == short.count("WARNING")
@@ -48,7 +50,7 @@ def test_command_never_appears_without_its_warning_or_before_the_hold(limit) -> 
 
 def test_long_error_leaves_room_for_the_command_of_the_newest_finding() -> None:
     findings = [add_show_command(sweep_error_finding(saga, LONG), saga) for saga in ("old/run", SAGA)]
-    short = shorten_alert_text(build_alert(questions=findings, total=2, **SWEEPER).text, 1000)
+    short = shorten_alert(build_alert(questions=findings, total=2, **SWEEPER), 1000)
     assert (f"`rescind undo {SAGA}`" in short, f"rescind show {SAGA}" in short, "old/run" in short) == (
         True,
         True,
@@ -58,7 +60,7 @@ def test_long_error_leaves_room_for_the_command_of_the_newest_finding() -> None:
 
 def test_notice_loses_its_advice_to_programmers_first() -> None:
     finding = FINDING.model_copy(update={"to_do": f"check it. To prevent this alert, {LONG}"})
-    short = shorten_alert_text(build_alert(questions=[add_show_command(finding, SAGA)], total=1).text, 500)
+    short = shorten_alert(build_alert(questions=[add_show_command(finding, SAGA)], total=1), 500)
     assert all(each in short for each in (FINDING.what, FINDING.world, "check it.", f"rescind show {SAGA}"))
 
 
@@ -68,7 +70,14 @@ def test_advice_to_programmers_displaces_neither_a_warning_nor_a_command(separat
         "what": f"{LONG[:300]}, so it may be refunded twice",
         "to_do": f"check it.{separator}To prevent this alert, {LONG[:300]}",
     }
-    text = build_alert(questions=[add_show_command(FINDING.model_copy(update=fields), SAGA)], total=1).text
-    for limit in range(700, len(text), 10):
-        short = shorten_alert_text(text, limit)
+    alert = build_alert(questions=[add_show_command(FINDING.model_copy(update=fields), SAGA)], total=1)
+    for limit in range(700, len(alert.text), 10):
+        short = shorten_alert(alert, limit)
         assert ("refunded twice" in short, f"rescind show {SAGA}" in short) == (True, True)
+
+
+def test_error_that_reads_like_advice_to_programmers_is_not_dropped_with_it() -> None:
+    error = "Refund pending. To prevent this from being paid twice, do not send it again"
+    finding = FINDING.model_copy(update={"what": error, "to_do": f"check it. To prevent this alert, {LONG}"})
+    short = shorten_alert(build_alert(questions=[finding], total=1, **SWEEPER), 500)
+    assert (error in short, "check it." in short, "To prevent this alert" in short) == (True, True, False)
