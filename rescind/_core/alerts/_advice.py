@@ -1,4 +1,9 @@
-"""The action in a step's alert: the usual commands, with `hold` first. `show` and the console have all choices."""
+"""The action in a step's alert: the usual commands, with `hold` first. `show` and the console have all choices.
+
+The action is stored as text in `OpenLine.to_do`, and `parse_action` in `_layout.py` finds its commands there. So write
+a command for the saga with `format_options`, and put a warning into the text of the option that it concerns. A short
+alert then never shows the command without its warning.
+"""
 
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._operator_calls import UnresolvedReason
@@ -36,56 +41,76 @@ def format_alert_action(saga: str, status: ReconciliationStatus, step: Unresolve
     """Return what to do about a step, with each command for this saga on a line of its own."""
     lead, options = _advise_forward(saga, status, step) if step.goes_forward else _advise_undo(saga, step)
     text = format_options(lead, options)
-    if (verb := _find_bulk_verb(status, step, options)) and step.tool:
+    verb = _find_bulk_verb(status, step, options)
+    if verb and step.tool:
         text += f"\nFor all such steps: `{format_tool_command('rescind', verb, format_tool_name(step.tool))}`"
     text = format_options(text, [offer_show("Other choices" if options else "Details", saga)])
     return f"{text}\n{FAILED_STEP_ADVICE}." if _has_only_failed(step) else text
 
 
 def _has_only_failed(step: UnresolvedStep) -> bool:
-    return step.has_failed and not (step.hold or step.has_expired_hold or step.is_pending)
+    """Return whether a step has failed, has no pending effect, and has neither a current nor an expired hold."""
+    was_held = step.hold or step.has_expired_hold
+    return step.has_failed and not was_held and not step.is_pending
 
 
 def _find_bulk_verb(status: ReconciliationStatus, step: UnresolvedStep, options: list[Option]) -> str | None:
-    """Offer no bulk command for a step that it would skip, or whose work somebody may have done."""
+    """Return the command that handles this step together with all others of its tool, or None.
+
+    No bulk command is offered for a step that it would skip, or whose work somebody may have done.
+    """
     if _has_only_failed(step):
+        # `describe_unfinished_saga` puts this command into the action only if the workflow can be reset.
         can_reset = status.unfinished and "rescind resume " in status.unfinished.to_do
         return "resume" if can_reset or any(option.verb == "resume" for option in options) else None
-    is_skipped = step.hold or step.is_reopened or step.is_unrepeated or step.waits_for_pivot
-    is_usual = not (is_skipped or step.is_handed_over or step.how in _DECIDED_ONE_BY_ONE)
-    return "retry" if is_usual and Action.RETRY in step.allowed_actions else None
+    if step.hold or step.waits_for_pivot:
+        return None
+    if step.is_reopened or step.how in _DECIDED_ONE_BY_ONE:
+        return None
+    if step.is_unrepeated or step.is_handed_over:  # the step may already be undone
+        return None
+    return "retry" if Action.RETRY in step.allowed_actions else None
 
 
 def _advise_forward(
     saga: str, status: ReconciliationStatus, step: UnresolvedStep
 ) -> tuple[str, list[Option]]:
+    """Return the first sentence and the options for a step of a saga that is past its pivot."""
     options = list_step_options(saga, status, step.step, step)
     if step.is_pending and not step.hold:
         return format_next_action(step), []
-    if not step.has_failed:
-        lead = (
-            format_next_action(step)
-            if step.hold or step.has_expired_hold
-            else "check with the provider whether the step took effect."
-        )
-        return lead, options
+    if step.has_failed:
+        usual = _select_options_after_failure(saga, step, options)
+        lead = "this step's work is missing." if _has_only_failed(step) else format_next_action(step)
+        return lead, usual
+    if step.hold or step.has_expired_hold:
+        return format_next_action(step), options
+    return "check with the provider whether the step took effect.", options
+
+
+def _select_options_after_failure(saga: str, step: UnresolvedStep, options: list[Option]) -> list[Option]:
+    """Return `hold`, `confirm` and `resume`, as far as they apply. A failed step's `options` always have `confirm`."""
     by_verb = {option.verb: option for option in options}
     hold = list_forward_hold(saga, step.step, step)
     confirm = by_verb["confirm"]
     if "resume" not in by_verb:
-        usual = [*hold, confirm]
-    else:
-        part = " Its partial effect is compensated first." if step.state is RecordState.APPLIED else ""
-        text = f"Or fix the cause and resume.{part} WARNING: after manual work, this does it a second time"
-        usual = [
-            *hold,
-            confirm._replace(text="Once you have done it, record that"),
-            by_verb["resume"]._replace(text=text),
-        ]
-    return "this step's work is missing." if _has_only_failed(step) else format_next_action(step), usual
+        return [*hold, confirm]
+    part = " Its partial effect is compensated first." if step.state is RecordState.APPLIED else ""
+    text = f"Or fix the cause and resume.{part} WARNING: after manual work, this does it a second time"
+    return [
+        *hold,
+        confirm._replace(text="Once you have done it, record that"),
+        by_verb["resume"]._replace(text=text),
+    ]
 
 
 def _advise_undo(saga: str, step: UnresolvedStep) -> tuple[str, list[Option]]:
+    """Return the first sentence and the options for a step that has to be undone.
+
+    The first case that applies decides. The cases in which a plain retry is unsafe or impossible must stay above the
+    last one, which offers it.
+    """
+
     def offer(verb: Action, text: str, *options: str) -> Option:
         return Option(verb, text, format_command("rescind", verb, saga, step.step, options=options))
 
@@ -107,14 +132,20 @@ def _advise_undo(saga: str, step: UnresolvedStep) -> tuple[str, list[Option]]:
             offer(Action.CONFIRM, "If it took effect, record that to have it undone", *result),
             offer(Action.ABSENT, "If it had no effect"),
         ]
-    if Action.RETRY not in step.allowed_actions and (step.reversal or step.how is UnresolvedReason.UNTRIED):
+    can_retry = Action.RETRY in step.allowed_actions
+    if not can_retry and (step.reversal or step.how is UnresolvedReason.UNTRIED):
         return "the step cannot be undone.", [
             offer(Action.RESOLVE, "Correct it manually, and record that", *note),
             offer(Action.WAIVE, "Or let its effect stay", "--note", "REASON"),
         ]
-    lead = "the undo is retried automatically." if step.is_retried_automatically else _LEADS.get(step.how)
-    return lead or "the undo waits for you.", [
-        offer_hold("Before you undo it manually, hold it, or a retry may undo it twice", saga, step.step),
-        *([offer(Action.CONFIRM, "If the confirmed result is wrong", *result)] if step.is_confirmed else []),
-        offer(Action.RETRY, "Or repeat the undo once the cause is fixed"),
+    if step.is_retried_automatically:
+        lead = "the undo is retried automatically."
+    else:
+        lead = _LEADS.get(step.how, "the undo waits for you.")
+    options = [
+        offer_hold("Before you undo it manually, hold it, or a retry may undo it twice", saga, step.step)
     ]
+    if step.is_confirmed:
+        options.append(offer(Action.CONFIRM, "If the confirmed result is wrong", *result))
+    options.append(offer(Action.RETRY, "Or repeat the undo once the cause is fixed"))
+    return lead, options

@@ -34,18 +34,19 @@ from rescind._core.alerts._shorten import shorten_alert
 from rescind._core.alerts._url_channels import OTHER_PAGER_ADVICE, DeliveryError
 
 _OTHER_PAGERS = (
-    *(
-        "betterstack",
-        "firehydrant",
-        "goalert",
-        "ilert",
-        "incidentio",
-        "jira",
-        "opsgenie",
-        "pagertree",
-        "signl4",
-    ),
-    *("spike", "splunk", "squadcast", "xmatters"),
+    "betterstack",
+    "firehydrant",
+    "goalert",
+    "ilert",
+    "incidentio",
+    "jira",
+    "opsgenie",
+    "pagertree",
+    "signl4",
+    "spike",
+    "splunk",
+    "squadcast",
+    "xmatters",
 )
 """Rescind does not pass these an incident's key, so each reminder and each all-clear would open another incident."""
 
@@ -53,6 +54,7 @@ _FENCED_FORMATS = {"slack": NotifyFormat.MARKDOWN, "mattermost": NotifyFormat.TE
 """The services that get a code block, and the format in which Apprise keeps it. Both render markup in plain text."""
 
 _RECIPIENT_ATTRIBUTES = {"email": "targets", "mattermost": "targets", "slack": "channels"}
+"""The attribute in which Apprise lists the recipients, for the services whose recipients each get their own channel."""
 
 _MENTION = re.compile(r"(?<![^\W_])@|<(?=[!@#])")
 """The start of `@channel` or `<!here>`, but not the middle of an email address."""
@@ -63,13 +65,22 @@ _MAX_CHAT_CHARS = 4000
 
 _NOTIFY_TYPES = {Severity.LOW: NotifyType.INFO, Severity.HIGH: NotifyType.WARNING}
 
+_FENCE_IN_TEXT = re.compile("`(?=``)|(?<=``)`")
+"""The outer backticks of three in a row, which would end the code block."""
+
 _CLIENT_LOGGERS = ("apprise", "urllib3", "requests_oauthlib", "oauthlib")
 
 _CAUSES: ContextVar[list[str] | None] = ContextVar("rescind_alert_causes", default=None)
+"""The causes that `_capture_logs` is collecting in this thread, or None outside its block."""
 
 
 class AppriseSender:
-    """Delivers alerts to one Apprise URL. Creating it raises `DeliveryError` if the URL cannot be used."""
+    """Delivers alerts to one Apprise URL. Creating it raises `DeliveryError` if the URL cannot be used.
+
+    Attributes:
+        recipient_count: The number of recipients that `deliver` can address separately, at least 1.
+        has_joint_recipients: Whether one delivery reaches several recipients, so that its retry can duplicate an alert.
+    """
 
     def __init__(self, url: str) -> None:
         self._url = url
@@ -94,7 +105,8 @@ class AppriseSender:
 
     def _get_recipients(self, service: NotifyBase | None) -> list[object]:
         """Return the service's own list of addresses or rooms, or an empty one if they are not told apart."""
-        return vars(service)[name] if (name := _RECIPIENT_ATTRIBUTES.get(self._kind)) else []
+        attribute = _RECIPIENT_ATTRIBUTES.get(self._kind)
+        return vars(service)[attribute] if attribute else []
 
     def deliver(self, index: int, alert: Alert) -> None:
         """Send an alert to one recipient, and wait for the answer. Raise `DeliveryError` if it failed."""
@@ -102,34 +114,42 @@ class AppriseSender:
             sender = Apprise(self._url, asset=self._asset)  # threads cannot share a service's state
             service = sender[0]
             recipients = self._get_recipients(service)
-            recipients[:] = recipients[index : index + 1]
+            recipients[:] = recipients[index : index + 1]  # in place, so that the service has only this one
             if self._kind == "pagerduty":
                 _describe_pagerduty_event(vars(service), alert)
             title, body = self._format(alert, service)
-            kind = (
-                NotifyType.SUCCESS
-                if alert.is_all_clear
-                else _NOTIFY_TYPES.get(alert.severity, NotifyType.FAILURE)
-            )
-            if sender.notify(body, title, kind, _FENCED_FORMATS.get(self._kind, NotifyFormat.TEXT)):
+            body_format = _FENCED_FORMATS.get(self._kind, NotifyFormat.TEXT)
+            if sender.notify(body, title, notify_type=_choose_notify_type(alert), body_format=body_format):
                 return
         refused = "its sender (from=), a recipient or its text" if self._kind == "email" else "it"
         raise DeliveryError(causes[0] if causes else f"the service refused {refused}")
 
     def _format(self, alert: Alert, service: NotifyBase) -> tuple[str, str]:
+        """Return the title and the body of the message."""
         if self._kind == "email":
             return alert.headline, alert.text
-        if self._kind == "pagerduty":
+        if self._kind == "pagerduty":  # the body becomes the incident's summary
             return "", _disarm_mentions(alert.text)[: min(len(alert.headline), service.body_maxlen)]
-        link = f"\n{alert.url}" if alert.url else ""
-        frame = f"```\n\n```{link}" if self._kind in _FENCED_FORMATS else ""
         # A service would reject a longer message, or split it and so end its code block.
-        limit = min(service.body_maxlen, _MAX_CHAT_CHARS) - len(frame)
-        text = shorten_alert(alert, limit, escape=_disarm_mentions)
-        if not frame:
-            return "", text
-        # The link is repeated, because it cannot be clicked in the block.
-        return "", "```\n" + re.sub("`(?=``)|(?<=``)`", "'", text) + f"\n```{link}"
+        limit = min(service.body_maxlen, _MAX_CHAT_CHARS)
+        if self._kind in _FENCED_FORMATS:
+            return "", _format_code_block(alert, limit)
+        return "", shorten_alert(alert, limit, escape=_disarm_mentions)
+
+
+def _choose_notify_type(alert: Alert) -> NotifyType:
+    """Return Apprise's type of message. For PagerDuty, `SUCCESS` also resolves the incident."""
+    if alert.is_all_clear:
+        return NotifyType.SUCCESS
+    return _NOTIFY_TYPES.get(alert.severity, NotifyType.FAILURE)
+
+
+def _format_code_block(alert: Alert, limit: int) -> str:
+    """Return the alert in a code block. Its link is repeated below, because it cannot be clicked in the block."""
+    opening = "```\n"
+    closing = f"\n```\n{alert.url}" if alert.url else "\n```"
+    text = shorten_alert(alert, limit - len(opening) - len(closing), escape=_disarm_mentions)
+    return opening + _FENCE_IN_TEXT.sub("'", text) + closing
 
 
 def _disarm_mentions(text: str) -> str:
@@ -138,8 +158,9 @@ def _disarm_mentions(text: str) -> str:
 
 
 def _describe_pagerduty_event(fields: dict[str, Any], alert: Alert) -> None:
-    """Fill in what the URL leaves open. Apprise would send `HIGH` as `warning`, which PagerDuty may never escalate."""
+    """Set the incident in `fields`, the attributes of Apprise's service. A severity, group or link in the URL wins."""
     fields.update(action="map", dedup=alert.incident_key, details={"alert": alert.text, **fields["details"]})
+    # Apprise would send `HIGH` as `warning`, which PagerDuty may never escalate.
     severity = "error" if alert.severity is Severity.HIGH else None
     for name, value in (("severity", severity), ("group", alert.group_key), ("click", alert.url)):
         fields[name] = fields[name] or value
@@ -168,10 +189,13 @@ def _capture_logs() -> Generator[list[str]]:
 
 
 def _should_log(record: logging.LogRecord) -> bool:
+    """Drop a record inside `_capture_logs`, and note the cause if it reports a failure. Let any other record pass."""
     causes = _CAUSES.get()
-    if causes is not None and record.levelno >= logging.WARNING:
+    if causes is None:
+        return True
+    if record.levelno >= logging.WARNING:
         if status := re.search(r"error=(\d{3})\b", record.getMessage()):
             causes.append(f"HTTP {status[1]}")
         elif error := sys.exception():
             causes.append(type(error).__name__)
-    return causes is None
+    return False

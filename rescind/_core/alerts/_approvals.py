@@ -56,7 +56,7 @@ async def announce_approval_request(
     if request is None:  # it has been decided already
         return
     alert = _build_alert(params, request, is_encrypted=runtime.ledger.has_keys)
-    # No reminder follows, so a channel is tried for as long as that helps.
+    # No reminder follows, so a failing channel is retried for as long as the request can wait.
     limit = timedelta(seconds=params.seconds)
     channels = [APPROVERS + channel.name for channel in alerting.approval_channels]
     queue = get_application_queue(activity.info().task_queue)
@@ -75,6 +75,11 @@ async def announce_approval_request(
 
 
 def _build_alert(params: RequestApprovalInput, request: OpenGate, *, is_encrypted: bool) -> Alert:
+    """Build the alert for approvers. With encryption, it names the tool and omits the arguments.
+
+    The key, and with it the ID of the sending workflow, includes the time of the request. So a retry of the activity
+    sends nothing twice, but a request that is made again after a reset is announced again.
+    """
     tool = format_tool_name(params.tool)
     # Masking comes first, because an escape could keep it from recognizing the copy of a secret.
     shown = _show_line_breaks(mask_fields(params.request, params.sensitive))
@@ -82,38 +87,41 @@ def _build_alert(params: RequestApprovalInput, request: OpenGate, *, is_encrypte
     # The digest binds the command to the arguments in this message, but would also let a reader guess hidden ones.
     digest = () if is_encrypted or params.sensitive else ("--digest", request.digest[:_DIGEST_CHARS])
     change = " again, because its request has changed" if params.has_changed else ""
+    approve = _format_decision(params, "approve", *digest)
+    reject = _format_decision(params, "reject", "--note", "REASON")
+    reference = params.labels.reference if params.labels else None
     finding = SweepFinding(
         key=params.key,
         what=f"{params.step} waits for approval{change}",
         world=f"not started, and needs {format_approver_count(params.people)}: {quote_request(summary)}",
-        to_do=(
-            "read the whole request with `rescind approvals`, then run one of:\n"
-            f"{_format_decision(params, 'approve', *digest)}\n{_format_decision(params, 'reject', '--note', 'REASON')}"
-        ),
+        to_do=f"read the whole request with `rescind approvals`, then run one of:\n{approve}\n{reject}",
     )
     return Alert(
         key=provider_key(f"{request.key}/approval/{request.asked.timestamp()}"),
         number=1,
         severity=Severity.HIGH,
-        reference=(params.labels and params.labels.reference) or parse_saga_id(params.saga).short_name,
+        reference=reference or parse_saga_id(params.saga).short_name,
         saga=params.saga,
         total=1,
         questions=[finding],
-        group_key=f"approval/{tool}",
+        group_key=f"approval/{tool}",  # `Alert.text` recognizes a request for approval by this prefix
         expires_at=request.until,
         is_redacted=is_encrypted,
     )
 
 
 def _show_line_breaks(value: JsonValue) -> JsonValue:
-    """A summary joins lines with a space, so the second command of a script would look like an argument."""
+    """Escape all whitespace except spaces in every string of a value.
+
+    A summary joins lines with a space, so the second command of a script would otherwise look like an argument.
+    """
     if isinstance(value, dict):
         return {name: _show_line_breaks(each) for name, each in value.items()}
     if isinstance(value, list):
         return [*map(_show_line_breaks, value)]
-    return (
-        re.sub(r"[^\S ]", lambda found: f"\\u{ord(found[0]):04x}", value) if isinstance(value, str) else value
-    )
+    if isinstance(value, str):
+        return re.sub(r"[^\S ]", lambda found: f"\\u{ord(found[0]):04x}", value)
+    return value
 
 
 def _format_decision(params: RequestApprovalInput, verdict: str, *options: str) -> str:

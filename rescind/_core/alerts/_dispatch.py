@@ -7,6 +7,10 @@ message twice. How long the retries last depends on the message:
 - An alert that is sent once, without reminders, is retried for a day, at intervals that grow to an hour.
 - An all-clear is retried for a day, but it is not sent while the problem is back.
 - A request for approval is retried at growing intervals, until it is decided or expires.
+
+This is workflow code, and recorded histories must replay. A change to which activities, timers or child workflows are
+started, or to their order, needs a new `Patch`. Checking a patch writes a marker, so each check is the last term of its
+condition and must stay there.
 """
 
 from __future__ import annotations
@@ -59,11 +63,14 @@ from rescind._core.saga._patches import Patch
 SEND_ALERT_WORKFLOW = "rescind.Ask"
 
 _CHANNEL_NUMBER = re.compile(r"#\d+$")
+"""The suffix with which `build_channels` tells the channels of one scheme apart, as in `https#2`."""
 
 _DOUBLED_TYPE = re.compile(r"(?<!\S)([^:]+: )\1")
-"""The ledger stores an error's type before its text, with which the text of an `ApplicationError` also begins."""
+"""A repeated error type, as in `Declined: Declined: no funds`. The ledger stores an error's type before its text, and
+the text of an `ApplicationError` already begins with the type."""
 
 _AlertSender = Callable[[str, Alert, timedelta], Awaitable[None]]
+"""Runs the activity that sends an alert to the named channel, and retries it for the given time."""
 
 
 class SendAlertInput(FrozenModel):
@@ -97,7 +104,10 @@ async def start_alert_workflow(params: SweepAlertInput, workflow_id: str) -> boo
     An alert has everything that is open, so it replaces a message that a failing channel is still retrying under this
     ID. An all-clear waits instead, because an attempt that is still running could otherwise open the incident again.
     """
-    policy = WorkflowIDReusePolicy
+    if params.alert.number:
+        reuse_policy = WorkflowIDReusePolicy.TERMINATE_IF_RUNNING
+    else:
+        reuse_policy = WorkflowIDReusePolicy.ALLOW_DUPLICATE
     try:
         await workflow.start_child_workflow(
             SEND_ALERT_WORKFLOW,
@@ -105,7 +115,7 @@ async def start_alert_workflow(params: SweepAlertInput, workflow_id: str) -> boo
             id=workflow_id,
             parent_close_policy=ParentClosePolicy.ABANDON,
             cancellation_type=ChildWorkflowCancellationType.ABANDON,
-            id_reuse_policy=policy.TERMINATE_IF_RUNNING if params.alert.number else policy.ALLOW_DUPLICATE,
+            id_reuse_policy=reuse_policy,
             # After a change of the codec no worker could finish it, and it would block all later alerts.
             execution_timeout=params.limit + TIMINGS.worker_wait,
             static_summary=truncate_summary(escape_markdown(params.alert.headline)),
@@ -117,6 +127,9 @@ async def start_alert_workflow(params: SweepAlertInput, workflow_id: str) -> boo
 
 class AlertDispatcher:
     """Sends the alerts of one reconciliation.
+
+    Each channel delivers one alert at a time. `progress.told` records the channels that may have an open incident, and
+    only those get the all-clear.
 
     Attributes:
         delivery_errors: The error for each channel that failed to deliver the last alert.
@@ -150,7 +163,8 @@ class AlertDispatcher:
         if pending := [task for task in self._deliveries if task.cancel()]:
             await workflow.wait(pending)
             # A task that had not started has no activity to report the cancellation.
-            self.was_interrupted |= any(task.cancelled() for task in pending)
+            if any(task.cancelled() for task in pending):
+                self.was_interrupted = True
         self._busy_channels.clear()
 
     async def send_all_clear(
@@ -161,16 +175,16 @@ class AlertDispatcher:
         Once the saga `has_news`, a failing channel is not waited for, because the others may need the next alert.
         After `Pace.alert_for`, another workflow retries the channel on `queue`, so that this one can end.
         """
-        alert = self._build_alert(status, 0)
+        alert = self._build_alert(status, number=0)
         channels = [name for name in status.channels if self._was_told(name)]
         deliveries = [asyncio.create_task(self._send_to_channel(name, status, alert)) for name in channels]
         watcher = asyncio.create_task(_cancel_after_news(deliveries, has_news))
         try:
-            failures = await asyncio.gather(*deliveries)
+            retryable = await asyncio.gather(*deliveries)
         finally:
             watcher.cancel()
         self._all_clears += 1
-        late = [LATE + name for name, can_retry in zip(channels, failures, strict=True) if can_retry]
+        late = [LATE + name for name, can_retry in zip(channels, retryable, strict=True) if can_retry]
         if late and not has_news() and Patch.RETRY_ALL_CLEAR.is_active():
             await start_alert_workflow(
                 SweepAlertInput(
@@ -180,12 +194,18 @@ class AlertDispatcher:
             )
 
     def _was_told(self, channel: str) -> bool:
-        """URLs of one scheme are numbered, so removing a dead one renames those that follow it."""
-        told = self._progress.told
-        schemes = {_CHANNEL_NUMBER.sub("", name) for name in told}
-        return channel in told or (
-            _CHANNEL_NUMBER.sub("", channel) in schemes and Patch.ALERT_IDLE_CHANNELS.is_active()
-        )
+        """Return whether a channel may have received an alert, under its present name or under another number.
+
+        URLs of one scheme are numbered, so removing a dead one renames those that follow it.
+        """
+        if channel in self._progress.told:
+            return True
+        told_schemes = {_CHANNEL_NUMBER.sub("", name) for name in self._progress.told}
+        return _CHANNEL_NUMBER.sub("", channel) in told_schemes and Patch.ALERT_IDLE_CHANNELS.is_active()
+
+    def _mark_told(self, channel: str) -> None:
+        if channel not in self._progress.told:
+            self._progress.told.append(channel)
 
     async def _send_to_channels(
         self, status: ReconciliationStatus, channels: list[str], alert: Alert
@@ -193,37 +213,41 @@ class AlertDispatcher:
         await asyncio.gather(*(self._send_to_channel(channel, status, alert) for channel in channels))
 
     async def _send_to_channel(self, channel: str, status: ReconciliationStatus, alert: Alert) -> bool:
-        """Return True if the delivery has failed, and further attempts could succeed."""
+        """Send an alert to one channel. Return True if the delivery has failed, and further attempts could succeed."""
         try:
             await self._send(channel, alert, status.pace.alert_for)
         except ActivityError as error:
-            if is_cancelled_exception(error):
-                self.was_interrupted = True
-                return False
-            self.delivery_errors[channel] = get_cause_message(error)
-            workflow.logger.error(
-                f"alert {alert.key} was not delivered to {channel}: {get_cause_message(error)}"
-            )
-            # An attempt that never reported may have opened an incident, as when its worker is killed after sending.
-            is_unreported = (
-                isinstance(error.cause, exceptions.TimeoutError)
-                and error.cause.type is TimeoutType.START_TO_CLOSE
-            )
-            if not (is_unreported and Patch.ALERT_IDLE_CHANNELS.is_active()):
-                return not (isinstance(error.cause, ApplicationError) and error.cause.non_retryable)
-        else:
-            self.delivery_errors.pop(channel, None)
+            return self._handle_failed_delivery(channel, alert, error)
         finally:
             self._busy_channels.discard(channel)
-        if channel not in self._progress.told:
-            self._progress.told.append(channel)
-        return channel in self.delivery_errors
+        self.delivery_errors.pop(channel, None)
+        self._mark_told(channel)
+        return False
+
+    def _handle_failed_delivery(self, channel: str, alert: Alert, error: ActivityError) -> bool:
+        """Record a delivery that failed or was cancelled, and return whether further attempts could succeed."""
+        if is_cancelled_exception(error):
+            self.was_interrupted = True
+            return False
+        self.delivery_errors[channel] = get_cause_message(error)
+        workflow.logger.error(f"alert {alert.key} was not delivered to {channel}: {get_cause_message(error)}")
+        cause = error.cause
+        # An attempt that never reported may have opened an incident, as when its worker is killed after sending.
+        is_unreported = (
+            isinstance(cause, exceptions.TimeoutError) and cause.type is TimeoutType.START_TO_CLOSE
+        )
+        if is_unreported and Patch.ALERT_IDLE_CHANNELS.is_active():
+            self._mark_told(channel)
+        is_final = isinstance(cause, ApplicationError) and cause.non_retryable
+        return not is_final
 
     def _build_alert(self, status: ReconciliationStatus, number: int) -> Alert:
+        """Build the alert with this sequence number, or the last alert for number 0."""
         params = self._params
         # A decision can be corrected while an all-clear is being sent, and the next one must not count as a duplicate.
         suffix = f"/{self._all_clears}" if self._all_clears else ""
         disputed = {step.step for step in status.disputed}
+        unfinished_count = 1 if status.has_stopped else 0  # a stopped saga is one more item to resolve
         alert = Alert(
             key=provider_key(
                 f"{params.saga}/alert/{workflow.info().first_execution_run_id}/{number}{suffix}"
@@ -236,7 +260,7 @@ class AlertDispatcher:
             failed_at=status.failed_at,
             pivot=status.pivot,
             group_key=self._progress.group_key or _build_group_key(status),
-            total=status.total + len(status.disputed) + status.has_stopped,
+            total=status.total + len(status.disputed) + unfinished_count,
             questions=[status.unfinished] if status.unfinished else [],
             effects=[
                 _to_alert_line(params.saga, status, step)
@@ -252,6 +276,7 @@ class AlertDispatcher:
 
 
 async def _cancel_after_news(deliveries: list[asyncio.Task[bool]], has_news: Callable[[], bool]) -> None:
+    """Once the saga has news, give the all-clear a moment to arrive, and then cancel its remaining deliveries."""
     await workflow.wait_condition(has_news)
     if not all(task.done() for task in deliveries) and Patch.ALERT_IDLE_CHANNELS.is_active():
         await workflow.sleep(TIMINGS.all_clear_grace_seconds, summary="let the all-clear arrive")

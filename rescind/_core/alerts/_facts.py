@@ -7,7 +7,7 @@ from typing import Any
 from temporalio.client import WorkflowHistoryEventFilterType
 from temporalio.service import RPCError
 
-from rescind._core.alerts._models import Alert
+from rescind._core.alerts._models import Alert, SweepFinding
 from rescind._core.ledger._errors import LedgerError
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
 from rescind._core.ledger._search import SagaSearch
@@ -25,15 +25,15 @@ async def add_current_facts(runtime: WorkerRuntime, alert: Alert) -> Alert:
     fields: dict[str, Any] = {}
     with suppress(LedgerError, RPCError, TimeoutError):
         async with asyncio.timeout(_TIMEOUT_SECONDS):
-            await (
-                _read_saga(runtime, alert.saga, fields)
-                if alert.saga
-                else _read_findings(runtime, alert, fields)
-            )
+            if alert.saga:
+                await _read_saga(runtime, alert.saga, fields)
+            else:
+                await _read_findings(runtime, alert, fields)
     return alert.model_copy(update=fields)
 
 
 async def _read_saga(runtime: WorkerRuntime, saga: str, fields: dict[str, Any]) -> None:
+    """Put each fact into `fields` as soon as it is read, so that a later timeout or error does not lose it."""
     ledger = runtime.ledger
     client = get_client()
     if view := await ledger.show(runtime.ledger_saga_id(saga)):
@@ -41,7 +41,8 @@ async def _read_saga(runtime: WorkerRuntime, saga: str, fields: dict[str, Any]) 
         fields.update(status=report.status, grades=report.grades)
         # A reconciliation that the sweeper has started does not know the reference.
         for labeled in await SagaSearch(ledger).describe([view.id]):
-            fields.update({"reference": labeled.reference} if labeled.reference else {})
+            if labeled.reference:
+                fields["reference"] = labeled.reference
         requests = await ledger.gates(view.id) if view.pivot else ()
         fields["expires_at"] = min((each.until for each in requests if each.saga == view.id), default=None)
     owner = await describe_owner_workflow(client, saga)
@@ -53,13 +54,20 @@ async def _read_saga(runtime: WorkerRuntime, saga: str, fields: dict[str, Any]) 
 
 
 async def _read_findings(runtime: WorkerRuntime, alert: Alert, fields: dict[str, Any]) -> None:
-    """The sweeper's alert covers many sagas, so each finding gets its own saga's reference."""
-    names = [each.key.partition("/")[2] for each in alert.questions]
-    sagas = await SagaSearch(runtime.ledger).describe([*map(runtime.ledger_saga_id, filter(None, names))])
+    """Add to each finding the reference of its own saga, because the sweeper's alert covers many sagas."""
+    # A finding's key is `<kind>/<saga ID>` if it concerns one saga.
+    names = [finding.key.partition("/")[2] for finding in alert.questions]
+    sagas = await SagaSearch(runtime.ledger).describe(
+        [runtime.ledger_saga_id(name) for name in names if name]
+    )
     references = {strip_namespace(saga.id): saga.reference for saga in sagas if saga.reference}
     fields["questions"] = [
-        each.model_copy(update={"world": f"{each.world}. Reference: {references[name]}"})
-        if name in references
-        else each
-        for name, each in zip(names, alert.questions, strict=True)
+        _add_reference(finding, references.get(name))
+        for name, finding in zip(names, alert.questions, strict=True)
     ]
+
+
+def _add_reference(finding: SweepFinding, reference: str | None) -> SweepFinding:
+    if reference is None:
+        return finding
+    return finding.model_copy(update={"world": f"{finding.world}. Reference: {reference}"})

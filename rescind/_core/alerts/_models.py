@@ -1,4 +1,7 @@
-"""Alert models, the alert channel protocol and the alert and retry schedule."""
+"""Alert models and their text, the alert channel protocol, and the alert and retry schedule.
+
+The models are public, and are stored in workflow histories, so their fields must keep their names and meanings.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,8 @@ APPROVERS = "approvers/"
 
 LATE = "late-delivery/"
 """Precedes a channel's name for a saga's last alert, once its reconciliation has ended. The worker must first check
-that the alert is still true. One of an earlier release would not, but knows no such channel and leaves it alone."""
+that the alert is still true. A worker of an earlier release lacks that check, but it knows no channel with this prefix
+and so does not send the alert."""
 
 _BULLET = "- "
 
@@ -171,6 +175,7 @@ class Alert(FrozenModel):
 
         An alert that is sent only once, such as that of a second refund, has a key of its own, which no all-clear has.
         """
+        # A pager stores this key. With another formula, an all-clear would miss the incidents that are already open.
         is_sent_once = self.saga and self.questions and not self.pivot
         return self.key if is_sent_once else provider_key(f"{self.saga or self.reference}/incident")
 
@@ -210,7 +215,7 @@ def _summarize_last_alert(alert: Alert) -> str:
 
 
 def lay_out_alert(alert: Alert) -> Layout:
-    """Return the parts of an alert's text. Any text from the application or a provider must pass `quote_text`."""
+    """Return the parts of an alert's text. Text from the application or a provider must go through `quote_text`."""
     return Layout(
         headline=Line(f"{alert.headline}."),
         header=_lay_out_header(alert),
@@ -281,35 +286,38 @@ def _lay_out_footer(alert: Alert) -> list[Line]:
 
 
 def redact_alert(alert: Alert) -> Alert:
-    """Return the alert without the values that encryption protects. The author gave the reference for alerts."""
-    effects = [
-        line.model_copy(
-            update={
-                "summary": line.summary.partition(" ")[0],
-                "known": read_advice(line.known).removeprefix(". "),
-                "result": None,
-            }
-        )
-        for line in alert.effects
-    ]
-    findings = [
-        each.model_copy(update={"what": each.what.partition(LAST_ERROR_PREFIX)[0]})
-        for each in alert.questions
-    ]
-    outcomes = (line.partition(": ") for line in alert.closed)
-    closed = [
-        f"{step}: {re.split('[:;(]', message)[0].strip()}"
-        + (NOT_OUR_UNDO_SUFFIX if NOT_OUR_UNDO_SUFFIX in message else "")
-        for step, _, message in outcomes
-    ]
+    """Return the alert without the values that encryption protects. The reference stays, since it is meant for alerts.
+
+    The values are cut out of stored sentences, so the helpers below depend on how those sentences are built.
+    """
     changes = {
         "error": None,
-        "effects": effects,
-        "questions": findings,
-        "closed": closed,
+        "effects": [_redact_step(step) for step in alert.effects],
+        "questions": [_redact_finding(finding) for finding in alert.questions],
+        "closed": [_redact_outcome(line) for line in alert.closed],
         "is_redacted": True,
     }
     return alert.model_copy(update=changes)
+
+
+def _redact_step(step: OpenLine) -> OpenLine:
+    """Keep the tool's name, which is the summary's first word, and Rescind's own advice at the end of the error."""
+    tool = step.summary.partition(" ")[0]
+    advice = read_advice(step.known).removeprefix(". ")
+    return step.model_copy(update={"summary": tool, "known": advice, "result": None})
+
+
+def _redact_finding(finding: SweepFinding) -> SweepFinding:
+    """Remove the error from the end of a finding's problem. Its other fields must not quote a protected value."""
+    return finding.model_copy(update={"what": finding.what.partition(LAST_ERROR_PREFIX)[0]})
+
+
+def _redact_outcome(line: str) -> str:
+    """Cut the message of `<step>: <message>` at its first `:`, `;` or `(`, after which a note or error may follow."""
+    step, _, message = line.partition(": ")
+    outcome = re.split("[:;(]", message)[0].strip()
+    suffix = NOT_OUR_UNDO_SUFFIX if NOT_OUR_UNDO_SUFFIX in message else ""
+    return f"{step}: {outcome}{suffix}"
 
 
 @runtime_checkable
@@ -410,12 +418,10 @@ def resolve_console_url(url: str | None) -> str | None:
         return None
     parts = urlsplit(url.lower())
     origin = f"{parts.scheme}://{parts.netloc}"
-    if (
-        parts.scheme not in _DEFAULT_PORTS
-        or not parts.hostname
-        or "@" in origin
-        or url.lower().rstrip("/") != origin
-    ):
+    is_web_address = parts.scheme in _DEFAULT_PORTS and bool(parts.hostname)
+    has_login = "@" in origin
+    has_path_or_query = url.lower().rstrip("/") != origin
+    if not is_web_address or has_login or has_path_or_query:
         raise ValueError(
             f"The console URL {url!r} is not an origin. Nothing was started. Set RESCIND_CONSOLE_URL to a scheme and a "
             "host without a path, such as https://rescind.example.com."

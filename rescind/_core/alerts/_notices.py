@@ -53,6 +53,7 @@ class NotifyWorkflow:
     @workflow.run
     async def run(self, notice: Notice) -> list[str]:
         """Return the names of the channels that failed."""
+        # These commands are in recorded histories, so a change to them needs a `Patch`.
         with suppress(TimeoutError):
             await workflow.wait_condition(lambda: self._is_due, timeout=TIMINGS.late_call_wait)
         queues = StepQueues()
@@ -67,9 +68,8 @@ class NotifyWorkflow:
                 schedule_to_start_timeout=wait,
             ),
         )
-        return await send_to_channels(
-            params, None if queues.is_unserved(notice.task_queue) else notice.task_queue
-        )
+        delivery_queue = None if queues.is_unserved(notice.task_queue) else notice.task_queue
+        return await send_to_channels(params, delivery_queue)
 
 
 async def build_notice_alert(
@@ -81,8 +81,9 @@ async def build_notice_alert(
     """
     severity = Severity.LOW if notice.untracked_calls else Severity.HIGH
     finding = _describe_notice(notice)
-    is_listed = finding.key.startswith("unrepeated-undo/")
-    details = "Other choices" if is_listed else "Nothing has to be resolved. Details"
+    # Of all notices, only an unrepeated undo leaves a step about which an operator can still decide.
+    accepts_decision = finding.key.startswith("unrepeated-undo/")
+    details = "Other choices" if accepts_decision else "Nothing has to be resolved. Details"
     alert = Alert(
         key=provider_key(notice_id(notice)),
         number=1,
@@ -91,18 +92,23 @@ async def build_notice_alert(
         saga=notice.saga,
         total=1,
         questions=[add_show_command(finding, notice.saga, details)],
-        group_key=finding.key.partition("#")[0],
+        group_key=finding.key.partition("#")[0],  # without the number of a step such as `charge#2`
     )
-    saga = (
-        await runtime.ledger.outline(runtime.ledger_saga_id(notice.saga), keys=[])
-        if notice.can_grow
-        else None
-    )
-    if saga and saga.undo_kind and set(saga.untracked_calls) > set(notice.untracked_calls):
+    if await _is_superseded(runtime, notice):
         return SweepAlertInput(alert=alert, channels=[], limit=alerting.pace.alert_for)
     activity.logger.log(logging.WARNING if severity is Severity.LOW else logging.ERROR, alert.text)
     channels = [channel.name for channel in alerting.channels]
     return SweepAlertInput(alert=alert, channels=channels, limit=choose_final_limit(alerting.pace))
+
+
+async def _is_superseded(runtime: WorkerRuntime, notice: Notice) -> bool:
+    """Return whether the rollback has recorded all of the notice's undeclared calls and further ones."""
+    if not notice.can_grow:
+        return False
+    saga = await runtime.ledger.outline(runtime.ledger_saga_id(notice.saga), keys=[])
+    if saga is None or not saga.undo_kind:
+        return False
+    return set(saga.untracked_calls) > set(notice.untracked_calls)
 
 
 def _describe_notice(notice: Notice) -> SweepFinding:

@@ -1,6 +1,9 @@
 """Turns URLs into alert channels: a JSON webhook for `http` and `https`, and Apprise for chat and email.
 
 Any part of a URL can be a secret, even its host, so no name, error or log line quotes more than its scheme.
+
+`build_channels` runs when the plugin is set up, and wraps a blocking client for each recipient in a `_UrlChannel`. The
+alert activity then calls `send_to_channel`, and a worker that shuts down calls `finish_deliveries`.
 """
 
 from __future__ import annotations
@@ -11,11 +14,10 @@ import functools
 import json
 import logging
 import re
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Container, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import timedelta
-from itertools import count
 from urllib.error import HTTPError, URLError
 from urllib.parse import unquote, urlsplit
 from urllib.request import HTTPRedirectHandler, Request, build_opener
@@ -30,9 +32,18 @@ from rescind._core.alerts._models import Alert, AlertChannel, AlertConfig
 from rescind._core.worker._existing_activities import build_serialization_context
 
 _JSON_FIELDS = (
-    *("key", "headline", "text", "saga", "reference", "severity", "url"),
-    *("group_key", "incident_key", "is_all_clear"),
+    "key",
+    "headline",
+    "text",
+    "saga",
+    "reference",
+    "severity",
+    "url",
+    "group_key",
+    "incident_key",
+    "is_all_clear",
 )
+"""The attributes of an `Alert` that a webhook receives. Users' endpoints depend on these names."""
 
 _SCHEME = r"[A-Za-z][A-Za-z0-9+]{0,30}(?=://)"
 
@@ -64,7 +75,8 @@ _REMEDIES = {
     "SSL": "Check that its server uses TLS on that port, with a certificate that this machine trusts",
     "": "Check its URL and its server",
 }
-"""By the start of a failure's cause. The client's own explanation is withheld, because it may quote the URL."""
+"""Advice by a pattern for the start of a failure's cause. The first match is used, so the empty pattern must stay last.
+The client's own explanation is withheld, because it may quote the URL."""
 
 _LOG = logging.getLogger(__name__)
 
@@ -88,7 +100,12 @@ class DeliveryError(Exception):
 
 
 class _UrlChannel:
-    """Runs a blocking client on its own threads, so that a server that hangs holds up nothing but its own alerts."""
+    """Runs a blocking client on its own threads, so that a server that hangs holds up nothing but its own alerts.
+
+    Attributes:
+        name: The channel's name, which workflow histories store.
+        completions: The tasks that will complete the activities of slow deliveries.
+    """
 
     def __init__(self, name: str, deliver: _Client) -> None:
         self.name = name
@@ -108,14 +125,18 @@ class _UrlChannel:
         if not delivery.done():
             handle = client.get_async_activity_handle(task_token=activity.info().task_token)
             handle = handle.with_context(build_serialization_context())
-            self.completions.add(task := asyncio.create_task(_complete_activity(handle, delivery)))
+            task = asyncio.create_task(_complete_activity(handle, delivery))
+            self.completions.add(task)
             task.add_done_callback(self.completions.discard)
             activity.raise_complete_async()
         if error := delivery.result():
             raise error
 
     async def _try_to_deliver(self, alert: Alert) -> ApplicationError | None:
-        """The error is returned, so that the client's own is not chained to it."""
+        """Deliver the alert, and return the error to raise if that fails.
+
+        Raising it here would chain the client's own exception to it, whose message may quote the URL.
+        """
         try:
             # The timeout also drops an alert that waits for a thread, which could otherwise follow its all-clear.
             async with asyncio.timeout(TIMINGS.alert_delivery_seconds):
@@ -139,6 +160,7 @@ class _UrlChannel:
 async def _complete_activity(
     handle: AsyncActivityHandle, delivery: Awaitable[ApplicationError | None]
 ) -> None:
+    """Wait for a delivery that has outlasted its activity function, and report its outcome to Temporal."""
     with suppress(RPCError):  # the attempt then times out, and is retried
         if error := await delivery:
             activity.logger.warning(error.message)
@@ -148,10 +170,11 @@ async def _complete_activity(
 
 
 async def send_to_channel(channel: AlertChannel, alert: Alert, client: Client) -> None:
-    """Send an alert from an activity that has nothing left to do afterwards."""
-    await (
-        channel.send_from_activity(alert, client) if isinstance(channel, _UrlChannel) else channel.send(alert)
-    )
+    """Send an alert as the last statement of an activity, because a slow URL channel ends the function early."""
+    if isinstance(channel, _UrlChannel):
+        await channel.send_from_activity(alert, client)
+    else:
+        await channel.send(alert)
 
 
 async def finish_deliveries(alerting: AlertConfig) -> None:
@@ -171,18 +194,15 @@ def build_channels(
     Raises:
         ValueError: A URL is malformed, or needs Apprise and that is not installed.
     """
-    items: list[AlertChannel | str] = []
-    for entry in [entries] if isinstance(entries, str) else entries:
-        for item in _split_urls(entry) if isinstance(entry, str) else [entry]:
-            if not (isinstance(item, str) and item in items):
-                items.append(item)
+    items = _flatten_entries(entries)
     names = {getattr(item, "name", None) for item in items}
     channels: list[AlertChannel] = []
     for position, item in enumerate(items, 1):
         if not isinstance(item, str):
             channels.append(item)
             continue
-        scheme = match[0].lower() if (match := re.match(_SCHEME, item)) else ""
+        match = re.match(_SCHEME, item)
+        scheme = match[0].lower() if match else ""
         try:
             clients, warning = _create_clients(scheme, item)
         except DeliveryError as error:
@@ -191,15 +211,40 @@ def build_channels(
             ) from None
         if warning:
             warn(f"Entry {position} of {source} {warning}.")
-        candidates = (scheme if number == 1 else f"{scheme}#{number}" for number in count(1))
-        free = (name for name in candidates if name not in names)
-        channels += [_UrlChannel(next(free), client) for client in clients]
-        names.update(channel.name for channel in channels[-len(clients) :])
+        for client in clients:
+            name = _choose_name(scheme, names)
+            names.add(name)
+            channels.append(_UrlChannel(name, client))
     return tuple(channels)
 
 
+def _flatten_entries(entries: Iterable[AlertChannel | str]) -> list[AlertChannel | str]:
+    """Return the channel objects and the single URLs in their order. A URL that is repeated is listed once."""
+    if isinstance(entries, str):
+        entries = [entries]
+    items: list[AlertChannel | str] = []
+    for entry in entries:
+        if not isinstance(entry, str):
+            items.append(entry)
+            continue
+        for url in _split_urls(entry):
+            if url not in items:
+                items.append(url)
+    return items
+
+
+def _choose_name(scheme: str, taken: Container[str | None]) -> str:
+    """Return the first free name of `https`, `https#2` and so on. `_CHANNEL_NUMBER` in `_dispatch.py` parses it."""
+    name = scheme
+    number = 1
+    while name in taken:
+        number += 1
+        name = f"{scheme}#{number}"
+    return name
+
+
 def _split_urls(text: str) -> list[str]:
-    """A comma or space separates URLs only before a scheme, because a list of recipients also has commas."""
+    """Split a list of URLs at commas or spaces before a scheme. Other commas may separate one URL's recipients."""
     return re.split(rf"[\s,]+(?={_SCHEME})", text.strip().strip(","))
 
 
@@ -208,7 +253,8 @@ def _create_clients(scheme: str, url: str) -> tuple[list[_Client], str | None]:
     if not scheme:
         raise DeliveryError("it does not begin with a scheme, such as https://, slack:// or mailtos://")
     if scheme in ("http", "https"):
-        return [functools.partial(_post_json, *_parse_webhook(url))], _describe_pasted_address(url)
+        address, headers = _parse_webhook(url)
+        return [functools.partial(_post_json, address, headers)], _describe_pasted_address(url)
     try:
         from rescind._core.alerts._apprise import AppriseSender  # noqa: PLC0415  (an optional dependency)
     except ImportError:
@@ -228,6 +274,7 @@ def _create_clients(scheme: str, url: str) -> tuple[list[_Client], str | None]:
 
 
 def _describe_pasted_address(url: str) -> str | None:
+    """Return a warning if a webhook's URL belongs to a service that expects its own format."""
     parts = urlsplit(url)
     for pattern, advice in _PASTED_ADDRESSES.items():
         if re.match(rf"([^/]+\.)?{pattern}", f"{parts.hostname}{parts.path or '/'}"):
@@ -240,15 +287,9 @@ def _describe_pasted_address(url: str) -> str | None:
 
 def _parse_webhook(url: str) -> tuple[str, dict[str, str]]:
     """Return the URL without its login, and the request's headers."""
-    try:
-        parts = urlsplit(url)
-        is_valid = parts.hostname and parts.port != 0 and re.fullmatch("[!-~]+", url)
-        (parts.hostname or "").encode("idna")
-    except ValueError:
-        parts = urlsplit("")
-        is_valid = False
-    if not is_valid:
+    if not _is_valid_address(url):
         raise DeliveryError("its host or port is invalid, or it has characters that must be percent-encoded")
+    parts = urlsplit(url)
     if parts.hostname in _SLACK_HOSTS:
         raise DeliveryError(
             "Slack would treat an order's text as mentions and markup. For the hook .../services/T/B/X, write "
@@ -261,8 +302,20 @@ def _parse_webhook(url: str) -> tuple[str, dict[str, str]]:
     return parts._replace(netloc=parts.netloc.rpartition("@")[2]).geturl(), headers
 
 
+def _is_valid_address(url: str) -> bool:
+    """Return whether a URL has a valid host and port, and only printable ASCII characters without spaces."""
+    try:
+        parts = urlsplit(url)
+        if not parts.hostname or parts.port == 0:  # reading a malformed port raises
+            return False
+        parts.hostname.encode("idna")  # raises for a label that is empty or too long
+    except ValueError:
+        return False
+    return re.fullmatch("[!-~]+", url) is not None
+
+
 class _NoRedirects(HTTPRedirectHandler):
-    """urllib would follow a redirect with a GET that has no body, and the alert would count as delivered."""
+    """Makes a redirect an error. urllib would follow it with an empty GET, and the alert would count as delivered."""
 
     def redirect_request(self, *_: object, **__: object) -> None:
         """See base class."""
