@@ -1,4 +1,17 @@
-"""The sweep activity: checks the workflow of each open saga and recovers abandoned sagas."""
+"""The sweep activity: checks the workflow of each open saga and recovers abandoned sagas.
+
+`Sweeper.run` reads the ledger's unfinished sagas page by page, and asks Temporal for each saga's owner: its own
+workflow or, once it has been claimed, its undo workflow. `SagaRecovery` handles a saga whose owner has closed, and
+`ProgressCheck` looks for a stall. The findings, and the alerts that are due, go into the result, from which
+`SweepWorkflow` sends the alerts.
+
+An edit must keep these rules:
+
+- No saga is touched while the ledger may lack writes, after a restore or during the repair of a failover.
+- A saga is recovered from a row that was read after its owner was found closed. It may have committed in between.
+- If Temporal knows too few of a page's workflows, it may be the wrong server. From then on, the sweep does not undo
+  sagas whose workflow is unknown.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +27,7 @@ from functools import partial
 from typing import TypeVar
 
 from temporalio import activity
-from temporalio.client import Client
+from temporalio.client import Client, WorkflowExecutionDescription
 from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
@@ -55,31 +68,44 @@ _MAX_CONCURRENT_RPCS = 10
 
 _MAX_LISTED_SAGAS = 50
 
+_SHARED_KIND = ""
+"""Stands for the incident that all kinds of finding shared up to 0.8.0. See `_findings.py`."""
+
 _SWEEP_TIME_BUDGET = timedelta(minutes=4)
 """A sweep starts no new page after this long, because its activity times out after five minutes."""
 
 
 def _is_transient(error: Exception) -> bool:
-    return (isinstance(error, LedgerUnavailable) and not isinstance(error, LedgerKeyUnavailable)) or (
-        isinstance(error, RPCError) and error.status in OUTAGE_STATUSES
-    )
+    """Return whether an error is an outage of the ledger or of Temporal. A missing key needs an operator instead."""
+    if isinstance(error, LedgerUnavailable):
+        return not isinstance(error, LedgerKeyUnavailable)
+    return isinstance(error, RPCError) and error.status in OUTAGE_STATUSES
 
 
 def _list_gone(owners: _Owners) -> list[Unfinished]:
+    """Return the sagas whose workflow is unknown to Temporal."""
     return [saga for saga, owner in owners.items() if owner.state is SagaWorkflowState.GONE]
 
 
 def _can_postpone(saga: Unfinished, owner: OwnerWorkflowStatus) -> bool:
-    """Return whether the saga has nothing to undo now, and its check takes further requests."""
+    """Return whether a saga can be checked after the others.
+
+    That holds if it has nothing to undo now, but waits for something that takes further requests to examine. An example
+    is a running workflow whose activity is being retried.
+    """
     if owner.run is None:
         return False
     if owner.state is not SagaWorkflowState.RUNNING:
-        return owner.is_unchanged if saga.pivot else bool(saga.needs_person and not saga.undoable)
+        if saga.pivot:
+            return owner.is_unchanged
+        return bool(saga.needs_person and not saga.undoable)
+    if saga.is_stalled or saga.needs_person:
+        return True
     run = owner.run.raw_description
     is_retrying = run.pending_workflow_task.attempt > 1 or any(
         each.attempt > 1 for each in run.pending_activities
     )
-    return bool(is_retrying or run.pending_children or saga.is_stalled or saga.needs_person)
+    return bool(is_retrying or run.pending_children)
 
 
 def _is_reconciliation_overdue(saga: Unfinished) -> bool:
@@ -92,13 +118,26 @@ def _is_reconciliation_overdue(saga: Unfinished) -> bool:
     limit = TIMINGS.own_reconciliation_seconds
     if saga.escalation_age is not None and saga.escalation_age > limit:
         return True
+    if not saga.needs_person or saga.quiet <= limit:
+        return False
+    if saga.pivot:
+        return True
+    if saga.epoch:  # the saga has been claimed, so its own block no longer matters
+        return False
     has_unwound = saga.state is SagaState.UNWINDING and not saga.undoable
-    has_ended = not saga.epoch and (has_unwound or saga.state in (SagaState.SEALED, SagaState.COMMITTED))
-    return bool((has_ended or saga.pivot) and saga.needs_person and saga.quiet > limit)
+    return has_unwound or saga.state in (SagaState.SEALED, SagaState.COMMITTED)
 
 
 @dataclass(slots=True)
 class _SweepTally:
+    """What a sweep has seen so far. `SweepResult` describes the fields that it takes over.
+
+    Attributes:
+        too_many_gone: Whether Temporal knew too few of the workflows of some page. See `Sweeping.many_gone`.
+        gone: The sagas whose workflow is unknown to Temporal.
+        resumed: The ledger IDs of the sagas whose recorded stall has ended.
+    """
+
     scanned: int = 0
     too_many_gone: bool = False
     gone: list[str] = field(default_factory=list[str])
@@ -140,24 +179,19 @@ class Sweeper:
         """Run the sweep. If the ledger is behind Temporal, only report that."""
         ledger = self.runtime.ledger
         namespace_id = self.runtime.namespace_id
-        if self.params.is_count_unreadable:
-            expected = await derive_expected_count(self.client, ledger, namespace_id)
-            self.params = self.params.model_copy(update={"looks": expected})
-        if self.params.can_alert_by_kind and self.params.incidents is None:
-            incidents = await _sweep_alerts.recall_incidents(self.client, self.alerting.pace)
-            self.params = self.params.model_copy(update={"incidents": incidents})
-        params = self.params
+        await self._restore_missing_input()
         try:
-            self.sweep_count = await ledger.compare(namespace_id, params.looks, is_look=True)
+            self.sweep_count = await ledger.compare(namespace_id, self.params.looks, is_look=True)
         except LedgerBehind as error:
             return self._skip_sweep(_sweep_alerts.ledger_behind_finding(error))
-        if (status := await self.runtime.ledger.watch_timeline(self.runtime.namespace_id)).is_paused:
-            is_slow = status.paused_seconds > TIMINGS.max_repair_seconds
+        timeline = await ledger.watch_timeline(self.runtime.namespace_id)
+        if timeline.is_paused:
+            is_slow = timeline.paused_seconds > TIMINGS.max_repair_seconds
             return self._skip_sweep(
-                _sweep_alerts.slow_repair_finding(status.paused_seconds) if is_slow else None
+                _sweep_alerts.slow_repair_finding(timeline.paused_seconds) if is_slow else None
             )
         try:
-            next_after = await self._sweep_pages(params.after)
+            next_after = await self._sweep_pages(self.params.after)
             await asyncio.gather(*self._queries)
         finally:
             for task in self._queries:
@@ -173,9 +207,21 @@ class Sweeper:
         )
         return self._add_alert_state(self._build_result(next_after), is_pass_complete=not next_after)
 
+    async def _restore_missing_input(self) -> None:
+        """Rebuild what the previous sweep could not pass on, because of a changed codec or an old worker."""
+        if self.params.is_count_unreadable:
+            expected = await derive_expected_count(
+                self.client, self.runtime.ledger, self.runtime.namespace_id
+            )
+            self.params = self.params.model_copy(update={"looks": expected})
+        if self.params.can_alert_by_kind and self.params.incidents is None:
+            incidents = await _sweep_alerts.recall_incidents(self.client, self.alerting.pace)
+            self.params = self.params.model_copy(update={"incidents": incidents})
+
     def _skip_sweep(self, finding: SweepFinding | None) -> SweepResult:
         """End the sweep without acting on a ledger that may lack writes, preserving Temporal's count."""
-        self.tally.findings += [finding] if finding else []
+        if finding:
+            self.tally.findings.append(finding)
         result = SweepResult(looks=self.params.looks or 0, next_after=self.params.after)
         return self._add_alert_state(result, is_pass_complete=False)
 
@@ -197,22 +243,24 @@ class Sweeper:
                 break
         for cursor, waiting in postponed.items():
             reader, owners = await self._describe(await ledger.look_again(saga.saga for saga in waiting))
-            await self._handle_page(reader, owners, _list_gone(owners))  # only a whole page can judge those
+            # A workflow that has vanished since is left to the next sweep, because `many_gone` needs a whole page.
+            await self._handle_page(reader, owners, skipped=_list_gone(owners))
             if self._has_used(1):
                 return cursor
         return after
 
     def _has_used(self, share: float) -> bool:
+        """Return whether this share of the sweep's time budget has passed."""
         return time.monotonic() - self._began >= share * self._budget
 
     async def _describe(self, page: Sequence[Unfinished]) -> tuple[KnownOwners, _Owners]:
+        """Return the owner of each saga that could be described, and the reader that caches those descriptions."""
         reader = await KnownOwners.load(self.client, self.runtime.ledger, [saga.saga for saga in page])
-        return reader, await self._map_concurrently(
-            partial(self._recovery.describe_owner, reader=reader), page
-        )
+        owners = await self._map_concurrently(partial(self._recovery.describe_owner, reader=reader), page)
+        return reader, owners
 
     async def _sweep_page(self, page: Sequence[Unfinished], *, is_last: bool) -> list[Unfinished]:
-        """Return the sagas whose check is postponed."""
+        """Handle one page, and return the sagas whose check is postponed. The last page postpones none."""
         reader, owners = await self._describe(page)
         tally = self.tally
         gone = _list_gone(owners)
@@ -220,22 +268,29 @@ class Sweeper:
         tally.gone += [strip_namespace(saga.saga) for saga in gone]
         tally.too_many_gone = tally.too_many_gone or self._has_too_many_gone(len(gone), len(page))
         waiting = [saga for saga, owner in owners.items() if not is_last and _can_postpone(saga, owner)]
-        await self._handle_page(reader, owners, {*waiting, *(gone if tally.too_many_gone else ())})
+        skipped = {*waiting, *gone} if tally.too_many_gone else {*waiting}
+        await self._handle_page(reader, owners, skipped)
         return waiting
 
     async def _handle_page(
         self, reader: KnownOwners, owners: _Owners, skipped: Collection[Unfinished]
     ) -> None:
-        """Handle what the descriptions settle. Queries run in the background, so that no recovery waits for them."""
+        """Handle the sagas whose owner is known, and query the workflows of the others in the background.
+
+        No recovery waits for a Query, which needs a worker. `run` waits for these tasks at the end of the sweep.
+        """
         unconfirmed = [saga for saga, owner in owners.items() if owner.is_unconfirmed and saga not in skipped]
-        await self._handle_sagas(reader, owners, {*unconfirmed, *skipped})
+        await self._handle_sagas(reader, owners, skipped={*unconfirmed, *skipped})
         self._queries.append(asyncio.create_task(self._query_and_handle(reader, unconfirmed)))
 
     async def _query_and_handle(self, reader: KnownOwners, sagas: list[Unfinished]) -> None:
-        """A task queue may run out of time, so each sweep asks its workflows in another order."""
+        """Ask running workflows whether they still have their sagas, and then handle those sagas."""
         ask = partial(self._recovery.confirm_owner, reader=reader)
+        # The time for a task queue's Queries may run out, so each sweep asks its workflows in another order.
         random.shuffle(sagas)
-        await self._handle_sagas(reader, await self._map_concurrently(ask, sagas, needs_slot=False), ())
+        # The reader limits its concurrent Queries itself.
+        owners = await self._map_concurrently(ask, sagas, needs_slot=False)
+        await self._handle_sagas(reader, owners, skipped=())
 
     def _has_too_many_gone(self, gone: int, total: int) -> bool:
         return gone > self.params.sweeping.many_gone and gone > total / 2
@@ -243,26 +298,42 @@ class Sweeper:
     async def _handle_sagas(
         self, reader: KnownOwners, owners: _Owners, skipped: Collection[Unfinished]
     ) -> None:
-        """Reload and handle each saga, because its workflow may have advanced after the page was read."""
+        """Handle the sagas whose owner has closed, the urgent ones first, and then those whose owner is running.
+
+        The former are read again, because their workflows may have advanced after the page was read.
+        """
         by_id = {saga.saga: saga for saga in owners if saga not in skipped}
         running = [saga for saga in by_id.values() if owners[saga].state is SagaWorkflowState.RUNNING]
         closed = by_id.keys() - {saga.saga for saga in running}
 
         async def handle(current: Unfinished) -> None:
-            saga = by_id[current.saga]
-            if current.epoch == saga.epoch:  # otherwise it was just claimed; leave it to the next sweep
-                handler = self._handle_closed if saga.saga in closed else self._handle_running
-                finding = await handler(current, owners[saga])
-                # An unfinished saga keeps its stall, unless its workflow says that it has continued.
-                if finding or not (current.pivot and (saga.saga in closed or owners[saga].is_unconfirmed)):
-                    await self._record_finding(current, finding)
-                if not current.epoch and (current.pivot or is_run_open(owners[saga].run)):
-                    await reader.remember(strip_namespace(saga.saga), owners[saga])
+            listed = by_id[current.saga]
+            if current.epoch == listed.epoch:  # otherwise it was just claimed; leave it to the next sweep
+                await self._handle_saga(reader, current, owners[listed])
 
         rows = await self.runtime.ledger.look_again(closed) if closed else []
         rows.sort(key=lambda row: _can_postpone(row, owners[by_id[row.saga]]))
         await self._map_concurrently(handle, rows)
         await self._map_concurrently(handle, running)
+
+    async def _handle_saga(self, reader: KnownOwners, saga: Unfinished, owner: OwnerWorkflowStatus) -> None:
+        """Recover or check one saga, and bring its recorded stall up to date."""
+        is_running = owner.state is SagaWorkflowState.RUNNING
+        if is_running:
+            finding = await self._handle_running(saga, owner)
+        else:
+            finding = await self._handle_closed(saga, owner)
+
+        # A saga that is unfinished past its pivot keeps its stall, unless its workflow says that it has continued.
+        is_known_to_run = is_running and not owner.is_unconfirmed
+        if finding:
+            await self._record_finding(saga, finding)
+        elif is_known_to_run or not saga.pivot:
+            await self._withdraw_stall(saga)
+
+        # The note spares later sweeps a Query or a read of the history, for as long as nothing changes.
+        if not saga.epoch and (saga.pivot or is_run_open(owner.run)):
+            await reader.remember(strip_namespace(saga.saga), owner)
 
     async def _map_concurrently(
         self,
@@ -283,12 +354,13 @@ class Sweeper:
         results = await asyncio.gather(*map(limited, sagas), return_exceptions=True)
         by_saga = list(zip(sagas, results, strict=True))
         failed = {saga: result for saga, result in by_saga if isinstance(result, Exception)}
-        if len(failed) > 1 and len(failed) == len(sagas) and all(map(_is_transient, failed.values())):
-            raise next(iter(failed.values()))
-        if waiting := [error for error in failed.values() if _is_transient(error)]:  # one line for an outage
-            cause = truncated_message(waiting[0])
+        transient = [error for error in failed.values() if _is_transient(error)]
+        if len(sagas) > 1 and len(transient) == len(sagas):
+            raise transient[0]
+        if transient:  # an outage gets one line, however many sagas it affects
+            cause = truncated_message(transient[0])
             activity.logger.warning(
-                f"the sweeper leaves {len(waiting)} of its sagas to the next sweep: {cause}"
+                f"the sweeper leaves {len(transient)} of its sagas to the next sweep: {cause}"
             )
         for saga, error in failed.items():
             self._record_failure(saga, error)
@@ -301,20 +373,26 @@ class Sweeper:
             activity.logger.error(f"the sweeper could not process {name}: {truncated_message(error)}")
             self.tally.findings.append(_sweep_alerts.sweep_error_finding(name, truncated_message(error)))
 
-    async def _record_finding(self, saga: Unfinished, finding: SweepFinding | None) -> None:
-        """Add a saga's finding to the alert and to the list of `rescind unresolved`, or withdraw an earlier one."""
-        ledger = self.runtime.ledger
-        if finding is None and saga.is_stalled and saga.pivot:
-            # A reset has continued the saga. If it stops again at once, that stall must stay.
-            if all(now.quiet >= saga.quiet for now in await ledger.look_again([saga.saga])):
-                await ledger.clear_stalls([saga.saga])
-        elif finding is None and saga.is_stalled:
-            self.tally.resumed.append(saga.saga)
-        if finding is None:
+    async def _withdraw_stall(self, saga: Unfinished) -> None:
+        """Remove the saga's recorded stall, if it has one. Before a pivot, `run` does so for all sagas at its end."""
+        if not saga.is_stalled:
             return
+        if not saga.pivot:
+            self.tally.resumed.append(saga.saga)
+            return
+        # A reset has continued the saga. If it stops again at once, that stall must stay. `quiet` only falls if the
+        # ledger has been written since the saga was read.
+        ledger = self.runtime.ledger
+        if all(now.quiet >= saga.quiet for now in await ledger.look_again([saga.saga])):
+            await ledger.clear_stalls([saga.saga])
+
+    async def _record_finding(self, saga: Unfinished, finding: SweepFinding) -> None:
+        """Add a saga's finding to the alert and to the list of `rescind unresolved`."""
+        ledger = self.runtime.ledger
         kind = finding.key.partition("/")[0]
         self.tally.findings.append(finding)
-        self.tally.stalled += [strip_namespace(saga.saga)] if kind == "stalled" else []
+        if kind == "stalled":
+            self.tally.stalled.append(strip_namespace(saga.saga))
         # A stall lasts until the next progress, so one that the saga has overtaken during the check must not be stored.
         if all(now.since_progress >= saga.since_progress for now in await ledger.look_again([saga.saga])):
             await ledger.record_stall(
@@ -322,14 +400,15 @@ class Sweeper:
             )
 
     async def _handle_running(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> SweepFinding | None:
+        """Start a reconciliation that is overdue, and return the saga's stall, if any."""
         self.tally.running += 1
         if _is_reconciliation_overdue(saga):
             self._count_outcome(saga, await self._recovery.ensure_reconciliation(saga, owner))
-        return await ProgressCheck(self.client, self.runtime.ledger, self.params.sweeping, saga).find_stall(
-            owner.run, self._recovery.reconciliations.pop(saga.saga, None)
-        )
+        reconciliation = self._recovery.reconciliations.pop(saga.saga, None)
+        return await self._find_stall(saga, owner.run, reconciliation)
 
     async def _handle_closed(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> SweepFinding | None:
+        """Recover the saga. Return why that is impossible, or why the workflow that has taken it over is stalled."""
         name = strip_namespace(saga.saga)
         outcome = await self._recovery.recover(saga, owner)
         self._count_outcome(saga, outcome)
@@ -342,27 +421,30 @@ class Sweeper:
                 activity.logger.warning(f"undoing saga {name}: its workflow is {owner.status_text}")
                 workflow_id = undo_id(name)
             case RecoveryOutcome.UNCHANGED if saga.pivot and saga.in_flight:
-                is_overdue = saga.since_progress >= self.params.sweeping.no_progress_after.total_seconds()
-                return (
-                    _sweep_alerts.stopped_during_call_finding(name, saga.pivot, saga.in_flight)
-                    if is_overdue
-                    else None
-                )
+                if saga.since_progress < self.params.sweeping.no_progress_after.total_seconds():
+                    return None
+                return _sweep_alerts.stopped_during_call_finding(name, saga.pivot, saga.in_flight)
             case RecoveryOutcome.UNCHANGED if saga.needs_person or saga.pivot:
                 workflow_id = reconciliation_id(name)
             case _:
                 return None
-        run = self._recovery.reconciliations.pop(saga.saga, None) or await describe_workflow_or_none(
-            self.client, workflow_id
-        )
-        return await ProgressCheck(self.client, self.runtime.ledger, self.params.sweeping, saga).find_stall(
-            run
-        )
+        run = self._recovery.reconciliations.pop(saga.saga, None)
+        if run is None:
+            run = await describe_workflow_or_none(self.client, workflow_id)
+        return await self._find_stall(saga, run)
+
+    async def _find_stall(
+        self, saga: Unfinished, *runs: WorkflowExecutionDescription | None
+    ) -> SweepFinding | None:
+        check = ProgressCheck(self.client, self.runtime.ledger, self.params.sweeping, saga)
+        return await check.find_stall(*runs)
 
     def _count_outcome(self, saga: Unfinished, outcome: RecoveryOutcome) -> None:
-        self.tally.promoted += outcome is RecoveryOutcome.PROMOTED
-        self.tally.closed += outcome is RecoveryOutcome.CLOSED
-        if outcome is RecoveryOutcome.UNDOING:
+        if outcome is RecoveryOutcome.PROMOTED:
+            self.tally.promoted += 1
+        elif outcome is RecoveryOutcome.CLOSED:
+            self.tally.closed += 1
+        elif outcome is RecoveryOutcome.UNDOING:
             self.tally.undoing.append(strip_namespace(saga.saga))
         elif outcome is RecoveryOutcome.RECONCILING:
             self.tally.reconciling.append(strip_namespace(saga.saga))
@@ -382,33 +464,38 @@ class Sweeper:
         )
 
     def _add_alert_state(self, result: SweepResult, *, is_pass_complete: bool) -> SweepResult:
-        """Add the findings and the due alerts to the result. The empty kind stands for the shared incident."""
+        """Add the findings and the due alerts to the result."""
         params = self.params
         findings = self.tally.findings
-        states = {"": params.asking, **(params.incidents or {})}
+        states = {_SHARED_KIND: params.asking, **(params.incidents or {})}
         alerts = dict[str, SweepAlertInput]()
-        assigned = (
-            _sweep_alerts.assign_findings(findings, states) if params.can_alert_by_kind else {"": findings}
-        )
+        if params.can_alert_by_kind:
+            assigned = _sweep_alerts.assign_findings(findings, states)
+        else:
+            assigned = {_SHARED_KIND: findings}
         for kind, found in assigned.items():
             # The incident's key is derived from this reference, also by an old worker that delivers the alert.
-            sweeper = f"the sweeper of the namespace {self.client.namespace}" + (kind and f" ({kind})")
+            sweeper = f"the sweeper of the namespace {self.client.namespace}"
+            if kind != _SHARED_KIND:
+                sweeper += f" ({kind})"
             previous = states.get(kind, _sweep_alerts.SweepAlertState())
             merged = previous.merge_findings(found, is_pass_complete=is_pass_complete)
             states[kind], alert = merged.take_due_alert(previous, sweeper, self.alerting.pace)
             if alert:
                 alerts[kind] = self._log_and_address(alert)
-        incidents = {kind: state for kind, state in states.items() if kind and state.open}
+        incidents = {kind: state for kind, state in states.items() if kind != _SHARED_KIND and state.open}
+        shared_alert = alerts.pop(_SHARED_KIND, None)
         update = {
             "questions": [finding.text for finding in findings[:_MAX_LISTED_SAGAS]],
-            "asking": states[""],
-            "ask": alerts.pop("", None),
+            "asking": states[_SHARED_KIND],
+            "ask": shared_alert,
             "incidents": incidents if params.can_alert_by_kind else None,
             "alerts": alerts,
         }
         return result.model_copy(update=update)
 
     def _log_and_address(self, alert: Alert) -> SweepAlertInput:
+        """Log an alert, and return it with its channels and with the time for which they are retried."""
         alert = redact_alert(alert) if self.runtime.ledger.has_keys else alert
         pace = self.alerting.pace
         activity.logger.log(logging.ERROR if alert.number else logging.WARNING, alert.text)

@@ -35,12 +35,19 @@ def with_sweep_codec(client: Client) -> Client:
 
 @dataclass(frozen=True)
 class _SweepCodec(PayloadCodec, WithSerializationContext):
+    """Wraps the application's codec, and changes only how a sweep's payloads are decoded.
+
+    Attributes:
+        converter: The application's converter, which has the codec, if any.
+        is_sweep: Whether the payloads belong to a sweep workflow. The SDK names the workflow through `with_context`.
+    """
+
     converter: DataConverter
     is_sweep: bool = False
 
     def with_context(self, context: SerializationContext) -> _SweepCodec:
         workflow_id: str = getattr(context, "workflow_id", None) or ""
-        return _SweepCodec(self.converter.with_context(context), workflow_id.startswith(SWEEP_ID))
+        return _SweepCodec(self.converter.with_context(context), is_sweep=workflow_id.startswith(SWEEP_ID))
 
     async def encode(self, payloads: Sequence[Payload]) -> list[Payload]:
         codec = self.converter.payload_codec
@@ -50,12 +57,15 @@ class _SweepCodec(PayloadCodec, WithSerializationContext):
         codec = self.converter.payload_codec
         try:
             decoded = await codec.decode(payloads) if codec else list(payloads)
-            if self.is_sweep:  # a codec passes on the payloads of another codec
+            if self.is_sweep:
+                # A codec returns the payloads of another codec unchanged, so only converting them reveals those.
                 self.converter.payload_converter.from_payloads(decoded)
         except Exception as error:
             if not self.is_sweep:
                 raise
-            require_keys(codec, payloads)  # a result in plain text would let other workers without keys start
+            # A worker that lacks the keys must fail instead. Its sweep would store a result in plain text, which would
+            # let other workers without keys start.
+            require_keys(codec, payloads)
             _LOG.warning("The sweeper continues without a value that another codec or key encoded: %r", error)
             return [Payload(metadata={"encoding": b"binary/null"}) for _ in payloads]
         return decoded

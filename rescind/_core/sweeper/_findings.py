@@ -8,6 +8,16 @@ Each kind of finding has its own incident, because a pager tells nobody about ad
 
 An incident is closed when no finding of its kind is left. It tracks at most 100 findings, and its alert lists the
 newest 30. Any others are reported once some of those 100 are resolved.
+
+Other code depends on two parts of a finding:
+
+- Its key is `<kind>/<saga ID>` if it concerns one saga, and otherwise begins with the kind or is the kind. The key is
+  stored between sweeps, and the kind names the incident and the ledger's stall. A finding with a changed key is new.
+- An application's error may appear only at the end of `what`, after `LAST_ERROR_PREFIX`. `redact_alert` removes it
+  there if the ledger is encrypted.
+
+`SendSweepAlert`, `send_to_channels` and `start_sweep_alert` run in workflows, whose recorded histories must replay. The
+first two also deliver alerts that do not come from the sweeper.
 """
 
 from __future__ import annotations
@@ -61,9 +71,10 @@ _MAX_OPEN_FINDINGS = 100
 _MAX_EXAMPLE_SAGAS = 3
 
 _NONDETERMINISM_CODE = "TMPRL1100"
+"""The code in the SDK's message about a non-deterministic workflow."""
 
 _MAX_CAUSE_CHARS = 800
-"""Each sweep's result carries all open findings."""
+"""Limits the size of a sweep's result, which carries all open findings."""
 
 
 @workflow.defn(name=SEND_ALERT_WORKFLOW)
@@ -84,7 +95,8 @@ async def send_to_channels(params: SweepAlertInput, queue: str | None = None) ->
 
 async def start_sweep_alert(params: SweepAlertInput, kind: str = "") -> bool:
     """Start sending a kind's or the shared incident's alert. Return False if it must wait for the previous one."""
-    return await start_alert_workflow(params, _SWEEP_ALERT_WORKFLOW_ID + (kind and f"-{kind}"))
+    workflow_id = f"{_SWEEP_ALERT_WORKFLOW_ID}-{kind}" if kind else _SWEEP_ALERT_WORKFLOW_ID
+    return await start_alert_workflow(params, workflow_id)
 
 
 async def recall_incidents(client: Client, pace: Pace) -> dict[str, SweepAlertState]:
@@ -97,18 +109,27 @@ async def recall_incidents(client: Client, pace: Pace) -> dict[str, SweepAlertSt
     query = f"WorkflowType = '{SEND_ALERT_WORKFLOW}' AND WorkflowId STARTS_WITH '{prefix}'"
     with suppress(RPCError, TimeoutError):
         async with asyncio.timeout(_RECALL_TIMEOUT_SECONDS):
-            for name in {run.execution.workflow_id async for run in list_runs(client, query)}:
+            workflow_ids = {run.execution.workflow_id async for run in list_runs(client, query)}
+            for workflow_id in workflow_ids:
                 with suppress(Exception):  # an application's codec can raise anything
-                    start = await anext(client.get_workflow_handle(name).fetch_history_events())
-                    payloads = start.workflow_execution_started_event_attributes.input.payloads
-                    [sent] = await get_workflow_converter(client, name).decode(payloads, [SweepAlertInput])
-                    if number := sent.alert.number:
-                        incidents[name.removeprefix(prefix)] = SweepAlertState(
-                            open=sent.alert.questions,
-                            alerts=number,
-                            next_alert=start.event_time.ToDatetime(UTC) + pace.before_alert(number),
-                        )
+                    if state := await _recall_incident(client, workflow_id, pace):
+                        incidents[workflow_id.removeprefix(prefix)] = state
     return incidents
+
+
+async def _recall_incident(client: Client, workflow_id: str, pace: Pace) -> SweepAlertState | None:
+    """Return an incident's state from the input of its last alert workflow, or None if that sent the all-clear."""
+    start = await anext(client.get_workflow_handle(workflow_id).fetch_history_events())
+    payloads = start.workflow_execution_started_event_attributes.input.payloads
+    [sent] = await get_workflow_converter(client, workflow_id).decode(payloads, [SweepAlertInput])
+    number = sent.alert.number
+    if not number:
+        return None
+    return SweepAlertState(
+        open=sent.alert.questions,
+        alerts=number,
+        next_alert=start.event_time.ToDatetime(UTC) + pace.before_alert(number),
+    )
 
 
 def assign_findings(
@@ -118,8 +139,9 @@ def assign_findings(
     known = {kind: {each.key for each in state.open} for kind, state in incidents.items()}
     assigned: dict[str, list[SweepFinding]] = {kind: [] for kind in incidents}
     for finding in findings:
-        kinds = [kind for kind, keys in known.items() if finding.key in keys]
-        for kind in kinds or [finding.key.partition("/")[0]]:
+        reported_in = [kind for kind, keys in known.items() if finding.key in keys]
+        own_kind = finding.key.partition("/")[0]
+        for kind in reported_in or [own_kind]:
             assigned.setdefault(kind, []).append(finding)
     return assigned
 
@@ -130,7 +152,9 @@ def _choose_activity(params: SweepAlertInput) -> ActivitySpec[SendAlertInput, No
     An attempt that fails for one recipient of an email still reaches the others. They get about 40 copies, not 1,400.
     """
     spec = copy.copy(SEND_ALERT_ACTIVITY)
+    # Of the alerts that take this path, only the sweeper's are repeated, and they name no saga.
     has_reminders = params.alert.number and not params.alert.saga
+    # The longest interval is a 24th of the limit, so below 24 minutes it would be shorter than the usual minute.
     if not has_reminders and params.limit > timedelta(minutes=24):
         longest = min(params.limit, timedelta(days=1)) / 24
         spec.retry_policy = replace(spec.retry_policy, backoff_coefficient=1.5, maximum_interval=longest)
@@ -138,6 +162,7 @@ def _choose_activity(params: SweepAlertInput) -> ActivitySpec[SendAlertInput, No
 
 
 async def _send_to_channel(params: SweepAlertInput, channel: str, queue: str | None) -> str | None:
+    """Return the channel's name if the delivery has failed, and None if it has succeeded."""
     try:
         alert = SendAlertInput(channel=channel, alert=params.alert)
         summary = f"alert {channel}: {params.alert.headline}"
@@ -195,18 +220,23 @@ class SweepAlertState(FrozenModel):
         """Return the updated state and the alert that is due, if any. `previous` is the state before this sweep."""
         now = datetime.now(UTC)
         if not self.open:
-            return SweepAlertState(), self._build_alert(
-                sweeper, now, 0, previous.open[0]
-            ) if previous.open else None
+            if not previous.open:
+                return SweepAlertState(), None
+            all_clear = self._build_alert(sweeper, now, number=0, oldest=previous.open[0])
+            return SweepAlertState(), all_clear
         if self.next_alert is not None and now < self.next_alert:
             return self, None
         number = self.alerts + 1
         updated = self.model_copy(update={"alerts": number, "next_alert": now + pace.before_alert(number)})
-        return updated, self._build_alert(sweeper, now, number, self.open[0])
+        return updated, self._build_alert(sweeper, now, number=number, oldest=self.open[0])
 
     def mark_undelivered(self, previous: SweepAlertState) -> SweepAlertState:
-        """Return a state that makes the next sweep send the alert again."""
-        return (self if self.open else previous).model_copy(update={"next_alert": None})
+        """Return a state that makes the next sweep send the alert again.
+
+        For an all-clear, that is the `previous` state: the next sweep then closes its findings once more.
+        """
+        state = self if self.open else previous
+        return state.model_copy(update={"next_alert": None})
 
     def _build_alert(self, sweeper: str, now: datetime, number: int, oldest: SweepFinding) -> Alert:
         return Alert(
@@ -282,11 +312,10 @@ def sealed_orphan_finding(saga: str) -> SweepFinding:
 
 def _advise(fix: str, stop: str, pivot: str | None) -> str:
     """Offer to stop the workflow as an alternative to the fix, unless that would only leave the saga unfinished."""
-    return (
-        f"{fix}. The saga is {quote_text(format_past_pivot(pivot))}, so stopping its workflow leaves it unfinished"
-        if pivot
-        else f"{fix}, or {stop}"
-    )
+    if pivot:
+        past_pivot = quote_text(format_past_pivot(pivot))
+        return f"{fix}. The saga is {past_pivot}, so stopping its workflow leaves it unfinished"
+    return f"{fix}, or {stop}"
 
 
 def stalled_workflow_finding(saga: str, task: Wait, pivot: str | None = None) -> SweepFinding:
@@ -318,24 +347,26 @@ def failing_recovery_finding(saga: str, task: Wait) -> SweepFinding:
 
 def stalled_step_finding(saga: str, seconds: float, cause: Wait, pivot: str | None = None) -> SweepFinding:
     """Report a saga that has long waited for one piece of work."""
-    fix = "fix the cause to let the saga continue"
-    if pivot and cause.kind is WaitKind.CALL and cause.step and cause.step != pivot:
-        hold = format_command("rescind", "hold", saga, cause.step, options=("--for", "30m"))
-        fix += f". Or run `{hold}` and, only if that succeeds, do the work manually and confirm it"
-    is_call = cause.kind is WaitKind.CALL and cause.step and cause.attempts
-    advice = (
-        format_stall_advice(cause.last_error or "", is_remote=is_remote_tool(cause.activity))
-        if is_call
-        else ""
-    )
     return SweepFinding(
         key=f"held-up/{saga}",
         what=f"{saga} has made no progress for {format_duration(seconds)}: {_format_cause(cause)}",
         world="nothing is being undone, and the saga keeps any locks that it holds",
-        to_do=_advise("unpause it with Temporal's CLI", "terminate the workflow to undo the saga", pivot)
-        if cause.state is WaitState.PAUSED
-        else _advise(fix, "cancel the workflow to undo the saga", pivot) + advice,
+        to_do=_advise_on_stalled_step(saga, cause, pivot),
     )
+
+
+def _advise_on_stalled_step(saga: str, cause: Wait, pivot: str | None) -> str:
+    if cause.state is WaitState.PAUSED:
+        return _advise("unpause it with Temporal's CLI", "terminate the workflow to undo the saga", pivot)
+    step = cause.step if cause.kind is WaitKind.CALL else None
+    fix = "fix the cause to let the saga continue"
+    if pivot and step and step != pivot:
+        hold = format_command("rescind", "hold", saga, step, options=("--for", "30m"))
+        fix += f". Or run `{hold}` and, only if that succeeds, do the work manually and confirm it"
+    action = _advise(fix, "cancel the workflow to undo the saga", pivot)
+    if step and cause.attempts:
+        action += format_stall_advice(cause.last_error or "", is_remote=is_remote_tool(cause.activity))
+    return action
 
 
 def stalled_undo_finding(saga: str, seconds: float, cause: Wait | None) -> SweepFinding:
@@ -351,14 +382,18 @@ def stalled_undo_finding(saga: str, seconds: float, cause: Wait | None) -> Sweep
 
 def running_call_finding(saga: str, cause: Wait) -> SweepFinding:
     """Report an undo that waits for a remote call. Only a call that its workflow has cancelled can be ended sooner."""
+    if cause.activity == FINISH_REMOTE_ACTIVITY.name:
+        to_do = (
+            "wait, because the saga continues when the call ends. To end it now, stop its work at the provider, then "
+            "fail its activity with `temporal activity fail` or cancel its Nexus handler. Do not terminate the workflow"
+        )
+    else:
+        to_do = "wait, because the saga continues after that time. To shorten such waits, lower the call's timeouts"
     return SweepFinding(
         key=f"held-up/{saga}",
         what=f"{saga} is held up: {_format_cause(cause)}",
         world="the step and those before it remain applied, and the saga keeps any locks that it holds",
-        to_do="wait, because the saga continues when the call ends. To end it now, stop its work at the provider, then "
-        "fail its activity with `temporal activity fail` or cancel its Nexus handler. Do not terminate the workflow"
-        if cause.activity == FINISH_REMOTE_ACTIVITY.name
-        else "wait, because the saga continues after that time. To shorten such waits, lower the call's timeouts",
+        to_do=to_do,
     )
 
 

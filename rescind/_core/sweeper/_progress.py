@@ -31,7 +31,8 @@ from rescind._core.temporal_reads._workflow_status import describe_workflow_or_n
 
 
 def _add_advice(finding: SweepFinding, cause: Wait | None) -> SweepFinding:
-    advice = cause and cause.specific_advice
+    """Append the remedy for the wait's cause to the finding's action, if that cause is known."""
+    advice = cause.specific_advice if cause else None
     return finding.model_copy(update={"to_do": f"{finding.to_do}. {advice}"}) if advice else finding
 
 
@@ -39,8 +40,10 @@ def _add_advice(finding: SweepFinding, cause: Wait | None) -> SweepFinding:
 class ProgressCheck:
     """Compares one saga's ledger row with the pending work of the workflows that are responsible for it.
 
-    The rule does not depend on why the work waits. Only what needs a deployment is reported sooner: a workflow task
-    that keeps failing, and a recovery without a worker.
+    Work that has waited for `no_progress_after` is reported, whatever the reason. Only what needs a deployment is
+    reported sooner: a workflow task that keeps failing, and a recovery without a worker.
+
+    A saga gets at most one finding, so the order of the checks in `find_stall` decides which advice an operator sees.
     """
 
     client: Client
@@ -56,29 +59,35 @@ class ProgressCheck:
         may_be_local = self.saga.has_quick_step or self.saga.quiet < self._limit
         is_retrying = may_be_local and self.saga.since_progress >= self._limit
         undo_seconds = self._measure_undo(runs)
+        # The ledger is read only for a saga that may be reported, because a sweep checks thousands of healthy ones.
         if is_retrying or undo_seconds >= self._limit or any(map(self._needs_attention, waits)):
             waits = await self._add_ledger_facts(waits)
         is_recovery = self._is_undoing or any(each.task_queue in OPERATIONS_QUEUES for each in runs)
         for wait in waits:
             if self._is_failing_task(wait):
-                if wait.task_queue in OPERATIONS_QUEUES:
-                    return _sweep_alerts.failing_recovery_finding(self._name, wait)
-                return _add_advice(
-                    _sweep_alerts.stalled_workflow_finding(self._name, wait, self.saga.pivot), wait
-                )
+                return self._describe_failing_task(wait)
             if await self._lacks_worker(wait, is_recovery=is_recovery):
                 return _sweep_alerts.unserved_queue_finding(self._name, wait)
         if self._is_waiting_for_lookup:
             return self._check_unresolved()
         return self._find_overdue_work(waits, undo_seconds)
 
+    def _describe_failing_task(self, task: Wait) -> SweepFinding:
+        if task.task_queue in OPERATIONS_QUEUES:  # it is one of Rescind's own workflows
+            return _sweep_alerts.failing_recovery_finding(self._name, task)
+        return _add_advice(_sweep_alerts.stalled_workflow_finding(self._name, task, self.saga.pivot), task)
+
     def _find_overdue_work(self, waits: Sequence[Wait], undo_seconds: float) -> SweepFinding | None:
+        """Return the first of these that applies: a remote call, a slow undo, a slow step, unresolved steps, a lock."""
         overdue = next(filter(self._is_overdue, waits), None)
-        # The call itself is older, and may be overdue too, but the advice for it is to cancel the workflow.
-        for wait in waits if overdue or undo_seconds >= self._limit else ():
-            if wait.kind is WaitKind.REMOTE_CALL:
-                return _sweep_alerts.running_call_finding(self._name, wait)
-        if undo_seconds >= self._limit:
+        is_undo_overdue = undo_seconds >= self._limit
+        if overdue or is_undo_overdue:
+            # The wait for a remote call's end comes first. The call itself is older, and may be overdue too, but the
+            # advice for it is to cancel the workflow.
+            for wait in waits:
+                if wait.kind is WaitKind.REMOTE_CALL:
+                    return _sweep_alerts.running_call_finding(self._name, wait)
+        if is_undo_overdue:
             cause = overdue or next(iter(waits), None)
             return _add_advice(_sweep_alerts.stalled_undo_finding(self._name, undo_seconds, cause), cause)
         if overdue:
@@ -102,6 +111,7 @@ class ProgressCheck:
 
     @property
     def _recovery_limit(self) -> float:
+        """The seconds after which a recovery without a worker, or an unresolved step without an alert, is reported."""
         return min(self._limit, TIMINGS.max_undo_queue_seconds)
 
     @property
@@ -110,20 +120,29 @@ class ProgressCheck:
 
     @property
     def _is_waiting_for_lookup(self) -> bool:
-        """Whether a step is in a wait that ends by itself, with progress or with an alert of its own.
+        """Whether a step waits for a failing lookup. That wait ends by itself, with progress or with its own alert.
 
-        By default that wait is as long as the limit, so both would page for one outage. The extra half covers a
-        compensation's attempts after the wait. A shorter limit still applies, and a reported stall is not withdrawn.
+        By default it is as long as `no_progress_after`, so both would page for one outage. The sweeper therefore keeps
+        quiet for one and a half times the wait, where the extra half covers a compensation's attempts afterwards.
         """
-        age = self.saga.lookup_outage_age
-        wait = TIMINGS.lookup_retry_seconds
-        return age is not None and age < 1.5 * wait and self._limit >= wait and not self.saga.is_stalled
+        outage_seconds = self.saga.lookup_outage_age
+        if outage_seconds is None:
+            return False
+        if self.saga.is_stalled:  # a reported stall is not withdrawn
+            return False
+        if self._limit < TIMINGS.lookup_retry_seconds:  # the application wants to be told sooner
+            return False
+        return outage_seconds < 1.5 * TIMINGS.lookup_retry_seconds
 
     def _measure(self, wait: Wait) -> float:
+        """Return the wait's age in seconds, or the time since the saga's last progress if its start is unknown."""
         return count_seconds_since(wait.since) if wait.since else self.saga.since_progress
 
     def _is_overdue(self, wait: Wait) -> bool:
-        """Apply the rule. Temporal ends a call's first attempt at its timeout, and until then it counts as progress."""
+        """Return whether a wait has lasted for `no_progress_after`.
+
+        A call's first attempt counts as progress while it runs, because Temporal ends it at its timeout.
+        """
         is_first_call = wait.kind in (WaitKind.CALL, WaitKind.ACTIVITY) and not wait.attempts
         return self._measure(wait) >= self._limit and not (is_first_call and wait.state is WaitState.RUNNING)
 
@@ -131,12 +150,15 @@ class ProgressCheck:
         return wait.kind is WaitKind.WORKFLOW_TASK and wait.attempts >= self.sweeping.stalled_after
 
     def _needs_attention(self, wait: Wait) -> bool:
+        """Return whether a wait may lead to a finding, which then needs the ledger's facts."""
         is_unstarted = count_seconds_since(wait.queued_since) >= self._recovery_limit
         return is_unstarted or self._is_overdue(wait) or self._is_failing_task(wait)
 
     async def _lacks_worker(self, wait: Wait, *, is_recovery: bool) -> bool:
+        """Return whether a task has been queued for too long on a task queue that no worker serves."""
         seconds = count_seconds_since(wait.queued_since)
-        if not wait.task_queue or seconds < (self._recovery_limit if is_recovery else self._limit):
+        limit = self._recovery_limit if is_recovery else self._limit
+        if not wait.task_queue or seconds < limit:
             return False
         # A worker with a free slot would have taken the task, so an earlier poll proves nothing.
         within = min(timedelta(seconds=seconds), TIMINGS.max_worker_poll_interval)
@@ -164,17 +186,19 @@ class ProgressCheck:
     def _check_locks(self) -> SweepFinding | None:
         """Report an old lock after half the limit, because by default its waiters give up at the full limit."""
         age = self.saga.contended_lock_age
-        return (
-            _sweep_alerts.old_lock_finding(self._name, age, self.saga.pivot)
-            if age >= self._limit / 2
-            else None
-        )
+        if age >= self._limit / 2:
+            return _sweep_alerts.old_lock_finding(self._name, age, self.saga.pivot)
+        return None
 
     async def _list_runs(
         self, known: Sequence[WorkflowExecutionDescription | None]
     ) -> list[WorkflowExecutionDescription]:
-        others = [undo_id(self._name)] if self.saga.epoch else []
-        others += [reconciliation_id(self._name)] if self.saga.needs_person or self.saga.epoch else []
+        """Return the open runs that work on the saga. Children are included only once it has been idle for a while."""
+        others: list[str] = []
+        if self.saga.epoch:
+            others.append(undo_id(self._name))
+        if self.saga.needs_person or self.saga.epoch:
+            others.append(reconciliation_id(self._name))
         described = [
             await describe_workflow_or_none(self.client, other)
             for other in others

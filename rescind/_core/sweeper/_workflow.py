@@ -1,4 +1,12 @@
-"""The sweep workflow with its settings and payloads, and the schedule that runs it."""
+"""The sweep workflow with its settings and payloads, and the schedule that runs it.
+
+A schedule starts `SweepWorkflow`, which runs the activity in `_activity.py` and then starts the alerts that are due.
+Each sweep's result is the next sweep's only memory. During an upgrade, the workflow, its activity and the next sweep
+can each run on another release, so a new field of the payloads needs a default that describes the earlier releases.
+
+The result also has the ledger's sweep count. The functions at the end read that count back from Temporal, because a
+ledger with a lower one was restored from a backup.
+"""
 
 from __future__ import annotations
 
@@ -162,9 +170,10 @@ class SweepResult(FrozenModel):
     @property
     def is_idle(self) -> bool:
         """Whether the sweep started no recovery and has nothing to report."""
-        return not (
-            self.undoing or self.reconciling or self.stalled or self.questions or self.ask or self.alerts
-        )
+        has_started_recovery = self.undoing or self.reconciling
+        has_findings = self.stalled or self.questions
+        has_alerts = self.ask or self.alerts
+        return not (has_started_recovery or has_findings or has_alerts)
 
 
 SWEEP_ACTIVITY = ActivitySpec(
@@ -201,6 +210,7 @@ class SweepWorkflow:
         )
         summary = "check the workflow of each open saga"
         result = await start_internal_activity(SWEEP_ACTIVITY, params, "sweep", summary)
+        # Histories record the alert workflows in this order: the shared incident's, and then the kinds by name.
         if result.ask and result.ask.channels and not await start_sweep_alert(result.ask):
             result = result.model_copy(update={"asking": result.asking.mark_undelivered(last.asking)})
         for kind, alert in sorted(result.alerts.items()):
@@ -210,7 +220,11 @@ class SweepWorkflow:
 
 
 def _mark_undelivered(result: SweepResult, last: SweepResult, kind: str) -> SweepResult:
-    """Make the next sweep send a kind's alert again. If the activity had to recall its state, the next one must too."""
+    """Return a result that makes the next sweep send a kind's alert again.
+
+    After an all-clear, only `last` still has the kind's state. If neither result has it, the activity had recalled it
+    from Temporal, and `incidents=None` makes the next sweep recall it too.
+    """
     state = (result.incidents or {}).get(kind) or (last.incidents or {}).get(kind)
     if state is None or result.incidents is None:
         return result.model_copy(update={"incidents": None})
@@ -303,7 +317,12 @@ async def read_sweep_count(client: Client) -> int | None:
 
 
 async def read_count_of_sweep(client: Client, sweep_run: ScheduleActionExecutionStartWorkflow) -> int | None:
-    """Return the newest count in a sweep's history. An interrupted sweep reports its activity's count later."""
+    """Return the newest count in a sweep's history.
+
+    That is the count in the sweep's result or, until it has completed, in the result of the sweep before it. If its
+    activity has completed and its workflow has not, the activity's count is included, since the workflow may yet
+    report it.
+    """
     newest = Payloads()
     is_unreported = False
     handle = client.get_workflow_handle(sweep_run.workflow_id, run_id=sweep_run.first_execution_run_id)
@@ -328,6 +347,7 @@ async def read_count_of_sweep(client: Client, sweep_run: ScheduleActionExecution
 
 
 async def _decode_sweep_count(client: Client, result: Payloads) -> int | None:
+    """Return the count in a sweep's result, or None if it has none. Raise `EncryptionError` if it is unreadable."""
     if not result.payloads:
         return None
     converter = get_workflow_converter(client, SWEEP_ID)
