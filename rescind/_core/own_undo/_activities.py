@@ -1,4 +1,8 @@
-"""The activities behind `Saga.undo` and a workflow's plain calls to compensations."""
+"""The activities behind `Saga.undo` and a workflow's plain calls to compensations.
+
+`_saga_undo.py` and `_compensation_calls.py` start them. Those workflows may run an earlier release, so the results
+must stay readable for it. `worker/_undo.py` calls `drop_unrelated_overlap` and `add_overlap_doubt` around an undo.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +54,8 @@ def create_own_undo_activities(runtime: WorkerRuntime) -> Sequence[Any]:
         found = iter_matches(runtime, params.root, params.tools, params.call)
         every = [match async for match in found if match.key.startswith(params.key_prefix)]
         exact = [match for match in every if not match.has_further_arguments]
-        matches = exact if exact or not params.is_current else every
+        # Steps to which the call adds arguments count only if none matches exactly, and never for a 0.4.0 workflow.
+        matches = every if params.is_current and not exact else exact
         is_partial = not exact and any(match.state is not RecordState.UNDONE for match in matches)
         return specs.MatchCompensationResult(
             matches=[] if is_partial else matches[:_MAX_MATCHES],
@@ -68,13 +73,7 @@ def create_own_undo_activities(runtime: WorkerRuntime) -> Sequence[Any]:
     @activity.defn(name=specs.RECORD_EXPLICIT_UNDO_ACTIVITY.name)
     async def record_explicit_undo(params: specs.RecordExplicitUndoInput) -> StepResult:
         if params.reversed_by:
-            keys = (params.step.key, make_effect_key(params.saga, params.reversed_by))
-            addresses = (replace(runtime.effect_address(params.step), key=key) for key in keys)
-            recorded = [await runtime.ledger.fetch_step(address) for address in addresses]
-            is_undone = all(map(_began_from_nothing, recorded)) and await runtime.ledger.cancel_out(
-                runtime.ledger_saga_id(params.saga), keys, specs.CANCELLED_OUT
-            )
-            return StepResult(state=RecordState.UNDONE if is_undone else RecordState.APPLIED)
+            return await _cancel_out(runtime, params, params.reversed_by)
         address = runtime.effect_address(params.step)
         return StepResult(state=await runtime.ledger.record_explicit_undo(address))
 
@@ -83,6 +82,21 @@ def create_own_undo_activities(runtime: WorkerRuntime) -> Sequence[Any]:
         return await _request_undo(runtime, params)
 
     return (match_compensation, record_overlapping_call, record_explicit_undo, request_undo)
+
+
+async def _cancel_out(
+    runtime: WorkerRuntime, params: specs.RecordExplicitUndoInput, opposite_step: str
+) -> StepResult:
+    """Record that a step and its opposite have undone each other. The result is `applied` if both remain steps."""
+    keys = (params.step.key, make_effect_key(params.saga, opposite_step))
+    addresses = (replace(runtime.effect_address(params.step), key=key) for key in keys)
+    recorded = [await runtime.ledger.fetch_step(address) for address in addresses]
+    if not all(map(_began_from_nothing, recorded)):
+        return StepResult(state=RecordState.APPLIED)
+    is_undone = await runtime.ledger.cancel_out(
+        runtime.ledger_saga_id(params.saga), keys, specs.CANCELLED_OUT
+    )
+    return StepResult(state=RecordState.UNDONE if is_undone else RecordState.APPLIED)
 
 
 async def record_overlap(
@@ -107,7 +121,10 @@ async def record_overlap(
 async def _iter_overlapped_keys(
     runtime: WorkerRuntime, params: specs.RecordOverlappingCallInput
 ) -> AsyncIterator[tuple[list[str], ArgumentDigests | None]]:
-    """Yield the steps that the call may undo. Its digests come with those whose undo may still go ahead."""
+    """Yield the keys of the steps that the call may undo, in batches.
+
+    A batch comes with the call's digests if the overlap is only possible, so that the undo can still rule it out.
+    """
     if params.only_key:
         yield [params.only_key], None
         return
@@ -116,14 +133,17 @@ async def _iter_overlapped_keys(
     declarations = find_compensated_tools(call.service, call.name)
     found = iter_matches(runtime, params.root, params.tools, call)
     matches = {match.key: match.state async for match in found}
-    has_match = any(state in OUTSTANDING_STATES for state in matches.values())
+    has_outstanding_match = any(state in OUTSTANDING_STATES for state in matches.values())
 
     def compare(effect: WorkflowEffect) -> Overlap:
         is_repeat = effect.state is RecordState.UNDONE and effect.key.startswith(params.undone_prefixes)
         may_be_applied = effect.state in OUTSTANDING_STATES or effect.is_in_doubt
-        if not (is_repeat or may_be_applied) or (has_match and effect.key not in matches):
+        if not (is_repeat or may_be_applied):
             return Overlap.NONE
-        if (declared := declarations.get(effect.tool)) is None:
+        if has_outstanding_match and effect.key not in matches:
+            return Overlap.NONE  # the call is for a step that it matches
+        declared = declarations.get(effect.tool)
+        if declared is None:
             return Overlap.PRESUMED
         undo = StepUndo(declared, effect.request, effect.result, runtime.catalogue.get(effect.tool))
         return undo.compare(call)
@@ -131,9 +151,10 @@ async def _iter_overlapped_keys(
     async for page in iter_effect_pages(runtime, params.root, params.tools):
         activity.heartbeat()
         overlaps = {effect.key: compare(effect) for effect in page}
-        for kind, kept in ((Overlap.PRESUMED, None), (Overlap.POSSIBLE, digests)):
-            if keys := [key for key, overlap in overlaps.items() if overlap is kind]:
-                yield keys, kept
+        if presumed := [key for key, overlap in overlaps.items() if overlap is Overlap.PRESUMED]:
+            yield presumed, None
+        if possible := [key for key, overlap in overlaps.items() if overlap is Overlap.POSSIBLE]:
+            yield possible, digests
 
 
 def drop_unrelated_overlap(tool: AnyTool, admission: UndoGo) -> UndoGo:
@@ -178,19 +199,21 @@ async def iter_matches(
             undo = StepUndo(declared, effect.request, effect.result, runtime.catalogue.get(effect.tool))
             queue = origin.task_queue if origin else None
             is_exact = undo.matches(call, queue)
-            # A partial undo of another step can have the same arguments as a call that was declined.
-            if is_exact or (
-                effect.state is not RecordState.ABSENT and undo.matches(call, queue, allow_further=True)
-            ):
-                spec = build_undo_spec(declared.tool).model_copy(
-                    update={
-                        "queue": None if is_remote_tool(effect.tool) else call.target,
-                        "priority": origin and origin.priority,
-                    }
-                )
-                yield _describe_step(strip_namespace(effect.saga), effect, spec).model_copy(
-                    update={"has_further_arguments": not is_exact, "has_effect_id": undo.passes_effect_id}
-                )
+            if not is_exact:
+                # A partial undo of another step can have the same arguments as a call that was declined.
+                if effect.state is RecordState.ABSENT:
+                    continue
+                if not undo.matches(call, queue, allow_further=True):
+                    continue
+            spec = build_undo_spec(declared.tool).model_copy(
+                update={
+                    "queue": None if is_remote_tool(effect.tool) else call.target,
+                    "priority": origin.priority if origin else None,
+                }
+            )
+            yield _describe_step(strip_namespace(effect.saga), effect, spec).model_copy(
+                update={"has_further_arguments": not is_exact, "has_effect_id": undo.passes_effect_id}
+            )
 
 
 def _describe_step(saga: str, effect: OutstandingEffectRow, undo: UndoSpec | None) -> MatchedStep:
@@ -206,7 +229,10 @@ def _describe_step(saga: str, effect: OutstandingEffectRow, undo: UndoSpec | Non
 
 
 def _began_from_nothing(step: RecordedStep | None) -> bool:
-    """Otherwise a call may have found its effect in place, which the opposite call has then removed."""
+    """Return whether the step has no before-image, or one that shows that its effect did not exist yet.
+
+    Otherwise the call may have found its effect in place, which the opposite call has then removed.
+    """
     if step is None or step.before is None:
         return True
     baseline = parse_baseline(step.before)
@@ -214,6 +240,10 @@ def _began_from_nothing(step: RecordedStep | None) -> bool:
 
 
 async def _request_undo(runtime: WorkerRuntime, params: specs.RequestUndoInput) -> RequestUndoResult:
+    """Return the outstanding effects under a step's name, or why `Saga.undo` must refuse.
+
+    If the saga is sealed or committed, also record the request in the ledger.
+    """
     saga = runtime.ledger_saga_id(params.saga)
     key = make_effect_key(params.saga, params.step)
     outline = await runtime.ledger.outline(saga, under=key)
@@ -223,8 +253,9 @@ async def _request_undo(runtime: WorkerRuntime, params: specs.RequestUndoInput) 
         )
         return RequestUndoResult(refusal=None if params.is_known else missing)
     effects = [effect for effect in outline.effects if effect.state in OUTSTANDING_STATES]
-    if problem := next(filter(None, (_find_obstacle(outline, effect) for effect in effects)), None):
-        return RequestUndoResult(refusal=problem)
+    for effect in effects:
+        if problem := _find_obstacle(outline, effect):
+            return RequestUndoResult(refusal=problem)
     request = UndoRequest(is_requested=False)
     if outline.state in (SagaState.SEALED, SagaState.COMMITTED):
         request = await runtime.ledger.request_undo(saga, [effect.key for effect in effects])
@@ -245,8 +276,11 @@ async def _request_undo(runtime: WorkerRuntime, params: specs.RequestUndoInput) 
 
 
 def _find_obstacle(saga: SagaOutline, effect: EffectOutline) -> str | None:
+    """Return why an applied effect must not be undone, or None."""
     origin = parse_origin(effect.origin)
-    if origin is None or effect.no_op or effect.state is not RecordState.APPLIED or effect.key in saga.part:
+    if origin is None or effect.no_op or effect.state is not RecordState.APPLIED:
+        return None
+    if effect.key in saga.part:  # its undo has already been requested
         return None
     if origin.undo.compensate is None:
         return f"{format_tool_name(effect.tool)} is irreversible"

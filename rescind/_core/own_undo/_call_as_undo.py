@@ -10,6 +10,9 @@ These rules then apply:
 - A cancellation or rollback stops the call's retries, but lets a running attempt finish.
 - A call to an activity in another service gets no heartbeat timeout. A Nexus operation gets the step's `undo_timeout`
   and `undo_retries` instead of the call's options.
+
+This is workflow code, so a change to the commands that it issues needs a new `Patch`. `compat/_legacy_compensation.py`
+also calls `run_as_compensation`, for the histories of earlier releases.
 """
 
 from __future__ import annotations
@@ -88,6 +91,7 @@ async def run_as_compensation(context: SagaContext, record: Record, call: Outbou
     )
     record.undoings += 1
     context.set_state(record, RecordState.UNDOING)
+    # None for a Nexus operation and for a call from before 0.5.0, which get the options of the step's undo.
     own = call.activity if call.keeps_options else None
     name = str(spec.compensate)
     activity_id = f"{record.step}/undo"
@@ -110,11 +114,14 @@ async def run_as_compensation(context: SagaContext, record: Record, call: Outbou
             result = await handle
     except ActivityError as error:
         raise_if_taken_over(error)
+        # After a call with its own options, the step stays `undoing`, so that another call or the rollback can retry.
         is_stuck = own is None or read_failed_attempt(error).state is RecordState.STUCK
         context.set_state(
             record, RecordState.STUCK if is_stuck else RecordState.UNDOING, error=get_cause_message(error)
         )
-        if returned := find_returned_failure(error):
+        if returned := find_returned_failure(
+            error
+        ):  # the compensation returned its error, so the caller gets it
             return ExplicitUndoResult(
                 grade=Grade.UNVERIFIED, detail="the step is stuck", value=returned["value"]
             )
@@ -136,9 +143,15 @@ def _start_with_call_options(
     *,
     undo: UndoSpec,
 ) -> workflow.ActivityHandle[ExplicitUndoResult]:
+    """Start the step's undo activity with the options of the workflow's call.
+
+    Temporal gets neither the limit on attempts nor the Schedule-To-Close timeout, because they must not end a running
+    compensation or its verification. They travel in `CallOptions`, and `_explicit_undo.py` enforces them.
+    """
     policy = call.retry_policy or RetryPolicy()
     total = call.schedule_to_close_timeout
-    own_timeout = min(filter(None, (call.start_to_close_timeout, total))) + ATTEMPT_OVERHEAD
+    timeouts = [timeout for timeout in (call.start_to_close_timeout, total) if timeout]
+    own_timeout = min(timeouts) + ATTEMPT_OVERHEAD
     regular = call if isinstance(call, StartActivityInput) else None
     # The activity only waits for a remote compensation, and so does not receive its heartbeats.
     heartbeat = regular.heartbeat_timeout if regular and not is_remote_tool(params.tool) else None

@@ -20,6 +20,12 @@ result, or all that its undo takes from the arguments. If the call still has one
 runs but is `unverified`. A number may be an amount, so a call that changes only numbers must replace every value.
 
 Each call reads all of the workflow's steps of this tool from the ledger.
+
+The main path is `CompensationCalls._run`. It asks a worker for the matching step (`_find_match`), and then either
+undoes or skips that step (`_choose_undo`), or records the call (`_admit_and_record`) and makes it (`_send`).
+
+This is workflow code, and the histories of earlier releases must replay. A change to which activities start, or to
+their order, needs a new `Patch`. So does a new task or wait, because it can reorder the commands of concurrent calls.
 """
 
 from __future__ import annotations
@@ -98,8 +104,9 @@ class OutboundCall:
         operation_token: The token of an asynchronous Nexus operation that `send` has started.
         is_cleanup: Whether the call is made while an exception is handled, in an `except` or `finally` clause.
         keeps_options: Whether the call's options hold if it becomes a step's undo. They did not before 0.5.0.
-        is_partial_undo: Whether it matches a step but adds arguments, so that `undoable_only` allows it.
-        is_cancelled: Whether the caller has cancelled it since it became one.
+        is_partial_undo: Whether the call matches a step, but adds arguments or follows a final commit. It then runs as
+            written, and `undoable_only` allows it.
+        is_cancelled: Whether the caller has cancelled the call since it became a step's undo.
     """
 
     name: str
@@ -128,11 +135,19 @@ class OutboundCall:
     def find_declaration(self) -> Declaration | None:
         """Return the declaration that makes this call a step."""
         remote = find_remote_declaration(self.service, self.name, self.target)
-        return remote or (None if self.service else UNDOABLE_ACTIVITIES.get(self.name))
+        if remote or self.service:
+            return remote
+        return UNDOABLE_ACTIVITIES.get(self.name)
 
 
 class CompensationCalls:
-    """Handles one run's calls to declared compensations."""
+    """Handles one run's calls to declared compensations.
+
+    Attributes:
+        _claimed: The saga and name of each step that a call has matched, so that a second, equal call does not match
+            the same step. A call that fails gives up its claim. `_needs_claim` says which matches are exclusive.
+        _untracked: The calls to declared activities or operations that did not run as steps, with their handles.
+    """
 
     def __init__(self) -> None:
         self._claimed: set[tuple[str, str]] = set()
@@ -145,48 +160,47 @@ class CompensationCalls:
         return handle
 
     def start(self, call: OutboundCall) -> asyncio.Task[Any] | None:
-        """Return a task that stands in for the call, or None if the call cannot concern a step."""
+        """Return a task that stands in for the call, or None if the call cannot concern a step.
+
+        `_is_patched` writes a marker to the history, so it must remain the last check on each path.
+        """
         tools = find_compensated_tools(call.service, call.name)
         if not (tools and has_saga()):
             return None
         saga = get_current_saga()
         declaration = call.find_declaration()
-        if not (saga and declaration) or get_saga_context(saga).closed:
-            return (
-                asyncio.create_task(self._stand_in(call, call.encode(), tools)) if _is_patched(call) else None
-            )
-        context = get_saga_context(saga)
-        needs_approval = not declaration.tool.is_reversible or (
-            isinstance(declaration, RemoteDeclaration) and declaration.ask
-        )
-        record = None if needs_approval else self._find_reversed_step(context, call.encode(), tools)
+        if saga and declaration and not get_saga_context(saga).closed:
+            return self._start_as_step(get_saga_context(saga), call, declaration, tools)
+        if not _is_patched(call):
+            return None
+        return asyncio.create_task(self._stand_in(call, call.encode(), tools))
+
+    def _start_as_step(
+        self,
+        context: SagaContext,
+        call: OutboundCall,
+        declaration: Declaration,
+        tools: Mapping[str, Declaration],
+    ) -> asyncio.Task[Any] | None:
+        """Start a call that is a step of its own and also undoes the previous step, such as a credit after a debit.
+
+        Return None, so that the call runs as an ordinary step, if it needs approval or the two do not cancel out.
+        """
+        if not declaration.tool.is_reversible:
+            return None
+        if isinstance(declaration, RemoteDeclaration) and declaration.ask:
+            return None
+        record = _find_reversed_step(context, call.encode(), tools)
         if record is None or not _is_patched(call):
             return None
         context.reject_past_pivot(f"{call.name}, which would undo {record.step},", record.step)
-        return asyncio.create_task(_cancel_out(context, record, len(context.records), call, call.send()))
-
-    def _find_reversed_step(
-        self, context: SagaContext, call: CompensationCall, tools: Mapping[str, Declaration]
-    ) -> Record | None:
-        """Match a call that could also be a step of its own, such as a credit after a debit.
-
-        The two cancel out only if no step lies between them, and no rollback can cover one without the other.
-        """
-        standing = [
-            record for record in sort_newest_first(context.records) if record.state not in CLEARED_STATES
-        ]
-        matches = [record for record in standing if _matches_record(call, tools, record)]
-        if len(matches) != 1 or matches[0] is not standing[0] or context.committed or context.stop_reason:
-            return None
-        record = matches[0]
-        scope = get_savepoint_scope(context.saga)
-        since_mark = context.records[context.last_mark :]
-        is_together = record in since_mark and (scope is None or record in scope.records)
-        return record if is_together and record.stands and record.changed and not record.running else None
+        position = len(context.records)
+        return asyncio.create_task(_cancel_out(context, record, position, call, call.send()))
 
     async def _stand_in(
         self, call: OutboundCall, encoded: CompensationCall, tools: Mapping[str, Declaration]
     ) -> Any:
+        """Run the call. If it keeps its options, report a cancellation as Temporal reports that of an activity."""
         try:
             return await self._run(call, encoded, tools)
         except asyncio.CancelledError:
@@ -199,47 +213,60 @@ class CompensationCalls:
     async def _run(
         self, call: OutboundCall, encoded: CompensationCall, tools: Mapping[str, Declaration]
     ) -> Any:
+        """Find the call's step, and then undo that step, skip the call, or record the call and make it as written.
+
+        No compensation starts while a saga has `unrecorded_calls` (see `saga/_stack.py`), because this call may overlap
+        it. So the `try` block only creates the `undo` coroutine. Awaiting it there could wait for a blocked rollback.
+        """
         registry = find_registry()
         blocks = registry.get_unfinished() if registry else []
         for block in blocks:
             block.context.unrecorded_calls += 1
         were_undoing = [block for block in blocks if _is_undoing(block)]
+        undo: Awaitable[Any] | None = None
         try:
             found, match = await run_shielded(self._find_match(encoded, tools))
             if registry and match and _call_scope.is_undone_by_another_task(match):
+                # `Saga.undo` may change the step's state, so match again once it has finished.
                 saga = match.saga
                 self._claimed.discard((saga, match.step))
                 await wait_shielded(lambda: saga not in registry.held)
                 found, match = await run_shielded(self._find_match(encoded, tools))
             call.keeps_options = found.is_current and call.activity is not None
             raise_if_task_cancelled()
-            # Such a call is skipped if its steps are undone, and must not stop an undo that has already begun.
-            sagas = {
-                step.saga
-                for step in found.partial or (found.matches if found.is_current and not match else ())
-            }
-            undoing = [b for b in blocks if b.context.saga in sagas and (b in were_undoing or _is_undoing(b))]
+            awaited_sagas = _list_sagas_to_await(found, match)
+            undoing = [
+                block
+                for block in blocks
+                if block.context.saga in awaited_sagas and (block in were_undoing or _is_undoing(block))
+            ]
             if undoing:
-                undo: Awaitable[Any] | None = self._run_after_undo(undoing, call, tools)
-            else:
-                undo = self._choose_undo(match, call) if match else None
+                undo = self._run_after_undo(undoing, call, tools)
+            elif match:
+                undo = self._choose_undo(match, call)
             if undo is None:
                 await self._admit_and_record(call, tools, match)
         finally:
             for block in blocks:
                 block.context.unrecorded_calls -= 1
-        return await (undo or self._send(call, match))
+        if undo is None:
+            return await self._send(call, match)
+        return await undo
 
     async def _run_after_undo(
         self, blocks: list[SagaBlock], call: OutboundCall, tools: Mapping[str, Declaration]
     ) -> Any:
+        """Wait until these sagas have stopped undoing steps, and then match the call again."""
         await workflow.wait_condition(lambda: not any(map(_is_undoing, blocks)))
         return await self._run(call, call.encode(), tools)
 
     async def _find_match(
         self, call: CompensationCall, tools: Mapping[str, Declaration]
     ) -> tuple[activities.MatchCompensationResult, MatchedStep | None]:
-        """Return the steps of this workflow that the call matches, and the only one that it can be for."""
+        """Return the steps of this workflow that the call matches, and claim and return the one that it is for.
+
+        The second value is None if the call is for no step, or if it is unclear for which.
+        """
         params = activities.MatchCompensationInput(
             root=_call_scope.get_root_saga(),
             tools=sorted(tools),
@@ -249,36 +276,37 @@ class CompensationCalls:
         )
         summary = f"find the step that {call.name} undoes"
         found = await start_internal_activity(activities.MATCH_COMPENSATION_ACTIVITY, params, None, summary)
+        candidates = self._list_candidates(found)
+        if not _is_unambiguous(candidates) or found.more:
+            return found, None
+        match = candidates[0]
+        if self._matches_untracked_call(call, tools, match):
+            return found, None
+        if _needs_claim(match):
+            self._claimed.add((match.saga, match.step))
+        return found, match
+
+    def _list_candidates(self, found: activities.MatchCompensationResult) -> list[MatchedStep]:
+        """Drop the steps that another call has claimed, and the cleared ones that the caller cannot mean."""
         unclaimed = [
             match
             for match in found.matches or found.partial
             if (match.saga, match.step) not in self._claimed or not _needs_claim(match)
         ]
-        matches = [
-            match
-            for match in unclaimed
-            if match.state not in CLEARED_STATES
-            or _call_scope.is_callers_step(match)
-            or (len(unclaimed) == 1 and _call_scope.is_undone_in_this_run(match))
-        ]
-        matches = [match for match in matches if match.state is not RecordState.ABSENT] or matches
-        # If one rollback has undone all of them, it does not matter which of several equal steps the call is for.
-        is_undone = len({match.saga for match in matches}) == 1 and all(
-            match.state is RecordState.UNDONE for match in matches
-        )
-        if (
-            not (len(matches) == 1 or is_undone)
-            or found.more
-            or self._matches_untracked_call(call, tools, matches[0])
-        ):
-            return found, None
-        if _needs_claim(matches[0]):
-            self._claimed.add((matches[0].saga, matches[0].step))
-        return found, matches[0]
+
+        def may_be_meant(match: MatchedStep) -> bool:
+            if match.state not in CLEARED_STATES or _call_scope.is_callers_step(match):
+                return True
+            return len(unclaimed) == 1 and _call_scope.is_undone_in_this_run(match)
+
+        candidates = [match for match in unclaimed if may_be_meant(match)]
+        # A step that never took effect counts only if no other step matches.
+        return [match for match in candidates if match.state is not RecordState.ABSENT] or candidates
 
     def _matches_untracked_call(
         self, call: CompensationCall, tools: Mapping[str, Declaration], match: MatchedStep
     ) -> bool:
+        """Return whether the call may instead compensate an earlier call that did not run as a step."""
         converter = workflow.payload_converter()
         for earlier, handle in self._untracked:
             declared = earlier.find_declaration()
@@ -292,21 +320,24 @@ class CompensationCalls:
                 )
                 result: JsonValue = {"value": encode_value(_get_result(handle), converter)}
                 undo = StepUndo(declared, get_set_fields(request) if request else None, result)
-                if undo.needs_worker or undo.matches(
-                    call, earlier.target, allow_further=match.has_further_arguments
-                ):
+                if undo.needs_worker:  # workflow code cannot build this undo, so it cannot rule it out
+                    return True
+                if undo.matches(call, earlier.target, allow_further=match.has_further_arguments):
                     return True
         return False
 
     def _choose_undo(self, match: MatchedStep, call: OutboundCall) -> Awaitable[Any] | None:
-        """Return the step's undo, or None if the call must run as written because this run cannot undo the step."""
+        """Return a coroutine that undoes the step or skips the call, or None if the call must run as written."""
+        if match.has_further_arguments and match.state is RecordState.APPLIED:
+            return None  # the call may undo only a part of the step
+        if match.state not in (*COMPENSATED_STATES, RecordState.RESOLVED):
+            return None  # the step is not known to have taken effect
         is_undone = _call_scope.is_undone_in_this_run(match)
-        is_related = is_undone or _call_scope.is_callers_step(match)
-        has_effect = match.state in (*COMPENSATED_STATES, RecordState.RESOLVED)
-        is_in_scope = _call_scope.is_in_scope(match, is_cleanup=call.is_cleanup)
-        may_be_partial = match.has_further_arguments and match.state is RecordState.APPLIED
-        if may_be_partial or not (is_related and has_effect and is_in_scope):
+        if not (is_undone or _call_scope.is_callers_step(match)):
             return None
+        if not _call_scope.is_in_scope(match, is_cleanup=call.is_cleanup):
+            return None
+
         block = _call_scope.find_block(match.saga)
         record = make_record_from_effect(match, OTHER_RUN_ORIGIN)
         if block is None or is_undone:
@@ -315,40 +346,51 @@ class CompensationCalls:
         if block.is_sealed and context.closed:
             return None
         if match.has_further_arguments:
-            has_own_failure = record.state not in CLEARED_STATES and not (
-                context.closed or context.stop_reason
-            )
-            return None if has_own_failure else _skip_or_fail(record, call, match)
-        if known := next((known for known in context.records if known.step == match.step), None):
-            return None if known.running else self._undo(block, known, call)
+            # If an undo has failed and the saga goes on, that undo was the workflow's own call, and not a rollback.
+            has_saga_stopped = context.closed or context.stop_reason
+            if record.state not in CLEARED_STATES and not has_saga_stopped:
+                return None
+            return _skip_or_fail(record, call, match)
+
+        for known in context.records:
+            if known.step == match.step:
+                return None if known.running else self._undo(block, known, call)
+        # The step has no record here, because an earlier run or a child saga made it.
         if record.state is RecordState.APPLIED and not context.closed:
             move_to_records(context, record)
         return self._undo(block, record, call)
 
     async def _undo(self, block: SagaBlock, record: Record, call: OutboundCall) -> Any:
+        """Run the call as the step's undo, and return the compensation's result, or None if the call was skipped."""
         context = block.context
+
+        def note_cancellation() -> None:
+            call.is_cancelled = True
+
         try:
             if record.state not in CLEARED_STATES:
                 context.reject_past_pivot(f"{call.name}, which would undo {record.step},", record.step)
             undo = run_before_commit(context, compensate_if_open(context, record, call))
-            result = await await_shielded(
-                asyncio.ensure_future(undo), lambda: setattr(call, "is_cancelled", True)
-            )
+            result = await await_shielded(asyncio.ensure_future(undo), note_cancellation)
             if result is None:
+                # The call has not undone the step. If the saga is ending, its outcome decides about the call.
                 await wait_shielded(lambda: block.has_ended or not context.closed)
                 if block.is_sealed and context.closed and record.state is RecordState.APPLIED:
                     return await self._send_after_seal(context, record, call)
-                if not block.has_ended or block.is_incomplete or block.is_sealed:
+                is_rolled_back = block.has_ended and not (block.is_incomplete or block.is_sealed)
+                if not is_rolled_back:
                     await _skip_or_fail(record, call)
         except (ActivityError, ApplicationError, asyncio.CancelledError):
             # The workflow's next call must match the step again.
             self._claimed.discard((context.saga, record.step))
             raise
+        # As in plain Temporal, a call that waits for its cancellation returns the result of an attempt that succeeded.
         if not (call.keeps_options and call.activity and call.activity.cancellation_type is _WAIT):
             raise_if_task_cancelled()
         return decode_value(result.value if result else None, call.result_type, workflow.payload_converter())
 
     async def _send_after_seal(self, context: SagaContext, record: Record, call: OutboundCall) -> Any:
+        """Make the call as written, because the saga was sealed before the call could become the step's undo."""
         match = MatchedStep(saga=context.saga, **dict(record))
         await self._admit_and_record(call, [record.tool], match)
         return await self._send(call, match)
@@ -360,9 +402,7 @@ class CompensationCalls:
         if saga := get_current_saga():
             if call.find_declaration():
                 return  # as a step, it is rejected by the saga, which is ending
-            # After a final commit, a compensation runs as written. That is no reason for `undoable_only` to reject it.
-            is_held = any(block.is_commit_held for block in enclosing_blocks.get()[-1:])
-            call.is_partial_undo = bool(match and (match.has_further_arguments or is_held) and call.activity)
+            call.is_partial_undo = _is_exempt_from_undoable_only(call, match)
             if call.is_partial_undo:
                 get_saga_context(saga).add_untracked_calls([call.listed_name])
             else:
@@ -383,7 +423,7 @@ class CompensationCalls:
 
     async def _send(self, call: OutboundCall, match: MatchedStep | None) -> Any:
         """Make the call as written. If it was a committed step's compensation, a later undo skips that step."""
-        # The call to skip may still come, in an `except` clause.
+        # This call does not use up the one skip that an undone step allows. An `except` clause may still need it.
         if match and match.state is RecordState.UNDONE:
             self._claimed.discard((match.saga, match.step))
         if match is None or match.has_further_arguments:
@@ -400,25 +440,64 @@ class CompensationCalls:
         return result
 
 
+def _is_unambiguous(candidates: list[MatchedStep]) -> bool:
+    """Return whether the call can be taken to be for the first of these steps."""
+    if len(candidates) == 1:
+        return True
+    # If one rollback has undone all of them, it does not matter which of several equal steps the call is for.
+    is_one_saga = len({match.saga for match in candidates}) == 1
+    return is_one_saga and all(match.state is RecordState.UNDONE for match in candidates)
+
+
 def _needs_claim(match: MatchedStep) -> bool:
-    """Return whether only one call can be for the step. Many can undo parts of it, or name it by its effect's ID."""
-    return not match.has_further_arguments or (match.state is RecordState.UNDONE and not match.has_effect_id)
+    """Return whether only one call can be for the step.
+
+    Calls with further arguments are the exception: many can undo parts of a step, and all that name the effect of an
+    undone step by its ID are skipped.
+    """
+    if not match.has_further_arguments:
+        return True
+    return match.state is RecordState.UNDONE and not match.has_effect_id
+
+
+def _list_sagas_to_await(found: activities.MatchCompensationResult, match: MatchedStep | None) -> set[str]:
+    """Return the sagas whose running rollback must end before the call is decided.
+
+    This concerns a call that adds arguments, or whose step is unclear. It is skipped if its steps turn out to be
+    undone, and recording it now would stop an undo that has already begun.
+    """
+    if found.partial:
+        return {step.saga for step in found.partial}
+    if found.is_current and not match:
+        return {step.saga for step in found.matches}
+    return set()
 
 
 def _is_undoing(block: SagaBlock) -> bool:
     """Return whether a rollback of the saga or of some steps, or the seal, has begun and not ended."""
+    if block.has_ended:
+        return False
     context = block.context
-    is_busy = (
-        context.closed or context.undo_lock.locked() or not all(task.done() for task in context.rollbacks)
-    )
-    return is_busy and not block.has_ended
+    return context.closed or context.undo_lock.locked() or not all(task.done() for task in context.rollbacks)
+
+
+def _is_exempt_from_undoable_only(call: OutboundCall, match: MatchedStep | None) -> bool:
+    """Return whether an activity call compensates a part of a step, or a step after its saga's final commit."""
+    if not (match and call.activity):
+        return False
+    if match.has_further_arguments:
+        return True
+    blocks = enclosing_blocks.get()
+    return bool(blocks) and blocks[-1].is_commit_held
 
 
 def _is_patched(call: OutboundCall) -> bool:
+    """Return False in a run that follows `compat/_legacy_compensation.py`. The check can write a marker."""
     return Patch.EXACT_COMPENSATION.is_active(shorten_id(call.name, MAX_MARKER_NAME_BYTES))
 
 
 async def _record_overlap(params: activities.RecordOverlappingCallInput, match: MatchedStep | None) -> None:
+    """Record the call in the ledger. If it repeats an undo, also mark those steps `unverified` in this run."""
     name = params.call.name
     registry = find_registry()
     sagas = [match.saga] if match else list(_call_scope.list_callers_sagas())
@@ -436,9 +515,37 @@ async def _record_overlap(params: activities.RecordOverlappingCallInput, match: 
         for step in steps:
             step.restoration = recorded.restoration
             add_reported_grades(saga, [recorded.restoration.grade])
-        report = registry.find_report(saga) if steps and not _call_scope.get_child_key_prefix() else None
+        if not steps or _call_scope.get_child_key_prefix():  # only a root workflow stores a report again
+            continue
+        report = registry.find_report(saga)
         if report and report.outcome not in (Outcome.RUNNING, Outcome.COMPLETED):
             await store_report_again(report)
+
+
+def _find_reversed_step(
+    context: SagaContext, call: CompensationCall, tools: Mapping[str, Declaration]
+) -> Record | None:
+    """Return the step that a call cancels out, if the call is also a step of its own, such as a credit after a debit.
+
+    The two cancel out only if no step lies between them, and no rollback can cover one without the other.
+    """
+    outstanding = [
+        record for record in sort_newest_first(context.records) if record.state not in CLEARED_STATES
+    ]
+    matches = [record for record in outstanding if _matches_record(call, tools, record)]
+    if len(matches) != 1 or matches[0] is not outstanding[0]:
+        return None
+    if context.committed or context.stop_reason:
+        return None
+    record = matches[0]
+    if record not in context.records[context.last_mark :]:
+        return None  # `undo_to` could undo the call alone
+    savepoint = get_savepoint_scope(context.saga)
+    if savepoint is not None and record not in savepoint.records:
+        return None  # so could the savepoint's rollback
+    if record.stands and record.changed and not record.running:
+        return record
+    return None
 
 
 async def _cancel_out(
@@ -446,36 +553,45 @@ async def _cancel_out(
 ) -> Any:
     """Run a call as the step at `position`, so that it can fail like one. If it succeeds, it has undone `record`."""
     result = await step
+    with redeliver_cancellation():
+        await run_shielded(run_before_commit(context, _record_cancelled_out(context, record, position, call)))
+    return result
 
-    async def record_undo() -> None:
-        async with context.undo_lock:
-            pair = [record, *context.records[position:]]
-            declaration = call.find_declaration()
-            if not any(declaration and item.tool == declaration.tool.name for item in pair[1:]):
-                await _record_retired_call(context, record, call)
-                return
-            has_mark = context.last_mark >= position
-            if len(context.records) != position + 1 or has_mark or context.closed or context.committed:
-                return
-            if not all(item.stands and item.changed for item in pair):
-                return
-            params = activities.RecordExplicitUndoInput(
-                saga=context.saga,
-                epoch=context.epoch,
-                step=context.make_step_ref(record),
-                reversed_by=pair[1].step,
-            )
-            summary = f"record the undo of {record.step}"
-            recorded = await start_internal_activity(
-                activities.RECORD_EXPLICIT_UNDO_ACTIVITY, params, None, summary
-            )
-            for item in pair if recorded.state is RecordState.UNDONE else ():
+
+async def _record_cancelled_out(
+    context: SagaContext, record: Record, position: int, call: OutboundCall
+) -> None:
+    """Record that the call's step at `position` and `record` have undone each other, or else leave both applied."""
+    async with context.undo_lock:
+        new_records = context.records[position:]
+        declaration = call.find_declaration()
+        ran_as_step = declaration and any(item.tool == declaration.tool.name for item in new_records)
+        if not ran_as_step:
+            await _record_retired_call(context, record, call)
+            return
+        # While the call ran, another task may have started a step, set a mark or ended the saga.
+        if len(new_records) != 1 or context.last_mark >= position:
+            return
+        if context.closed or context.committed:
+            return
+        opposite = new_records[0]
+        pair = (record, opposite)
+        if not all(item.stands and item.changed for item in pair):
+            return
+        params = activities.RecordExplicitUndoInput(
+            saga=context.saga,
+            epoch=context.epoch,
+            step=context.make_step_ref(record),
+            reversed_by=opposite.step,
+        )
+        summary = f"record the undo of {record.step}"
+        recorded = await start_internal_activity(
+            activities.RECORD_EXPLICIT_UNDO_ACTIVITY, params, None, summary
+        )
+        if recorded.state is RecordState.UNDONE:
+            for item in pair:
                 item.restoration = activities.CANCELLED_OUT
                 context.set_state(item, RecordState.UNDONE)
-
-    with redeliver_cancellation():
-        await run_shielded(run_before_commit(context, record_undo()))
-    return result
 
 
 async def _record_retired_call(context: SagaContext, record: Record, call: OutboundCall) -> None:
@@ -488,18 +604,25 @@ async def _record_retired_call(context: SagaContext, record: Record, call: Outbo
 
 
 def _matches_record(call: CompensationCall, tools: Mapping[str, Declaration], record: Record) -> bool:
-    queue = (record.reversal.queue if record.reversal else None) or workflow.info().task_queue
-    return record.tool in tools and StepUndo(tools[record.tool], record.request, record.result).matches(
-        call, queue
-    )
+    """Return whether the call is exactly the one that this step's undo would make."""
+    if record.tool not in tools:
+        return False
+    undo_queue = record.reversal.queue if record.reversal else None
+    undo = StepUndo(tools[record.tool], record.request, record.result)
+    return undo.matches(call, undo_queue or workflow.info().task_queue)
 
 
 def _get_result(handle: Any) -> object:
-    has_result = asyncio.isfuture(handle) and handle.done() and not (handle.cancelled() or handle.exception())
-    return handle.result() if has_result else None
+    """Return the result of a call that has succeeded, and otherwise None."""
+    if not (asyncio.isfuture(handle) and handle.done()):
+        return None
+    if handle.cancelled() or handle.exception():
+        return None
+    return handle.result()
 
 
 async def _record_undone(match: MatchedStep) -> None:
+    """Record that a call which ran as written has compensated a committed step, in the ledger and in this run."""
     step = StepRef(saga=match.saga, epoch=0, step=match.step, seq=match.seq, tool=match.tool)
     params = activities.RecordExplicitUndoInput(saga=match.saga, epoch=0, step=step)
     summary = f"record the undo of {match.step}"
@@ -514,6 +637,7 @@ async def _record_undone(match: MatchedStep) -> None:
 
 
 async def _skip_or_fail(record: Record, call: OutboundCall, match: MatchedStep | None = None) -> None:
+    """Log that the call is skipped because its step is cleared, or raise because the step needs an operator."""
     if record.state not in CLEARED_STATES:
         raise make_stuck_error(record, call)
     message = f"{call.name} was not run again: the saga has already undone {record.step}"

@@ -1,4 +1,8 @@
-"""Gives a workflow's own call to a compensation its own retries and errors. Nothing interrupts it."""
+"""The worker's side of a workflow's own call to a compensation, which `_call_as_undo.py` runs as a step's undo.
+
+The call keeps the retries, timeouts and errors that it would have as a plain activity. A cancellation is hidden from
+the compensation, so that a running attempt finishes.
+"""
 
 from __future__ import annotations
 
@@ -34,6 +38,12 @@ class ExplicitUndoCalls(UndoCalls):
 
     The worker enforces the limit on attempts and the Schedule-To-Close timeout, because neither may end a
     running compensation or its verification.
+
+    Attributes:
+        _as_step: The call as a step's input, the form that the helpers in `worker/_existing_activities.py` take.
+        _closes_at: When the call's Schedule-To-Close timeout ends, by `time.monotonic`.
+        _call_ends_at: When the timeout of the latest compensation or lookup ends, by the same clock.
+        _attempts: The number of this call's attempts so far. `find_expired_limit` sets it.
     """
 
     def __init__(
@@ -89,6 +99,7 @@ class ExplicitUndoCalls(UndoCalls):
         delay = compute_retry_delay() if retry_after is None else retry_after
         is_out_of_time = not is_last and now + delay >= self._closes_at
         can_retry = not (is_last or is_out_of_time)
+        # Report the call's own timeout as Temporal would. An earlier `TimeoutError` comes from the compensation's code.
         if type(error) is TimeoutError and (now >= self._call_ends_at or is_remote_tool(self.tool.name)):
             is_total = is_out_of_time or now >= self._closes_at
             kind = TimeoutType.SCHEDULE_TO_CLOSE if is_total else TimeoutType.START_TO_CLOSE

@@ -4,6 +4,13 @@ Only a declaration can say whether a number is an ID or an amount. `revoke(accou
 undo a part of the same step, while `refund(customer, 42)` after `refund(customer, 41)` may name another payment. Both
 have the same form, so without `effect_id` such a step goes to an operator. A text that differs is usually another ID,
 but it can be an amount such as `"30 EUR"`. The step's undo then runs, and is reported as `unverified`.
+
+`StepUndo` answers two questions. `matches` says whether a call is the step's undo. For a call that is not, `compare`
+and `compare_digests` say whether it may still undo some of the step. A wrong `Overlap.NONE` can cause a second refund,
+and a wrong `Overlap.PRESUMED` needlessly calls an operator.
+
+Workflow code also calls `matches`, so a change to its answers can break the replay of a running workflow. The ledger
+stores `ArgumentDigests`, so `_hash` and the paths of `_iter_values` are a stored format.
 """
 
 from __future__ import annotations
@@ -12,11 +19,11 @@ import dataclasses
 import hashlib
 import inspect
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 from string import Formatter
-from typing import Any, TypeAlias, cast
+from typing import Any, NamedTuple, TypeAlias, cast
 
 from pydantic import BaseModel, JsonValue
 
@@ -46,13 +53,22 @@ _Path: TypeAlias = tuple[int | str, ...]
 _NUMBER = re.compile(r"[-+]?[\d.,]+(e[-+]?\d+)?")
 
 
+class _Value(NamedTuple):
+    """A text or number within JSON, as text. In a call, `path` begins with the argument's position, as in `0.id`."""
+
+    path: str
+    text: str
+
+
 class Overlap(Enum):
     """Whether a call that is not a step's undo can undo some of the step."""
 
     NONE = auto()
+    """The call is for another effect."""
     POSSIBLE = auto()
     """It appears to name another effect, but nothing proves that."""
     PRESUMED = auto()
+    """Nothing suggests that the call is for another effect."""
 
 
 class CompensationCall(FrozenModel):
@@ -153,15 +169,20 @@ class StepUndo:
         self._parameters = list[ActivityParameter]()
         self._request = request if isinstance(request, dict) else {}
         self._result = result.get("value") if isinstance(result, dict) else None
-        self._own = _list_texts(self._request) | _list_texts(self._result)
-        self._issued = self._own - _list_texts(self._request)
+        self._has_result = result is not None
+        self._registered = registered
+        # All of the step's texts and numbers, and those that only its result has, such as the provider's ID.
+        self._step_texts = _list_texts(self._request) | _list_texts(self._result)
+        self._issued_texts = self._step_texts - _list_texts(self._request)
         self._declared = declaration if isinstance(declaration, RemoteDeclaration) else declaration.declared
         if adapter := get_adapter(registered or declaration.tool):
             self._declared = adapter.declared  # whose methods are bound
         self.needs_worker = False
-        self._registered, self._has_result = registered, result is not None
+        # The undo's encoded arguments, or None if they cannot be derived.
         self._arguments: list[JsonValue] | None = None
+        # By position, those arguments without anything that the undo leaves at its default.
         self._passed: dict[int, JsonValue] = {}
+        # By position, the fields of a dataclass or model that the undo leaves at their defaults.
         self._defaulted_fields: dict[int, set[str]] = {}
         if isinstance(request, dict):
             with suppress(Exception):  # the error of `undo_args` is reported by the undo
@@ -194,102 +215,139 @@ class StepUndo:
     @property
     def passes_effect_id(self) -> bool:
         """Whether the undo passes a value that only the call's result supplies, or the declared `effect_id`."""
-        name = self._identify(self._request, self._result)
-        return any(text == name or text in self._issued for _, text in self._list_passed())
+        effect_id = self._compute_effect_id(self._request, self._result)
+        return any(text == effect_id or text in self._issued_texts for _, text in self._list_passed())
 
     def compare(self, call: CompensationCall) -> Overlap:
-        """Decide by `effect_id`, then by `acts_on`, then by the values. Without a result, the answer is provisional."""
-        is_shared = _shares_resource(self._declaration, call, self._request)
-        name = self._identify(self._request, self._result) if self._has_result else None
-        if is_shared is False or (name and self._identify(*self._substitute(call)) not in (None, name)):
+        """Return whether a call that is not the step's undo may undo some of the step.
+
+        A declared `effect_id` or `acts_on` can rule the call out. Otherwise the values decide. While the step has no
+        result, the answer is provisional: `Overlap.POSSIBLE` lets the undo compare the call's digests later.
+        """
+        shares_resource = _shares_resource(self._declaration, call, self._request)
+        effect_id = self._compute_effect_id(self._request, self._result) if self._has_result else None
+        if shares_resource is False:  # None means that `acts_on` cannot tell
             return Overlap.NONE
-        if not self._has_result and (not is_shared or self._declared.options.get("effect_id")):
+        if effect_id:
+            request, result = self._substitute(call)
+            called_id = self._compute_effect_id(request, result)
+            if called_id is not None and called_id != effect_id:
+                return Overlap.NONE
+        if not self._has_result:
+            if shares_resource and not self._declared.options.get("effect_id"):
+                return Overlap.PRESUMED  # no result could rule the call out
             return Overlap.POSSIBLE
-        return Overlap.PRESUMED if is_shared else self.compare_digests(call.digest_arguments())
+        if shares_resource:
+            return Overlap.PRESUMED
+        return self.compare_digests(call.digest_arguments())
 
     def compare_digests(self, call: ArgumentDigests) -> Overlap:
         """Like `compare`, for a recorded call. An `effect_id` can rule it out only if the undo passes that very ID."""
         passed = self._list_passed()
-        given = {digest for digests in call.values() for digest in digests}
-        if any(PAYLOAD_WRAPPER_KEY in path for path, _ in passed):  # it may hide an ID and an amount
+        if any(PAYLOAD_WRAPPER_KEY in value.path for value in passed):  # it may hide an ID and an amount
             return Overlap.PRESUMED
-
-        def replaces(values: list[tuple[str, str]]) -> bool:
-            return bool(values) and all(
-                _hash(path) in call and _hash(text) not in given for path, text in values
-            )
-
         if self._declared.options.get("effect_id"):
-            name = self._identify(self._request, self._result)
-            return (
-                Overlap.NONE if replaces([item for item in passed if item[1] == name]) else Overlap.PRESUMED
-            )
-        fields = _list_resource_fields(self._declaration.tool)
-        if fields and given.issuperset(map(_hash, _list_texts([self._request.get(name) for name in fields]))):
+            effect_id = self._compute_effect_id(self._request, self._result)
+            declared_ids = [value for value in passed if value.text == effect_id]
+            return Overlap.NONE if _replaces_all(call, declared_ids) else Overlap.PRESUMED
+        if self._has_resource_values(call):
             return Overlap.PRESUMED
-        ids, is_named = self._choose_ids(passed)
-        is_amount = not is_named and all(_NUMBER.fullmatch(text) for _, text in ids)
-        aliases = {_hash(text) for text in self._issued}  # such as the ID of the payment's charge
-        if not replaces(passed if is_amount and ids else ids) or any(
-            aliases.intersection(call[_hash(path)]) for path, _ in ids
-        ):
-            return Overlap.PRESUMED
-        return Overlap.POSSIBLE if is_amount or given.intersection(map(_hash, self._own)) else Overlap.NONE
 
-    def _list_passed(self) -> list[tuple[str, str]]:
+        ids, are_named_as_ids = self._choose_ids(passed)
+        if not ids:
+            return Overlap.PRESUMED
+        # A number may be an amount, so a call that changes only numbers must replace every value.
+        may_be_amounts = not are_named_as_ids and all(_NUMBER.fullmatch(value.text) for value in ids)
+        if not _replaces_all(call, passed if may_be_amounts else ids):
+            return Overlap.PRESUMED
+        # The call may name the same effect by another value of the result, such as the ID of the payment's charge.
+        aliases = {_hash(text) for text in self._issued_texts}
+        if any(aliases.intersection(call[_hash(value.path)]) for value in ids):
+            return Overlap.PRESUMED
+        has_step_value = not _list_digests(call).isdisjoint(map(_hash, self._step_texts))
+        return Overlap.POSSIBLE if may_be_amounts or has_step_value else Overlap.NONE
+
+    def _has_resource_values(self, call: ArgumentDigests) -> bool:
+        """Return whether the step declares `acts_on`, and the call has every value with which the step fills it."""
+        fields = _list_resource_fields(self._declaration.tool)
+        if not fields:
+            return False
+        texts = _list_texts([self._request.get(name) for name in fields])
+        return _list_digests(call).issuperset(map(_hash, texts))
+
+    def _list_passed(self) -> list[_Value]:
         return [
             item for position, value in self._passed.items() for item in _iter_values(value, str(position))
         ]
 
-    def _choose_ids(self, passed: list[tuple[str, str]]) -> tuple[list[tuple[str, str]], bool]:
-        """Return the passed values that a call for another effect must replace, and whether they are named as IDs."""
-        fields = list(_iter_values(self._result, ""))
-        named = {text for path, text in fields if ID_FIELD.search(path.rpartition(".")[2])}
-        if ids := [item for item in passed if (".id", item[1]) in fields]:
-            return ids, True
-        if issued := [item for item in passed if item[1] in self._issued]:
-            if named.isdisjoint(text for _, text in issued):
-                return issued + [item for item in passed if item[1] in named], False
-            return [
-                item for item in issued if item[1] in named or not item[1].isalpha()
-            ], True  # not a status
-        own = [item for item in passed if any(text.lower() in item[1].lower() for text in self._own)]
-        texts = [item for item in own if not _NUMBER.fullmatch(item[1])]
-        if any(path == "0" for path, _ in texts):  # an amount never comes before the name of what it refunds
-            return texts, False
-        return (passed if own else []), False
+    def _choose_ids(self, passed: list[_Value]) -> tuple[list[_Value], bool]:
+        """Return the passed values that a call for another effect must replace, and whether they are named as IDs.
 
-    def _identify(self, request: dict[str, JsonValue], result: JsonValue) -> str | None:
+        The first of these that the undo passes counts: the result's own `id`, values that only the result has, or
+        values that come from the step's arguments.
+        """
+        result_values = list(_iter_values(self._result, ""))
+        if own_ids := [value for value in passed if _Value(".id", value.text) in result_values]:
+            return own_ids, True
+
+        if issued := [value for value in passed if value.text in self._issued_texts]:
+            named = {text for path, text in result_values if ID_FIELD.search(path.rpartition(".")[2])}
+            if any(value.text in named for value in issued):
+                # A plain word beside an ID is a status, such as "paid", which another effect can have too.
+                return [value for value in issued if value.text in named or not value.text.isalpha()], True
+            return issued + [value for value in passed if value.text in named], False
+
+        from_step = [value for value in passed if self._contains_step_text(value.text)]
+        if not from_step:
+            return [], False
+        texts = [value for value in from_step if not _NUMBER.fullmatch(value.text)]
+        # A text in the first argument is a name, because an amount never comes before the name of what it refunds.
+        if any(value.path == "0" for value in texts):
+            return texts, False
+        return passed, False
+
+    def _contains_step_text(self, text: str) -> bool:
+        return any(own.lower() in text.lower() for own in self._step_texts)
+
+    def _compute_effect_id(self, request: dict[str, JsonValue], result: JsonValue) -> str | None:
+        """Apply the declared `effect_id`. Return None if there is none, or if it fails."""
         identify: Callable[[Any, Any], object] | None = self._declared.options.get("effect_id")
+        if identify is None:
+            return None
         with suppress(Exception):  # the step has reported an error of the author's function
-            name = identify and identify(
-                self._declared.decode_arguments(request), self._declared.decode_result(result)
-            )
+            name = identify(self._declared.decode_arguments(request), self._declared.decode_result(result))
             return None if name is None else str(name)
         return None
 
     def _substitute(self, call: CompensationCall) -> tuple[dict[str, JsonValue], JsonValue]:
-        """Return the step's request and result with the call's values in place of those that the undo passes."""
+        """Return the step's request and result with the call's values in place of those that the undo passes.
+
+        This inverts `undo_args`, so that `effect_id` can be applied to a call. If the undo passes `"pay_2"` from the
+        result's `id`, and the call passes `"pay_1"` instead, the returned result has the `id` `"pay_1"`.
+        """
+        # The result is under "value", as in a stored result, so `_passes_value` can use this dict as one.
         step: JsonValue = {"request": self._request, "value": self._result}
-        passed = {
-            path: value for at, item in self._passed.items() for path, value in _iter_fields(item, (at,))
-        }
-        given = {
-            path: value for at, item in enumerate(call.arguments) for path, value in _iter_fields(item, (at,))
-        }
+        passed = _index_fields(self._passed.items())
+        given = _index_fields(enumerate(call.arguments))
         changed: Any = step
         for path, own in passed.items():
             other = given.get(path)
             if other in (None, "", own) or isinstance(other, list):  # two lists can share an item
                 continue
-            for place in (place for place, value in _iter_fields(step, ()) if value == own):
-                trial: Any = _replace_field(step, place, other)  # an equal value need not be the source
-                derived = StepUndo(self._declaration, trial["request"], trial, self._registered)._passed  # noqa: SLF001  (the same class)
-                if (path, other) in _iter_fields(derived.get(cast("int", path[0])), path[:1]):
+            for place, value in _iter_fields(step, ()):
+                # An equal field need not be the argument's source, so test whether the argument changes with it.
+                if value == own and self._passes_value(_replace_field(step, place, other), path, other):
                     changed = _replace_field(changed, place, other)
         return changed["request"], changed["value"]
 
+    def _passes_value(self, step: Any, path: _Path, value: JsonValue) -> bool:
+        """Return whether the undo of a step with this `request` and `value` would pass `value` at `path`."""
+        undo = StepUndo(self._declaration, step["request"], step, self._registered)
+        position = cast("int", path[0])
+        return (path, value) in _iter_fields(undo._passed.get(position), (position,))
+
     def _derive_arguments(self) -> list[JsonValue]:
+        """Return the undo's encoded arguments, and set `_parameters`, `_passed` and `_defaulted_fields`."""
         declaration = self._declaration
         converter = get_payload_converter()
         if isinstance(declaration, RemoteDeclaration):
@@ -315,7 +373,7 @@ class StepUndo:
                     name
                     for name in _list_defaulted_fields(value)
                     # If a default equals one of the step's own values, the step may have supplied it.
-                    if self._own.isdisjoint(_list_texts(encoded.get(name)))
+                    if self._step_texts.isdisjoint(_list_texts(encoded.get(name)))
                 }
             if position not in adapter.defaulted_positions:
                 self._passed[position] = self._drop_defaulted(position, encoded)
@@ -339,7 +397,18 @@ class StepUndo:
         return arguments
 
 
+def _list_digests(call: ArgumentDigests) -> set[str]:
+    return {digest for digests in call.values() for digest in digests}
+
+
+def _replaces_all(call: ArgumentDigests, values: list[_Value]) -> bool:
+    """Return whether there are values, and the call has another one at each of their paths, and none of them at all."""
+    given = _list_digests(call)
+    return bool(values) and all(_hash(path) in call and _hash(text) not in given for path, text in values)
+
+
 def _list_resource_fields(tool: AnyTool) -> set[str]:
+    """Return the names of the request's fields that the templates of `acts_on` use."""
     return {field for template in tool.acts_on for _, field, _, _ in Formatter().parse(template) if field}
 
 
@@ -347,11 +416,16 @@ def _shares_resource(declaration: Declaration, call: CompensationCall, request: 
     """Return whether a call names one of the step's resources, or None unless its arguments fill all of `acts_on`."""
     tool = declaration.tool
     fields = _list_resource_fields(tool)
-    if not fields or not fields <= (arguments := name_arguments(call, declaration)).keys():
+    if not fields:
+        return None
+    arguments = name_arguments(call, declaration)
+    if not fields <= arguments.keys():
         return None
     called = fill_resource_templates(tool, arguments)
     own = fill_resource_templates(tool, request)
-    return not len(called) == len(own) == len(tool.acts_on) or any(
+    if len(called) != len(tool.acts_on) or len(own) != len(tool.acts_on):
+        return True  # a template that could not be filled may name any resource
+    return any(
         first[: len(second)] == second[: len(first)]  # one path may be the parent of the other
         for _, first in called
         for _, second in own
@@ -372,13 +446,14 @@ def name_arguments(call: CompensationCall, declaration: Declaration) -> dict[str
 
 
 def _list_defaulted_fields(value: object) -> list[str]:
+    """Return the fields that a model leaves unset, or that a dataclass has at their defaults."""
     if isinstance(value, BaseModel):
         return [name for name in type(value).model_fields if name not in value.model_fields_set]
     fields = dataclasses.fields(value) if dataclasses.is_dataclass(value) else ()
     return [field.name for field in fields if getattr(value, field.name) == field.default]
 
 
-def _iter_values(value: JsonValue, path: str) -> Iterator[tuple[str, str]]:
+def _iter_values(value: JsonValue, path: str) -> Iterator[_Value]:
     """Yield the texts and numbers in a value, as text, with their paths. The items of a list share one path."""
     if isinstance(value, dict):
         for name, item in value.items():
@@ -387,10 +462,11 @@ def _iter_values(value: JsonValue, path: str) -> Iterator[tuple[str, str]]:
         for item in value:
             yield from _iter_values(item, path)
     elif value not in (None, "") and not isinstance(value, bool):
-        yield path, str(value)
+        yield _Value(path, str(value))
 
 
 def _iter_fields(value: JsonValue, path: _Path) -> Iterator[tuple[_Path, JsonValue]]:
+    """Yield everything in a value that is not a dict, with its path. Unlike in `_iter_values`, a list stays whole."""
     if isinstance(value, dict):
         for name, item in value.items():
             yield from _iter_fields(item, (*path, name))
@@ -398,8 +474,16 @@ def _iter_fields(value: JsonValue, path: _Path) -> Iterator[tuple[_Path, JsonVal
         yield path, value
 
 
+def _index_fields(arguments: Iterable[tuple[int, JsonValue]]) -> dict[_Path, JsonValue]:
+    """Return the fields of numbered arguments, by paths that begin with the argument's position."""
+    return {path: value for position, item in arguments for path, value in _iter_fields(item, (position,))}
+
+
 def _replace_field(value: Any, path: _Path, new: JsonValue) -> Any:
-    return value | {path[0]: _replace_field(value[path[0]], path[1:], new)} if path else new
+    """Return a copy of nested dicts that has `new` at `path`."""
+    if not path:
+        return new
+    return value | {path[0]: _replace_field(value[path[0]], path[1:], new)}
 
 
 def _list_texts(value: JsonValue) -> set[str]:

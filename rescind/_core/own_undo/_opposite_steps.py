@@ -31,6 +31,7 @@ from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._recovery import WorkflowEffect
 from rescind._core.ledger._results import RecordedStep, UndoGo
 from rescind._core.own_undo._matching import (
+    CompensationCall,
     Overlap,
     StepUndo,
     find_declaration,
@@ -60,7 +61,8 @@ async def find_overlap_facts(
     """Derive a step's `overlapping_call` or `doubtful_call` from later opposite steps. Neither is stored."""
     declared = find_declaration(step.tool)
     derived = dict[str, JsonValue]()
-    if not (declared and (opposites := find_opposite_tools(declared))):
+    opposites = find_opposite_tools(declared) if declared else {}
+    if not (declared and opposites):
         return derived
     undo = StepUndo(declared, stored.request, stored.result, runtime.catalogue.get(step.tool))
     for later in await _list_possible_effects(runtime, step, opposites, later_than=step.key):
@@ -78,20 +80,15 @@ async def find_overlap_facts(
 async def find_earlier_undo(runtime: WorkerRuntime, step: StepRef, request: JsonValue) -> EarlierUndo | None:
     """Return the undo that a step's call may repeat, unless the call matches a step that is still applied."""
     declared = find_declaration(step.tool)
-    if not (declared and (undone := await _list_undos(runtime, step, step.tool, states=_UNDONE_STATES))):
+    if declared is None:
+        return None
+    undone = await _list_undos(runtime, step, step.tool, states=_UNDONE_STATES)
+    if not undone:
         return None
     call = rebuild_call(declared, request)
-    tools = find_reversed_tools(step.tool)
-    found = [
-        EarlierUndo(effect, is_match and undo.passes_effect_id and _is_fully_compensated(effect))
-        for effect, undo in undone
-        if not (_is_standing(effect) or tools[effect.tool].tool.undoes_remainder)
-        if (is_match := undo.matches(call, None, allow_further=True))
-        or undo.compare(call) is Overlap.PRESUMED
-    ]
-    if not found:
+    earlier = _choose_repeated_undo(step, call, undone)
+    if earlier is None:
         return None
-    earlier = max(found, key=lambda each: each.is_certain)
     standing = [
         effect
         for effect, undo in await _list_undos(runtime, step, step.tool)
@@ -99,24 +96,45 @@ async def find_earlier_undo(runtime: WorkerRuntime, step: StepRef, request: Json
     ]
     if not standing:
         return earlier
-    # An order was charged, refunded with the tool, charged again and undone. Its first charge only looks unrefunded.
-    calls = await _list_possible_effects(
+    # A step stays applied after an opposite step has reversed it, so equal calls may have used up the applied steps.
+    # For example, an order was charged, refunded with the tool, charged again and undone.
+    earlier_calls = await _list_possible_effects(
         runtime, step, [step.tool], later_than=standing[0].key, earlier_than=step.key
     )
-    is_repeat = sum(rebuild_call(declared, each.request) == call for each in calls) >= len(standing)
-    return EarlierUndo(earlier.step, is_certain=False) if is_repeat else None
+    equal_calls = [each for each in earlier_calls if rebuild_call(declared, each.request) == call]
+    if len(equal_calls) < len(standing):
+        return None
+    return EarlierUndo(earlier.step, is_certain=False)
+
+
+def _choose_repeated_undo(
+    step: StepRef, call: CompensationCall, undone: list[tuple[WorkflowEffect, StepUndo]]
+) -> EarlierUndo | None:
+    """Return the first undo that the step's call certainly repeats, or else the first that it may repeat."""
+    tools = find_reversed_tools(step.tool)
+    found = list[EarlierUndo]()
+    for effect, undo in undone:
+        if _is_standing(effect) or tools[effect.tool].tool.undoes_remainder:
+            continue
+        if undo.matches(call, None, allow_further=True):
+            is_certain = undo.passes_effect_id and _is_fully_compensated(effect)
+            found.append(EarlierUndo(effect, is_certain=is_certain))
+        elif undo.compare(call) is Overlap.PRESUMED:
+            found.append(EarlierUndo(effect, is_certain=False))
+    return max(found, key=lambda each: each.is_certain, default=None)
 
 
 def _is_standing(step: WorkflowEffect) -> bool:
-    """An effect that an operator has waived is resolved, but remains."""
-    return step.state not in _UNDONE_STATES or (step.state, step.grade) == (
-        RecordState.RESOLVED,
-        Grade.RESIDUE,
-    )
+    """Return whether the effect remains: it is neither undone nor being undone, or an operator has waived it."""
+    is_waived = step.state is RecordState.RESOLVED and step.grade == Grade.RESIDUE
+    return step.state not in _UNDONE_STATES or is_waived
 
 
 def _is_fully_compensated(step: WorkflowEffect) -> bool:
-    """Otherwise a call may be for the fee that the undo left, or for an effect that existed before the step."""
+    """Return whether the step's undo has left nothing for a further call to undo.
+
+    Otherwise a call may be for the fee that the undo left, or for an effect that existed before the step.
+    """
     return step.state is RecordState.UNDONE and step.grade not in (Grade.RESIDUE, Grade.NOTHING)
 
 
@@ -135,12 +153,11 @@ async def iter_effect_pages(
     runtime: WorkerRuntime, root: str, tools: Collection[str], selection: JsonValue = None
 ) -> AsyncIterator[list[WorkflowEffect]]:
     """Yield the steps of these tools in all sagas of a workflow. `Ledger.list_workflow_effects` has the arguments."""
+    if not tools:
+        return
     after = ""
-    while tools and (
-        page := await runtime.ledger.list_workflow_effects(
-            runtime.ledger_saga_id(root), tools, after=after, selection=selection
-        )
-    ):
+    saga = runtime.ledger_saga_id(root)
+    while page := await runtime.ledger.list_workflow_effects(saga, tools, after=after, selection=selection):
         yield page
         after = page[-1].key
 

@@ -1,4 +1,11 @@
-"""Implements `Saga.undo`, and the parts that it shares with a plain call to a compensation."""
+"""Implements `Saga.undo`, and the parts that it shares with a plain call to a compensation.
+
+In an open saga, the step is rolled back like those of a savepoint (`_undo_in_open_saga`). In a saga that has ended, the
+ledger supplies the step, which a temporary context undoes (`_undo_in_ended_saga`). A saga that is ending is awaited.
+
+This is workflow code. A change to its activities, tasks or waits can break the replay of a running workflow, and needs
+a new `Patch`.
+"""
 
 from __future__ import annotations
 
@@ -42,6 +49,7 @@ async def undo_one_step(own: SagaBlock, step: object) -> None:
 
 
 async def _resolve_step(context: SagaContext, step: object) -> str:
+    """Return the full name of a step, given its name or the handle of its call."""
     if isinstance(step, str):
         return context.qualify_step(step)
     task: Any = getattr(step, "step_task", step)
@@ -63,6 +71,7 @@ def _is_task(value: object) -> bool:
 
 
 async def _undo(block: SagaBlock, step: str, lock: asyncio.Lock) -> None:
+    """Undo the step in its open saga. If that saga is ending, wait for its end and undo whatever remains."""
     context = block.context
     block.hold_commit()
     is_open = context.task is not None and not context.closed
@@ -86,12 +95,13 @@ async def run_before_commit(context: SagaContext, undo: Coroutine[Any, Any, T]) 
 
 
 async def _undo_in_open_saga(context: SagaContext, step: str) -> bool:
-    """Return False if the whole saga began to be undone first."""
-    records = [record for record in context.records if record.step == step] or await _load_records(
-        context, step
-    )
+    """Roll back the step and return True, or return False if the whole saga began to be undone first."""
+    records = [record for record in context.records if record.step == step]
+    if not records:
+        records = await _load_records(context, step)
     for record in records:
-        if record.stands and record.changed and record.reversal and record.reversal.compensate is None:
+        is_irreversible = record.reversal is not None and record.reversal.compensate is None
+        if record.stands and record.changed and is_irreversible:
             raise SagaRefused(f"{step} was not undone: {format_tool_name(record.tool)} is irreversible")
     context.withdrawn_steps.add(step)
     await roll_back_records(context, [record for record in records if record.state not in CLEARED_STATES])
@@ -122,7 +132,10 @@ async def _load_records(context: SagaContext, step: str) -> list[Record]:
 
 
 def move_to_records(context: SagaContext, record: Record) -> None:
-    """Take a step out of its checkpoint, which the seal expects to be applied."""
+    """Move a step of a child saga or of an earlier run from its checkpoint to this saga's records.
+
+    The seal expects every step in a checkpoint to be applied, so a step must leave it before it is undone.
+    """
     context.records.append(record)
     for child, checkpoint in context.child_checkpoints.items():
         if record.step.startswith(f"{child}/"):
@@ -151,6 +164,7 @@ def add_reported_grades(saga: str, grades: Iterable[Grade]) -> None:
 
 
 async def _undo_in_ended_saga(own: SagaContext, step: str) -> None:
+    """Undo a step as the ledger has it, and copy the outcome to every record and report that this run keeps."""
     found = await _request_undo(own, step)
     records = [make_record_from_effect(effect, "after the saga block") for effect in found.outstanding]
     context = SagaContext.from_claimed_saga(own.saga, found.epoch, records, whole=False, queue=own.task_queue)
@@ -162,7 +176,9 @@ async def _undo_in_ended_saga(own: SagaContext, step: str) -> None:
     by_step = {record.step: record for record in records}
     for kept in (*own.records, *ensure_registry().list_steps(own.saga)):
         if record := by_step.get(kept.step):
-            kept.state, kept.restoration, kept.error = record.state, record.restoration, record.error
+            kept.state = record.state
+            kept.restoration = record.restoration
+            kept.error = record.error
     if left := [record for record in records if not has_no_outstanding_effect(record)]:
         if found.is_requested:
             await open_reconciliation(
