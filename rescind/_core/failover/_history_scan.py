@@ -76,13 +76,15 @@ class HistoryScan:
 
         try:
             readers = (read_runs() for _ in range(_MAX_CONCURRENT_READS))
-            for error in filter(None, await asyncio.gather(*readers, return_exceptions=True)):
-                raise error
+            for error in await asyncio.gather(*readers, return_exceptions=True):
+                if error:
+                    raise error
         finally:
             await self._save()
         return sorted(found, key=lambda activity: activity.last_active)
 
     async def _list_runs(self) -> list[WorkflowExecutionInfo]:
+        """Return the runs to read. The query names the task queues only to save time, since each run is checked."""
         queues = self.task_queues
         condition = ""
         if queues and len(queues) <= _MAX_QUEUES_IN_QUERY and all(map(_PLAIN_NAME.fullmatch, queues)):
@@ -98,6 +100,7 @@ class HistoryScan:
         return [run for run_id, run in runs.items() if run_id not in self.scanned]
 
     async def _scan_run(self, listed: WorkflowExecutionInfo) -> list[SagaActivity]:
+        """Return a run's recent activities. If it has none, remember that no later pass needs to read it."""
         try:
             recent = _select_recent(await self._read_with_retries(listed), self.since)
         except UnreadableHistoryError:
@@ -118,7 +121,8 @@ class HistoryScan:
             except RPCError as error:
                 if error.status is RPCStatusCode.NOT_FOUND:  # deleted since it was listed
                     return []
-                if (failures := failures + 1) == _READ_ATTEMPTS:
+                failures += 1
+                if failures == _READ_ATTEMPTS:
                     raise
             await asyncio.sleep(failures * TIMINGS.failover_paused_poll_seconds)
 
@@ -130,11 +134,14 @@ class HistoryScan:
 
 
 async def _read_activities(client: Client, listed: WorkflowExecutionInfo) -> list[SagaActivity]:
-    """Return a run's activities that name a saga. The history lacks the attempts of those that are pending."""
+    """Return a run's activities that name a saga.
+
+    The history lacks the attempts of those that are pending, so they are added from the run's description.
+    """
     run = await read_run(client, listed.execution.workflow_id, listed.execution.run_id, is_strict=True)
     run.close_time = listed.close_time.ToDatetime(UTC) if listed.HasField("close_time") else None
     for item in run.activities:
-        if item.name == RECORD_OVERLAPPING_CALL_ACTIVITY.name:
+        if item.name == RECORD_OVERLAPPING_CALL_ACTIVITY.name:  # it names only the workflow's root saga
             item.params["saga"] = item.params.get("root")
     activities = [item for item in run.activities if item.saga]
     unclosed = {item.scheduled.activity_id: item for item in activities if item.closed_at is None}
@@ -144,7 +151,8 @@ async def _read_activities(client: Client, listed: WorkflowExecutionInfo) -> lis
     for pending in description.raw_description.pending_activities:
         if activity := unclosed.get(pending.activity_id):
             activity.is_waiting = pending.state == PendingActivityState.PENDING_ACTIVITY_STATE_SCHEDULED
-            activity.attempts = pending.attempt - activity.is_waiting
+            # A waiting activity has not started its current attempt.
+            activity.attempts = pending.attempt - 1 if activity.is_waiting else pending.attempt
             if activity.role is Role.UNDO:
                 details = pending.last_failure.application_failure_info.details
                 activity.result = await run.decode(details.payloads, activity)
@@ -152,6 +160,10 @@ async def _read_activities(client: Client, listed: WorkflowExecutionInfo) -> lis
 
 
 def _select_recent(activities: Sequence[SagaActivity], since: datetime) -> list[SagaActivity]:
+    """Return all activities of each step that was active after `since`, since its timeline needs the older ones too.
+
+    A saga's activities without a step form one such group. Sagas of another namespace are left out.
+    """
     recent = {
         (item.saga, item.params.get("step"))
         for item in activities

@@ -1,4 +1,8 @@
-"""Ledger calls that detect a restored backup or a failover, and restore the writes that it lost."""
+"""Ledger calls that detect a restored backup or a failover, and restore the writes that it lost.
+
+Each method calls one SQL function with positional arguments. The results are decoded into the dataclasses below by
+field name, and `RestoredStep` is read by field name in `ledger/failover.sql`, so a rename must change both sides.
+"""
 
 import asyncio
 from collections.abc import Iterable, Sequence
@@ -261,7 +265,9 @@ class RestoreCalls(LedgerConnection):
     async def report_attempts(self, attempts: Sequence[ActivityAttempt]) -> None:
         """Record attempts that the repair need not doubt, because they made no call or have been restored."""
         if attempts:
-            await self._call_for_value(bool, "report_attempts", *map(list, zip(*attempts, strict=True)))
+            # The function takes one array for each field of `ActivityAttempt`, in the order of the fields.
+            columns = [list(column) for column in zip(*attempts, strict=True)]
+            await self._call_for_value(bool, "report_attempts", *columns)
 
     async def effect_states(self, keys: Iterable[str]) -> dict[str, RecordState]:
         """Return the states of those effects that have a row."""
@@ -315,6 +321,7 @@ class RestoreCalls(LedgerConnection):
 
 
 def _encode_step(at: EffectAddress, step: RestoredStep, encryption: EncryptionConfig) -> tuple[object, ...]:
+    """Return the first five arguments of `restore_attempt` and `restore_step`."""
     fields = step.model_dump(mode="json", exclude={"request", "result"})
     fields["labels"] = dump_labels(step.labels, encryption)
     document = JsonDocument(

@@ -98,32 +98,47 @@ class LedgerRebuilder:
         """
         activities = apply_request_changes(activities)
         steps = await self._build_timelines(activities)
-        # An announcement that is still running may have been written and lost. One without a call does no harm.
-        writes: list[Write] = [
-            (get_start(item), partial(self._restore_pivot, item))
-            for item in activities
-            if item.name == _saga_activities.DECLARE_PIVOT_ACTIVITY.name and item.failure is None
-        ]
-        writes += (write for step in steps for write in step.list_writes())
-        requests = [item for item in activities if item.name == REQUEST_APPROVAL_ACTIVITY.name]
-        latest = {self._address(item): item for item in requests}
-        superseded = {id(item) for item in requests if latest[self._address(item)] is not item}
-        writes += (
-            (item.last_active, partial(self._restore_saga_write, item))
-            for item in activities
-            if item.has_succeeded and item.role is None and id(item) not in superseded
-        )
+        # The sort is stable, so writes with equal times keep the order of this list.
+        writes = self._list_pivot_writes(activities)
+        for step in steps:
+            writes += step.list_writes()
+        writes += self._list_saga_writes(activities)
         for _, write in sorted(writes, key=lambda each: each[0]):
             if check:
                 await check()
             with suppress(IllegalTransition):  # the saga was purged, or has moved on
                 await write()
-        self.handed_over |= {step.address.key: step.handed_over for step in steps if step.handed_over}
-        self.open_steps |= {
-            step.address.key: RecordState.INTENDED for step in steps if step.is_unsettled
-        } | self.handed_over
+        for step in steps:
+            if step.is_unsettled:
+                self.open_steps[step.address.key] = RecordState.INTENDED
+            if step.handed_over:
+                self.handed_over[step.address.key] = step.handed_over
+        self.open_steps |= self.handed_over
+
+    def _list_pivot_writes(self, activities: Sequence[SagaActivity]) -> list[Write]:
+        """Return a write for each announcement of a pivot that has not failed.
+
+        One that is still running may have been written and lost. An announcement without a call does no harm.
+        """
+        return [
+            (get_start(item), partial(self._restore_pivot, item))
+            for item in activities
+            if item.name == _saga_activities.DECLARE_PIVOT_ACTIVITY.name and item.failure is None
+        ]
+
+    def _list_saga_writes(self, activities: Sequence[SagaActivity]) -> list[Write]:
+        """Return a write for each successful activity that changes no step, except for superseded approval requests."""
+        requests = [item for item in activities if item.name == REQUEST_APPROVAL_ACTIVITY.name]
+        latest = {self._address(item): item for item in requests}
+        superseded = {id(item) for item in requests if latest[self._address(item)] is not item}
+        return [
+            (item.last_active, partial(self._restore_saga_write, item))
+            for item in activities
+            if item.has_succeeded and item.role is None and id(item) not in superseded
+        ]
 
     async def _build_timelines(self, activities: Sequence[SagaActivity]) -> list[StepTimeline]:
+        """Group the activities by step, and read each step's journal before any write changes it."""
         by_step: dict[tuple[str, str], list[SagaActivity]] = defaultdict(list)
         for item in activities:
             for name in list_step_names(item):
@@ -133,11 +148,11 @@ class LedgerRebuilder:
         for start in range(0, len(sagas), _SAGAS_PER_READ):
             page = sagas[start : start + _SAGAS_PER_READ]
             changes |= await call_function(self._ledger, dict[str, StepChanges], "list_step_changes", page)
-        addresses = ((self._address(own[0], name), own) for (_, name), own in by_step.items())
-        return [
-            StepTimeline(self._ledger, at, own, changes.get(at.key, []), self.restored)
-            for at, own in addresses
-        ]
+        timelines = list[StepTimeline]()
+        for (_, name), own in by_step.items():
+            at = self._address(own[0], name)
+            timelines.append(StepTimeline(self._ledger, at, own, changes.get(at.key, []), self.restored))
+        return timelines
 
     async def _restore_pivot(self, activity: SagaActivity) -> None:
         at = self._address(activity)
@@ -147,12 +162,16 @@ class LedgerRebuilder:
             self.restored.add(activity.saga)
 
     async def _restore_saga_write(self, activity: SagaActivity) -> None:
-        if await self._restore_decision(activity) or await self._restore_saga_state(activity):
+        if await self._restore_other_write(activity) or await self._restore_saga_state(activity):
             self.restored.add(activity.saga)
             if reason := _find_undo_reason(activity):
                 await self._ledger.restore_undo_reason(self._address(activity).saga, reason)
 
     async def _restore_saga_state(self, activity: SagaActivity) -> bool:
+        """Restore a seal, a commit, an unwind, a report or a claim. Return True if the write was missing.
+
+        A report is stored again only for a saga that has lost another write, and then counts as missing.
+        """
         ledger = self._ledger
         saga = self._address(activity).saga
         params = activity.params
@@ -169,13 +188,14 @@ class LedgerRebuilder:
             ) if activity.saga in self.restored and not params["report"].get("pivot"):
                 await ledger.report(saga, REPAIR_EPOCH, params["report"])
                 return True
-            case CLAIM_SAGA_ACTIVITY.name if epoch := activity.result["epoch"]:
+            case CLAIM_SAGA_ACTIVITY.name if activity.result["epoch"]:
+                # A claim for only some steps leaves the saga committed.
                 state = SagaState.UNWINDING if params["steps"] is None else SagaState.COMMITTED
                 part = [make_effect_key(activity.saga, step) for step in params["steps"] or ()]
                 return await ledger.restore_saga(
                     saga,
                     state,
-                    epoch=epoch,
+                    epoch=activity.result["epoch"],
                     owner=undo_id(activity.saga),
                     part=part,
                     requester=ClaimSagaResult.model_validate(activity.result).requester,
@@ -183,8 +203,11 @@ class LedgerRebuilder:
             case _:
                 return False
 
-    async def _restore_decision(self, activity: SagaActivity) -> bool:
-        """Return True if the write is known to have been missing."""
+    async def _restore_other_write(self, activity: SagaActivity) -> bool:
+        """Restore a lock, an open run's approval, a `keep`, a requested undo or a workflow's call to a compensation.
+
+        Return True if the write is known to have been missing, which only the last two can tell.
+        """
         ledger = self._ledger
         address = self._address(activity)
         params = activity.params
@@ -203,7 +226,7 @@ class LedgerRebuilder:
             case _saga_activities.RECORD_OVERLAPPING_CALL_ACTIVITY.name:
                 facts: dict[str, JsonValue] = {
                     "overlapping_call": params["call"]["name"],
-                    "overlapping_arguments": [None],
+                    "overlapping_arguments": [None],  # without digests, the undo cannot rule the call out
                 }
                 return await restore_facts(ledger, address.saga, result.get("keys", []), facts)
             case _:

@@ -36,8 +36,10 @@ def apply_request_changes(activities: Sequence[SagaActivity]) -> list[SagaActivi
 
     The decision that found the change has also made the new request. Restoring the old one would erase the new votes.
     """
-    kept = {id(item): [item] for item in activities}
-    by_step: dict[tuple[str, str], list[SagaActivity]] = {}
+    # What takes each activity's place in the result. The dict keeps the original order.
+    replacements = {id(item): [item] for item in activities}
+    # For each saga and step: the approval activities since its latest request, which is first, and the current digest.
+    since_request: dict[tuple[str, str], list[SagaActivity]] = {}
     digests: dict[tuple[str, str], str | None] = {}
     for item in activities:
         if not (item.has_succeeded and item.name in APPROVAL_ACTIVITIES):
@@ -45,16 +47,22 @@ def apply_request_changes(activities: Sequence[SagaActivity]) -> list[SagaActivi
         step = (item.saga, item.params["step"])
         digest = item.result.get("digest")
         if item.name == REQUEST_APPROVAL_ACTIVITY.name:
-            by_step[step] = []
+            since_request[step] = [item]
             digests[step] = digest
-        elif item.result.get("has_changed") and step in by_step and digest != digests[step]:
+            continue
+        if step not in since_request:
+            continue
+        if item.result.get("has_changed") and digest != digests[step]:
+            old_request = since_request[step][0]
             request = replace(
-                by_step[step][0], params=item.params["current"], closed_at=item.closed_at, run=item.run
+                old_request, params=item.params["current"], closed_at=item.closed_at, run=item.run
             )
-            kept |= {id(earlier): [] for earlier in by_step[step]} | {id(item): [request, item]}
+            for lapsed in since_request[step]:
+                replacements[id(lapsed)] = []
+            replacements[id(item)] = [request, item]
             digests[step] = digest
-        by_step.get(step, []).append(item)
-    return [item for items in kept.values() for item in items]
+        since_request[step].append(item)
+    return [item for items in replacements.values() for item in items]
 
 
 def select_decisions(
@@ -76,7 +84,9 @@ def select_decisions(
             asked.append(activity)
     states = set(map(get_request_state, asked))
     if asked and asked[0].params.get("has_failed"):
-        return asked if has_failed and (states != {GateState.WAITING} or is_confirmed) else []
+        # The request asked what to do about a failed step. A `confirm` answers it without a vote.
+        was_answered = states != {GateState.WAITING} or is_confirmed
+        return asked if has_failed and was_answered else []
     # An approval that was granted is restored with its step.
     return asked if states & {GateState.REJECTED, GateState.EXPIRED} else []
 

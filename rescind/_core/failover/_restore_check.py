@@ -1,8 +1,15 @@
 """Detects a ledger that was restored from an older backup, by comparing its sweeps with those in Temporal.
 
-Both count the sweeps. Temporal's count is in a payload, which cannot be decoded after a change of the codec. The time
-of the last sweep then takes its place, as it does for a client that may not describe the schedule. While the schedule
-cannot be read, the last sweep is found in the visibility store, which may lag.
+Both count the sweeps, and the ledger is behind if its count is lower. Temporal's count has three sources:
+
+1. The last sweep that the sweeper's schedule lists (`read_scheduled_count`). This is the normal case.
+2. The last sweep in the visibility store, which may lag (`_read_visible_count`). It is used while the schedule cannot
+   be read, for example because the server is overloaded.
+3. The start time of the last completed sweep, which needs no payload (`derive_expected_count`). It is used if the count
+   cannot be decoded after a change of the codec, or if the client may not describe the schedule. Only this source
+   compares clocks.
+
+A count that is too high stops all sagas until an operator acts, so every source must err towards a lower one.
 
 A starting worker pauses the sagas if the ledger lacks Temporal's latest sweep. A backup that was taken after that sweep
 passes the check, which is why an operator must always run `rescind restored` after a restore. If neither the schedule
@@ -56,17 +63,28 @@ async def check_for_restore(
 
 async def _fetch_expected_count(client: Client, ledger: Ledger, namespace_id: str) -> int | None:
     """Return a sweep count that a complete ledger has reached, or None if Temporal has no evidence of one."""
-    for fetch in (_read_last_count, derive_expected_count):
-        try:
-            return await fetch(client, ledger, namespace_id)
-        except KeysMissing:
+    try:
+        return await _read_last_count(client, ledger, namespace_id)
+    except (EncryptionError, RPCError) as error:
+        if not _rules_out_source(error):
             raise
-        except EncryptionError:
-            continue
-        except RPCError as error:
-            if error.status is not RPCStatusCode.PERMISSION_DENIED:
-                raise
+    try:
+        return await derive_expected_count(client, ledger, namespace_id)
+    except (EncryptionError, RPCError) as error:
+        if not _rules_out_source(error):
+            raise
     return None  # a denial is permanent, so waiting for evidence would stop the sagas indefinitely
+
+
+def _rules_out_source(error: EncryptionError | RPCError) -> bool:
+    """Return whether the check goes on without the source that failed.
+
+    It does after a denial, or a payload that this codec cannot decode. An outage, or a client without any keys, is an
+    error for the caller.
+    """
+    if isinstance(error, RPCError):
+        return error.status is RPCStatusCode.PERMISSION_DENIED
+    return not isinstance(error, KeysMissing)
 
 
 async def read_scheduled_count(client: Client) -> int | None:
@@ -78,6 +96,7 @@ async def read_scheduled_count(client: Client) -> int | None:
 
 
 async def _read_last_count(client: Client, ledger: Ledger, namespace_id: str) -> int | None:
+    """Return the count of the schedule's last sweep or, during an outage of the schedule, of the last visible one."""
     try:
         return await read_scheduled_count(client)
     except RPCError as error:
@@ -85,6 +104,7 @@ async def _read_last_count(client: Client, ledger: Ledger, namespace_id: str) ->
             raise
         with suppress(RPCError):  # a failed search shows nothing, so the schedule's error is raised
             count = await _read_visible_count(client)
+            # Finding no sweep is an answer only if the ledger has had none either, because the store may lag.
             if count or not (await ledger.read_sweeps(namespace_id)).n:
                 _LOG.warning(
                     "The sweeper's schedule cannot be read (DescribeSchedule): %s. The check for a restored ledger "
@@ -96,7 +116,10 @@ async def _read_last_count(client: Client, ledger: Ledger, namespace_id: str) ->
 
 
 async def _read_visible_count(client: Client) -> int | None:
-    """A running sweep counts too, because it may have deleted the one before it, whose count it carries."""
+    """Return the count of the first sweep in the visibility store that has one, or None.
+
+    A running sweep counts too, because it may have deleted the one before it, whose count it carries.
+    """
     async for run in list_runs(client, f"WorkflowType = '{SWEEP_WORKFLOW}'"):
         sweep = ScheduleActionExecutionStartWorkflow(run.execution.workflow_id, run.execution.run_id)
         if count := await read_count_of_sweep(client, sweep):
@@ -110,15 +133,20 @@ async def derive_expected_count(client: Client, ledger: Ledger, namespace_id: st
     last = await anext(list_runs(client, query), None)
     if last is None:
         return None
-    started = last.start_time.ToDatetime(UTC)
+    started_at = last.start_time.ToDatetime(UTC)
     sweeps = await ledger.read_sweeps(namespace_id)
     if not sweeps.n:
-        return 1
-    if sweeps.synced_at >= started or sweeps.behind is not None:
+        return 1  # Temporal has completed a sweep, and the ledger has had none
+    if sweeps.behind is not None:
+        return None  # the ledger already knows that it is behind
+    if sweeps.synced_at >= started_at:
         return None
-    # Temporal's clock is read last, so a slow call can only make the ledger seem newer.
-    synced_at = sweeps.synced_at + (await _read_temporal_clock(client) - sweeps.now)
-    return sweeps.n + 1 if synced_at < started - _CLOCK_TOLERANCE else None
+    # The ledger seems older than that sweep. But `synced_at` is by the database's clock and `started_at` by Temporal's,
+    # so correct for their difference. Temporal's clock is read last, so a slow call only makes the ledger seem newer.
+    clock_difference = await _read_temporal_clock(client) - sweeps.now
+    if sweeps.synced_at + clock_difference < started_at - _CLOCK_TOLERANCE:
+        return sweeps.n + 1
+    return None
 
 
 async def _read_temporal_clock(client: Client) -> datetime:

@@ -5,6 +5,10 @@ there, an outcome is missing if the journal has never had its state. If the ledg
 outcome, the replay stops and hands the step to an operator. For example, a `confirm` does not fit an undone step.
 Handing over every step that a repair touches would be simpler, but would alert even after a lossless switchover.
 
+`StepTimeline.list_writes` only plans the writes. `_ledger_rebuild.py` sorts those of all steps by time, and then runs
+them. Each write must be safe to repeat, because a repair can be interrupted and start again. `_fold_calls` and
+`_describe_undo` turn activities into the `RestoredStep` that `ledger/failover.sql` merges with the ledger's row.
+
 A step's history records its version twice. The input has the workflow's version, which is all that an unfinished call
 leaves. The result has the ledger's version, which takes precedence, because another release may have run the activity.
 
@@ -34,9 +38,10 @@ show, that attempt's effect goes unnoticed. That happens in these cases:
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any
 
 from pydantic import JsonValue
@@ -91,11 +96,27 @@ StepChanges = list[tuple[str | None, RecordState | None]]
 """The decision ID and the new state in each of a step's journal entries, oldest first."""
 
 _MAX_QUOTED_EVENTS = 8
+
 _EXPIRED_HOLD_SECONDS = 1e-6
+"""The duration with which an expired hold is restored. Zero would release the hold instead."""
 
 
 class StepTimeline:
-    """One step's activities and journal. The ID of its saga is added to `restored` if a write was missing."""
+    """One step's activities and journal. The ID of its saga is added to `restored` if a write was missing.
+
+    A method that `_plan_write` wraps returns True if the ledger lacked its write.
+
+    Attributes:
+        address: The step's address in the ledger.
+        is_unsettled: Whether the repair has restored an attempt whose outcome is unknown.
+        handed_over: The state in which the repair left the step to an operator, or None. No write follows that.
+        _all: All of the step's activities, in order.
+        _to_replay: The activities after the last decision that the journal has.
+        _ledger_state: The step's state before the repair, or None if the ledger does not know the step.
+        _ledger_states: The states that the journal has had since that decision.
+        _is_closed: Whether that decision cleared the step, so that it needs no undo.
+        _may_be_compensated: Whether an undo since the last restored decision may have called the compensation.
+    """
 
     def __init__(
         self,
@@ -107,162 +128,199 @@ class StepTimeline:
     ) -> None:
         seq = next((tuple(item.params["seq"]) for item in activities if item.params.get("seq")), (0,))
         self.address = EffectAddress(address.saga, address.epoch, address.key, seq)
-        self.is_unsettled = self._is_closed = self._may_be_compensated = False
+        self.is_unsettled = False
         self.handed_over: RecordState | None = None
         self._ledger = ledger
         self._restored = restored
         self._all = sorted(activities, key=_get_time)
-        self._state, self._seen, self._activities = None, set[RecordState | None](), self._all
-        for word, state in changes:
-            self._state = state or self._state
-            self._seen.add(self._state)
-            if word and (ends := [n for n, item in enumerate(self._all, 1) if _has_id(item, word)]):
-                self._activities, self._seen = self._all[ends[-1] :], set[RecordState | None]([self._state])
-                self._is_closed = self._state in CLEARED_STATES
+        self._to_replay = self._all
+        self._ledger_state: RecordState | None = None
+        self._ledger_states = set[RecordState | None]()
+        self._is_closed = False
+        self._may_be_compensated = False
+        self._read_journal(changes)
+
+    def _read_journal(self, changes: StepChanges) -> None:
+        """Find out how much of the history the ledger already has."""
+        for decision_id, state in changes:
+            self._ledger_state = state or self._ledger_state
+            self._ledger_states.add(self._ledger_state)
+            if not decision_id:
+                continue
+            positions = [n for n, item in enumerate(self._all) if _has_id(item, decision_id)]
+            if positions:
+                self._to_replay = self._all[positions[-1] + 1 :]
+                self._ledger_states = {self._ledger_state}
+                self._is_closed = self._ledger_state in CLEARED_STATES
 
     def list_writes(self) -> list[Write]:
-        """Return the writes that may be missing."""
+        """Return the writes that may be missing. Those with equal times run in this order."""
         writes = list(self._list_votes())
+        # Each operator's decision begins a new section of the history. These three describe the current section.
         calls = list[SagaActivity]()
-        seen = self._seen
+        known_states = self._ledger_states
         is_closed = self._is_closed
-        undos = list(filter(_is_undo, self._all))
-        for item in _drop_absence_after_undo(self._activities):
-            if item.role in (Role.FORWARD, Role.SETTLE):
+        for item in _drop_absence_after_undo(self._to_replay):
+            if _is_call(item):
                 calls.append(item)
-                is_closed &= item.reported_state is not RecordState.APPLIED
+                if item.reported_state is RecordState.APPLIED:
+                    is_closed = False
             elif _is_decision(item):
-                writes += [
-                    *self._list_call_writes(calls, seen),
-                    self._write(item, self._restore_decision, item),
-                ]
+                writes += self._list_call_writes(calls, known_states)
+                writes.append(self._plan_write(_get_time(item), partial(self._restore_decision, item)))
                 state = RecordState(item.result["state"])
-                seen = set[RecordState | None]([state])
                 calls = []
+                known_states = {state}
                 is_closed = state in CLEARED_STATES
-            elif item.name == CLAIM_SAGA_ACTIVITY.name and RecordState.RESOLVED in seen:
-                writes.append(self._write(item, self._reopen_for_undo, item))
+            elif _is_claim(item) and RecordState.RESOLVED in known_states:
+                writes.append(self._plan_write(_get_time(item), partial(self._reopen_for_undo, item)))
                 is_closed = False
             elif _is_undo(item) and not is_closed:  # the undo of a closed step succeeds without a call
-                # A retry can fail as an earlier undo did, after the ledger has recorded only its start.
-                is_unfinished = (
-                    self._state is RecordState.UNDOING and item is undos[-1] and bool(item.failure)
-                )
-                writes.append(
-                    self._write(
-                        item, self._restore_undo, item, is_unfinished or item.reported_state not in seen
-                    )
-                )
-        writes += self._list_call_writes(calls, seen)
-        # An undo shows that a step exists, even a quick one whose workflow task had not ended.
-        if self._state is None and (
-            undos or any(item.name == CLAIM_SAGA_ACTIVITY.name for item in self._all)
-        ):
-            writes.append(self._write(self._all[-1], self._hand_over_unless, *RecordState))
+                is_new = self._has_only_undo_start(item) or item.reported_state not in known_states
+                restore = partial(self._restore_undo, item, is_new=is_new)
+                writes.append(self._plan_write(_get_time(item), restore))
+        writes += self._list_call_writes(calls, known_states)
+
+        # An undo shows that a step exists, even a quick one whose workflow task had not ended. If the writes above
+        # have not given such a step any state, only an operator can find out what it did.
+        if self._ledger_state is None and any(_is_undo(item) or _is_claim(item) for item in self._all):
+            hand_over_if_unknown = partial(self._hand_over, unless=RecordState)
+            writes.append(self._plan_write(_get_time(self._all[-1]), hand_over_if_unknown))
         return writes
 
-    def _write(
-        self, at: SagaActivity | datetime, restore: Callable[..., Awaitable[object]], *args: object
-    ) -> Write:
+    def _has_only_undo_start(self, undo: SagaActivity) -> bool:
+        """Return whether the step's last undo has failed, and the ledger has recorded only its start.
+
+        The journal may have that failure's state from an earlier undo, which would hide that this one is missing.
+        """
+        if self._ledger_state is not RecordState.UNDOING or not undo.failure:
+            return False
+        undos = [item for item in self._all if _is_undo(item)]
+        return undo is undos[-1]
+
+    def _plan_write(self, at: datetime, restore: Callable[[], Awaitable[bool | None]]) -> Write:
+        """Return a write that calls `restore`, unless the step has been handed to an operator by then."""
+
         async def write() -> None:
-            if not self.handed_over and await restore(*args):
+            if self.handed_over:
+                return
+            if await restore():
                 self._restored.add(self._all[0].saga)
 
-        return at if isinstance(at, datetime) else _get_time(at), write
+        return at, write
 
     def _list_call_writes(
-        self, calls: Sequence[SagaActivity], seen: set[RecordState | None]
+        self, calls: Sequence[SagaActivity], known_states: Container[RecordState | None]
     ) -> Iterator[Write]:
-        """Return the call's start and end with their times, because conflict detection compares their order."""
-        if not (step := _fold_calls(calls)):
+        """Yield the call's start and end as separate writes, because conflict detection compares their order."""
+        step = _fold_calls(calls)
+        if step is None:
             return
-        call = calls[0]
         has_ended = step.state is not RecordState.INTENDED
-        step.is_new = step.state not in seen
-        if has_ended and step.state is self._state and not (step.is_new or step.was_pending):
+        step.is_new = step.state not in known_states
+        ledger_has_outcome = has_ended and step.state is self._ledger_state and not step.is_new
+        if ledger_has_outcome and not step.was_pending:
             return
-        for later in calls:  # a reset repeats a failed call's activity, but the step keeps its place
-            if later.role is Role.FORWARD and not (call.has_succeeded or step.state is RecordState.ABSENT):
-                call = later
-            if later.reported_state is RecordState.APPLIED:
-                break  # any further activity was refused or got this result
-        # The ledger accepts no request once a step is applied.
+        call = _find_effective_call(calls, step)
+        started_at = get_start(call)
+        # The ledger accepts no approval request once a step is applied, so the approval is restored first.
         if step.is_new and step.state is RecordState.APPLIED:
-            for item in self._activities:
+            for item in self._to_replay:
                 if get_request_state(item) and not item.params.get("has_failed"):
-                    at = min(item.last_active, get_start(call))
-                    yield self._write(at, restore_approval, self._ledger, self.address, item)
-        yield self._write(
-            get_start(call), self._restore_call, step.model_copy(update={"only_start": has_ended}), call
-        )
+                    restore = partial(restore_approval, self._ledger, self.address, item)
+                    yield self._plan_write(min(item.last_active, started_at), restore)
+        start = step.model_copy(update={"only_start": has_ended})
+        yield self._plan_write(started_at, partial(self._restore_call, start, call))
         if has_ended:
-            yield self._write(call, self._restore_call, step, call)
+            yield self._plan_write(_get_time(call), partial(self._restore_call, step, call))
         else:
-            yield self._write(get_start(call), self._restore_call_before_reset, calls)
+            yield self._plan_write(started_at, partial(self._restore_call_before_reset, calls))
 
     def _list_votes(self) -> Iterator[Write]:
-        """Return a request that has ended, with its votes."""
-        confirms = [
-            n
-            for n, item in enumerate(self._all)
-            if _is_decision(item) and item.params["verb"] == Action.CONFIRM
-        ]
-        calls = [
-            item
-            for item in self._all[: min(confirms, default=None)]
-            if item.role in (Role.FORWARD, Role.SETTLE)
-        ]
-        has_failed = not (step := _fold_calls(calls)) or step.has_failed or step.state is RecordState.ABSENT
-        for item in select_decisions(self._all, has_failed=has_failed, is_confirmed=bool(confirms)):
-            yield self._write(item, self._restore_vote, item)
+        """Yield the writes of an approval request that has ended, and of its votes."""
+        calls_before_confirm = list[SagaActivity]()
+        is_confirmed = False
+        for item in self._all:
+            if _is_decision(item) and item.params["verb"] == Action.CONFIRM:
+                is_confirmed = True
+            elif _is_call(item) and not is_confirmed:
+                calls_before_confirm.append(item)
+        step = _fold_calls(calls_before_confirm)
+        has_failed = step is None or step.has_failed or step.state is RecordState.ABSENT
+        for item in select_decisions(self._all, has_failed=has_failed, is_confirmed=is_confirmed):
+            yield self._plan_write(_get_time(item), partial(self._restore_vote, item))
 
     async def _restore_vote(self, activity: SagaActivity) -> None:
+        """Restore a request or a vote. This never counts as a missing write."""
         await restore_approval(self._ledger, self.address, activity)
-        if (state := get_request_state(activity)) and state in (GateState.GRANTED, GateState.EXPIRED):
+        state = get_request_state(activity)
+        if state is GateState.GRANTED or state is GateState.EXPIRED:
             await self._ledger.restore_request_end(self.address, state)
 
     async def _restore_call(self, step: RestoredStep, call: SagaActivity) -> bool:
+        """Restore a call's start with its locks, or its outcome."""
         is_lost = await self._ledger.restore_step(self.address, step)
         self.is_unsettled = is_lost and step.state is RecordState.INTENDED
-        if is_lost and step.only_start and isinstance(call.result, dict) and call.result.get("used"):
+        if step.only_start:
+            if is_lost:
+                await self._restore_locks(call)
+            return is_lost
+        if step.is_new and step.state is RecordState.APPLIED and not is_lost:
+            # The ledger has not taken the missing success. That is a contradiction if it shows no effect.
+            return await self._hand_over(unless=set(RecordState) - {RecordState.ABSENT, RecordState.IN_DOUBT})
+        return is_lost
+
+    async def _restore_locks(self, call: SagaActivity) -> None:
+        """Restore the resources and locks that the call's result lists, if any."""
+        if isinstance(call.result, dict) and call.result.get("used"):
             used = UsedResources.model_validate(call.result["used"])
             await self._ledger.restore_locks(
                 self.address, StepIsolation(used.resources, used.lock, used.detects_conflicts)
             )
-        if step.is_new and step.state is RecordState.APPLIED and not (is_lost or step.only_start):
-            return await self._hand_over_unless(*{*RecordState} - {RecordState.ABSENT, RecordState.IN_DOUBT})
-        return is_lost
 
     async def _restore_call_before_reset(self, calls: Sequence[SagaActivity]) -> bool:
-        """An activity that never reached the ledger says nothing about the one that it repeats.
+        """Restore an earlier run's unsettled call, if the activity that repeats it has never reached the ledger.
 
         For example, a payment's response is lost, the workflow is reset, and the new run's activity has not started.
         """
-        for n, later in reversed(list(enumerate(calls))):
+        for position in reversed(range(len(calls))):
+            later = calls[position]
             if later.role is not Role.FORWARD:
                 continue
+            if self.is_unsettled or _was_blocked(later):
+                break
             # A ledger that may have the later attempt would have everything before it.
-            if self.is_unsettled or _was_blocked(later) or (later.attempts and self._state):
+            if later.attempts and self._ledger_state:
                 break
-            if not (step := _fold_calls(calls[:n])) or step.state is not RecordState.INTENDED:
+            earlier = _fold_calls(calls[:position])
+            if earlier is None or earlier.state is not RecordState.INTENDED:
                 break
-            await self._restore_call(step, later)
+            await self._restore_call(earlier, later)
         return self.is_unsettled
 
-    async def _restore_undo(self, undo: SagaActivity, is_new: bool) -> bool:  # noqa: FBT001  (called through `_write`)
+    async def _restore_undo(self, undo: SagaActivity, *, is_new: bool) -> bool:
+        """Restore an undo's outcome if it `is_new` to the journal, and the facts of an undo that has not succeeded."""
         step = _describe_undo(undo)
         at = self.address
-        is_lost = (
-            is_new and step.state is not RecordState.INTENDED and await self._ledger.restore_step(at, step)
-        )
+        is_lost = False
+        if is_new and step.state is not RecordState.INTENDED:
+            is_lost = await self._ledger.restore_step(at, step)
         if step.state is RecordState.UNDONE:
-            return is_new and (await self._hand_over_unless(*CLEARED_STATES) or is_lost)
-        if failed := parse_or_none(undo.result, FailedUndo):
+            if not is_new:
+                return False
+            is_handed_over = await self._hand_over(unless=CLEARED_STATES)
+            return is_handed_over or is_lost
+
+        failed = parse_or_none(undo.result, FailedUndo)
+        if failed:
             is_lost |= await restore_facts(self._ledger, at.saga, [at.key], failed.facts)
-        # As after a worker's death, the lookup decides about the repeat of a call that may have been made.
-        if undo.role is Role.UNDO and undo.attempts and not (failed and (undo.failure or undo.is_waiting)):
+        # An attempt that has not reported may have called the compensation. As after a worker's death, the lookup
+        # then decides whether the call is repeated.
+        has_last_attempt_reported = failed and (undo.failure or undo.is_waiting)
+        if undo.role is Role.UNDO and undo.attempts and not has_last_attempt_reported:
             self._may_be_compensated = True
-        # What is assumed depends on the step's state, so a second repair would add to it after a later undo got stuck.
+        # The ledger assumes less while a step is `undoing`. So the facts are assumed again after each later undo,
+        # or else a second repair would find the step stuck and add to them.
         if self._may_be_compensated:
             facts: dict[str, JsonValue] = {
                 "unknown_undo": {},
@@ -274,7 +332,7 @@ class StepTimeline:
         return is_lost
 
     async def _reopen_for_undo(self, claim: SagaActivity) -> bool:
-        """`rescind undo` reopens a disputed step, without a decision ID."""
+        """Reopen a disputed step, as the claim of `rescind undo` did. The journal has no decision ID for that."""
         who = ClaimSagaResult.model_validate(claim.result).requester or claim.params["who"]
         state = await self._ledger.resolve(
             self.address, OperatorAction.REOPEN, who=who, note=claim.params["why"]
@@ -282,53 +340,57 @@ class StepTimeline:
         return isinstance(state, RecordState)
 
     async def _restore_decision(self, activity: SagaActivity) -> bool:
+        """Repeat an operator's decision, and hand the step over if that does not lead to the recorded state."""
         action = OperatorActionInput.model_validate(activity.params)
         at = self.address
         result = OperatorActionResult.model_validate(activity.result)
         is_hold = action.verb is Action.HOLD
         self._may_be_compensated = False  # a second repair starts after this decision
-        left = action.seconds and max(
-            _EXPIRED_HOLD_SECONDS, action.seconds - seconds_since(activity.last_active)
-        )
+        seconds_left: float | None = action.seconds
+        if action.seconds:
+            seconds_left = max(_EXPIRED_HOLD_SECONDS, action.seconds - seconds_since(activity.last_active))
         await call_function(self._ledger, bool, "restore_escalation", at.saga, at.key, list(at.seq), is_hold)
-        # Storing an equal result again would repeat a compensation that has returned.
-        stored = await self._ledger.fetch_step(at) if result.keeps_result else None
-        state = await self._ledger.resolve(
+
+        step_result = result.confirmed or action.word.result
+        if result.keeps_result:
+            stored = await self._ledger.fetch_step(at)
+            # Storing an equal result again would repeat a compensation that has returned.
+            if stored and stored.result == result.confirmed:
+                step_result = None
+        answer = await self._ledger.resolve(
             at,
             VERDICT_BY_ACTION[action.verb],
             who=result.author or action.word.who,
             note=action.word.note,
-            result=None
-            if stored and stored.result == result.confirmed
-            else result.confirmed or action.word.result,
+            result=step_result,
             word=_get_id(activity),
             seen=LookupFinding(result.seen, result.disagrees) if result.seen else None,
-            seconds=left,
+            seconds=seconds_left,
             corrects=result.was_disputed,
         )
-        # The undo stands, although the ledger may have lost the late attempt's doubt, which no history shows.
-        if action.verb is Action.ABSENT and _get_state(state) is RecordState.UNDONE:
-            return isinstance(state, RecordState)
-        is_accepted = isinstance(state, RecordState) and (is_hold or state is result.state)
-        # A hold that was released may have expired by now.
-        return is_accepted or (left != 0 and await self._hand_over_unless())
 
-    async def _hand_over_unless(self, *expected: RecordState) -> bool:
+        is_accepted = isinstance(answer, RecordState)
+        # The undo stands, although the ledger may have lost the late attempt's doubt, which no history shows.
+        if action.verb is Action.ABSENT and _get_state(answer) is RecordState.UNDONE:
+            return is_accepted
+        if is_accepted and (is_hold or answer is result.state):
+            return True
+        if seconds_left == 0:  # the decision released a hold, which may have expired by now
+            return False
+        return await self._hand_over()
+
+    async def _hand_over(self, *, unless: Iterable[RecordState] = ()) -> bool:
+        """Leave the step to an operator and return True, unless the ledger has it in one of these states."""
         events = [_describe(item) for item in self._all if item.role or _is_decision(item)]
         why = (
             f"the ledger lost writes, and its history cannot be replayed. Check the provider before you decide. The "
             f"history ends with (UTC): {'; '.join(events[-_MAX_QUOTED_EVENTS:])}"
         )
         at = self.address
-        last = _get_id(self._all[-1])
-        args = (
-            at.saga,
-            at.key,
-            list(at.seq),
-            [state.value for state in expected],
-            truncate_message(why),
-            last,
-        )
+        expected = [state.value for state in unless]
+        # The journal stores this like a decision's ID, so that a later repair replays only what follows it.
+        last_id = _get_id(self._all[-1])
+        args = (at.saga, at.key, list(at.seq), expected, truncate_message(why), last_id)
         self.handed_over = await call_function(self._ledger, RecordState | None, "hand_over", *args)
         return self.handed_over is not None
 
@@ -343,14 +405,14 @@ async def restore_facts(
 
 def list_step_names(activity: SagaActivity) -> list[str]:
     """Return the steps in whose timelines an activity belongs."""
-    if activity.name == CLAIM_SAGA_ACTIVITY.name:
-        return (
-            list(ClaimSagaResult.model_validate(activity.result).steps_to_undo)
-            if activity.has_succeeded
-            else []
-        )
-    is_of_step = activity.role or activity.name in APPROVAL_ACTIVITIES or _is_decision(activity)
-    return list(filter(None, map(activity.params.get, ("step", "reversed_by")))) if is_of_step else []
+    if _is_claim(activity):
+        if not activity.has_succeeded:
+            return []
+        return list(ClaimSagaResult.model_validate(activity.result).steps_to_undo)
+    if activity.role or activity.name in APPROVAL_ACTIVITIES or _is_decision(activity):
+        names = (activity.params.get("step"), activity.params.get("reversed_by"))
+        return [name for name in names if name]
+    return []
 
 
 def get_address(namespace_id: str, activity: SagaActivity, step: str | None = None) -> EffectAddress:
@@ -378,9 +440,13 @@ def _get_state(answer: RecordState | LedgerRefusal | Wait) -> RecordState | Saga
 
 
 def _get_time(activity: SagaActivity) -> datetime:
-    """A decision or a claim wakes other workflows, whose next activity can end before its own does."""
-    is_early = _is_decision(activity) or activity.name == CLAIM_SAGA_ACTIVITY.name
-    return get_start(activity) if is_early else activity.last_active
+    """Return the time by which an activity is ordered: its end, or the start of a decision or a claim.
+
+    Those two wake other workflows, whose next activity can end before their own does.
+    """
+    if _is_decision(activity) or _is_claim(activity):
+        return get_start(activity)
+    return activity.last_active
 
 
 def _get_id(activity: SagaActivity) -> str:
@@ -389,12 +455,22 @@ def _get_id(activity: SagaActivity) -> str:
     return f"{activity.run.run_id}/{own}"
 
 
-def _has_id(activity: SagaActivity, word: str) -> bool:
-    """Before 0.7.0, the ID of a decision named the saga's run instead of the reconciliation's."""
-    run, _, own = word.partition("/")
-    return _get_id(activity) == (
-        f"{activity.run.run_id}/{own}" if run in activity.saga and _is_decision(activity) else word
-    )
+def _has_id(activity: SagaActivity, journal_id: str) -> bool:
+    """Return whether an ID in the journal names this activity."""
+    run_id, _, own_id = journal_id.partition("/")
+    # Before 0.7.0, the ID of a decision named the saga's run instead of the reconciliation's.
+    if run_id in activity.saga and _is_decision(activity):
+        return _get_id(activity) == f"{activity.run.run_id}/{own_id}"
+    return _get_id(activity) == journal_id
+
+
+def _is_call(activity: SagaActivity) -> bool:
+    """Return whether the activity makes the step's call, or settles its outcome."""
+    return activity.role in (Role.FORWARD, Role.SETTLE)
+
+
+def _is_claim(activity: SagaActivity) -> bool:
+    return activity.name == CLAIM_SAGA_ACTIVITY.name
 
 
 def _is_decision(activity: SagaActivity) -> bool:
@@ -410,19 +486,38 @@ def _is_undo(activity: SagaActivity) -> bool:
 
 
 def _drop_absence_after_undo(activities: Sequence[SagaActivity]) -> Iterator[SagaActivity]:
-    """Up to 0.9.0, a lookup that ruled out a late attempt reported the step as absent, even after its undo."""
+    """Yield the activities without those that report an undone step as absent.
+
+    Up to 0.9.0, a lookup that ruled out a late attempt reported that, even after the step's undo.
+    """
     is_undone = False
     for item in activities:
-        is_undone |= _is_undo(item) and item.reported_state is RecordState.UNDONE
+        if _is_undo(item) and item.reported_state is RecordState.UNDONE:
+            is_undone = True
         is_absence = item.role is Role.SETTLE and item.reported_state is RecordState.ABSENT
         if not (is_undone and is_absence):
             yield item
 
 
 def _was_blocked(activity: SagaActivity) -> bool:
-    """Only a step without effect is blocked."""
+    """Return whether the activity failed because its step was blocked, which proves that it had no effect."""
     failure = activity.failure
     return failure is not None and failure.application_failure_info.type == BLOCKED_FAILURE_TYPE
+
+
+def _find_effective_call(calls: Sequence[SagaActivity], step: RestoredStep) -> SagaActivity:
+    """Return the activity whose start and end give the step its place among the other writes.
+
+    A reset repeats a failed call's activity. That repeat counts, unless the step is absent and so keeps its place.
+    """
+    call = calls[0]
+    for later in calls:
+        keeps_place = call.has_succeeded or step.state is RecordState.ABSENT
+        if later.role is Role.FORWARD and not keeps_place:
+            call = later
+        if later.reported_state is RecordState.APPLIED:
+            break  # any further activity was refused or got this result
+    return call
 
 
 def _keeps_earlier_request(call: SagaActivity, earlier: dict[str, Any]) -> bool:
@@ -434,19 +529,28 @@ def _keeps_earlier_request(call: SagaActivity, earlier: dict[str, Any]) -> bool:
     kind = failure.application_failure_info.type if failure else ""
     if kind == "KeyReused":
         return True
-    # The ledger reports `intended` only for an equal request. A takeover can also stop an attempt that has begun.
-    is_refused = kind == "RefusedByLedger" and call.reported_state is not RecordState.INTENDED
-    is_too_late = (
-        failure is not None and kind == TAKEN_OVER_FAILURE_TYPE and NOT_STARTED_MARK in failure.message
-    )
-    return "request" in earlier and (
-        not call.attempts or (call.attempts == 1 and (is_refused or is_too_late))
-    )
+    if "request" not in earlier:
+        return False
+    if not call.attempts:
+        return True
+    if call.attempts != 1:
+        return False
+    if kind == "RefusedByLedger":
+        return call.reported_state is not RecordState.INTENDED  # which it reports only for an equal request
+    # A takeover can also stop an attempt that has begun, so its message must say that this one had not.
+    return failure is not None and kind == TAKEN_OVER_FAILURE_TYPE and NOT_STARTED_MARK in failure.message
 
 
 def _describe(activity: SagaActivity) -> str:
-    what = "an undo" if _is_undo(activity) else "the call" if activity.role is Role.FORWARD else "a check"
-    what = activity.params["verb"] if _is_decision(activity) else what
+    """Describe one event of the history to an operator."""
+    if _is_decision(activity):
+        what = activity.params["verb"]
+    elif _is_undo(activity):
+        what = "an undo"
+    elif activity.role is Role.FORWARD:
+        what = "the call"
+    else:
+        what = "a check"
     return f"{activity.last_active:%Y-%m-%d %H:%M:%S} {what} ({activity.reported_state or 'outcome unknown'})"
 
 
@@ -456,9 +560,8 @@ def _start_step(activity: SagaActivity) -> RestoredStep:
     run = activity.run
     is_forward = activity.role is Role.FORWARD
     request: JsonValue = activity.params.get("request")
-    fields = (
-        tuple(request) if isinstance(request, dict) else ()
-    )  # all are masked as long as the tool is unknown
+    # All fields are masked as long as the tool is unknown.
+    fields = tuple(request) if isinstance(request, dict) else ()
     queue = get_application_queue(scheduled.task_queue.name)
     origin = StepOrigin(
         task_queue=queue,
@@ -492,27 +595,17 @@ def _fold_calls(calls: Sequence[SagaActivity]) -> RestoredStep | None:
         failure = activity.failure
         result = activity.result
         is_forward = activity.role is Role.FORWARD
+        # A further forward activity, as after a reset, starts again if the step has no known effect.
         if step is None or (is_forward and step.state in (RecordState.INTENDED, RecordState.ABSENT)):
             if params is None or not _keeps_earlier_request(activity, params):
                 params = activity.params
             step = _start_step(replace(activity, params=params))
         match state := activity.reported_state:
             case RecordState.APPLIED if not failure:
-                step.state, step.result, step.changed = state, result["result"], result["changed"]
-                recorded: dict[str, Any] = result.get("recorded") or {}
-                step.recorded_version = recorded.get("version", step.recorded_version)
-                step.fingerprint = recorded.get("fingerprint", step.fingerprint)
-                if "result_version" in recorded and isinstance(step.result, dict):
-                    step.result = step.result | {RESULT_VERSION_KEY: recorded["result_version"]}
-                step.was_pending |= bool(result.get("is_pending"))
-                # For example, a shipment that was made only in part. A reset must not take it for a success.
-                step.has_failed = step.result is None and bool(
-                    step.has_failed or result.get("why") or activity.params.get("failed")
-                )
+                _apply_success(step, activity)
             case RecordState.INTENDED if is_forward and not failure:
-                step.attempt = result.get(
-                    "attempt", step.attempt
-                )  # the number that a remote outcome will name
+                # A remote call has begun. Its outcome will name this number.
+                step.attempt = result.get("attempt", step.attempt)
             case RecordState.ABSENT | RecordState.IN_DOUBT:
                 step.state = state
                 step.error = truncate_and_escape(root_failure_message(failure)) if failure else result["why"]
@@ -521,17 +614,45 @@ def _fold_calls(calls: Sequence[SagaActivity]) -> RestoredStep | None:
     return step
 
 
+def _apply_success(step: RestoredStep, activity: SagaActivity) -> None:
+    """Update `step` from the result of an activity that reported it as applied."""
+    result = activity.result
+    step.state = RecordState.APPLIED
+    step.result = result["result"]
+    step.changed = result["changed"]
+    recorded: dict[str, Any] = result.get("recorded") or {}
+    step.recorded_version = recorded.get("version", step.recorded_version)
+    step.fingerprint = recorded.get("fingerprint", step.fingerprint)
+    if "result_version" in recorded and isinstance(step.result, dict):
+        step.result = step.result | {RESULT_VERSION_KEY: recorded["result_version"]}
+    if result.get("is_pending"):
+        step.was_pending = True
+    # A step can have an effect without having succeeded, such as a shipment that was made only in part. A reset must
+    # not take it for a success.
+    has_failure = bool(step.has_failed or result.get("why") or activity.params.get("failed"))
+    step.has_failed = has_failure and step.result is None
+
+
+def _get_undo_reason(undo: SagaActivity) -> JsonValue:
+    """Return why the step was undone apart from its saga, in the form that `undo_begin` takes."""
+    why: JsonValue = undo.params.get("why")
+    if isinstance(why, str):  # the name of the step that was undone first, which has the reason
+        return {"same_as": make_effect_key(undo.saga, why)}
+    if undo.params.get("arguments") is not None:  # the workflow called the compensation itself
+        return {"kind": "rolled_back"}
+    return why
+
+
 def _describe_undo(undo: SagaActivity) -> RestoredStep:
     """Return the step as an undo has left it. It stays `intended` if the activity proves nothing."""
     step = _start_step(undo)
     failure = undo.failure
-    why = undo.params.get("why")
     if undo.role is Role.UNDO:
-        own: JsonValue = why if undo.params.get("arguments") is None else {"kind": "rolled_back"}
-        step.undo_reason = {"same_as": make_effect_key(undo.saga, why)} if isinstance(why, str) else own
+        step.undo_reason = _get_undo_reason(undo)
     match state := undo.reported_state:
         case RecordState.STUCK if failure:
-            step.state, step.error = state, truncate_and_escape(failure.message)
+            step.state = state
+            step.error = truncate_and_escape(failure.message)
             outcomes = {"Conflict": "conflict", "Stuck": "failed"}
             step.undo_outcome = outcomes.get(failure.application_failure_info.type, "final")
         case RecordState.STUCK:
@@ -542,12 +663,11 @@ def _describe_undo(undo: SagaActivity) -> RestoredStep:
             )
         case RecordState.UNDONE if undo.role is Role.RECORD:
             restoration = CANCELLED_OUT if undo.params.get("reversed_by") else UNDONE_AFTER_COMMIT
-            step.state, step.restoration = state, restoration.model_dump(mode="json")
+            step.state = state
+            step.restoration = restoration.model_dump(mode="json")
         case RecordState.UNDONE if not failure:
-            step.state, step.restoration = (
-                state,
-                {name: undo.result.get(name) for name in ("grade", "detail")},
-            )
+            step.state = state
+            step.restoration = {name: undo.result.get(name) for name in ("grade", "detail")}
             step.is_unrepeated = UNREPEATED_MARK in (undo.result.get("detail") or "")
         case _:
             pass

@@ -16,6 +16,10 @@ giving its sagas a task queue of their own.
 
 Every promotion of a standby pauses the sagas, because the new primary cannot prove that it was the synchronous standby.
 The histories are compared with the ledger unless an operator declares the switchover lossless.
+
+`FailoverWatcher` is a worker's part, and `repair_ledger` is the repair itself. `check_and_repair` and
+`reconcile_restored_ledger` start the same rebuild for an operator. The plugin also uses `run_in_background` and
+`repeat_in_background` for other jobs.
 """
 
 from __future__ import annotations
@@ -55,6 +59,7 @@ from rescind._core.worker._wakeups import keep_waking
 _LOG = logging.getLogger(__name__)
 
 _MAX_CLOCK_SKEW = timedelta(minutes=1)
+"""The assumed upper bound on the skew between Temporal's clock and the database's, after a failover."""
 
 _RESTORE_MARGIN = timedelta(minutes=10)
 """The assumed upper bound on the skew between Temporal's clock and that of a restored ledger."""
@@ -83,11 +88,16 @@ async def repair_ledger(
     """
     if forced:
         # Fail for a missing codec before anything is paused.
-        await HistoryScan(client, datetime.now(UTC) - forced, skip_unreadable).run()
+        await HistoryScan(client, datetime.now(UTC) - forced, skip_unreadable=skip_unreadable).run()
         await ledger.force_repair(namespace_id, forced, who)
     rebuilder = rebuilder or LedgerRebuilder(ledger, namespace_id)
     async with run_in_background(_renew_lease(ledger, namespace_id, who)):
-        while (status := await ledger.watch_timeline(namespace_id, who)).is_paused:
+        # After another failover, `finish_repair` leaves the sagas paused, and the repair starts again.
+        while True:
+            status = await ledger.watch_timeline(namespace_id, who)
+            if not status.is_paused:
+                break
+            # Give the workers time to restore their unfinished attempts.
             await asyncio.sleep(TIMINGS.failover_report_seconds)
             try:
                 await _rebuild_paused_sagas(
@@ -103,7 +113,11 @@ async def repair_ledger(
 
 
 async def _measure_backup_age(ledger: Ledger, namespace_id: str) -> timedelta:
-    """Return for how long a restored ledger may lack writes. Workers that ran too early have renewed `complete_at`."""
+    """Return for how long a restored ledger may lack writes.
+
+    `complete_at` alone is not enough, because workers that ran on the restored ledger have renewed it. So the period
+    begins no later than the newest saga that the ledger has.
+    """
     newest = await ledger.sagas(f"{namespace_id}/", limit=1)
     status = await ledger.watch_timeline(namespace_id)
     started = newest[0].started - _RESTORE_MARGIN if newest else datetime.fromtimestamp(0, UTC)
@@ -119,12 +133,17 @@ async def check_and_repair(
     *,
     skip_unreadable: bool,
 ) -> LedgerRebuilder:
-    """Finish a failover's repair, or else treat the ledger as a backup, which can look complete."""
+    """Finish a failover's repair if sagas are paused. Otherwise repair the ledger as a restored backup.
+
+    A backup can look complete, so the second case always pauses the sagas and reads the histories since the backup.
+    `forced` is a period that is read in either case.
+    """
     rebuilder = LedgerRebuilder(ledger, namespace_id)
     is_paused = (await ledger.watch_timeline(namespace_id)).is_paused
-    since = (
-        forced if is_paused else max(forced or timedelta(), await _measure_backup_age(ledger, namespace_id))
-    )
+    since = forced
+    if not is_paused:
+        backup_age = await _measure_backup_age(ledger, namespace_id)
+        since = max(forced or timedelta(), backup_age)
     await repair_ledger(
         client,
         ledger,
@@ -156,13 +175,14 @@ async def reconcile_restored_ledger(
         rescind.ledger.LedgerError: The ledger is unavailable, with the same result.
     """
     if (await ledger.read_sweeps(namespace_id)).behind is None:
-        repair = check_and_repair(
-            client, ledger, namespace_id, "a restore", None, skip_unreadable=skip_unreadable
+        repaired = await check_and_repair(
+            client, ledger, namespace_id, who="a restore", forced=None, skip_unreadable=skip_unreadable
         )
-        return (await repair).open_steps
+        return repaired.open_steps
+    # A ledger that is behind already rejects all attempts, so it needs no pause.
     since = datetime.now(UTC) - await _measure_backup_age(ledger, namespace_id)
     rebuilder = LedgerRebuilder(ledger, namespace_id)
-    await rebuilder.apply(await HistoryScan(client, since, skip_unreadable).run())
+    await rebuilder.apply(await HistoryScan(client, since, skip_unreadable=skip_unreadable).run())
     return rebuilder.open_steps
 
 
@@ -176,18 +196,25 @@ async def _rebuild_paused_sagas(
         if not await ledger.record_scanned_runs(namespace_id, plan.repair, run_ids):
             raise _PauseEnded
 
-    await save(())
+    async def require_same_pause() -> None:
+        """Raise `_PauseEnded` once this pause is over, because what the scan has read is then out of date."""
+        await save(())
+
+    await require_same_pause()
     since = plan.complete_at - _MAX_CLOCK_SKEW
     queues = None if plan.task_queues is None else await confirm_task_queues(client, plan.task_queues, since)
     if queues is None:
         _LOG.warning(
             "The repair reads every workflow of the namespace, because any task queue may have sagas."
         )
-    activities = await HistoryScan(client, since, skip_unreadable, queues, plan.scanned, save).run()
-    await save(())
+    scan = HistoryScan(
+        client, since, skip_unreadable=skip_unreadable, task_queues=queues, scanned=plan.scanned, save=save
+    )
+    activities = await scan.run()
+    await require_same_pause()
     # Give the workers time to report the attempts that the scan has counted.
     await asyncio.sleep(TIMINGS.failover_report_seconds)
-    await rebuilder.apply(activities, check=lambda: save(()))
+    await rebuilder.apply(activities, check=require_same_pause)
 
 
 async def _wait_for_tool_settings(ledger: Ledger, namespace_id: str) -> None:
@@ -217,7 +244,10 @@ async def run_in_background(work: Coroutine[None, None, None]) -> AsyncGenerator
 
 
 def _cancel_until_done(task: asyncio.Task[None]) -> None:
-    """A database error can replace a cancellation. A timer repeats it even if the task's owner is cancelled too."""
+    """Cancel a task repeatedly until it has ended, because a database error can replace a cancellation.
+
+    A timer repeats the cancellation, so that this goes on even if the task's owner is cancelled too.
+    """
     if task.cancel():
         task.get_loop().call_later(TIMINGS.failover_paused_poll_seconds, _cancel_until_done, task)
 
@@ -245,7 +275,16 @@ async def repeat_in_background(*jobs: Callable[[], Awaitable[float | None]]) -> 
 
 
 class FailoverWatcher(AttemptMemory):
-    """One worker's part in a repair. Add it to the worker's interceptors."""
+    """One worker's part in a repair. Add it to the worker's interceptors.
+
+    `_check` polls the ledger. The repair runs in a separate task, so that the polls go on during it.
+
+    Attributes:
+        _is_repairer: Set when a poll finds that this worker holds the repair's lease. It wakes `_repair`.
+        _is_backing_off: Whether this worker's repair has just failed. Its polls then leave the lease to other workers.
+        _workflow_queue: The worker's task queue, once the ledger has recorded that it can have sagas.
+        _complete_at: `complete_at` of the last poll outside a pause. A ledger with an older one has lost writes.
+    """
 
     def __init__(self, runtime: WorkerRuntime) -> None:
         super().__init__()
@@ -301,6 +340,7 @@ class FailoverWatcher(AttemptMemory):
         return TIMINGS.failover_paused_poll_seconds if status.is_paused else TIMINGS.failover_poll_seconds
 
     async def _repair(self, client: Client) -> None:
+        """Repair the ledger whenever this worker gets the lease, until the task is cancelled."""
         runtime = self._runtime
         while await self._is_repairer.wait():
             _LOG.warning(
@@ -336,11 +376,18 @@ async def complete_effects(
             if not effect.has_locks:
                 await ledger.restore_locks(address, build_step_isolation(tool, effect.request))
             settings = _describe_tool(tool, task_queue) | {
-                "version": effect.version or (1 if tool.version == 1 else LOST_VERSION),
+                "version": _choose_version(tool, effect),
                 "fingerprint": _compute_declared_id(ledger, tool, effect),
                 "has_result": effect.has_result,
             }
             await ledger.complete_effect(effect, settings)
+
+
+def _choose_version(tool: AnyTool, effect: IncompleteEffect) -> int:
+    """Return a rebuilt step's version. Without a recorded one, it is known only if the tool has never had another."""
+    if effect.version:
+        return effect.version
+    return 1 if tool.version == 1 else LOST_VERSION
 
 
 def _compute_declared_id(ledger: WorkerLedger, tool: AnyTool, effect: IncompleteEffect) -> str | None:
@@ -350,7 +397,8 @@ def _compute_declared_id(ledger: WorkerLedger, tool: AnyTool, effect: Incomplete
         key=effect.key, version=effect.version or tool.version, request=effect.request, result=effect.result
     )
     with suppress(Exception):  # the step may be unreadable, and the author's function may raise anything
-        if tool.effect_id and (effect.system or not tool.system):
+        lacks_system = tool.system and not effect.system
+        if tool.effect_id and not lacks_system:
             receipt = read_receipt(tool, stored)
             found = compute_fingerprint(
                 tool, receipt.call.request, receipt.result, system=effect.system, is_keyless=False
@@ -360,6 +408,7 @@ def _compute_declared_id(ledger: WorkerLedger, tool: AnyTool, effect: Incomplete
 
 
 def _describe_tool(tool: AnyTool, task_queue: str) -> dict[str, JsonValue]:
+    """Return the tool's settings under the names that the SQL function `complete_effect` reads."""
     repeat = choose_repeat(tool, has_own_heartbeats=False)
     return {
         "version": tool.version,
