@@ -1,4 +1,9 @@
-"""Reads the workflow tasks, calls and timers of a closed run, among which `_reset_point.py` chooses."""
+"""Reads the workflow tasks, calls and timers of a closed run, among which `_reset_point.py` chooses.
+
+`ClosedRun.read` makes two passes. The first reads the events. The second decodes each
+call's input and result to find its saga and step. It must visit the calls in order, because a remote call and a
+compensation are recognized by the calls before them.
+"""
 
 from __future__ import annotations
 
@@ -42,9 +47,16 @@ _TIMER_MARGIN = timedelta(minutes=10)
 class RunCall:
     """An activity, child workflow or Nexus operation. `task` and `end` are the events that began and ended it.
 
-    A call that `is_forward` carries a step's arguments to the ledger, unlike the step's approval or announcement.
-    `listed_name` is the call's name in reports and in `read_only_calls`, or None for an agent framework's own read.
-    A `child` that `ends_with_parent` is terminated when the run closes.
+    A signal to another workflow counts as a call too.
+
+    Attributes:
+        saga: The saga to which the call belongs, or an empty string.
+        step: The step to which the call belongs, or an empty string.
+        child: The workflow ID, if the call is a child workflow.
+        ends_with_parent: Whether that child is terminated when the run closes.
+        is_open_request: Whether the call asked for an approval or a decision, and the run then had to wait for it.
+        is_forward: Whether the call carries a step's arguments to the ledger, unlike its approval or announcement.
+        listed_name: The call's name in reports and in `read_only_calls`, or None for an agent framework's own read.
     """
 
     name: str
@@ -97,11 +109,21 @@ def describe_stop(event: HistoryEvent) -> str | None:
     return truncate_and_escape(f"{verb} by {who or 'an unnamed client'} (reason: {why or 'none given'})")
 
 
+def _is_message(kind: str, fields: Any) -> bool:
+    """Return whether an event is a signal, or an Update other than a decision about a step."""
+    if kind == "workflow_execution_update_accepted":
+        return fields.accepted_request.input.name not in tuple(Verdict)
+    return kind == "workflow_execution_signaled"
+
+
 class ClosedRun(RunEvents):
     """The run to reset. Every number is an event ID.
 
     Attributes:
         steps: What the ledger knows of the saga's pivot and later steps, by name.
+        calls: All calls of the run, in the order in which they began.
+        stopped_by: Who cancelled or terminated the run and why, if anybody did.
+        cancelled_at: The first request to cancel the run, or infinity.
         by_step: The saga's own calls by step. Those that concern the whole saga are under the empty name.
         undo_tasks: For each step, the last task that scheduled its compensation.
         rolled_back_at: The last of those tasks that a failure caused, unlike an undo for which the workflow asked.
@@ -134,7 +156,8 @@ class ClosedRun(RunEvents):
         self.timers = dict[int, Timer]()
         self.cancelled_at = math.inf
         self.last_message = 0
-        self.message_count = self.forked_at = 0
+        self.message_count = 0
+        self.forked_at = 0
         self.report: dict[str, Any] = {}
         self.remote_calls: list[tuple[RunCall, str]] = []
         self.read_only_calls: list[str] | None = None
@@ -156,6 +179,10 @@ class ClosedRun(RunEvents):
             await self._identify(call)
             if call.saga == self.saga:
                 self.by_step[call.step].append(call)
+        await self._drop_internal_timers()
+
+    async def _drop_internal_timers(self) -> None:
+        """Forget the timers with which Rescind waits for an operator or an approval. Their summaries identify them."""
         context = WorkflowSerializationContext(namespace=self._client.namespace, workflow_id=self.workflow_id)
         for at, payload in self._timer_summaries.items():
             with suppress(Exception):  # the timer has no summary, or the application's codec has failed
@@ -164,6 +191,7 @@ class ClosedRun(RunEvents):
                     del self.timers[at]
 
     def _read_event(self, event: HistoryEvent, begun: dict[int, RunCall]) -> None:
+        """Note the start or the end of a call. `begun` has the calls so far, by the event that began each."""
         kind = str(event.WhichOneof("attributes"))
         at = event.event_id
         fields: Any = getattr(event, kind, None)
@@ -176,7 +204,7 @@ class ClosedRun(RunEvents):
         if activity := self.add_event(event):
             name = activity.scheduled.activity_type.name
             end = at if activity.context.is_local else math.inf
-            begun[at] = RunCall(name, task, end, activity=activity)
+            begun[at] = RunCall(name, task, end=end, activity=activity)
         elif kind == "start_child_workflow_execution_initiated":
             name = fields.workflow_type.name
             ends = fields.parent_close_policy == ParentClosePolicy.PARENT_CLOSE_POLICY_TERMINATE
@@ -188,18 +216,22 @@ class ClosedRun(RunEvents):
             begun[at] = RunCall(name, task, listed_name=f"{fields.endpoint}/{name}")
         elif kind == "signal_external_workflow_execution_initiated" and fields.signal_name != REFRESH_SIGNAL:
             name = f"the signal {fields.signal_name}"
-            begun[at] = RunCall(name, task, at, listed_name=name)
+            begun[at] = RunCall(name, task, end=at, listed_name=name)
         elif kind == "marker_recorded" and fields.marker_name == PATCH_MARKER:
             for payload in fields.details["patch-data"].payloads:  # the ID ends in the number of the call
                 self._markers.add(json.loads(payload.data)["id"].rpartition("-")[0])
         elif known and kind.endswith(("completed", "failed", "timed_out", "canceled", "terminated")):
-            known.end, known.has_failed = at, not kind.endswith("completed")
+            known.end = at
+            known.has_failed = not kind.endswith("completed")
         else:
             self._read_workflow_event(kind, fields, event)
 
     def _read_workflow_event(self, kind: str, fields: Any, event: HistoryEvent) -> None:
+        """Note a workflow task, a timer, a cancellation or a message."""
         at = event.event_id
-        if kind == "workflow_task_scheduled":  # Temporal can also reset to a task that never ended
+        # A reset names the event that ends a task, which follows the task's start. Temporal can also reset to a task
+        # that never started or ended.
+        if kind == "workflow_task_scheduled":
             self.tasks.append(at + 1)
         elif kind == "workflow_task_started":
             self.tasks[-1] = at + 1
@@ -215,42 +247,47 @@ class ClosedRun(RunEvents):
             self._timer_summaries[at] = event.user_metadata.summary
         elif kind in ("timer_fired", "timer_canceled"):
             timer = self.timers[fields.started_event_id]
-            timer.end, timer.has_fired = at, kind == "timer_fired"
+            timer.end = at
+            timer.has_fired = kind == "timer_fired"
         elif kind == "workflow_execution_cancel_requested":
             self.cancelled_at = min(self.cancelled_at, at)
-        elif kind == "workflow_execution_signaled" or (
-            kind == "workflow_execution_update_accepted"
-            and fields.accepted_request.input.name not in tuple(Verdict)
-        ):
-            self.last_message, self.message_count = at, self.message_count + 1
+        elif _is_message(kind, fields):
+            self.last_message = at
+            self.message_count += 1
 
     async def _identify(self, call: RunCall) -> None:
-        """Find out to which saga and step a call belongs, if any."""
+        """Find out to which saga and step a call belongs, if any, and note what it shows about the saga."""
         activity = call.activity
-        params: Any = await self._decode(activity, activity.scheduled.input.payloads) if activity else {}
-        output: Any = await self._decode(activity, activity.result_payloads) if activity else {}
-        call.listed_name = get_recorded_name(activity.scheduled, params) if activity else call.listed_name
-        if activity and activity.context.is_local:  # only its result names a quick step
-            params = output if is_internal_activity(call.name) else output.get("order")
-        if step := parse_or_none(
-            params["step"] if call.name == FINISH_REMOTE_ACTIVITY.name and params else params, StepRef
-        ):
-            call.saga, call.step = step.saga, step.step
-        elif (
-            activity
-            and activity.context.is_local
-            and (name := self._quick_ids.get(activity.scheduled.activity_id))
-        ):
-            call.saga, call.step = self.saga, name  # it has failed, and so has no result
+        params: Any = {}
+        output: Any = {}
+        quick_step = None
+        if activity:
+            params = await self._decode(activity, activity.scheduled.input.payloads)
+            output = await self._decode(activity, activity.result_payloads)
+            call.listed_name = get_recorded_name(activity.scheduled, params)
+            if activity.context.is_local:
+                # The history has no input of a local activity. A quick step's result repeats it under `order`.
+                params = output if is_internal_activity(call.name) else output.get("order")
+                quick_step = self._quick_ids.get(activity.scheduled.activity_id)
+        nests_step = call.name == FINISH_REMOTE_ACTIVITY.name and params
+        step = parse_or_none(params["step"] if nests_step else params, StepRef)
+
+        if step:
+            call.saga = step.saga
+            call.step = step.step
+        elif quick_step:  # it has failed, and so has no result
+            call.saga = self.saga
+            call.step = quick_step
         elif is_internal_activity(call.name) and params:
             call.saga = params.get("saga", "")
-        elif self.remote_calls and (begin := self._take_remote_call(call)):
-            call.saga, call.step = begin.saga, begin.step
-        call.is_forward = bool(step and "asked" in params) or bool(
-            activity and activity.context.is_local and activity.scheduled.activity_id in self._quick_ids
-        )
-        self._note_undo(call, params or {})
+        elif begin := self._find_remote_begin(call):
+            call.saga = begin.saga
+            call.step = begin.step
+        # Among the inputs that name a step, only `ForwardInput` has the field `asked`.
+        call.is_forward = bool(step and "asked" in params) or quick_step is not None
         call.is_open_request = call.name in _REQUESTS and output.get("state") == "waiting"
+
+        self._note_undo(call, params or {})
         if step and output.get("state") == "intended" and output.get("began_at"):
             self.remote_calls.append((call, step.tool))
         if call.saga == self.saga and params and "report" in params:
@@ -263,27 +300,34 @@ class ClosedRun(RunEvents):
         name = None
         if call.activity and call.activity.context.is_local:
             name = self._quick_ids.get(call.activity.scheduled.activity_id.rpartition("/undo")[0])
-        elif call.saga == self.saga and "whole" in params:
+        elif call.saga == self.saga and "whole" in params:  # a field of `UndoInput`
             name = call.step
-            why = params.get("why")
-            if not isinstance(why, str):  # only the first compensation of a rollback has its reason
-                self._is_rolling_back = why is not None and why["kind"] != "rolled_back"
-                if why and self._is_rolling_back:
-                    self.rolled_back_by = why.get("step")
+            self._note_undo_reason(params.get("why"))
         if name:
             self.undo_tasks[name] = call.task
             if self._is_rolling_back:
                 self.rolled_back_at = call.task
 
-    def _take_remote_call(self, call: RunCall) -> RunCall | None:
+    def _note_undo_reason(self, why: Any) -> None:
+        """Note whether a failure has caused this undo, or the workflow has asked for it."""
+        if isinstance(why, str):
+            return  # only the first compensation of a rollback has its reason, and the others name that step
+        self._is_rolling_back = why is not None and why["kind"] != "rolled_back"
+        if why and self._is_rolling_back:
+            self.rolled_back_by = why.get("step")
+
+    def _find_remote_begin(self, call: RunCall) -> RunCall | None:
         """Return the activity that recorded the start of this call, if it is the call of a remote step."""
         name = call.name.rpartition("/")[2]
-        waiting = (
-            begin for begin, tool in self.remote_calls if begin.end < call.task and tool.endswith(name)
-        )
-        return next((begin for begin in waiting if self.by_step[begin.step][-1:] == [begin]), None)
+        for begin, tool in self.remote_calls:
+            if begin.end >= call.task or not tool.endswith(name):
+                continue
+            if self.by_step[begin.step][-1:] == [begin]:  # no other call has been assigned to that step since
+                return begin
+        return None
 
     async def _decode(self, activity: ActivityEvents, payloads: Sequence[Payload]) -> Any:
+        """Return the first payload as a dict, or an empty dict if it is unreadable or no JSON object."""
         with suppress(Exception):  # an application's codec may raise anything
             [value] = await self._client.data_converter.with_context(activity.context).decode(payloads[:1])
             return {**value}

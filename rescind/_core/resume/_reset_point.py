@@ -15,12 +15,18 @@ If the point precedes a step that took effect, that step must get the same argum
 `KeyReused`. After a deploy that changed them, a revert helps. After the operator's own reset, `resume` goes back to the
 original run, unless the new run has received a signal, begun another saga or completed a step. A read that directly
 follows a quick step is not repeated, so it keeps its old data. A running timer may start again from zero.
+
+`plan_reset` is the entry, and changes nothing. `_choose_point` first drops the tasks that lie in an unusable span, and
+then chooses among the rest. Every number here is an event ID: a task is the ID of the event that ended it, and
+`math.inf` means "never". The operator confirms a plan, which is then computed again and must be equal, so every part
+of it must be deterministic, including the order of its lists.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator
+from typing import NamedTuple
 
 from pydantic import Field
 from temporalio.client import Client
@@ -41,15 +47,22 @@ from rescind._core.temporal_reads._workflow_status import (
     is_run_open,
 )
 
-_ENDINGS = (
-    activities.SEAL_ACTIVITY_NAME,
-    activities.STORE_REPORT_ACTIVITY.name,
-    activities.STORE_REPORT_LOCALLY_ACTIVITY.name,
-)
-_MISSING = ("failed", "rejected", "was_held")
+_REPORT_ACTIVITIES = (activities.STORE_REPORT_ACTIVITY.name, activities.STORE_REPORT_LOCALLY_ACTIVITY.name)
 
-_Span = tuple[float, float]
-"""Two event IDs, between which no task is a usable reset point."""
+_ENDING_ACTIVITIES = (activities.SEAL_ACTIVITY_NAME, *_REPORT_ACTIVITIES)
+
+_WORK_IS_MISSING = ("failed", "rejected", "was_held")
+"""The values of `StepProgress.progress` for a step whose work the new run still has to do."""
+
+_NO_STEP = "none"
+"""A key without calls in `ClosedRun.by_step`. The empty name would select the calls that concern the whole saga."""
+
+
+class _Span(NamedTuple):
+    """Two event IDs. No task strictly between them is a usable reset point."""
+
+    start: float
+    end: float
 
 
 class ResetPlan(FrozenModel):
@@ -104,12 +117,7 @@ async def plan_reset(
     run, discarded = await _skip_failed_resets(client, last)
     point = _choose_point(run, keeps_input=keeps_input)
     repeated = [*_list_repeated_calls(run, point), *discarded]
-    resent = [
-        f"an earlier reset called {call.step} with other arguments than it had at first, and was rejected. If a deploy "
-        "has changed them, revert that first"
-        for call in _list_reused_calls(last)
-        if not 0 < _find_call_task(run, call.step) < point
-    ]
+    changed_arguments = _list_argument_warnings(last, run, point)
     children = [call.child for call in repeated if call.child]
     other = _find_other_saga(run, point) or strip_namespace(await sagas.find_later_saga(saga_id, children))
     latest = await describe_workflow_or_none(client, run.workflow_id)
@@ -129,9 +137,9 @@ async def plan_reset(
         event_id=point,
         stopped_by=last.stopped_by or run.stopped_by,
         repeated_calls=_list_names(repeated),
-        may_fail_again=bool(resent),
-        warnings=[*resent, *_list_warnings(run, point)],
-        awaited_steps=[name for name, (start, end) in _list_waits(run) if start < point < end],
+        may_fail_again=bool(changed_arguments),
+        warnings=[*changed_arguments, *_list_warnings(run, point)],
+        awaited_steps=[name for name, wait in _list_waits(run) if wait.start < point < wait.end],
         recomputed_steps=_list_recomputed_steps(run, point),
     )
 
@@ -148,26 +156,40 @@ async def _skip_failed_resets(client: Client, run: ClosedRun) -> tuple[ClosedRun
         if not await describe_workflow_or_none(client, base.workflow_id, base.run_id):
             break
         await base.read()
-        if run.message_count > base.message_count or any(
-            call.is_forward and not call.has_failed and not _find_call_task(base, call.step)
-            for call in run.calls
-            if call.saga == run.saga
-        ):
+        if run.message_count > base.message_count or _has_new_step(run, base):
             break
         discarded += _list_repeated_calls(run, run.forked_at)
         run = base
     return run, discarded
 
 
+def _has_new_step(run: ClosedRun, base: ClosedRun) -> bool:
+    """Return whether `run` has called a step that `base` has not, and that call has not failed."""
+    calls = (call for call in run.calls if call.saga == run.saga and call.is_forward)
+    return any(not call.has_failed and not _find_call_task(base, call.step) for call in calls)
+
+
 def _list_reused_calls(run: ClosedRun) -> list[RunCall]:
     """Return the saga's calls that the ledger rejected, because a reset had changed their arguments."""
-    return [
-        call
-        for call in run.calls
-        if call.saga == run.saga
-        and (failure := call.activity and call.activity.failure)
-        and failure.application_failure_info.type == "KeyReused"
-    ]
+    reused = list[RunCall]()
+    for call in run.calls:
+        failure = call.activity.failure if call.activity else None
+        if call.saga == run.saga and failure and failure.application_failure_info.type == "KeyReused":
+            reused.append(call)
+    return reused
+
+
+def _list_argument_warnings(last: ClosedRun, run: ClosedRun, point: int) -> list[str]:
+    """Warn of each call that `last` made with changed arguments, and that a reset of `run` would make again."""
+    warnings = list[str]()
+    for call in _list_reused_calls(last):
+        is_call_kept = 0 < _find_call_task(run, call.step) < point
+        if not is_call_kept:
+            warnings.append(
+                f"an earlier reset called {call.step} with other arguments than it had at first, and was rejected. "
+                "If a deploy has changed them, revert that first"
+            )
+    return warnings
 
 
 def _find_call_task(run: ClosedRun, step: str) -> int:
@@ -177,39 +199,52 @@ def _find_call_task(run: ClosedRun, step: str) -> int:
 
 def _choose_point(run: ClosedRun, *, keeps_input: bool) -> int:
     """Return a usable task after everything that has chosen the saga's path, or else the last one before that, or 0."""
-    pivot = run.by_step.get(next(iter(run.steps), "none"))
-    if not pivot:
+    pivot = next(iter(run.steps), _NO_STEP)  # the ledger lists the pivot first
+    pivot_calls = run.by_step.get(pivot)
+    if not pivot_calls:
         return 0
-    first = pivot[0].task
+    first = pivot_calls[0].task
     last_call = _find_last_call(run)
-    # If a return window has closed and the payout has begun, the reset must not open the window again.
-    decided = max(
-        *(
-            run.by_step[name][0].task
-            for name, step in run.steps.items()
-            if step.has_effect and run.by_step[name]
-        ),
-        *(timer.end for timer in run.timers.values() if timer.has_fired and timer.end < last_call),
-        first,
-    )
     spans = [*_list_stops(run, last_call), *_list_open_work(run, first)]
     waits = [span for _, span in _list_waits(run)]
-    strict = _select_tasks(run, first, [*spans, *waits])
+    outside_waits = _select_tasks(run, first, [*spans, *waits])
     # A concurrent branch may have applied a step while another waited for an operator.
-    lenient = _select_tasks(run, first, spans)
+    with_waits = _select_tasks(run, first, spans)
+
+    # The point should follow all three bounds. If no task does, the latest bound is given up first.
+    decided = _find_last_decision(run, first, last_call)
     # A task between a step's announcement and its call is safe only as long as no deploy changes its request.
-    called = max(
-        [decided, *(_find_call_task(run, name) for name, step in run.steps.items() if step.has_effect)]
-    )
+    call_tasks = [_find_call_task(run, name) for name, step in run.steps.items() if step.has_effect]
+    called = max([decided, *call_tasks])
     is_rejected = any(step.progress == "rejected" for step in run.steps.values())
-    bounds = (_find_kept_undo(run, called, is_rejected=is_rejected), called, decided)
-    choices = ([task for task in tasks if task > bound] for bound in bounds for tasks in (strict, lenient))
-    later = next(filter(None, choices), None)
-    if not later:
-        return max(strict, default=0)
-    # A late "withdraw" must stay late. But an operator who has given up a step may have corrected it by a signal.
-    in_order = (task for task in later if is_rejected or task > run.last_message)
-    return later[-1] if keeps_input else next(in_order, later[-1])
+    undone = _find_kept_undo(run, called, is_rejected=is_rejected)
+    for bound in (undone, called, decided):
+        for tasks in (outside_waits, with_waits):
+            if later := [task for task in tasks if task > bound]:
+                return _pick_task(run, later, keeps_input=keeps_input, is_rejected=is_rejected)
+    return max(outside_waits, default=0)
+
+
+def _pick_task(run: ClosedRun, tasks: list[int], *, keeps_input: bool, is_rejected: bool) -> int:
+    """Choose among usable tasks, given in ascending order. An earlier one lets the workflow read more data again."""
+    if keeps_input:
+        return tasks[-1]
+    if is_rejected:
+        return tasks[0]  # an operator who has given up a step may have corrected it by a signal
+    # A reset delivers all later signals at once, but a late "withdraw" must stay late.
+    return next((task for task in tasks if task > run.last_message), tasks[-1])
+
+
+def _find_last_decision(run: ClosedRun, first: int, last_call: int) -> float:
+    """Return the last event that chose the saga's path: the start of a step with an effect, or a timer's firing.
+
+    For example, if a return window has closed and the payout has begun, the reset must not open the window again.
+    """
+    step_starts = [
+        run.by_step[name][0].task for name, step in run.steps.items() if step.has_effect and run.by_step[name]
+    ]
+    firings = [timer.end for timer in run.timers.values() if timer.has_fired and timer.end < last_call]
+    return max([*step_starts, *firings, first])
 
 
 def _find_kept_undo(run: ClosedRun, called: float, *, is_rejected: bool) -> float:
@@ -217,20 +252,32 @@ def _find_kept_undo(run: ClosedRun, called: float, *, is_rejected: bool) -> floa
 
     A reset does not redo an undone step, so the new run should not get the chance to keep it. But the point must not
     skip what an operator may have repaired, such as a failed undo or an address that was read. The preview then warns.
+
+    Args:
+        run: The run to reset.
+        called: The bound that the point follows anyway, because of the steps with an effect.
+        is_rejected: Whether an operator has given up a step.
     """
     undone = max([called, *run.undo_tasks.values()])
+    # The calls that a point after `undone` would not repeat, unlike one after `called`.
     skipped = [call for call in run.calls if called < call.task <= undone]
-    absent = {name for name, step in run.steps.items() if not step.has_effect}
-    if any(call.has_failed and call.saga == run.saga and call.step not in absent for call in skipped):
-        return called
+    without_effect = {name for name, step in run.steps.items() if not step.has_effect}
+    if any(call.has_failed and call.saga == run.saga and call.step not in without_effect for call in skipped):
+        return called  # for example a failed undo
     has_read = any(call.is_undeclared for call in skipped)
     if is_rejected:
-        return called if has_read or run.last_message > called else undone
-    if has_read and not run.stopped_by and run.rolled_back_by not in (None, run.report.get("failed_at")):
-        return called  # the block survived that step's failure, so the read may be what ended it
+        # The operator may have corrected the data that is read, or have sent it in a signal.
+        has_later_message = run.last_message > called
+        return called if has_read or has_later_message else undone
+    survived_failure = run.rolled_back_by not in (None, run.report.get("failed_at"))
+    if has_read and survived_failure and not run.stopped_by:
+        return called  # the block went on after that savepoint's rollback, so the read may be what ended it
     has_failure = any(call.has_failed and called < call.end <= undone for call in run.calls)
-    # If a read has made a savepoint fail, a better answer would only let the workflow go on without the undone steps.
-    return max(called, run.rolled_back_at) if has_read or has_failure else undone
+    if has_read or has_failure:
+        # If a read has made a savepoint fail, a better answer would only let the workflow go on without the undone
+        # steps. So the point follows that rollback, but not a later undo for which the workflow asked.
+        return max(called, run.rolled_back_at)
+    return undone
 
 
 def _select_tasks(run: ClosedRun, first: float, spans: Iterable[_Span]) -> list[int]:
@@ -239,19 +286,21 @@ def _select_tasks(run: ClosedRun, first: float, spans: Iterable[_Span]) -> list[
     covered_until = first
     usable = list[int]()
     for task in run.tasks:
-        while remaining and remaining[-1][0] < task:
-            covered_until = max(covered_until, remaining.pop()[1])
+        while remaining and remaining[-1].start < task:
+            covered_until = max(covered_until, remaining.pop().end)
         if task >= covered_until:
             usable.append(task)
     return usable
 
 
 def _find_block_end(run: ClosedRun) -> float:
+    """Return the task in which the block ended without a commit, or infinity if it did not."""
     ends = (call.task for call in run.by_step[""] if call.name == activities.BEGIN_UNWIND_ACTIVITY.name)
     return min(ends, default=math.inf)
 
 
 def _find_last_step(run: ClosedRun) -> int:
+    """Return the last task in which the saga began a step, or 0."""
     return max((calls[0].task for name, calls in run.by_step.items() if name and calls), default=0)
 
 
@@ -264,51 +313,69 @@ def _find_last_call(run: ClosedRun) -> int:
 
 def _list_stops(run: ClosedRun, last_call: int) -> Iterator[_Span]:
     """Yield what follows a cancellation, a changed call, or the failure or deadline that may have ended the block."""
-    yield min([run.cancelled_at, *(call.task for call in _list_reused_calls(run))]), math.inf
-    if (end := _find_block_end(run)) == math.inf:
+    changed_calls = [call.task for call in _list_reused_calls(run)]
+    yield _Span(min([run.cancelled_at, *changed_calls]), math.inf)
+    end = _find_block_end(run)
+    if end == math.inf:
         return
     last_step = _find_last_step(run)
     failures = [call.end for call in run.calls if call.has_failed and not call.saga and call.end > last_step]
     deadlines = [timer.end for timer in run.timers.values() if timer.has_fired and timer.end > last_call]
     # If the workflow does not ask an operator about the step, as in a savepoint, it would raise that error again.
-    fatal = run.by_step[run.report.get("failed_at") or "none"]
+    fatal = run.by_step[run.report.get("failed_at") or _NO_STEP]
     if not any(call.name == REQUEST_DECISION_ACTIVITY.name for call in fatal):
         failures += [call.end for call in fatal if call.has_failed]
-    yield min([end, *failures, *deadlines]), math.inf
+    yield _Span(min([end, *failures, *deadlines]), math.inf)
 
 
 def _list_open_work(run: ClosedRun, first: int) -> Iterator[_Span]:
-    """Yield the spans of what the new run could not take over."""
+    """Yield the spans of the work that the new run could not take over, if it began in the task `first` or later."""
     for timer in run.timers.values():
-        if (
-            timer.is_overdue and timer.task >= first
-        ):  # `wait_for` would cancel a charge that had succeeded in time
-            yield timer.task, timer.end
+        # An overdue timer fires at once, so `wait_for` would cancel a charge that had succeeded in time.
+        if timer.is_overdue and timer.task >= first:
+            yield _Span(timer.task, timer.end)
     for call in run.calls:
-        if not (call.activity or is_internal_activity(call.name)) and call.task >= first:
-            yield call.task, call.end  # the end of the run may have ended a child or an operation
-        if call.is_open_request and call.saga == run.saga and call.task >= first:
-            step = run.steps.get(call.step)
-            answer = _find_answer(run, call)
-            is_about_failure = call.name == REQUEST_DECISION_ACTIVITY.name
-            if step and is_about_failure and step.progress in _MISSING:
-                yield answer - 1, math.inf  # the refusal; `_list_waits` has the time before it
-            elif step and (
-                not is_about_failure
-                or step.progress in ("called_again", "replaced")
-                or _was_continued(run, call)
-            ):
-                yield call.end, answer
-            else:
-                yield call.end, math.inf
-    for begin, _ in run.remote_calls:  # the call would be sent again without asking the ledger
-        ends = (
-            call.task
-            for call in run.by_step[begin.step]
-            if call.name == FINISH_REMOTE_ACTIVITY.name and call.task > begin.task
-        )
+        if call.task < first:
+            continue
+        if _is_external(call):  # the end of the run may have ended a child or an operation
+            yield _Span(call.task, call.end)
+        if call.is_open_request and call.saga == run.saga:
+            yield _find_request_span(run, call)
+    for begin, _ in run.remote_calls:
+        # Within a remote step, its call would be sent again without asking the ledger.
         if begin.saga == run.saga and begin.task >= first:
-            yield begin.end, next(ends, math.inf)
+            yield _Span(begin.end, _find_remote_finish(run, begin))
+
+
+def _is_external(call: RunCall) -> bool:
+    """Return whether the call is the application's child workflow, Nexus operation or signal to another workflow."""
+    return not (call.activity or is_internal_activity(call.name))
+
+
+def _find_request_span(run: ClosedRun, request: RunCall) -> _Span:
+    """Return the tasks that a request for an approval, or for a decision about a failed step, makes unusable."""
+    step = run.steps.get(request.step)
+    if step is None:
+        return _Span(request.end, math.inf)
+    answer = _find_answer(run, request)
+    if request.name != REQUEST_DECISION_ACTIVITY.name:
+        return _Span(request.end, answer)  # the wait for an approval
+    if step.progress in _WORK_IS_MISSING:
+        # The task that received the refusal, and all later ones. `_list_waits` has the time before it.
+        return _Span(answer - 1, math.inf)
+    if step.progress in ("called_again", "replaced") or _was_continued(run, request):
+        return _Span(request.end, answer)
+    return _Span(request.end, math.inf)
+
+
+def _find_remote_finish(run: ClosedRun, begin: RunCall) -> float:
+    """Return the task that began to record the outcome of a remote step's call, or infinity."""
+    finishes = (
+        call.task
+        for call in run.by_step[begin.step]
+        if call.name == FINISH_REMOTE_ACTIVITY.name and call.task > begin.task
+    )
+    return next(finishes, math.inf)
 
 
 def _find_answer(run: ClosedRun, request: RunCall) -> float:
@@ -329,12 +396,15 @@ def _was_continued(run: ClosedRun, request: RunCall) -> bool:
 def _list_waits(run: ClosedRun) -> Iterator[tuple[str, _Span]]:
     """Yield each step whose work is missing, with the span in which the run waited for an operator because of it."""
     for name, step in run.steps.items():
-        for call in run.by_step[name] if step.progress in _MISSING else ():
+        if step.progress not in _WORK_IS_MISSING:
+            continue
+        for call in run.by_step[name]:
             if call.is_open_request and call.name == REQUEST_DECISION_ACTIVITY.name:
-                yield name, (call.end, _find_answer(run, call))
+                yield name, _Span(call.end, _find_answer(run, call))
 
 
 def _list_warnings(run: ClosedRun, point: int) -> Iterator[str]:
+    """Yield what may make a run that is reset to this point differ from the old one."""
     if fallbacks := _list_names(_list_fallbacks(run)):
         yield (
             "these calls were already made after the failure, and may have replaced what failed: "
@@ -359,24 +429,23 @@ def _list_warnings(run: ClosedRun, point: int) -> Iterator[str]:
 
 def _list_unseen_work(run: ClosedRun, point: int) -> list[RunCall]:
     """Return the children and Nexus operations that the new run inherits, and whose end the old one has not seen."""
-    return [
-        call
-        for call in run.calls
-        if call.task < point
-        and call.end == math.inf
-        and not (call.activity or is_internal_activity(call.name))
-    ]
+    return [call for call in run.calls if _is_external(call) and call.task < point and call.end == math.inf]
+
+
+async def _has_child_closed(client: Client, call: RunCall) -> bool:
+    if call.ends_with_parent:
+        return True
+    child = await describe_owner_workflow(client, f"{call.child}/{call.child_run_id}")
+    return not is_run_open(child.run)
 
 
 async def _find_lost_child(client: Client, run: ClosedRun, point: int) -> str | None:
-    """Temporal tells the new run of a child's end only if the old run has seen it, or if it is still to come."""
+    """Return an obstacle if the new run would never learn that one of its child workflows has closed.
+
+    Temporal tells the new run of a child's end only if the old run has seen it, or if it is still to come.
+    """
     for call in _list_unseen_work(run, point):
-        if call.child_run_id and (
-            call.ends_with_parent
-            or not is_run_open(
-                (await describe_owner_workflow(client, f"{call.child}/{call.child_run_id}")).run
-            )
-        ):
+        if call.child_run_id and await _has_child_closed(client, call):
             return (
                 f"its child workflow {call.child} has closed since the workflow stopped, and a new run would never "
                 "get that child's result. Only if the workflow never waits for that child, you can continue it with "
@@ -391,18 +460,24 @@ def _list_writes(run: ClosedRun) -> list[RunCall]:
     if run.read_only_calls is not None:
         return [call for call in calls if call.listed_name not in run.read_only_calls]
     # In a run of an earlier release, only the report shows a read: it omits one that the block has made.
-    reported_at = max((call.task for call in run.by_step[""] if call.name in _ENDINGS[1:]), default=0)
-    return [
-        call
-        for call in calls
-        if call.listed_name in run.report.get("beside", ())
-        or not (call.activity and call.task < reported_at and run.was_called_in_block(call.name))
-    ]
+    reported_at = max((call.task for call in run.by_step[""] if call.name in _REPORT_ACTIVITIES), default=0)
+
+    def is_read(call: RunCall) -> bool:
+        if not call.activity or call.listed_name in run.report.get("beside", ()):
+            return False
+        return call.task < reported_at and run.was_called_in_block(call.name)
+
+    return [call for call in calls if not is_read(call)]
 
 
 def _list_repeated_calls(run: ClosedRun, point: int) -> list[RunCall]:
     """Return the application's calls that would start again."""
-    return [call for call in _list_writes(run) if (call.end if call.activity else call.task) >= point]
+
+    def is_repeated(call: RunCall) -> bool:
+        # The new run inherits an open child or Nexus operation, but an activity that had not ended runs again.
+        return call.end >= point if call.activity else call.task >= point
+
+    return [call for call in _list_writes(run) if is_repeated(call)]
 
 
 def _list_names(calls: Iterable[RunCall]) -> list[str]:
@@ -411,9 +486,8 @@ def _list_names(calls: Iterable[RunCall]) -> list[str]:
 
 def _list_fallbacks(run: ClosedRun) -> list[RunCall]:
     """Return the application's calls that began after the failure that the reset is to repair."""
-    calls = (
-        call for name, step in run.steps.items() if step.progress in _MISSING for call in run.by_step[name]
-    )
+    missing = [name for name, step in run.steps.items() if step.progress in _WORK_IS_MISSING]
+    calls = [call for name in missing for call in run.by_step[name]]
     failures = [call.end for call in calls if call.has_failed or call.name == REQUEST_DECISION_ACTIVITY.name]
     failed_at = min([*failures, _find_block_end(run) - 1])
     return [call for call in _list_writes(run) if call.task > failed_at]
@@ -428,21 +502,23 @@ def _list_recomputed_steps(run: ClosedRun, point: int) -> list[str]:
 def _find_other_saga(run: ClosedRun, point: int) -> str | None:
     """Return another saga of the run that was open at this point, or has acted since."""
     others = [call for call in run.calls if call.saga not in ("", run.saga)]
-    ended = {call.saga for call in others if call.name in _ENDINGS}
-    # A local seal does not name its saga, which is the one without a key. The ledger knows what became of that.
-    return next(
-        (
-            call.saga
-            for call in others
-            if call.step and (call.end > point or (call.saga not in ended and parse_saga_id(call.saga).key))
-        ),
-        next((call.saga for call in others if call.name in _ENDINGS and call.task >= point), None),
-    )
+    endings = [call for call in others if call.name in _ENDING_ACTIVITIES]
+    ended = {call.saga for call in endings}
+    for call in others:
+        if not call.step:
+            continue
+        if call.end > point:
+            return call.saga
+        # A saga without a key may have ended by a local seal, which names no saga. `plan_reset` asks the ledger.
+        if call.saga not in ended and parse_saga_id(call.saga).key:
+            return call.saga
+    return next((call.saga for call in endings if call.task >= point), None)
 
 
 def _find_own_obstacle(run: ClosedRun, point: int) -> str | None:
     """Return why the saga's own block could not finish from this point."""
-    if (failed := run.steps.get(run.report.get("failed_at", ""))) and failed.progress == "replaced":
+    failed = run.steps.get(run.report.get("failed_at", ""))
+    if failed and failed.progress == "replaced":
         return (
             f"its block went on after {failed.step} had failed, and then ended with that error. What it did "
             "meanwhile may have replaced that step, so a reset would only repeat the failure"

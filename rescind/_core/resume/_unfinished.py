@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from dataclasses import dataclass
 
 from temporalio.client import Client
 from temporalio.service import RPCError
@@ -49,6 +50,23 @@ _BLOCKS_LATER_SAGAS = (
 )
 
 
+@dataclass
+class _Ending:
+    """What Temporal shows of how a saga was left. The defaults describe a saga about which it has not answered.
+
+    Attributes:
+        description: How the block or the workflow ended.
+        is_running: Whether the workflow is still running.
+        obstacle: Why `rescind resume` cannot continue the saga, or None.
+        is_complete: Whether everything could be read.
+    """
+
+    description: str = "its workflow has stopped"
+    is_running: bool = False
+    obstacle: str | None = None
+    is_complete: bool = False
+
+
 async def describe_unfinished_saga(runtime: WorkerRuntime, saga: OpenSaga) -> tuple[SweepFinding, bool]:
     """Return the alert's finding, which has only names, and whether it may soon change.
 
@@ -59,64 +77,107 @@ async def describe_unfinished_saga(runtime: WorkerRuntime, saga: OpenSaga) -> tu
     outline = await runtime.ledger.outline(saga.id)
     history = SagaHistory(client, name, None)
     history.add_calls(outline.untracked_calls if outline else ())
-    end = "its workflow has stopped"
-    unread = ". Its history could not be read yet, so this may be incomplete"
-    obstacle = None
-    is_running = False
-    with suppress(TimeoutError, RPCError):
-        async with asyncio.timeout(_HISTORY_TIMEOUT_SECONDS):
-            owner = await _describe_after_exit(client, name)
-            await history.read([owner.run.run_id] if owner.run else ())
-            is_running = owner.state is SagaWorkflowState.RUNNING
-            is_forced = owner.run is None or owner.status_text in ("terminated", "timed out")
-            end = f"its workflow is {owner.status_text}" if is_forced else "its block ended without a commit"
-            plan = await plan_reset(client, ForwardSagas(runtime.ledger), saga.id, owner)
-            end = f"its workflow was {plan.stopped_by}" if plan.stopped_by else end
-            unread, obstacle = "", plan.obstacle
+    ending = await _read_ending(client, runtime, saga, history)
+
     effects = outline.effects if outline else ()
     applied = [each.key.removeprefix(f"{name}/") for each in effects if each.state is RecordState.APPLIED]
-    steps = ", ".join(["…"] * (len(applied) > _MAX_LISTED_STEPS) + applied[-_MAX_LISTED_STEPS:]) or "none"
-    calls = f". {format_untracked_calls(history.untracked_calls)}" if history.untracked_calls else ""
+    world = (
+        f"the rest of its block has not run, and it keeps any locks. Applied steps: {_format_steps(applied)}"
+    )
+    if history.untracked_calls:
+        world += f". {format_untracked_calls(history.untracked_calls)}"
+    if not ending.is_complete:
+        world += ". Its history could not be read yet, so this may be incomplete"
     is_in_doubt = any(each.state is RecordState.IN_DOUBT for each in effects)
     finding = SweepFinding(
         key=f"unfinished/{name}",
-        what=f"the saga is unfinished {format_past_pivot(str(saga.pivot))}: {end}",
-        world=f"the rest of its block has not run, and it keeps any locks. Applied steps: {steps}{calls}{unread}",
-        to_do=format_options(
-            f"{'decide about the step in doubt first, and then ' if is_in_doubt else ''}finish the saga."
-            + (f" It cannot be continued now, because {quote_text(obstacle)}." if obstacle else "")
-            + (_BLOCKS_LATER_SAGAS if is_running and parse_saga_id(name).key[:1] in ("", "+") else "")
-            + (f" {CANCELLATION_ADVICE}." if saga.error == CANCELLED_ERROR else ""),
-            list_saga_options(name, can_resume=not obstacle),
-        ),
+        what=f"the saga is unfinished {format_past_pivot(str(saga.pivot))}: {ending.description}",
+        world=world,
+        to_do=_format_advice(saga, ending, is_in_doubt=is_in_doubt),
     )
     error = LAST_ERROR_PREFIX + saga.error if saga.error else ""
     await runtime.ledger.describe_stop(
         saga.id, quote_text(f"{finding.what}; {finding.world}{error}"), finding.to_do
     )
-    return finding, is_running or bool(unread)
+    return finding, ending.is_running or not ending.is_complete
+
+
+async def _read_ending(
+    client: Client, runtime: WorkerRuntime, saga: OpenSaga, history: SagaHistory
+) -> _Ending:
+    """Read how the saga was left, and fill `history`. After a timeout or an error, return what is known so far."""
+    ending = _Ending()
+    with suppress(TimeoutError, RPCError):
+        async with asyncio.timeout(_HISTORY_TIMEOUT_SECONDS):
+            owner = await _describe_after_exit(client, strip_namespace(saga.id))
+            await history.read([owner.run.run_id] if owner.run else ())
+            ending.is_running = owner.state is SagaWorkflowState.RUNNING
+            if owner.run is None or owner.status_text in ("terminated", "timed out"):
+                ending.description = f"its workflow is {owner.status_text}"
+            else:
+                ending.description = "its block ended without a commit"
+            plan = await plan_reset(client, ForwardSagas(runtime.ledger), saga.id, owner)
+            if plan.stopped_by:
+                ending.description = f"its workflow was {plan.stopped_by}"
+            ending.obstacle = plan.obstacle
+            ending.is_complete = True
+    return ending
+
+
+def _format_steps(steps: list[str]) -> str:
+    """List the newest steps, after an ellipsis if there are more."""
+    if len(steps) > _MAX_LISTED_STEPS:
+        steps = ["…", *steps[-_MAX_LISTED_STEPS:]]
+    return ", ".join(steps) or "none"
+
+
+def _format_advice(saga: OpenSaga, ending: _Ending, *, is_in_doubt: bool) -> str:
+    """Tell the operator how to finish the saga."""
+    name = strip_namespace(saga.id)
+    advice = "finish the saga."
+    if is_in_doubt:
+        advice = f"decide about the step in doubt first, and then {advice}"
+    if ending.obstacle:
+        advice += f" It cannot be continued now, because {quote_text(ending.obstacle)}."
+    if ending.is_running and not _has_own_key(name):
+        advice += _BLOCKS_LATER_SAGAS
+    if saga.error == CANCELLED_ERROR:
+        advice += f" {CANCELLATION_ADVICE}."
+    return format_options(advice, list_saga_options(name, can_resume=not ending.obstacle))
+
+
+def _has_own_key(saga: str) -> bool:
+    """Return whether the application gave the saga a key. The keys that Rescind generates begin with a plus sign."""
+    key = parse_saga_id(saga).key
+    return key != "" and not key.startswith("+")
 
 
 async def find_awaited_worker(view: SagaView | None) -> str | None:
     """Describe the worker that a resumed saga still lacks, if none has taken up its new run."""
-    journal = view.journal if view and view.state is SagaState.OPEN else ()
+    if view is None or view.state is not SagaState.OPEN:
+        return None
     reset_runs = [
-        line.body["run"] for line in journal if line.event == "resume" and isinstance(line.body, dict)
+        line.body["run"] for line in view.journal if line.event == "resume" and isinstance(line.body, dict)
     ]
-    if not (view and reset_runs):
+    if not reset_runs:
         return None
     owner = await describe_owner_workflow(get_client(), strip_namespace(view.id))
+    run = owner.run
+    if run is None:
+        return None
     # The decision is recorded before the reset, so the new run may not exist yet.
-    if (run := owner.run) is None or (
-        run.run_id not in reset_runs and await has_had_worker(get_client(), run)
-    ):
+    is_new_run = run.run_id not in reset_runs
+    if is_new_run and await has_had_worker(get_client(), run):
         return None
     version = f" of version {owner.pinned_version}" if owner.pinned_version else ""
     return f"a worker{version} on the task queue {run.task_queue!r}"
 
 
 async def _describe_after_exit(client: Client, saga: str) -> OwnerWorkflowStatus:
-    """A block starts its reconciliation just before it raises, so let the workflow process that error first."""
+    """Describe the saga's workflow once it has no pending workflow task, or after a short wait.
+
+    A block starts its reconciliation just before it raises, so the workflow may not have processed that error yet.
+    """
     owner = await describe_owner_workflow(client, saga)
     for _ in range(_EXIT_POLLS):
         if not (

@@ -1,6 +1,10 @@
 """The workflow and activity with which an operator continues an unfinished saga by a reset.
 
 A worker does this because it has the application's codec, and verifies the operator.
+
+The workflow runs twice. The first request has no plan, and returns one for the preview. The second carries that plan,
+and makes the reset only if a fresh plan is equal to it. The decision is recorded in the ledger before the reset. The
+activity can be retried at any point, so it looks for its own earlier reset before it makes one or reports a failure.
 """
 
 from __future__ import annotations
@@ -88,28 +92,28 @@ def create_resume_activity(runtime: WorkerRuntime) -> Callable[..., Any]:
         client = get_client()
         sagas = ForwardSagas(runtime.ledger)
         saga_id = runtime.ledger_saga_id(params.saga)
-        plan = await plan_reset(
-            client,
-            sagas,
-            saga_id,
-            await describe_owner_workflow(client, params.saga),
-            keeps_input=params.keeps_input,
-        )
+        owner = await describe_owner_workflow(client, params.saga)
+        plan = await plan_reset(client, sagas, saga_id, owner, keeps_input=params.keeps_input)
         if params.plan is None:
             return plan
-        is_done = plan == params.plan and not plan.obstacle and await _record_and_reset(runtime, params, plan)
+        can_reset = plan == params.plan and not plan.obstacle
+        if can_reset and await _record_and_reset(runtime, params, plan):
+            return params.plan
         # Another terminal, or an earlier attempt of this activity, may have made this very reset.
-        if not (is_done or await _was_reset(parse_saga_id(params.saga).workflow_id, params.plan)):
-            raise action_rejected_error(
-                plan.obstacle or "the saga has changed since the preview; run resume again"
-            )
-        return params.plan
+        if await _was_reset(parse_saga_id(params.saga).workflow_id, params.plan):
+            return params.plan
+        raise action_rejected_error(
+            plan.obstacle or "the saga has changed since the preview; run resume again"
+        )
 
     return resume_saga
 
 
 async def _was_reset(workflow_id: str, plan: ResetPlan) -> bool:
-    """A `base_run_id` has been reset before, so the workflow must also have a newer run than the plan's."""
+    """Return whether the plan's reset has been made.
+
+    The mark on the run is not enough, because a `base_run_id` has been reset before. There must also be a newer run.
+    """
     base = await describe_workflow_or_none(get_client(), workflow_id, plan.base_run_id or plan.run_id)
     latest = await describe_workflow_or_none(get_client(), workflow_id)
     has_newer_run = latest is not None and latest.run_id != plan.run_id
@@ -117,14 +121,14 @@ async def _was_reset(workflow_id: str, plan: ResetPlan) -> bool:
 
 
 async def _record_and_reset(runtime: WorkerRuntime, params: ResumeSagaInput, plan: ResetPlan) -> bool:
-    """Check the operator as an approver of the failed steps, or else of the pivot. Return False if too late."""
+    """Verify the operator, record the decision and reset the workflow. Return False if the ledger declines it."""
     client = get_client()
     sagas = ForwardSagas(runtime.ledger)
     saga_id = runtime.ledger_saga_id(params.saga)
     steps = await sagas.list_steps(saga_id)
-    tools = [
-        step.tool for step in [step for step in steps if step.progress != "done" and step.tool] or steps[:1]
-    ]
+    # The operator must be an approver of the unfinished steps, or else of the pivot, which is the first step.
+    unfinished = [step for step in steps if step.progress != "done" and step.tool]
+    tools = [step.tool for step in unfinished or steps[:1]]
     statement = params.build_statement(saga_id)
     use = activity.info().workflow_run_id or ""
     try:
@@ -135,7 +139,8 @@ async def _record_and_reset(runtime: WorkerRuntime, params: ResumeSagaInput, pla
         saga_id, plan.run_id, plan.event_id, plan.awaited_steps, who=author, note=params.note
     ):
         return False
-    with suppress(RPCError):  # it must notice that the saga goes on, so that another stop gets another alert
+    # The reconciliation must notice that the saga goes on, so that another stop gets another alert.
+    with suppress(RPCError):
         await client.get_workflow_handle(reconciliation_id(params.saga)).signal(REFRESH_SIGNAL)
     request = ResetWorkflowExecutionRequest(
         namespace=client.namespace,
@@ -146,9 +151,8 @@ async def _record_and_reset(runtime: WorkerRuntime, params: ResumeSagaInput, pla
         reason=f"rescind resume by {author.name}",
         request_id=str(uuid.uuid5(uuid.NAMESPACE_OID, plan.run_id)),
     )
-    if await _was_reset(
-        request.workflow_execution.workflow_id, plan
-    ):  # the ledger may have held this attempt up
+    # The ledger may have held up this attempt for so long that a later one has made the reset.
+    if await _was_reset(request.workflow_execution.workflow_id, plan):
         return True
     try:
         # Since 1.31, Temporal obeys a repeated request. So only a new attempt repeats it, after looking for the reset.
