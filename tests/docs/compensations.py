@@ -12,7 +12,8 @@ from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._payloads import StepFacts, UnknownCompensation
-from rescind._core.protocol._undo_rules import UndoFacts, is_blind_repeat
+from rescind._core.protocol._undo_facts import AttemptFacts, LedgerFacts, LookupFacts, ToolFacts, UndoFacts
+from rescind._core.protocol._undo_rules import is_blind_repeat
 from rescind._core.worker._lookup import read_declaration
 
 
@@ -21,9 +22,11 @@ def is_simply_retried(tool: AnyTool) -> bool:
     kind = get_step_kind(tool)
     facts = UndoFacts(
         declared=read_declaration(tool),
-        is_transactional=kind.is_transactional,
-        sends_key=kind.undo_names_key,
+        tool=ToolFacts(is_transactional=kind.is_transactional),
         stored=StepFacts(unknown_undo=UnknownCompensation()),
+        ledger=LedgerFacts(),
+        attempt=AttemptFacts(sends_key=kind.undo_names_key),
+        lookup=LookupFacts(),
     )
     return not is_blind_repeat(facts)
 

@@ -1,4 +1,12 @@
-"""Wraps a tool's compensation: record the undo attempt, compensate, record the outcome."""
+"""Wraps a tool's compensation: record the undo attempt, compensate, record the outcome.
+
+The main path is `_UndoAttempt.run`, `_begin_and_execute`, `_validate_and_compensate` and `_compensate_and_record`.
+`_compensation.py` makes the calls to the tool, and this module turns its result or error into the ledger's
+`UndoOutcome` and the activity's failure.
+
+Each path of an admitted attempt must call `_record_outcome`. The ledger treats an attempt without an outcome like one
+whose worker was killed: the next attempt waits for its deadline, and assumes that the compensation may have run.
+"""
 
 from __future__ import annotations
 
@@ -35,14 +43,7 @@ from rescind._core.protocol._saga_activities import CompensateInput
 from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind._core.worker import _runtime, _tool_values
 from rescind._core.worker._attempt import get_activity_state
-from rescind._core.worker._compensation import (
-    Compensation,
-    EffectRemains,
-    UndoBlocked,
-    UndoCalls,
-    is_non_retryable,
-    is_wrapped_unknown,
-)
+from rescind._core.worker._compensation import Compensation, UndoCalls
 from rescind._core.worker._failures import (
     TooLate,
     attempt_in_flight_error,
@@ -55,10 +56,12 @@ from rescind._core.worker._failures import (
 from rescind._core.worker._isolation import admit_undo, attribute_conflict
 from rescind._core.worker._late_requests import get_repeat_delay
 from rescind._core.worker._outages import LookupFailed
+from rescind._core.worker._undo_errors import EffectRemains, UndoBlocked, is_non_retryable, is_wrapped_unknown
 from rescind._core.worker._versions import add_version_note
 from rescind.evidence import Conflict, classify_error
 
 _CALL_FACTS = ("undo", "was_seen", "was_seen_last", "unknown_undo", "may_have_returned", "may_be_half_undone")
+"""The stored facts about the compensation's calls that a failure copies to the history, for a failover repair."""
 
 _KEEP_EFFECT_MESSAGE = "the request specifies that the effect is kept, so no compensation was run"
 
@@ -84,6 +87,8 @@ def create_undo_activity(tool: AnyTool, runtime: _runtime.WorkerRuntime) -> Any:
 
 
 class _UndoAttempt:
+    """One attempt of a compensation activity. `_explicit` is set if it runs with the options of the workflow's call."""
+
     def __init__(self, tool: AnyTool, runtime: _runtime.WorkerRuntime, params: UndoInput) -> None:
         self.tool = tool
         self.runtime = runtime
@@ -91,7 +96,9 @@ class _UndoAttempt:
         self.address = runtime.effect_address(params)
         options = params.options if isinstance(params, CompensateInput) else None
         self._explicit = ExplicitUndoCalls(tool, runtime, params, options) if options else None
-        self.timeout = (self._explicit or self).tool.undo_timeout * (2 if params.look_first else 1)
+        self.timeout = self._explicit.tool.undo_timeout if self._explicit else tool.undo_timeout
+        if params.look_first:  # the lookup and the compensation each get the full timeout
+            self.timeout *= 2
         self.deadline = _runtime.compute_attempt_deadline(self.timeout)
         self.max_attempts = params.last_try or tool.undo_retries.tries
         if has_marker_lookup(tool) and not get_step_kind(tool).is_transactional:
@@ -110,6 +117,7 @@ class _UndoAttempt:
         return ExplicitUndoResult(**dict(restoration), value=self._calls.explicit_value)
 
     async def _begin_and_execute(self) -> Restoration:
+        """Ask the ledger to admit the attempt, and undo the step if it does."""
         ttl = (self.timeout + ATTEMPT_OVERHEAD).total_seconds()
         begin = partial(
             self.runtime.steps.undo_begin,
@@ -131,25 +139,20 @@ class _UndoAttempt:
             case LedgerRefusal():
                 raise ledger_rejection_error(admission, self.params.step)
             case UndoGo():
-                # The ledger has the declaration from the time of the call. A retry follows one that was corrected.
+                # The ledger finds conflicts by the declaration from the time of the call. A reconciliation's retry
+                # follows today's instead, so that deploying `detect_conflicts=False` frees a stuck step.
                 if self.params.last_try and self.tool.detect_conflicts is False:
                     admission = replace(admission, conflict=None)
                 return await self._validate_and_compensate(drop_unrelated_overlap(self.tool, admission))
 
     async def _validate_and_compensate(self, admission: UndoGo) -> Restoration:
+        """Undo the step, unless its attempts are used up, its record is unreadable, or its request keeps the effect."""
         get_activity_state().recorded_attempts = admission.tries  # waits must not lengthen the backoff
         self._calls.reason = _parse_reason(admission.reason)
         self._calls.facts = admission.facts if isinstance(admission.facts, dict) else {}
         stored = StepFacts.model_validate(admission.facts or {})
         get_activity_state().undo = self.runtime.ledger, self.address, stored
-        has_returned = stored.undo is not None
-        if self._explicit:
-            if (failure := await self._explicit.find_expired_limit(admission.tries)) and not has_returned:
-                await self._record_outcome(admission, UndoOutcome.UNMADE, error=failure.message)
-                raise failure
-        elif admission.tries > self.max_attempts and not has_returned:
-            reason = f"{self.max_attempts} attempts were started and none reported success"
-            await self._mark_stuck_without_call(admission, reason, None)
+        await self._enforce_limits(admission, has_returned=stored.undo is not None)
         try:
             overlap = await find_overlap_facts(self.runtime, self.params, admission)
             receipt = await self._build_receipt(admission)
@@ -165,7 +168,20 @@ class _UndoAttempt:
         facts = admission.facts | overlap if isinstance(admission.facts, dict) else overlap
         return await self._compensate_and_record(receipt, replace(admission, facts=facts))
 
+    async def _enforce_limits(self, admission: UndoGo, *, has_returned: bool) -> None:
+        """Raise if no attempt or time is left. A compensation that `has_returned` is verified in any case."""
+        if self._explicit:
+            # This runs in any case, because it also counts the call's attempts.
+            failure = await self._explicit.find_expired_limit(admission.tries)
+            if failure and not has_returned:
+                await self._record_outcome(admission, UndoOutcome.UNMADE, error=failure.message)
+                raise failure
+        elif admission.tries > self.max_attempts and not has_returned:
+            reason = f"{self.max_attempts} attempts were started and none reported success"
+            await self._mark_stuck_without_call(admission, reason, None)
+
     async def _compensate_and_record(self, receipt: Receipt[Any, Any], admission: UndoGo) -> Restoration:
+        """Run the undo, and record its outcome. Each `except` branch ends by raising the activity's failure."""
         try:
             restoration = await Compensation(self._calls, admission, receipt).run()
         except EffectRemains as error:
@@ -192,17 +208,7 @@ class _UndoAttempt:
             )
             raise failure from error_if_serializable(error)
         except Exception as error:  # noqa: BLE001  (every compensation error is recorded, and most are retried)
-            # The author asked for no retry, perhaps because one request has no key. Only a declaration overrides that.
-            is_wrapped = self.params.arguments is None and is_wrapped_unknown(self.tool, error)
-            if is_wrapped and self.tool.undoes_remainder:
-                await self._handle_failure(admission, error, wait=get_repeat_delay(self.tool))
-            if is_non_retryable(self.tool, error):
-                advice = _WRAPPED_ADVICE if is_wrapped else format_rejected_undo_advice(self.tool, error)
-                message = self._complete_reason(truncated_message(error)) + advice
-                await self._record_outcome(admission, UndoOutcome.FINAL, error=message)
-                failure = permanent_error(message, RecordState.STUCK, type=get_tool_error_type(error))
-                raise failure from error_if_serializable(error)
-            await self._handle_failure(admission, error)
+            await self._handle_compensation_error(admission, error)
         restoration = add_overlap_doubt(self.tool, admission, restoration)
         state = await self._record_outcome(admission, UndoOutcome.UNDONE, restoration.model_dump(mode="json"))
         if state is RecordState.APPLIED:
@@ -229,23 +235,44 @@ class _UndoAttempt:
                 raise _tool_values.UnreadableStepError(f"{error} (no lookup could recover it)") from error
             return _tool_values.make_receipt(self.tool, call, stored.before, sighting.result.result)
 
+    async def _handle_compensation_error(self, admission: UndoGo, error: Exception) -> NoReturn:
+        """Make the step stuck if the error rules out a retry, and otherwise count it as a failed attempt."""
+        # The author has marked an unknown outcome as non-retryable, perhaps because one request has no key. Only
+        # `undoes_remainder` overrides that.
+        is_wrapped = self.params.arguments is None and is_wrapped_unknown(self.tool, error)
+        if is_wrapped and self.tool.undoes_remainder:
+            await self._handle_failure(admission, error, wait=get_repeat_delay(self.tool))
+        if is_non_retryable(self.tool, error):
+            advice = _WRAPPED_ADVICE if is_wrapped else format_rejected_undo_advice(self.tool, error)
+            message = self._complete_reason(truncated_message(error)) + advice
+            await self._record_outcome(admission, UndoOutcome.FINAL, error=message)
+            failure = permanent_error(message, RecordState.STUCK, type=get_tool_error_type(error))
+            raise failure from error_if_serializable(error)
+        await self._handle_failure(admission, error)
+
     async def _handle_failure(self, admission: UndoGo, error: Exception, *, wait: float = 0) -> NoReturn:
+        """Record an error that allows a retry, and make the step stuck if this was its last attempt.
+
+        `wait` replaces the error's own delay before the retry, in seconds.
+        """
         message = f"{type(error).__name__}: {truncated_message(error)}"
-        not_sent = isinstance(error, LookupFailed if self._calls.has_compensated else TooLate)
-        outcome = UndoOutcome.UNMADE if not_sent else UndoOutcome.FAILED
+        # `TooLate` means that the compensation was not called, so it uses up no attempt. Once the compensation has
+        # returned, only its subclass `LookupFailed` is exempt, with which the verification waits for its lookup.
+        exempt_type = LookupFailed if self._calls.has_compensated else TooLate
+        is_counted = not isinstance(error, exempt_type)
+        outcome = UndoOutcome.FAILED if is_counted else UndoOutcome.UNMADE
         await self._record_outcome(admission, outcome, error=message)
         evidence = classify_error(error, self.tool.proves)
-        is_exhausted = admission.tries >= self.max_attempts and not not_sent
+        is_exhausted = admission.tries >= self.max_attempts and is_counted
         reason = f"all {admission.tries} attempts failed, {LAST_ATTEMPT_PREFIX}{message}"
-        if self._explicit and not not_sent:
+        if self._explicit and is_counted:
             failure = await self._explicit.to_failure(error, evidence.retry_after)
             if failure.non_retryable and is_exhausted:  # otherwise a rollback makes the remaining attempts
                 await self.runtime.ledger.give_up(self.address, _name_versions(reason))
             raise failure
         if is_exhausted:
-            await self._mark_stuck(
-                reason + (_NOT_FOUND_ADVICE if self._calls.has_found_nothing else ""), error
-            )
+            advice = _NOT_FOUND_ADVICE if self._calls.has_found_nothing else ""
+            await self._mark_stuck(reason + advice, error)
         seconds = wait or evidence.retry_after
         delay = None if seconds is None else timedelta(seconds=seconds)
         raise ApplicationError(
@@ -282,7 +309,8 @@ class _UndoAttempt:
 
 def _add_facts(error: ApplicationError, facts: dict[str, JsonValue] | None) -> ApplicationError:
     """Put what is known about the compensation's calls in the history, in case the ledger loses it."""
-    if facts is None or not (error.details and isinstance(attempt := error.details[0], FailedAttempt)):
+    attempt = error.details[0] if error.details else None
+    if facts is None or not isinstance(attempt, FailedAttempt):
         return error
     kept = {name: facts[name] for name in _CALL_FACTS if name in facts}
     if isinstance(returned := kept.get("undo"), dict):  # the compensation's return value may be large
@@ -304,10 +332,12 @@ def _name_versions(message: str) -> str:
 
 
 def _dump_reason(params: UndoInput) -> JsonValue:
+    """Return the reason that the ledger stores for this undo. A text in `why` names a step with the same reason."""
     if isinstance(params.why, str):
         return {"same_as": make_effect_key(params.saga, params.why)}
-    reason = params.why if params.arguments is None else UndoReason(kind="rolled_back")
-    return reason.model_dump() if reason else None
+    if params.arguments is not None:  # the workflow's own call to the compensation
+        return UndoReason(kind="rolled_back").model_dump()
+    return params.why.model_dump() if params.why else None
 
 
 def _parse_reason(stored: JsonValue) -> UndoReason | None:

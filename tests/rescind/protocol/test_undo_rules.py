@@ -9,8 +9,8 @@ from rescind._core.adapters._lookup import Baseline
 from rescind._core.contract._sentences import NOT_OUR_UNDO_SUFFIX, UNREPEATED_MARK
 from rescind._core.protocol._evidence import Action, Declared, Finding
 from rescind._core.protocol._payloads import ReturnedCompensation, StepFacts, UnknownCompensation
+from rescind._core.protocol._undo_facts import AttemptFacts, LedgerFacts, LookupFacts, ToolFacts, UndoFacts
 from rescind._core.protocol._undo_rules import (
-    UndoFacts,
     compute_repeat_wait,
     decide_undo,
     grade_undo,
@@ -85,9 +85,22 @@ def build_facts(words: str) -> UndoFacts:
                 at=datetime.now(UTC),
             )
     stored = StepFacts(**{name: given.pop(name) for name in StepFacts.model_fields.keys() & given.keys()})
-    declared = Declared(**{name: given.pop(name) for name in given.keys() & Declared.__slots__})
     given["lacks_baseline"] = stored.lacks_baseline
-    return UndoFacts(stored=stored, declared=declared, **{"attributed": given["finding"]} | given)
+    given.setdefault("attributed", given["finding"])
+
+    def take(group):
+        return group(**{name: given.pop(name) for name in given.keys() & group.__slots__})
+
+    facts = UndoFacts(
+        declared=take(Declared),
+        tool=take(ToolFacts),
+        stored=stored,
+        ledger=take(LedgerFacts),
+        attempt=take(AttemptFacts),
+        lookup=take(LookupFacts),
+    )
+    assert not given, "these words name no fact"
+    return facts
 
 
 @pytest.mark.parametrize(

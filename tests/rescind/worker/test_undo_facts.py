@@ -12,7 +12,7 @@ from rescind._core.adapters._lookup import Baseline, dump_baseline
 from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.protocol._evidence import Declared, Finding
 from rescind._core.protocol._payloads import StepFacts, UndoInput, build_undo_spec
-from rescind._core.protocol._undo_rules import UndoFacts
+from rescind._core.protocol._undo_facts import AttemptFacts, LedgerFacts, LookupFacts, ToolFacts, UndoFacts
 from rescind._core.worker._compensation import Compensation, UndoCalls
 from rescind._core.worker._key_use import KeyDoubt
 from rescind._core.worker._lookup import NO_SIGHTING, Sighting
@@ -65,6 +65,13 @@ def collect(*, declared=None, sighting=NO_SIGHTING, origin=(), params=(), calls=
     compensation = Compensation(attempt, admission, read_receipt(step, to_stored_step(params.key, admission)))
     compensation._rejection = rejection
     return compensation._collect_facts(sighting)
+
+
+def read_fact(facts, name):
+    """Return a field of the facts, or of the one group that has it."""
+    groups = (facts, facts.tool, facts.ledger, facts.attempt, facts.lookup)
+    [value] = [getattr(group, name) for group in groups if name in group.__slots__]
+    return value
 
 
 DECLARATIONS = {
@@ -256,31 +263,29 @@ SITUATIONS = DECLARATIONS | KEYS | TIMES | RECORDS | SIGHTINGS
 
 
 def test_activity_with_only_a_lookup_has_no_other_fact():
-    assert replace(collect(sighting=NOTHING), own_identity=None) == UndoFacts(
+    facts = collect(sighting=NOTHING)
+    assert replace(facts, ledger=replace(facts.ledger, own_identity=None)) == UndoFacts(
         declared=Declared(),
+        tool=ToolFacts(has_lookup=True, is_adapted=True, names_key=False),
         stored=StepFacts(),
-        has_lookup=True,
-        had_lookup=True,
-        is_adapted=True,
-        names_key=False,
-        repeat_delay=DEFAULT_DELAY,
-        finding=Finding.NOTHING,
-        attributed=Finding.NOTHING,
+        ledger=LedgerFacts(had_lookup=True),
+        attempt=AttemptFacts(repeat_delay=DEFAULT_DELAY),
+        lookup=LookupFacts(finding=Finding.NOTHING, attributed=Finding.NOTHING),
     )
 
 
 @pytest.mark.parametrize(("situation", "expected"), SITUATIONS.values(), ids=SITUATIONS)
 def test_facts_follow_the_declaration_the_ledger_and_the_lookup(situation, expected):
     facts = collect(**situation)
-    assert {name: getattr(facts, name) for name in expected} == expected
+    assert {name: read_fact(facts, name) for name in expected} == expected
 
 
 def test_identities_are_equal_only_if_the_lookup_finds_the_steps_payment():
     own, other = collect(**tool(), **found("p1")), collect(**tool(), **found("p2"))
-    assert own.identity == own.own_identity == other.own_identity
-    assert other.identity not in (None, own.identity)
+    assert own.lookup.identity == own.ledger.own_identity == other.ledger.own_identity
+    assert other.lookup.identity not in (None, own.lookup.identity)
 
 
 def test_database_step_is_transactional(monkeypatch):
     monkeypatch.setattr(get_step_kind(declare(kind="undoable")), "is_transactional", True)
-    assert collect().is_transactional
+    assert collect().tool.is_transactional
