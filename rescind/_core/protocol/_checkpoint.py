@@ -87,9 +87,9 @@ class SagaCheckpoint(FrozenModel):
     def changes(self) -> set[str]:
         """Return the applied steps, excluding no-ops."""
         idle = {f"{name}#{number}" for name, ranges in self.idle.items() for number in _expand_ranges(ranges)}
-        inner = {f"{step}/{name}" for step, child in self.parts.items() for name in child.standing()}
-        changing = {f"{step}/{name}" for step, child in self.parts.items() for name in child.changes()}
-        return set(self.standing()) - idle - (inner - changing)
+        for step, child in self.parts.items():
+            idle |= {f"{step}/{name}" for name in set(child.standing()) - child.changes()}
+        return set(self.standing()) - idle
 
     @property
     def step_prefix(self) -> str:
@@ -104,7 +104,9 @@ class SagaCheckpoint(FrozenModel):
                 return self.model_copy(update={"parts": parts})
         name, _, number = step.rpartition("#")
         gone = dict(self.gone)
-        _extend_ranges(gone, name, sorted({*_expand_ranges(gone.pop(name, ())), int(number)}))
+        # The number may lie between two ranges, and ranges can only be appended to, so they are built again.
+        numbers = {*_expand_ranges(gone.pop(name, ())), int(number)}
+        _extend_ranges(gone, name, sorted(numbers))
         return self.model_copy(update={"gone": gone, "steps": self.steps - 1})
 
     def and_then(
@@ -123,12 +125,16 @@ class SagaCheckpoint(FrozenModel):
         gone = dict(self.gone)
         idle = dict(self.idle)
         for name, count in numbers.items():
-            new = range(self.numbers.get(name, 0) + 1, count + 1)
-            by_number = {number: by_step.get(f"{name}#{number}") for number in new}
-            not_applied = (number for number, record in by_number.items() if not (record and record.stands))
+            not_applied = list[int]()
+            no_ops = list[int]()
+            for number in range(self.numbers.get(name, 0) + 1, count + 1):
+                record = by_step.get(f"{name}#{number}")
+                if record is None or not record.stands:
+                    not_applied.append(number)
+                elif has_no_outstanding_effect(record):
+                    no_ops.append(number)
             _extend_ranges(gone, name, not_applied)
-            applied = ((n, record) for n, record in by_number.items() if record and record.stands)
-            _extend_ranges(idle, name, (n for n, record in applied if has_no_outstanding_effect(record)))
+            _extend_ranges(idle, name, no_ops)
         return SagaCheckpoint(
             steps=self.steps + len(by_step),
             numbers=dict(numbers),
@@ -157,11 +163,18 @@ def encode_header(value: FrozenModel) -> Payload:
 
 
 class BeginUnwindInput(SagaRef):
-    """Starts an unwind. `expected` holds the steps that the workflow knows to be applied.
+    """Starts an unwind.
 
-    `unresolved` has those that it last saw stuck or in doubt. Before 0.5.0, no workflow `reports_waivers` of others.
-    If the run `was_reset`, the result has the `discarded_calls` without an undo that only the replaced runs made.
-    A workflow that `can_stop` learns from the result if a pivot forbids the unwind. `pivot` is the call that it knows.
+    Attributes:
+        expected: The steps that the workflow knows to be applied.
+        unresolved: The steps that it last saw stuck or in doubt.
+        reports_waivers: Whether the workflow also reports the waivers of other steps. It is False before 0.5.0.
+        reason: Why the saga is undone.
+        notice: What operators are to be told, if anything.
+        was_reset: Whether the run was reset. The result then has the `discarded_calls` without an undo that only the
+            replaced runs made.
+        can_stop: Whether the workflow learns from the result if a pivot forbids the unwind.
+        pivot: The call to the pivot that the workflow knows of.
     """
 
     expected: SagaCheckpoint

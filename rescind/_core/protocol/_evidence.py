@@ -149,6 +149,7 @@ def decide(declared: Declared, facts: Facts) -> Action:
 
 
 def _relies_on_absence(declared: Declared, facts: Facts, action: Action | None) -> bool:
+    """Return whether a request that still arrives could make the action wrong. None stands for an escalation."""
     if facts.stage is not Stage.OUTCOME_UNKNOWN:
         return action is Action.UNDONE and facts.finding is not Finding.NO_LOOKUP
     if action is Action.RETRY:
@@ -157,6 +158,7 @@ def _relies_on_absence(declared: Declared, facts: Facts, action: Action | None) 
 
 
 def _decide_outcome(declared: Declared, facts: Facts) -> Action | None:
+    """Apply rules 2 to 6. None means that no rule matches."""
     finding = facts.finding
     is_absent = finding in (Finding.NOTHING, Finding.EARLIER_EFFECT)
     # Only a call that returns shows that its work is complete. But a repeat can also fail because it is a repeat.
@@ -164,9 +166,8 @@ def _decide_outcome(declared: Declared, facts: Facts) -> Action | None:
     if finding is Finding.OWN_EFFECT and not prefers_retry:
         return Action.COMPENSATE if declared.is_idempotent and declared.undo_if_unsure else Action.ADOPT
     can_resume = finding is Finding.PARTIAL_EFFECT and declared.resumes_partial
-    if facts.can_retry and (
-        declared.is_idempotent or is_absent or can_resume or finding is Finding.NO_LOOKUP
-    ):
+    is_retry_safe = declared.is_idempotent or is_absent or can_resume
+    if facts.can_retry and (is_retry_safe or finding is Finding.NO_LOOKUP):
         return Action.RETRY
     # A lookup that knows only complete work returns nothing for half of it.
     is_unsure = finding in (Finding.NO_LOOKUP, Finding.FAILED, Finding.INCONCLUSIVE, Finding.NOTHING)
@@ -176,6 +177,7 @@ def _decide_outcome(declared: Declared, facts: Facts) -> Action | None:
 
 
 def _decide_undo(declared: Declared, facts: Facts) -> Action | None:
+    """Apply rules 7 to 10. None means that the step is escalated."""
     if facts.finding is Finding.EARLIER_EFFECT:
         return Action.NO_EFFECT
     if facts.has_conflict or facts.finding is Finding.UNCLEAR_OWNER:
@@ -188,6 +190,7 @@ def _decide_undo(declared: Declared, facts: Facts) -> Action | None:
 
 
 def _decide_verification(facts: Facts) -> Action | None:
+    """Apply rules 11 to 13. None means that no rule matches."""
     match facts.finding:
         case Finding.SECOND_EFFECT:
             return Action.COMPENSATE

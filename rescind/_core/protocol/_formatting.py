@@ -1,4 +1,10 @@
-"""Formats untrusted text for display, so that it cannot inject markup, move the cursor or hide other text."""
+"""Formats untrusted text for display, so that it cannot inject markup, move the cursor or hide other text.
+
+It also summarizes requests and results as `path=value` pairs. `_list_leaves` flattens a value and masks its sensitive
+fields, and `_shorten` masks the copies of their values, so each value that a summary shows must pass through both.
+
+Workflow code calls these functions, so they must be deterministic and fast even for a large request.
+"""
 
 import math
 import re
@@ -111,12 +117,13 @@ def format_step_summary(
     """
     if not isinstance(request, dict):
         return format_tool_name(tool)
-    secrets = {*secrets, *find_secrets(request, sensitive)} if sensitive else secrets
-    # The absence of a sensitive field would reveal its value.
+    if sensitive:
+        secrets = {*secrets, *find_secrets(request, sensitive)}
+    # Callers omit the fields that have their default value, so the absence of a sensitive one would reveal its value.
     request = _omit_fields(request, [path for path in omit if set(path.split(".")).isdisjoint(sensitive)])
     leaves, is_complete = _list_leaves(_unwrap_parameter(request, sensitive), sensitive)
     pairs = [
-        f"{_shorten(''.join(leaf.path), secrets)}={_shorten(leaf.value, secrets)}"
+        _format_pair(leaf, secrets, _MAX_SUMMARY_FIELD_CHARS)
         for leaf in sorted(_select_leaves(leaves), key=lambda leaf: leaf.position)
     ]
     ellipsis = [] if is_complete and len(pairs) == len(leaves) else ["…"]
@@ -143,16 +150,17 @@ def format_result(result: JsonValue, sensitive: Collection[str], secrets: Collec
     fields = {name: value for name, value in result.items() if name not in _RESULT_BOOKKEEPING}
     if fields.keys() in _RETURN_VALUE_WRAPPERS:
         fields = {"value": fields["value"]}
-        if _is_structure(value := fields["value"]) and "value" not in sensitive:
+        value = fields["value"]
+        if _is_structure(value) and "value" not in sensitive:  # a sensitive value is masked by its name
             fields = value
     leaves, is_complete = _list_leaves(fields, sensitive)
     leaves = [leaf for leaf in leaves if leaf.value != ""]
-    pairs = [
-        f"{_shorten(''.join(leaf.path), secrets)}={_shorten(leaf.value, secrets, _MAX_RESULT_FIELD_CHARS)}"
-        for leaf in leaves[:_MAX_SUMMARY_VALUES]
-    ]
-    text = " ".join([*pairs, *([] if is_complete and len(pairs) == len(leaves) else ["…"])])
-    return truncate_text(text.removeprefix("value=") if len(pairs) == 1 else text, _MAX_RESULT_CHARS) or None
+    pairs = [_format_pair(leaf, secrets, _MAX_RESULT_FIELD_CHARS) for leaf in leaves[:_MAX_SUMMARY_VALUES]]
+    ellipsis = [] if is_complete and len(pairs) == len(leaves) else ["…"]
+    text = " ".join([*pairs, *ellipsis])
+    if len(pairs) == 1:
+        text = text.removeprefix("value=")
+    return truncate_text(text, _MAX_RESULT_CHARS) or None
 
 
 def format_search_values(request: JsonValue, sensitive: Collection[str]) -> str:
@@ -163,16 +171,22 @@ def format_search_values(request: JsonValue, sensitive: Collection[str]) -> str:
     text = ""
     useful = [leaf for leaf in leaves if leaf.value not in ("", MASK) and not isinstance(leaf.value, bool)]
     for leaf in sorted(useful, key=lambda each: " " in str(each.value)):  # IDs and addresses before prose
-        pair = f"{_shorten(''.join(leaf.path), secrets)}={_shorten(leaf.value, secrets, _MAX_SEARCH_CHARS)}"
-        fits = len(pair) <= min(_MAX_SEARCH_CHARS // 2, _MAX_SEARCH_CHARS - len(text))
-        text, is_complete = (f"{text} {pair}".lstrip(), is_complete) if fits else (text, False)
-    return text if is_complete or not text else f"{text} and the call's other arguments"
+        pair = _format_pair(leaf, secrets, _MAX_SEARCH_CHARS)
+        room = min(_MAX_SEARCH_CHARS // 2, _MAX_SEARCH_CHARS - len(text))  # no value takes more than half
+        if len(pair) <= room:
+            text = f"{text} {pair}".lstrip()
+        else:
+            is_complete = False
+    if text and not is_complete:
+        return f"{text} and the call's other arguments"
+    return text
 
 
 def _unwrap_parameter(request: dict[str, JsonValue], sensitive: Collection[str]) -> dict[str, JsonValue]:
     """Leave out the name of an activity's only parameter, which would just prefix every field."""
-    while len(request) == 1 and _is_structure(only := next(iter(request.values()))):
-        if not request.keys().isdisjoint(sensitive):
+    while len(request) == 1:
+        [(name, only)] = request.items()
+        if not _is_structure(only) or name in sensitive:  # a sensitive value is masked by its name
             break
         request = only
     return request
@@ -181,6 +195,7 @@ def _unwrap_parameter(request: dict[str, JsonValue], sensitive: Collection[str])
 def _omit_fields(
     fields: dict[str, JsonValue], paths: Collection[str], prefix: str = ""
 ) -> dict[str, JsonValue]:
+    """Return the fields without those at the dotted `paths`. `prefix` is the path of `fields` itself."""
     if not any(path.startswith(prefix) for path in paths):
         return fields
     return {
@@ -203,6 +218,7 @@ class _Field(NamedTuple):
 
     @property
     def is_prominent(self) -> bool:
+        """Whether this is a top-level amount or short value, which a summary prefers to all others."""
         return len(self.position) == 1 and (fits_in_summary(self.value) or _is_amount(self.value))
 
 
@@ -243,16 +259,20 @@ def _list_leaves(request: dict[str, JsonValue], sensitive: Collection[str]) -> t
 
 
 def _select_leaves(leaves: list[_Field]) -> list[_Field]:
+    """Choose the values of a summary. It grows beyond the usual size for prominent fields and one nested amount."""
     if len(leaves) <= _USUAL_SUMMARY_VALUES:
         return leaves
-    prominent = sum(leaf.is_prominent for leaf in leaves)
-    has_nested_amount = any(_is_amount(leaf.value) and not leaf.is_prominent for leaf in leaves)
-    limit = min(max(_USUAL_SUMMARY_VALUES, prominent + has_nested_amount), _MAX_SUMMARY_VALUES)
+    wanted = sum(leaf.is_prominent for leaf in leaves)
+    if any(_is_amount(leaf.value) and not leaf.is_prominent for leaf in leaves):
+        wanted += 1
+    limit = min(max(_USUAL_SUMMARY_VALUES, wanted), _MAX_SUMMARY_VALUES)
     return sorted(leaves, key=_rank_leaf)[:limit]
 
 
 def _rank_leaf(leaf: _Field) -> tuple[bool, float, tuple[int, ...]]:
-    return not leaf.is_prominent, len(leaf.position) if _is_amount(leaf.value) else math.inf, leaf.position
+    """Return a sort key that puts prominent fields first, then the least nested amounts, then the rest in order."""
+    amount_depth = len(leaf.position) if _is_amount(leaf.value) else math.inf
+    return not leaf.is_prominent, amount_depth, leaf.position
 
 
 def _is_amount(value: JsonValue) -> bool:
@@ -264,6 +284,10 @@ def _is_amount(value: JsonValue) -> bool:
             return bool(_DECIMAL_PATTERN.fullmatch(value))
         case _:
             return False
+
+
+def _format_pair(leaf: _Field, secrets: Collection[str], value_limit: int) -> str:
+    return f"{_shorten(''.join(leaf.path), secrets)}={_shorten(leaf.value, secrets, value_limit)}"
 
 
 def _shorten(value: JsonValue, secrets: Collection[str], limit: int = _MAX_SUMMARY_FIELD_CHARS) -> str:
@@ -281,7 +305,7 @@ def format_timeline_label(text: str, key: str = "") -> str:
 
     The Web UI draws a late row's label to the left of its bar, so a long one pushes the activity name off screen.
     """
-    suffix = key and f" ({truncate_text(key, _MAX_LABEL_KEY_CHARS)})"
+    suffix = f" ({truncate_text(key, _MAX_LABEL_KEY_CHARS)})" if key else ""
     return truncate_text(text, _MAX_LABEL_CHARS - len(suffix)) + suffix
 
 
@@ -321,8 +345,8 @@ def escape_control_characters(text: str) -> str:
 def quote_text(text: str) -> str:
     """Put untrusted text on one line, where it cannot pass for a suggested command. Repeating this changes nothing.
 
-    A suggested command has its own line or is in backticks. One in an error gets plain quotes instead, because a
-    terminal could otherwise wrap it onto a line of its own.
+    Rescind shows a suggested command on its own line or in backticks. So this replaces backticks, except around a
+    single name, and puts plain quotes around any `rescind` command, which a terminal could wrap onto a line of its own.
     """
     lines = (escape_control_characters(line.strip()) for line in text.splitlines())
     lines = (_BACKTICK_PATTERN.sub(lambda found: found[1] or "'", line) for line in lines if line)
@@ -362,4 +386,5 @@ def _quote_argument(word: str) -> str:
 def format_untracked_calls(calls: Sequence[str], label: str = "Undeclared calls, not undone") -> str:
     """Name the calls that had no undo, so that "undone" does not overstate the result."""
     more = len(calls) - _MAX_LISTED_CALLS
-    return f"{label}: {', '.join(calls[:_MAX_LISTED_CALLS])}{f' and {more} more' if more > 0 else ''}"
+    text = f"{label}: {', '.join(calls[:_MAX_LISTED_CALLS])}"
+    return f"{text} and {more} more" if more > 0 else text

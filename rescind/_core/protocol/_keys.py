@@ -33,7 +33,8 @@ def shorten_id(text: str, limit: int = MAX_ID_BYTES) -> str:
     if len(text.encode()) <= limit:
         return text
     digest = hashlib.sha256(text.encode()).hexdigest()[:32]
-    return f"{text.encode()[: limit - len(digest) - 1].decode(errors='ignore')}~{digest}"
+    prefix = text.encode()[: limit - len(digest) - 1].decode(errors="ignore")  # drops a split character
+    return f"{prefix}~{digest}"
 
 
 def shorten_activity_id(full_id: str) -> str:
@@ -75,8 +76,8 @@ class SagaId:
 
     def __str__(self) -> str:
         """Return the saga ID."""
-        execution = self.execution and f"@{self.execution}"
-        key = self.key and f"~{self.key}"
+        execution = f"@{self.execution}" if self.execution else ""
+        key = f"~{self.key}" if self.key else ""
         return f"{self.workflow_id}/{self.first_run_id}{execution}{key}"
 
     @property
@@ -120,7 +121,9 @@ def prefix_with_saga_key(saga: str, text: str) -> str:
 
 def make_effect_key(saga: str, step: str) -> str:
     """Return a step's effect key, which omits the namespace and survives retries, resets and continue-as-new."""
-    return f"{saga.partition('/')[2] if get_foreign_namespace_id(saga) else saga}/{step}"
+    if get_foreign_namespace_id(saga):  # only a foreign saga's ID starts with its namespace
+        _, _, saga = saga.partition("/")
+    return f"{saga}/{step}"
 
 
 def provider_key(key: str) -> str:

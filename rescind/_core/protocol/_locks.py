@@ -1,4 +1,12 @@
-"""Resource names, and the activity with which a saga waits for locks or for its predecessor."""
+"""Resource names, and the activity with which a saga waits for locks or for its predecessor.
+
+A name comes from `Saga(locks=...)` through `normalize_resource_names`, or from a tool's `acts_on` through
+`render_resources`. Both give the same normalized form: escaped segments joined by slashes, with a leading slash if the
+author wrote one. A slash within a field's value is escaped, so `files/{path}` for `a/b.txt` is `files/a%2Fb.txt`.
+
+Normalized names are stored in histories and compared with those of open sagas. If their form changed, an old and a new
+saga could both hold the same resource.
+"""
 
 import re
 from collections.abc import Callable, Iterable
@@ -112,11 +120,14 @@ def _normalize_name(name: ResourceName, accepts_any_path: Callable[[], bool]) ->
             f"{name!r:.100} is not a name; put a resource's parts in a tuple, as in [('orders', order)]"
         )
     segments = [*map(_unescape, name.split("/"))] if isinstance(name, str) else [*map(str, name)]
-    is_global = segments[:1] == [""]
-    segments = segments[is_global:]
+    is_global = segments[:1] == [""]  # the name starts with a slash
+    if is_global:
+        segments = segments[1:]
+    # In `crm/` an ID is missing, whereas an S3 key can have slashes anywhere. A tuple has only whole values.
+    required_segments = segments[:2] if isinstance(name, str) else segments
+    lacks_value = not segments or "" in required_segments
     is_irregular = len(segments) > _MAX_TEMPLATE_SEGMENTS or "" in segments
-    # In `crm/` an ID is missing, whereas an S3 key can have slashes anywhere.
-    lacks_value = not segments or "" in (segments[:2] if isinstance(name, str) else segments)
+    # In a workflow, `accepts_any_path` checks a patch, so it must be called only for an irregular name.
     if lacks_value or (is_irregular and not accepts_any_path()):
         raise ValueError(
             f"the resource name {name!r:.100} must be a path such as 'crm/o-17', with no part missing"
@@ -124,17 +135,24 @@ def _normalize_name(name: ResourceName, accepts_any_path: Callable[[], bool]) ->
     while not segments[-1]:  # a trailing slash marks a directory
         segments.pop()
     escaped = [*map(_escape_segment, segments[:_MAX_SEGMENTS])]
-    if len(segments) > _MAX_SEGMENTS:
+    if len(segments) > _MAX_SEGMENTS:  # the last segment takes the rest of the path
         escaped[-1] = _escape_value("/".join(segments[_MAX_SEGMENTS - 1 :]))
-    return "/" * is_global + "/".join(escaped)
+    return _join_segments(escaped, is_global=is_global)
+
+
+def _join_segments(segments: Iterable[str], *, is_global: bool) -> str:
+    path = "/".join(segments)
+    return f"/{path}" if is_global else path
 
 
 def _escape_segment(segment: str, max_bytes: int = _MAX_SEGMENT_BYTES) -> str:
+    """Shorten a segment, and percent-encode `%`, `/` and control characters. An empty segment gets a placeholder."""
     short = shorten_id(segment.encode(errors="backslashreplace").decode(), max_bytes)
     return _RESERVED_CHARACTER.sub(lambda reserved: quote(reserved[0], safe=""), short) or _EMPTY_SEGMENT
 
 
 def _escape_value(value: str) -> str:
+    """Escape a field's value as one segment. A value that is itself a path may be longer than other segments."""
     is_whole = "/" in value and len(value.encode(errors="backslashreplace")) <= _MAX_PATH_VALUE_BYTES
     return _escape_segment(value, _MAX_PATH_VALUE_BYTES if is_whole else _MAX_SEGMENT_BYTES)
 
@@ -144,7 +162,10 @@ def _unescape(segment: str) -> str:
 
 
 def list_segments(name: str) -> list[str]:
-    """Return the segments that identify a normalized name's resource. A field's value is at most one of them."""
+    """Return the segments that identify a normalized name's resource. A field's value is at most one of them.
+
+    A path that `_escape_value` kept whole is shortened here like any other segment.
+    """
     return [
         _escape_segment(_unescape(segment)) if "%2F" in segment else segment
         for segment in name.removeprefix("/").split("/")
@@ -166,27 +187,35 @@ def list_value_spellings(name: str) -> list[list[str]]:
     """Return the segments of the other resources that a lock's name can stand for.
 
     The end of the name can be one field's value, an escape can be literal text, and a path can have a simpler form.
+    For example, the lock `files/a/b.txt` must also cover `files/a%2Fb.txt`, which `files/{path}` gives for `a/b.txt`.
     """
     segments = name.removeprefix("/").split("/")
     literal = ["" if segment == _EMPTY_SEGMENT else segment for segment in segments]
     values = [*map(_unescape, literal)]
-    spellings = dict.fromkeys(
-        (*map(_escape_segment, parts[:start]), _escape_segment("/".join(parts[start:])))
-        for parts in (values, literal, _simplify_path(values))
-        for start in (*range(1, min(len(parts) - 1, _MAX_TEMPLATE_SEGMENTS)), len(parts) - 1)
-    )
-    return [[*spelling] for spelling in spellings if [*spelling] != list_segments(name)]
+    own_segments = list_segments(name)
+    spellings = list[list[str]]()
+    for parts in (values, literal, _simplify_path(values)):
+        last = len(parts) - 1
+        # The value can start at any segment that a template could have, or be only the last one.
+        for start in (*range(1, min(last, _MAX_TEMPLATE_SEGMENTS)), last):
+            value = "/".join(parts[start:])
+            spelling = [_escape_segment(part) for part in (*parts[:start], value)]
+            if spelling != own_segments and spelling not in spellings:
+                spellings.append(spelling)
+    return spellings
 
 
 def _simplify_path(levels: list[str]) -> list[str]:
     """Remove empty levels, `.` and a final `*`, which stands for the contents that a lock covers anyway."""
     kept = [level for level in levels[1:] if level not in ("", _EMPTY_SEGMENT, ".")]
-    return [levels[0], *(kept[:-1] if kept[-1:] in (["*"], ["**"]) else kept)]
+    if kept and kept[-1] in ("*", "**"):
+        kept.pop()
+    return [levels[0], *kept]
 
 
 def render_resources(tool: AnyTool, request: JsonValue) -> tuple[str, ...]:
     """Fill the tool's `acts_on` templates from a serialized request, skipping those with a field that is None."""
     return tuple(
-        "/" * template.startswith("/") + "/".join(map(_escape_value, segments))
+        _join_segments(map(_escape_value, segments), is_global=template.startswith("/"))
         for template, segments in fill_resource_templates(tool, request)
     )

@@ -112,11 +112,11 @@ class Hold(FrozenModel):
         """The holder and the end of the hold, as every view shows them."""
         held = f"held by {quote_text(self.who)} until {self.until.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
         if self.may_have_effect:
-            return f"{held}, but do not do the work yet: " + (
-                "an attempt may still take effect"
-                if self.in_flight_until
-                else "the step may have taken effect, or be pending, so check with the provider first"
-            )
+            if self.in_flight_until:
+                reason = "an attempt may still take effect"
+            else:
+                reason = "the step may have taken effect, or be pending, so check with the provider first"
+            return f"{held}, but do not do the work yet: {reason}"
         if self.in_flight_until is None:
             return held
         return f"{held}, but an undo attempt may be in flight until {self.in_flight_until.astimezone(UTC):%H:%M:%S}"

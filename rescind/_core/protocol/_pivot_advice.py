@@ -85,16 +85,15 @@ def offer_show(text: str, saga_id: str) -> Option:
 def list_step_options(
     saga_id: str, saga: ForwardSaga, name: str, step: ForwardStep, program: str = "rescind"
 ) -> list[Option]:
-    """Return the decisions about a step of a saga that goes forward, and none for any other step."""
+    """Return the decisions about a step that nothing undoes because its saga is past the pivot, and otherwise none."""
     confirm = format_command(
         program, "confirm", saga_id, name, options=list_result_options(step.result_fields)
     )
     if not step.goes_forward:
         return []
-    if not step.has_failed:
-        goes_on, fails = (
-            format_what_follows(saga, name, state) for state in (RecordState.APPLIED, RecordState.ABSENT)
-        )
+    if not step.has_failed:  # the outcome is unknown
+        goes_on = format_what_follows(saga, name, RecordState.APPLIED)
+        fails = format_what_follows(saga, name, RecordState.ABSENT)
         return [
             Option("confirm", f"If it took effect, record its result. {goes_on}", confirm),
             Option(
@@ -104,19 +103,18 @@ def list_step_options(
             ),
         ]
     manually = "If its work was done manually, record the result"
-    if (name == saga.pivot or step.hold) and not saga.has_stopped:
-        return [
-            Option("confirm", f"{manually}. {format_what_follows(saga, name, RecordState.APPLIED)}", confirm)
-        ]
     if saga.has_stopped:
         return [
             Option("confirm", f"{manually} before you resume, which would otherwise do it again", confirm)
         ]
-    part = (
-        " If it is still incomplete, its part that took effect is compensated first."
-        if step.state is RecordState.APPLIED
-        else ""
+    confirm_manual_work = Option(
+        "confirm", f"{manually}. {format_what_follows(saga, name, RecordState.APPLIED)}", confirm
     )
+    if name == saga.pivot or step.hold:
+        return [confirm_manual_work]
+    part = ""
+    if step.state is RecordState.APPLIED:
+        part = " If it is still incomplete, its part that took effect is compensated first."
     bulk = format_tool_command(program, "resume", format_tool_name(step.tool))
     return [
         Option(
@@ -130,7 +128,7 @@ def list_step_options(
             "Or call only this step again, without a preview. That also repeats any manual work",
             format_command(program, "approve", saga_id, options=("--step", name)),
         ),
-        Option("confirm", f"{manually}. {format_what_follows(saga, name, RecordState.APPLIED)}", confirm),
+        confirm_manual_work,
         Option(
             "reject",
             "Or give up, as happens when the wait expires. Unless the workflow handles the step's error, the saga is "

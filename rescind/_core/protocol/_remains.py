@@ -17,9 +17,9 @@ from rescind._core.protocol._formatting import (
 
 
 def read_advice(error: str | None) -> str:
-    """Return that sentence of a step's error, or nothing."""
+    """Return the advice with which a step's error ends, including `ADVICE_PREFIX`, or an empty string."""
     _, prefix, advice = (error or "").rpartition(ADVICE_PREFIX)
-    return prefix and prefix + advice
+    return prefix + advice if prefix else ""
 
 
 class Remains(FrozenModel):

@@ -49,15 +49,25 @@ class BeginRemoteResult(StepResult):
 
 
 class FinishRemoteInput(SagaRef):
-    """Records the outcome of a remote call, which may still be in flight for `seconds` if it is unknown.
+    """Records the outcome of a remote call.
 
-    `contradicts_lookup` means that the call reported a failure, so an effect that a lookup finds may be another's.
-    `rejected_event_id` is the history event that started a rejected attempt. If that was the call's first attempt, the
-    call had no effect. `failed_event_id` is the same for a non-retryable error, and then no request is on its way.
-    `own_error` is the type of an error that the declaration could list, and whether it was non-retryable.
-    `begun_by` is the run for which the attempt was recorded, which a reset may have replaced. `cancelled_call` is
-    the activity ID or Nexus key of a call that the workflow has cancelled, and `sent_after_event_id` precedes its
-    events. `seconds_if_failed` replaces `seconds` if `failed_if` matches the result.
+    Attributes:
+        step: The call's step.
+        contradicts_lookup: The call reported a failure, so an effect that a lookup finds may be another call's.
+        rejected_event_id: The history event that started a rejected attempt. If that was the call's first attempt, the
+            call had no effect.
+        failed_event_id: The history event that started an attempt with a non-retryable error. If that was the call's
+            first attempt, no request is on its way.
+        own_error: The type of an error that the declaration could list, and whether it was non-retryable.
+        attempt: The ledger's number for the call.
+        outcome: How the call ended.
+        result: What it returned.
+        error: The message of its error.
+        seconds: For how long the call may still be in flight, if its outcome is unknown.
+        seconds_if_failed: Replaces `seconds` if `failed_if` matches the result.
+        begun_by: The run for which the attempt was recorded, which a reset may have replaced.
+        cancelled_call: The activity ID or Nexus key of a call that the workflow has cancelled.
+        sent_after_event_id: A history event that precedes the events of that cancelled call.
     """
 
     step: StepRef

@@ -149,11 +149,17 @@ class Record(BaseModel):
         return self.state is RecordState.APPLIED or self.state in CLEARED_STATES
 
     def change_state(self, state: RecordState, error: str | None = None) -> None:
-        """Keep the error of the step's call, but drop that of an escalation or undo which is now past."""
+        """Set the state, and the error if one is given.
+
+        Otherwise the error of the step's call is kept, but that of an earlier escalation or undo attempt is dropped.
+        """
         was_escalated = self.state in (RecordState.STUCK, RecordState.IN_DOUBT)
         is_resumed = state in (RecordState.APPLIED, RecordState.UNDOING, RecordState.UNDONE)
-        is_past = (was_escalated and is_resumed) or self.state is state is RecordState.UNDOING
-        self.state, self.error = state, error or (None if is_past else self.error)
+        is_undo_repeated = self.state is RecordState.UNDOING and state is RecordState.UNDOING
+        is_error_outdated = (was_escalated and is_resumed) or is_undo_repeated
+        kept_error = None if is_error_outdated else self.error
+        self.state = state
+        self.error = error or kept_error
 
 
 def has_no_outstanding_effect(record: Record) -> bool:
@@ -186,16 +192,15 @@ def select_report_steps(records: Sequence[Record], limit: int, *, first: Contain
     """Select up to `limit` records in their order, preferring `first`, outstanding, doubtful and newest."""
     if len(records) <= limit:
         return list(records)
-    by_priority = sorted(
-        range(len(records)),
-        key=lambda n: (
-            records[n].step not in first,
-            has_no_outstanding_effect(records[n]),
-            not (records[n].has_possible_duplicate or records[n].undone_by),
-            -n,
-        ),
-    )
-    return [records[n] for n in sorted(by_priority[:limit])]
+
+    def rank(index: int) -> tuple[bool, bool, bool, int]:
+        record = records[index]
+        is_doubtful = record.has_possible_duplicate or record.undone_by
+        # False sorts before True.
+        return record.step not in first, has_no_outstanding_effect(record), not is_doubtful, -index
+
+    by_priority = sorted(range(len(records)), key=rank)
+    return [records[index] for index in sorted(by_priority[:limit])]
 
 
 def sort_newest_first(records: Iterable[Record]) -> list[Record]:
@@ -242,15 +247,14 @@ class StepReport(BaseModel):
 
     @model_validator(mode="after")
     def _note_possible_duplicate(self) -> Self:
-        """Keep the flag and the error in step, because earlier releases store and read only the error."""
+        """Make `has_possible_duplicate` and `error` agree, because earlier releases store and read only the error."""
         is_noted = self.has_possible_duplicate or POSSIBLE_DUPLICATE_MESSAGE in (self.error or "")
         self.has_possible_duplicate = is_noted and self.state in _STATES_WITH_EFFECT
         if self.error is None or self.error == POSSIBLE_DUPLICATE_MESSAGE:
             self.error = POSSIBLE_DUPLICATE_MESSAGE if self.has_possible_duplicate else None
         elif self.has_possible_duplicate and POSSIBLE_DUPLICATE_MESSAGE not in self.error:
-            self.error = (
-                f"{self.error}; {POSSIBLE_DUPLICATE_MESSAGE}"  # the error may concern only the compensation
-            )
+            # The error may concern only the compensation, so it is kept.
+            self.error = f"{self.error}; {POSSIBLE_DUPLICATE_MESSAGE}"
         return self
 
     @property
@@ -261,11 +265,9 @@ class StepReport(BaseModel):
 
 def format_undone_result(saga: str | None) -> str:
     """Describe a step's `undone_by`, if it is set."""
-    return (
-        f"it returned the ID of an effect that saga {saga} had undone, so its effect may not exist"
-        if saga
-        else ""
-    )
+    if not saga:
+        return ""
+    return f"it returned the ID of an effect that saga {saga} had undone, so its effect may not exist"
 
 
 def drop_oversized_results(steps: list[StepReport]) -> list[StepReport]:
@@ -336,7 +338,10 @@ class SagaReport(BaseModel):
 
     @model_validator(mode="after")
     def _complete(self) -> Self:
-        """Translate what a workflow or an earlier release knew. Only the ledger derives a current status."""
+        """Derive `status` and `grades` if the report lacks them, as one from an earlier release does.
+
+        Such a status only reflects what the workflow knew. Only the ledger derives a current one.
+        """
         if "status" not in self.model_fields_set:
             is_waiting = self.outcome is Outcome.RUNNING and any(step.waits for step in self.steps)
             self.status = SagaStatus.WAITS_FOR_APPROVAL if is_waiting else _STATUSES_BY_OUTCOME[self.outcome]

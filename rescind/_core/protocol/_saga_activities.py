@@ -1,4 +1,8 @@
-"""The internal activities, the query and the search attribute that a saga shares with workers and recovery."""
+"""The internal activities, the query and the search attribute that a saga shares with workers and recovery.
+
+Histories store these names and models, and workers of different releases exchange them. So each keeps its name, and a
+new field needs a default that means what earlier releases did.
+"""
 
 from __future__ import annotations
 
@@ -75,7 +79,7 @@ DECLARE_PIVOT_ACTIVITY: ActivitySpec[DeclarePivotInput, None] = ActivitySpec(
 
 
 class AwaitDecisionInput(StepRef):
-    """A wait that began on 0.6.0 lacks `backs_off`, and keeps the poll with which it began."""
+    """The step whose decision the workflow awaits. A wait from 0.6.0 lacks `backs_off`, and keeps its poll interval."""
 
     backs_off: bool = False
 
@@ -117,7 +121,7 @@ class MatchedStep(OutstandingEffect):
     Attributes:
         saga: The step's saga.
         has_further_arguments: The call matches what the undo passes, but adds arguments. It may undo only a part.
-        has_effect_id: Those that match include the ID of the step's effect.
+        has_effect_id: The matching arguments include the ID of the step's effect.
     """
 
     saga: str
@@ -149,9 +153,11 @@ class MatchCompensationResult(FrozenModel):
 
     Attributes:
         matches: The steps, unless they are in `partial`.
-        partial: The steps, if the call adds arguments and one is not undone. 0.4.0 would take it for a whole undo.
-        more: Whether they did not all fit.
-        is_current: That of the request, unless a worker of 0.4.0 answered. The call then keeps its own options.
+        partial: The steps, if the call adds arguments and one of them is not undone. They have their own field because
+            a workflow worker of 0.4.0 would take an entry in `matches` for a whole undo.
+        more: Whether the steps did not all fit.
+        is_current: The request's `is_current`, or False if a worker of 0.4.0 answered. If it is True, the call keeps
+            its own options.
     """
 
     matches: list[MatchedStep]
@@ -197,9 +203,12 @@ class RecordOverlappingCallInput(FrozenModel):
 
 
 class RecordOverlappingCallResult(FrozenModel):
-    """The keys of the newest steps that the call may undo a second time, and the restoration that they have now.
+    """The steps that the workflow's call to a compensation may concern.
 
-    `keys` are those of the newest steps that it may undo at all, which a repair needs.
+    Attributes:
+        repeated: The keys of the newest steps that the call may undo a second time.
+        restoration: The restoration that those steps have now.
+        keys: The keys of the newest steps that it may undo at all, which a repair needs.
     """
 
     repeated: list[str]
@@ -250,8 +259,9 @@ class CheckChildResult(StepResult):
 
 
 class RecordExplicitUndoInput(SagaRef):
-    """The `step` is nested, because an input with a `tool` is routed to that tool's workers.
+    """Records that the workflow has undone `step` by calling its compensation.
 
+    The `step` is nested, because an input with a `tool` is routed to that tool's workers.
     `reversed_by` is a later step of the open saga that was itself the call to the compensation. The two cancel out.
     """
 

@@ -75,8 +75,8 @@ class ReconciliationProgress(BaseModel):
         closed: How the most recently closed steps were resolved, by step.
         told: The channels that delivered an alert. They are also notified when the reconciliation ends.
         has_stopped: Whether operators have been alerted that the saga is unfinished.
-        group_key: That of the last alert.
-        handed_over: The steps that are known to have been handed over by a repair.
+        group_key: The group key of the last alert.
+        handed_over: The steps that a repair is known to have left to an operator, because it could not replay them.
     """
 
     alerts: int = 0
