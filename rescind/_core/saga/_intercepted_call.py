@@ -117,9 +117,8 @@ async def run_call_as_step(
     try:
         result = await saga.step(activity.tool, request, name=activity.name)
     except (StepFailed, asyncio.CancelledError) as failure:
-        if returned := find_returned_failure(
-            failure
-        ):  # the result matched `failed_if`; the caller still gets it
+        # The caller still gets a result that has matched `failed_if`.
+        if returned := find_returned_failure(failure):
             return decode_value(returned["value"], call.ret_type, workflow.payload_converter())
         error = _to_plain_activity_error(failure, call)
         if error is None:

@@ -86,7 +86,7 @@ async def undo_step(
     Args:
         context: The step's saga.
         record: The step, whose state this function updates.
-        whole: False if the saga stays open, as after a savepoint.
+        whole: False if only some of the saga's steps are undone, as after a savepoint.
         allow_local: Whether the compensation may run as a local activity.
         late_look: What to do if the undo only waits to see whether its effect appears late. With `POSTPONE`, the
             caller must call `verify_postponed_steps` afterwards.
