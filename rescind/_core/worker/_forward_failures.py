@@ -204,10 +204,8 @@ async def _report_if_overruled(state: ForwardState, classified: _Classification)
     """Alert if the settling will adopt an earlier attempt's effect, although this repeat has failed definitely."""
     if classified.undeclared_error is None or not state.repeats_found_effect:
         return
-    if (
-        state.tool.undo_if_unsure or state.sighting.is_complete
-    ):  # the effect is undone, or known to be complete
-        return
+    if state.tool.undo_if_unsure or state.sighting.is_complete:
+        return  # the effect will be undone, or is known to be complete
     await report_overruled_error(state.runtime, state.params, classified.undeclared_error.type)
 
 

@@ -37,10 +37,8 @@ def compute_last_look_wait(tool: AnyTool, params: UndoInput, stored: StepFacts) 
     is_explicit = params.arguments is not None
     if returned is None or is_explicit:
         return 0
-    if (
-        returned.was_seen or returned.was_blind
-    ):  # the effect has already shown, or the lookup may never show it
-        return 0
+    if returned.was_seen or returned.was_blind:
+        return 0  # the effect has already shown, or the lookup may never show it
     lag = compute_lag(tool, stored.returned_at)
     if params.run_ends_at is None:
         return lag

@@ -192,7 +192,7 @@ def _is_listed_outage(tool: AnyTool, error: Exception) -> bool:
 
 
 def proves_no_effect(tool: AnyTool, error: Exception) -> bool:
-    """Return whether the error proves that its request had no effect. A lost response or an outage never does."""
+    """Return whether the error proves that its request had no effect, unlike a 504, or a 500 in a catch-all."""
     is_doubtful = _is_listed_outage(tool, error) or carries_lost_response(error)
     return classify_error(error, tool.proves).nothing_happened and not is_doubtful
 
