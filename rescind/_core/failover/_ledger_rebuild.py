@@ -127,7 +127,7 @@ class LedgerRebuilder:
         ]
 
     def _list_saga_writes(self, activities: Sequence[SagaActivity]) -> list[Write]:
-        """Return a write for each successful activity that changes no step, except for superseded approval requests."""
+        """Return a write for each successful activity without a `role`, except for superseded approval requests."""
         requests = [item for item in activities if item.name == REQUEST_APPROVAL_ACTIVITY.name]
         latest = {self._address(item): item for item in requests}
         superseded = {id(item) for item in requests if latest[self._address(item)] is not item}

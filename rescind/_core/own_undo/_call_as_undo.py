@@ -119,9 +119,8 @@ async def run_as_compensation(context: SagaContext, record: Record, call: Outbou
         context.set_state(
             record, RecordState.STUCK if is_stuck else RecordState.UNDOING, error=get_cause_message(error)
         )
-        if returned := find_returned_failure(
-            error
-        ):  # the compensation returned its error, so the caller gets it
+        # If the compensation returned its error as a value, the caller gets that value.
+        if returned := find_returned_failure(error):
             return ExplicitUndoResult(
                 grade=Grade.UNVERIFIED, detail="the step is stuck", value=returned["value"]
             )

@@ -1,8 +1,8 @@
 """Reads the workflow tasks, calls and timers of a closed run, among which `_reset_point.py` chooses.
 
-`ClosedRun.read` makes two passes. The first reads the events. The second decodes each
-call's input and result to find its saga and step. It must visit the calls in order, because a remote call and a
-compensation are recognized by the calls before them.
+`ClosedRun.read` makes two passes. The first reads the events. The second decodes each call's input and result to find
+its saga and step. It must visit the calls in order, because a remote call and a compensation are recognized by the
+calls before them.
 """
 
 from __future__ import annotations
