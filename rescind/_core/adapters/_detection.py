@@ -342,7 +342,7 @@ def may_call_idempotency_key(function: Callable[..., Any]) -> bool:
     | `payment.idempotency_key` | `LOAD_FAST payment`, then `LOAD_ATTR` | False |
 
     The answer for a compensation is stored with each undo attempt, as the fact `undo_names_key`. If an attempt's
-    outcome is unknown and the next one gets another answer, `protocol/_undo_rules.py` concludes that a deploy has added
+    outcome is unknown and the next one gets another answer, `protocol/_undo_facts.py` concludes that a deploy has added
     or removed the key. An edit that changes the answer for an unchanged function therefore looks like such a deploy.
     """
     function = inspect.unwrap(_get_plain_function(function))

@@ -11,6 +11,7 @@
 --     id:        An ID that was detected in the result.
 --     previous:  The previous value that a setter returned.
 --     row:       A database step.
+--     (none)     The whole result, if no ID was detected in it.
 --
 -- The searches read `resource_use`, which `index_resources` keeps and schema.sql describes. The turn
 -- 9223372036854775807 there marks a running call. Each `offset 0` keeps the planner from rearranging a subquery, so

@@ -4,9 +4,9 @@
 -- outdated (or 'forced' by an operator), and `admit_writer` rejects writes until `finish_repair`. After a restore,
 -- `behind` is set, and `enter_in_sync` rejects attempts until `bring_in_step` or `finish_repair`.
 --
--- A repair calls the `restore_*` functions with the epoch -1. Each must be repeatable, because another worker can take
--- over the repair. Their parameter `step` is a `RestoredStep`, and failover/_ledger_calls.py describes it and the
--- calls.
+-- A repair calls the `restore_*` functions, which enter a saga with the epoch -1. Each must be repeatable, because
+-- another worker can take over the repair. Their parameter `step` is a `RestoredStep`, and failover/_ledger_calls.py
+-- describes it and the calls.
 --
 -- `entered` and `this` are the saga's row before and after a change, and `was` and `become` the effect's. journal.sql
 -- has the rules for locks, epochs and `store` that every writing function follows.

@@ -2,7 +2,7 @@
 -- takes a free lock itself. A `locks` parameter maps paths to names, which may be encrypted. A lock can have several
 -- paths (see `list_lock_paths` in _values.py). Their rows have the same name, and are released together.
 --
--- A row of `resource_lock` is in one of these states, between which `update_locks` moves it:
+-- A row of `resource_lock` is in one of these states. `grant_locks` sets the first, and `update_locks` the others:
 --
 --     held         The saga has the lock.
 --     quarantined  The saga has ended with an unresolved step on the resource. Only another saga's undo may pass.
