@@ -1,4 +1,9 @@
-"""Reads Rescind's activities from workflow histories, for reports without a ledger and for the ledger's repair."""
+"""Reads Rescind's activities from workflow histories, for reports without a ledger and for the ledger's repair.
+
+`RunHistory` decodes one run's activities and gives each its `Role`, and `list_steps` folds them into steps. The repair
+in `failover/` relies on the same activities and roles, so a change to those also changes what it restores. The
+histories may come from any earlier release.
+"""
 
 from __future__ import annotations
 
@@ -56,6 +61,8 @@ _ROLES_BY_NAME = {
     OPERATOR_ACTION_ACTIVITY.name: Role.RECORD,
 }
 _ROLES_BY_ACTION = {None: Role.FORWARD, "settle": Role.SETTLE, "undo": Role.UNDO}
+"""By the action in an activity's ID, such as `undo` in `charge#1/undo`."""
+
 _STATES_AFTER_SUCCESS = {Role.UNDO: RecordState.UNDONE, Role.MARK_STUCK: RecordState.STUCK}
 
 APPROVAL_ACTIVITIES = (
@@ -69,11 +76,13 @@ _MEMBERS_WITH_STEPS = {
     _saga_activities.BEGIN_CHILD_UNWIND_ACTIVITY.name: "standing",
     _saga_activities.REQUEST_UNDO_ACTIVITY.name: "outstanding",
 }
+"""For each activity whose result lists steps to undo, the JSON member that has the list."""
 
 _NESTS_STEP_REF = (
     _remote_calls.FINISH_REMOTE_ACTIVITY.name,
     _saga_activities.RECORD_EXPLICIT_UNDO_ACTIVITY.name,
 )
+"""The activities whose input has its `StepRef` in the member `step`, instead of at the top level."""
 
 
 class UnreadableHistoryError(RescindError):
@@ -100,7 +109,7 @@ class SagaActivity(ActivityEvents):
 
     @property
     def name(self) -> str:
-        """The activity type. The two kinds of request differ only in the workers that can run them."""
+        """The activity type. A decision request counts as an approval request: only their workers differ."""
         name = self.scheduled.activity_type.name
         return REQUEST_APPROVAL_ACTIVITY.name if name == REQUEST_DECISION_ACTIVITY.name else name
 
@@ -162,20 +171,27 @@ class RunHistory(RunEvents):
 
     async def read(self, events: AsyncIterable[HistoryEvent]) -> RunHistory:
         """Process the run's events and return this object."""
-        for joined in [begun async for event in events if (begun := self.add_event(event))]:
+        # Read all events first, because later ones add the outcome to an activity that an earlier one began.
+        all_begun = [begun async for event in events if (begun := self.add_event(event))]
+        for joined in all_begun:
             activity = SagaActivity(self, **vars(joined))
             if activity.context.is_local:
                 await self._add_local_activity(activity)
-            elif self._add(activity, await self.decode(activity.scheduled.input.payloads, activity)):
+                continue
+            params = await self.decode(activity.scheduled.input.payloads, activity)
+            if self._add(activity, params):
                 await self._decode_outcome(activity)
                 self._note_steps_to_undo(activity)
         return self
 
     def _note_steps_to_undo(self, activity: SagaActivity) -> None:
-        """A local undo has only its ID, and its step may have run in an earlier run or in a child workflow."""
-        result = cast(
-            "Any", activity.result if activity.has_succeeded and isinstance(activity.result, dict) else {}
-        )
+        """Remember the steps that an activity's result lists for undoing, so that their local undos are recognized.
+
+        A local undo has only its ID, and its step may have run in an earlier run or in a child workflow.
+        """
+        if not (activity.has_succeeded and isinstance(activity.result, dict)):
+            return
+        result = cast("Any", activity.result)
         for listed in result.get(_MEMBERS_WITH_STEPS.get(activity.name), ()):
             if step := parse_or_none({"saga": activity.saga, "epoch": 0} | listed, _payloads.StepRef):
                 activity_id = shorten_activity_id(prefix_with_saga_key(step.saga, step.step))
@@ -196,7 +212,8 @@ class RunHistory(RunEvents):
         elif activity.id_parts and params is None and activity.scheduled_at is None:
             # A quick step that failed has not recorded its saga.
             activity.role = role
-        if is_kept := bool(activity.role) or activity.name.startswith("rescind."):
+        is_kept = activity.role is not None or activity.name.startswith("rescind.")
+        if is_kept:
             self.activities.append(activity)
         return is_kept
 
@@ -205,6 +222,7 @@ class RunHistory(RunEvents):
         name = activity.name
         activity_id = activity.scheduled.activity_id
         await self._decode_outcome(activity)
+        # `is_of_step` returns None if it cannot tell, and such an activity may be a step's.
         if not _payloads.is_internal_activity(name) and await activity.is_of_step(self._converter) is False:
             return
         if name == _saga_activities.STORE_REPORT_LOCALLY_ACTIVITY.name and activity.has_succeeded:
@@ -213,10 +231,11 @@ class RunHistory(RunEvents):
             self._add(activity, {"saga": str(SagaId(self.workflow_id, self.first_run_id))})
         elif _get_role(activity) is Role.UNDO:
             step = self._steps_by_activity_id.get(activity_id.rpartition("/undo")[0])
-            self._add(activity, step and step.model_dump(include={*_payloads.StepRef.model_fields}))
+            self._add(activity, step.model_dump(include={*_payloads.StepRef.model_fields}) if step else None)
         else:
             result = parse_or_none(activity.result, _payloads.StepResult)
-            self._add(activity, result and result.order and result.order.model_dump())
+            step_input = result.order if result else None
+            self._add(activity, step_input.model_dump() if step_input else None)
 
     async def _decode_outcome(self, activity: SagaActivity) -> None:
         if activity.failure is not None:
@@ -232,17 +251,25 @@ class RunHistory(RunEvents):
         try:
             return next(iter(await converter.decode(payloads[:1])), None)
         except Exception as error:  # a custom codec may raise anything
-            # An unreadable payload cannot show that `order#42` is no step, and a repair must miss none.
-            if self._is_strict and activity and (activity.id_parts or activity.name.startswith("rescind.")):
+            if not self._is_strict:
+                if isinstance(error, EncryptionError):
+                    raise
+                if is_encrypted(payloads[0]) and not converter.payload_codec:
+                    raise make_missing_key_error(payloads[0]) from None
+            elif activity and _may_be_of_rescind(activity):
                 raise UnreadableHistoryError(
                     f"The history of workflow {self.workflow_id!r} cannot be decoded: {error}. Nothing was repaired. "
                     "Run `rescind restored` with that application's codec or keys, or with --skip-unreadable."
                 ) from error
-            if not self._is_strict and isinstance(error, EncryptionError):
-                raise
-            if not self._is_strict and is_encrypted(payloads[0]) and not converter.payload_codec:
-                raise make_missing_key_error(payloads[0]) from None
             return None
+
+
+def _may_be_of_rescind(activity: SagaActivity) -> bool:
+    """Judge an activity whose payload is unreadable by its type and ID.
+
+    An application's own activity may have an ID such as `order#42`. It counts too, because a repair must miss no step.
+    """
+    return activity.id_parts is not None or activity.name.startswith("rescind.")
 
 
 def _get_role(activity: SagaActivity) -> Role | None:
@@ -251,7 +278,8 @@ def _get_role(activity: SagaActivity) -> Role | None:
         return _ROLES_BY_NAME[activity.name]
     if "request" in activity.params and not activity.name.startswith("rescind."):
         return Role.FORWARD
-    return _ROLES_BY_ACTION.get(parts["action"]) if (parts := activity.id_parts) else None
+    parts = activity.id_parts
+    return _ROLES_BY_ACTION.get(parts["action"]) if parts else None
 
 
 async def read_run(client: Client, workflow_id: str, run_id: str, *, is_strict: bool = False) -> RunHistory:
@@ -288,21 +316,42 @@ async def list_steps(activities: Iterable[SagaActivity]) -> list[HistoryStep]:
     """Fold the activities of a run, or of runs that continue one another, into their steps."""
     steps: dict[str, HistoryStep] = {}
     for activity in activities:
-        if activity.params.get("seq"):
-            step_id = prefix_with_saga_key(activity.saga, activity.params["step"])
-        elif activity.role is Role.UNDO or (activity.role and activity.reported_state in CLEARED_STATES):
-            step_id = activity.scheduled.activity_id.partition("/undo")[0]
+        step_id = _get_step_id(activity)
+        if step_id is None:
+            continue
+        # A quick step that the history did not record appears first with its lookup.
+        is_unrecorded = step_id not in steps and activity.role is Role.SETTLE
+        if _starts_step(activity) or is_unrecorded:
+            steps[step_id] = await _start_step(activity)
+        step = steps.get(step_id)
+        if step is None:
+            continue
+        if activity.role:
+            changes = _get_report_changes(activity)
+        elif step.report.state is RecordState.INTENDED:
+            changes = _get_approval_changes(activity)
         else:
             continue
-        # A request about a step that has failed past the pivot follows its call.
-        is_request = activity.name == REQUEST_APPROVAL_ACTIVITY.name and not activity.params.get("has_failed")
-        is_start = activity.role is Role.FORWARD or is_request
-        if is_start or (step_id not in steps and activity.role is Role.SETTLE):  # an unrecorded quick step
-            steps[step_id] = await _start_step(activity)
-        if (step := steps.get(step_id)) and (activity.role or step.report.state is RecordState.INTENDED):
-            changes = _get_report_changes(activity) if activity.role else _get_approval_changes(activity)
-            step.report = StepReport.model_validate(dict(step.report) | changes)
+        step.report = StepReport.model_validate(dict(step.report) | changes)
     return list(steps.values())
+
+
+def _get_step_id(activity: SagaActivity) -> str | None:
+    """Return the activity's step with the prefix of its saga key, or None if it says nothing about a step."""
+    if activity.params.get("seq"):
+        return prefix_with_saga_key(activity.saga, activity.params["step"])
+    # Without an input, only the activity's ID names the step.
+    if activity.role is Role.UNDO or (activity.role and activity.reported_state in CLEARED_STATES):
+        return activity.scheduled.activity_id.partition("/undo")[0]
+    return None
+
+
+def _starts_step(activity: SagaActivity) -> bool:
+    """Return whether the activity is a step's call, or the approval request that precedes that call."""
+    if activity.role is Role.FORWARD:
+        return True
+    # A request about a step that has failed past the pivot follows its call.
+    return activity.name == REQUEST_APPROVAL_ACTIVITY.name and not activity.params.get("has_failed")
 
 
 async def _start_step(activity: SagaActivity) -> HistoryStep:
@@ -322,6 +371,7 @@ def _get_approval_changes(activity: SagaActivity) -> dict[str, Any]:
 
 
 def _get_report_changes(activity: SagaActivity) -> dict[str, Any]:
+    """Return the fields of its step's `StepReport` that an activity with a role changes."""
     role = activity.role
     state = activity.reported_state
     is_undo = role in (Role.UNDO, Role.MARK_STUCK)

@@ -1,12 +1,17 @@
-"""Reads what a saga waits for from Temporal's pending work: the cause, the attempts and the time of the next."""
+"""Reads what a saga waits for from Temporal's pending work: the cause, the attempts and the time of the next.
+
+`add_running_children` finds the open runs, `_RunReader` turns the pending work of each into `Wait`s, and
+`add_ledger_facts` corrects those and masks their errors. Nothing here writes to Temporal or to the ledger.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 from google.protobuf.timestamp_pb2 import Timestamp
 from temporalio.api.common.v1 import WorkflowExecution
@@ -61,13 +66,26 @@ _HISTORY_PAGE_SIZE = 50
 _MAX_HISTORY_PAGES = 10
 
 _ENCODED_MESSAGE = "Encoded failure"
+"""The SDK's placeholder for a failure's message that has not been decoded."""
 
 _COMPARED_CHARS = 100
 """Temporal and the ledger truncate a long error at different lengths."""
 
-_Schedule = tuple[dict[str, Any] | None, datetime | None]
-"""What an activity's input says about its saga and step (see `SagaWork.read_input`), and when it was scheduled."""
 
+class _Schedule(NamedTuple):
+    """What the event that scheduled an activity shows.
+
+    Attributes:
+        params: The `saga` that its input names, and the `step` if it is a step's call. As in `SagaWork.read_input`, it
+            is empty if the input names no saga, and None if the input is unknown.
+        first_scheduled: When its first attempt was scheduled, or a later time if the history is too long to read.
+    """
+
+    params: dict[str, Any] | None = None
+    first_scheduled: datetime | None = None
+
+
+# The functions that fill these caches also return whether their value is conclusive, and may therefore be kept.
 _schedules: HistoryCache[_Schedule] = HistoryCache()
 _failed_tasks: HistoryCache[bytes | None] = HistoryCache()
 
@@ -127,22 +145,26 @@ async def fetch_run_waits(
         running_steps: The steps in progress. One that Temporal does not list may be a failing local activity.
     """
     work = SagaWork(client, saga)
-    pending = await read_waits(work, await add_running_children(work, select_open_runs([run])))
+    runs = await add_running_children(work, select_open_runs([run]))
+    pending = await read_waits(work, runs)
     waits = [wait for wait in pending if wait.is_delayed]
-    if not any(wait.last_error for wait in waits) and {wait.step for wait in pending}.issuperset(
-        running_steps
-    ):
+    # The ledger is read only to mask an error, or to explain a step that Temporal does not list.
+    has_error = any(wait.last_error for wait in waits)
+    listed_steps = {wait.step for wait in pending}
+    if not has_error and listed_steps.issuperset(running_steps):
         return waits
-    if (effects := await read_effects(saga)) is not None:
-        return [wait for wait in add_ledger_facts(pending, saga, effects) if wait.is_delayed]
-    unmasked = (WaitKind.ACTIVITY, WaitKind.WORKFLOW_TASK)  # no step's wrapper has seen these errors
-    hidden = {"last_error": "not shown without the ledger; see Temporal's Web UI"}
-    return [
-        wait.model_copy(update=hidden)
-        if wait.last_error and wait.kind in unmasked and not wait.specific_advice
-        else wait
-        for wait in waits
-    ]
+    effects = await read_effects(saga)
+    if effects is None:
+        return [_hide_unmasked_error(wait) for wait in waits]
+    return [wait for wait in add_ledger_facts(pending, saga, effects) if wait.is_delayed]
+
+
+def _hide_unmasked_error(wait: Wait) -> Wait:
+    """Hide an error that no step's wrapper has masked, unless its cause is known. Only the ledger has the secrets."""
+    is_unmasked = wait.kind in (WaitKind.ACTIVITY, WaitKind.WORKFLOW_TASK)
+    if wait.last_error and is_unmasked and not wait.specific_advice:
+        return wait.model_copy(update={"last_error": "not shown without the ledger; see Temporal's Web UI"})
+    return wait
 
 
 def select_open_runs(
@@ -160,10 +182,14 @@ async def add_running_children(
     children = [(run, child) for run in roots for child in run.raw_description.pending_children]
     while children and len(runs) < _MAX_CHILDREN_CHECKED:
         parent, child = children.pop()
-        if child.workflow_id not in runs and (not work.is_shared(parent) or await work.includes_child(child)):
-            for run in select_open_runs([await describe_workflow_or_none(work.client, child.workflow_id)]):
-                runs[run.id] = run
-                children += [(run, each) for each in run.raw_description.pending_children]
+        if child.workflow_id in runs:
+            continue
+        if work.is_shared(parent) and not await work.includes_child(child):
+            continue
+        run = await describe_workflow_or_none(work.client, child.workflow_id)
+        if run and is_run_open(run):
+            runs[run.id] = run
+            children += [(run, each) for each in run.raw_description.pending_children]
     return list(runs.values())
 
 
@@ -185,56 +211,73 @@ def add_ledger_facts(waits: Sequence[Wait], saga: str, effects: Sequence[EffectV
     secrets = set[str]()
     for step, effect in by_step.items():
         origin = effect.origin or {}
-        steps_by_id |= dict.fromkeys((_keys.provider_key(effect.key), str(origin.get("activity_id"))), step)
+        steps_by_id[_keys.provider_key(effect.key)] = step
+        steps_by_id[str(origin.get("activity_id"))] = step
         undo = cast("dict[str, list[str]]", origin.get("undo", {}))
         secrets.update(find_secrets([effect.request, effect.result], undo.get("sensitive", ())))
 
     def complete(wait: Wait) -> Wait:
         step = steps_by_id.get(wait.activity_id, wait.step)
         kind = wait.kind
-        error = wait.last_error
         if wait.step is None and step and kind is WaitKind.ACTIVITY:
             kind = WaitKind.CALL
-        effect = by_step.get(step or "")
+        error = wait.last_error
         attempts = wait.attempts
-        if effect and effect.error and error:
-            is_recorded = kind in (WaitKind.CALL, WaitKind.COMPENSATION, WaitKind.VERIFICATION)
-            message = effect.error.split(": ", 1)[-1][:_COMPARED_CHARS]
-            if error.endswith(_ENCODED_MESSAGE):
-                error = _drop_activity_list(effect.error) if is_recorded else error
-            elif effect.state in (RecordState.INTENDED, RecordState.UNDOING) and message not in error:
-                error = f"{_drop_activity_list(effect.error)}; {error}"
-        # The ledger has only one attempt for all retries of a remote call.
-        if effect and kind in (WaitKind.CALL, WaitKind.COMPENSATION) and not is_remote_tool(effect.tool):
-            is_running = wait.state is WaitState.RUNNING and effect.attempt in effect.unproven
-            # The row is read after Temporal's list, so the call may have ended meanwhile.
-            ended = (
-                _count_forward_calls(effect) - is_running if kind is WaitKind.CALL else count_calls(effect)
-            )
-            attempts = min(attempts, max(ended, 1))
-        error = error and mask_text(error, secrets)
+        if effect := by_step.get(step or ""):
+            error = _add_recorded_error(error, kind, effect)
+            attempts = _count_real_attempts(wait, kind, effect)
+        if error:
+            error = mask_text(error, secrets)
         return wait.model_copy(update={"step": step, "kind": kind, "last_error": error, "attempts": attempts})
 
-    # A note outlasts its step's successful attempt until the next workflow task has run.
     busy = {wait.workflow_id for wait in waits if wait.kind is WaitKind.WORKFLOW_TASK}
     applied = {step for step, effect in by_step.items() if effect.state is RecordState.APPLIED}
-    completed = [
-        complete(wait)
-        for wait in waits
-        if not (wait.noted_advice and wait.step in applied and wait.workflow_id in busy)
-    ]
+
+    def is_stale_note(wait: Wait) -> bool:
+        """A retry note outlasts its step's successful attempt until the next workflow task has run."""
+        return bool(wait.noted_advice) and wait.step in applied and wait.workflow_id in busy
+
+    completed = [complete(wait) for wait in waits if not is_stale_note(wait)]
     pending = {wait.step for wait in completed}
     local = (_to_local_wait(saga, step, effect) for step, effect in by_step.items() if step not in pending)
     return [*completed, *filter(None, local)]
 
 
+def _add_recorded_error(error: str | None, kind: WaitKind, effect: EffectView) -> str | None:
+    """Use the ledger's error if Temporal's is still encoded, and put it first if Temporal's is a different one."""
+    if not (error and effect.error):
+        return error
+    recorded = _drop_activity_list(effect.error)
+    if error.endswith(_ENCODED_MESSAGE):
+        is_recorded = kind in (WaitKind.CALL, WaitKind.COMPENSATION, WaitKind.VERIFICATION)
+        return recorded if is_recorded else error
+    message = effect.error.split(": ", 1)[-1][:_COMPARED_CHARS]  # without the error's type
+    if effect.state in (RecordState.INTENDED, RecordState.UNDOING) and message not in error:
+        return f"{recorded}; {error}"
+    return error
+
+
+def _count_real_attempts(wait: Wait, kind: WaitKind, effect: EffectView) -> int:
+    """Lower Temporal's count to the calls that the ledger has recorded and that have ended, but not below one."""
+    if kind not in (WaitKind.CALL, WaitKind.COMPENSATION):
+        return wait.attempts
+    if is_remote_tool(effect.tool):  # the ledger has only one attempt for all retries of a remote call
+        return wait.attempts
+    if kind is WaitKind.CALL:
+        ended = _count_forward_calls(effect)
+        # The row is read after Temporal's list, so the call is still running only if both say so.
+        if wait.state is WaitState.RUNNING and effect.attempt in effect.unproven:
+            ended -= 1
+    else:
+        ended = count_calls(effect)
+    return min(wait.attempts, max(ended, 1))
+
+
 def count_calls(effect: EffectView) -> int:
     """Return the attempts of a step's call, or of its undo once that has begun, without those that only waited."""
-    return (
-        _count_forward_calls(effect)
-        if effect.state is RecordState.INTENDED
-        else effect.undo_try - (effect.unsent_undo_attempts or 0)
-    )
+    if effect.state is RecordState.INTENDED:
+        return _count_forward_calls(effect)
+    return effect.undo_try - (effect.unsent_undo_attempts or 0)
 
 
 def _count_forward_calls(effect: EffectView) -> int:
@@ -267,8 +310,8 @@ class _RunReader:
         self._run = run
         self._prefix = _keys.prefix_with_saga_key(work.saga, "")
         self._events: list[HistoryEvent] = []  # newest first
-        self._next_page: bytes | None = b""
-        self._state = (run.run_id, run.history_length)
+        self._next_page: bytes | None = b""  # None once there is nothing more to read
+        self._cache_key = (run.run_id, run.history_length)
         self._is_readable = True
 
     async def read(self) -> list[Wait]:
@@ -277,10 +320,11 @@ class _RunReader:
         description = self._run.raw_description
         waits = [await self._read_workflow_task()] if description.HasField("pending_workflow_task") else []
         for pending in description.pending_activities:
-            if pending.activity_type.name not in (SEND_ALERT_ACTIVITY.name, AWAIT_DECISION_ACTIVITY.name):
-                params, first = await self._get_schedule(pending)
-                if not self._work.is_shared(self._run) or self._work.includes_activity(pending, params):
-                    waits.append(await self._read_activity(pending, params, first))
+            if pending.activity_type.name in (SEND_ALERT_ACTIVITY.name, AWAIT_DECISION_ACTIVITY.name):
+                continue
+            schedule = await self._get_schedule(pending)
+            if not self._work.is_shared(self._run) or self._work.includes_activity(pending, schedule.params):
+                waits.append(await self._read_activity(pending, schedule))
         if self._work.includes_unnamed or not self._work.is_shared(self._run):
             waits += [await self._read_operation(each) for each in description.pending_nexus_operations]
         return waits + await self._read_retry_notes()
@@ -292,10 +336,12 @@ class _RunReader:
             if key.startswith(RETRY_MEMO_PREFIX):
                 with suppress(Exception):  # a codec turns a removed note into None, and may raise anything
                     notes.append(RetryNote.model_validate(await self._run.memo_value(key)))
+        if not notes:
+            return []
         accepted = {
             each.activity_id
             for each in self._run.raw_description.pending_activities
-            if notes and (each.attempt > 1 or has_lasted(_to_datetime(each.last_started_time)))
+            if each.attempt > 1 or has_lasted(_to_datetime(each.last_started_time))
         }
         return [
             Wait(
@@ -307,59 +353,71 @@ class _RunReader:
                 **note.model_dump(include={"step", "activity", "activity_id", "since"}),
             )
             for note in notes
-            if note.workflow_id == self._run.id  # an application may pass its memo on to a child
-            and note.activity_id not in accepted
-            and (note.saga == self._work.saga or not self._work.is_shared(self._run))
+            if note.activity_id not in accepted and self._is_own_note(note)
         ]
 
+    def _is_own_note(self, note: RetryNote) -> bool:
+        if note.workflow_id != self._run.id:  # an application may pass its memo on to a child
+            return False
+        return note.saga == self._work.saga or not self._work.is_shared(self._run)
+
     async def _get_schedule(self, pending: PendingActivityInfo) -> _Schedule:
+        """Return how a delayed activity was scheduled. For any other, the history is not worth reading."""
         is_running = _get_activity_state(pending) is WaitState.RUNNING
-        is_delayed = pending.attempt > 1 or (
-            not is_running and has_lasted(_to_datetime(pending.scheduled_time))
-        )
-        key = (*self._state, pending.activity_id)
-        return (
-            await _schedules.get(key, lambda: self._read_schedule(pending.activity_id))
-            if is_delayed
-            else (None, None)
-        )
+        is_overdue = not is_running and has_lasted(_to_datetime(pending.scheduled_time))
+        if pending.attempt <= 1 and not is_overdue:
+            return _Schedule()
+        key = (*self._cache_key, pending.activity_id)
+        return await _schedules.get(key, lambda: self._read_schedule(pending.activity_id))
 
     async def _read_schedule(self, activity_id: str) -> tuple[_Schedule, bool]:
-        """A description has only the time of the current attempt. The request is dropped, because it may be large."""
+        """Find the event that scheduled an activity, because a description has only the time of the current attempt."""
         event = await self._find_event(
             lambda each: each.activity_task_scheduled_event_attributes.activity_id == activity_id
         )
-        params = await self._work.read_input(self._run, event) if event else None
-        names = params and {
-            "saga": params["saga"],
-            **({"step": params.get("step", "")} if "request" in params else {}),
-        }
-        oldest = event or next(reversed(self._events), None)
-        first = _to_datetime(oldest.event_time) if oldest else self._run.start_time
-        return (names, first), params is not None if event else self._is_readable
+        if event is None:
+            oldest = _to_datetime(self._events[-1].event_time) if self._events else self._run.start_time
+            return _Schedule(first_scheduled=oldest), self._is_readable
+        params = await self._work.read_input(self._run, event)
+        is_conclusive = params is not None
+        if params:  # the cache keeps only the names, because a request may be large
+            names = {"saga": params["saga"]}
+            if "request" in params:
+                names["step"] = params.get("step", "")
+            params = names
+        return _Schedule(params, _to_datetime(event.event_time)), is_conclusive
 
     async def _read_workflow_task(self) -> Wait:
         task = self._run.raw_description.pending_workflow_task
         scheduled = _to_datetime(task.scheduled_time)
         is_started = task.HasField("started_time")
-        stored = await _failed_tasks.get(self._state, self._read_failed_task) if task.attempt > 1 else None
-        event = HistoryEvent.FromString(stored) if stored else None
-        failure = event and event.workflow_task_failed_event_attributes.failure
+        last_error = None
+        since = scheduled
+        stored = (
+            await _failed_tasks.get(self._cache_key, self._read_failed_task) if task.attempt > 1 else None
+        )
+        if stored:
+            event = HistoryEvent.FromString(stored)
+            failure = event.workflow_task_failed_event_attributes.failure  # empty after a timeout
+            last_error = await self._format_failure(failure) or "the workflow task timed out"
+            since = _to_datetime(event.event_time)
         return Wait(
             kind=WaitKind.WORKFLOW_TASK,
             state=WaitState.RUNNING if is_started else WaitState.QUEUED,
             workflow_id=self._run.id,
             task_queue=self._run.task_queue,
             attempts=max(task.attempt - 1, 0),
-            last_error=failure and (await self._format_failure(failure) or "the workflow task timed out"),
-            since=_to_datetime(event.event_time) if event else scheduled,
+            last_error=last_error,
+            since=since,
             queued_since=None if is_started else scheduled,
         )
 
     async def _read_failed_task(self) -> tuple[bytes | None, bool]:
+        """Return the last failed workflow task's event as bytes, so that decoding it cannot change the cache."""
         kinds = (EventType.EVENT_TYPE_WORKFLOW_TASK_FAILED, EventType.EVENT_TYPE_WORKFLOW_TASK_TIMED_OUT)
         event = await self._find_event(lambda each: each.event_type in kinds)
-        return event and event.SerializeToString(), self._is_readable
+        stored = event.SerializeToString() if event else None
+        return stored, self._is_readable
 
     async def _find_event(self, is_wanted: Callable[[HistoryEvent], bool]) -> HistoryEvent | None:
         while True:
@@ -367,24 +425,24 @@ class _RunReader:
             if event or not await self._fetch_page():
                 return event
 
-    async def _read_activity(
-        self, pending: PendingActivityInfo, params: dict[str, Any] | None, first: datetime | None
-    ) -> Wait:
-        step_id = pending.activity_id.removeprefix(self._prefix)
-        is_internal = is_internal_activity(pending.activity_type.name)
-        if params is not None and not is_internal and (not params or "step" in params):
-            step_id = params.get("step", "")  # the application may have chosen the activity's ID
-        parts = STEP_ACTIVITY_ID.fullmatch(step_id)
-        failure_type = unwrap_server_failure(pending.last_failure).application_failure_info.type
-        kind = (
-            _KINDS_BY_FAILURE_TYPE.get(failure_type)
-            or (_KINDS_BY_ACTIVITY.get(pending.activity_type.name) if pending.attempt <= 1 else None)
-            or (_KINDS_BY_ID_SUFFIX.get(parts["action"]) if parts else None)
-        )
+    def _get_step_id(self, pending: PendingActivityInfo, params: dict[str, Any] | None) -> str:
+        """Return the text to match with `STEP_ACTIVITY_ID`, which is empty if the activity belongs to no step.
+
+        The input decides if it can, because the application may have chosen the activity's ID.
+        """
+        if params is not None and not is_internal_activity(pending.activity_type.name):
+            if not params:
+                return ""
+            if "step" in params:
+                return cast("str", params["step"])
+        return pending.activity_id.removeprefix(self._prefix)
+
+    async def _read_activity(self, pending: PendingActivityInfo, schedule: _Schedule) -> Wait:
+        parts = STEP_ACTIVITY_ID.fullmatch(self._get_step_id(pending, schedule.params))
         state = _get_activity_state(pending)
         scheduled = _to_datetime(pending.scheduled_time)
         return Wait(
-            kind=kind or WaitKind.ACTIVITY,
+            kind=_get_activity_kind(pending, parts),
             state=state,
             workflow_id=self._run.id,
             step=parts["step"] if parts else None,
@@ -394,7 +452,7 @@ class _RunReader:
             attempts=max(pending.attempt - 1, 0),
             last_error=await self._format_failure(pending.last_failure),
             next_attempt=_to_datetime(pending.next_attempt_schedule_time),
-            since=first if pending.attempt > 1 else scheduled,
+            since=schedule.first_scheduled if pending.attempt > 1 else scheduled,
             queued_since=scheduled if state is WaitState.QUEUED else None,
         )
 
@@ -450,13 +508,26 @@ def format_failure(failure: Failure) -> str | None:
     message = _drop_activity_list(failure.message)
     is_self_explanatory = kind in (*_KINDS_BY_FAILURE_TYPE, "", "InFlight", "Overloaded")
     if message == _ENCODED_MESSAGE or not is_self_explanatory:
-        message = ": ".join(filter(None, dict.fromkeys((kind, message))))
+        distinct = (message,) if message == kind else (kind, message)
+        message = ": ".join(filter(None, distinct))
     return truncate_and_escape(message) or None
 
 
 def _drop_activity_list(message: str) -> str:
-    """After the name of an unknown activity, the SDK lists all that the worker has."""
+    """Remove the list of the worker's activities that the SDK appends to the error for an unknown activity."""
     return message.partition(", available activities")[0]
+
+
+def _get_activity_kind(pending: PendingActivityInfo, id_parts: re.Match[str] | None) -> WaitKind:
+    """Classify an activity by its last failure, or else by its type if this is its first attempt, or else by its ID."""
+    failure_type = unwrap_server_failure(pending.last_failure).application_failure_info.type
+    if failure_type in _KINDS_BY_FAILURE_TYPE:
+        return _KINDS_BY_FAILURE_TYPE[failure_type]
+    if pending.attempt <= 1 and pending.activity_type.name in _KINDS_BY_ACTIVITY:
+        return _KINDS_BY_ACTIVITY[pending.activity_type.name]
+    if id_parts:
+        return _KINDS_BY_ID_SUFFIX.get(id_parts["action"], WaitKind.ACTIVITY)
+    return WaitKind.ACTIVITY
 
 
 def _get_activity_state(pending: PendingActivityInfo) -> WaitState:

@@ -105,9 +105,9 @@ class Wait(FrozenModel):
     @property
     def is_held_up(self) -> bool:
         """Whether the work is paused, or has been due for longer than a free worker needs to start it."""
-        return self.state is WaitState.PAUSED or (
-            self.state is WaitState.QUEUED and has_lasted(self.queued_since)
-        )
+        if self.state is WaitState.PAUSED:
+            return True
+        return self.state is WaitState.QUEUED and has_lasted(self.queued_since)
 
     @property
     def advice(self) -> str:
@@ -129,7 +129,8 @@ class Wait(FrozenModel):
     @property
     def specific_advice(self) -> str | None:
         """The remedy if the cause is known: the workflow has noted it, or the work is not registered."""
-        if self.noted_advice or UNREGISTERED_MESSAGE not in (error := self.last_error or ""):
+        error = self.last_error or ""
+        if self.noted_advice or UNREGISTERED_MESSAGE not in error:
             return self.noted_advice
         if self.kind is WaitKind.WORKFLOW_TASK and "Workflow class" in error:
             return "Add the workflow's class to the worker's `workflows`, and restart it"
@@ -154,7 +155,8 @@ class Wait(FrozenModel):
         if self.state is WaitState.QUEUED:
             queue, version = _keys.split_version_queue(self.task_queue)
             worker = f"worker of version {version}" if version else "worker"
-            parts.append(f"waiting for a free {worker}" + (queue and f" on the task queue {queue!r}"))
+            where = f" on the task queue {queue!r}" if queue else ""
+            parts.append(f"waiting for a free {worker}{where}")
         elif self.state is WaitState.PAUSED:
             parts.append("paused in Temporal")
         elif self.next_attempt:
@@ -173,9 +175,8 @@ class Wait(FrozenModel):
                 return f"{subject} {self.workflow_id}"
             case WaitKind.ACTIVITY:
                 return f"the activity {self.activity!r}"
-            case WaitKind.LOCK if (
-                not self.attempts
-            ):  # only an attempt's failure shows that another saga is in the way
+            case WaitKind.LOCK if not self.attempts:
+                # Only an attempt's failure shows that another saga is in the way.
                 return f"the lock request of {self.step or 'the saga'}"
             case WaitKind.LOCK | WaitKind.LEDGER:
                 awaited = "the ledger" if self.kind is WaitKind.LEDGER else "another saga"
@@ -199,4 +200,5 @@ def count_seconds_since(moment: datetime | None) -> float:
 
 
 def has_lasted(since: datetime | None) -> bool:
+    """Return whether a moment is at least one progress poll ago, which makes a wait worth showing."""
     return count_seconds_since(since) >= TIMINGS.progress_poll_seconds
