@@ -114,8 +114,10 @@ def create_keep_activities(runtime: WorkerRuntime) -> Sequence[Callable[..., Any
 
     @activity.defn(name=KEEP_EFFECTS_ACTIVITY.name)
     async def keep_effects(params: KeepSagaInput) -> KeepSagaResult:
-        if not (was_unfinished := await _is_unfinished(runtime, params.saga)):
+        was_unfinished = await _is_unfinished(runtime, params.saga)
+        if not was_unfinished:
             await _require_only_saga(runtime, params.saga)
+        # If a step of another tool has begun meanwhile, check the operator again for that tool too.
         while True:
             author, answer = await _authorize_and_record(runtime, params)
             if answer.obstacle is None:
@@ -160,16 +162,16 @@ async def _authorize_and_record(runtime: WorkerRuntime, params: KeepSagaInput) -
 
 
 async def _is_unfinished(runtime: WorkerRuntime, saga: str) -> bool:
-    """Return whether the workflow has left the saga past its pivot, even if no sweep has noticed that yet."""
+    """Return whether the workflow has left the saga past its pivot. If no sweep has recorded that yet, record it."""
     ledger = runtime.ledger
     saga_id = runtime.ledger_saga_id(saga)
     if await ForwardSagas(ledger).was_left_unfinished(saga_id):
         return True
     for row in await ledger.look_again([saga_id]):
-        if (
-            row.pivot
-            and (await describe_saga_owner(get_client(), saga, row)).state is not SagaWorkflowState.RUNNING
-        ):
+        if not row.pivot:
+            continue
+        owner = await describe_saga_owner(get_client(), saga, row)
+        if owner.state is not SagaWorkflowState.RUNNING:
             await ledger.stop_saga(saga_id)
             return True
     return False
@@ -204,7 +206,8 @@ async def _iter_workflow_tree(
     """Yield a run and the running descendants that close with it."""
     yield run
     for child in run.raw_description.pending_children:
-        is_abandoned = child.parent_close_policy == workflow.ParentClosePolicy.ABANDON.value
-        if not is_abandoned and (described := await describe_workflow_or_none(client, child.workflow_id)):
+        if child.parent_close_policy == workflow.ParentClosePolicy.ABANDON.value:
+            continue
+        if described := await describe_workflow_or_none(client, child.workflow_id):
             async for descendant in _iter_workflow_tree(client, described):
                 yield descendant

@@ -180,10 +180,11 @@ class _StepChecker:
         self._saga = saga
         self.steps = steps
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_CHECKS)
-        self._problems: dict[str, str] = {}
-        self._unpolled = set[str]()
+        self._problems: dict[str, str] = {}  # why a queue has failed, by queue
+        self._unpolled = set[str]()  # the failed queues that have no workers
 
     async def check(self, check: StepCheck) -> None:
+        """Replace a step's preview with the completed one, or note in it why the check failed."""
         step = self.steps[check.index]
         queue = check.task_queue
         params = PreviewStepInput(
@@ -196,16 +197,19 @@ class _StepChecker:
             run_lookup=check.run_lookup,
         )
         async with self._slots:
-            checked = None if queue in self._problems else await self._run_activity(params, queue)
+            checked = await self._run_activity(params, queue)
             own_queue, version = split_version_queue(queue)
             if version and queue in self._unpolled:  # the current version would undo the step
                 queue = own_queue
-                checked = None if queue in self._problems else await self._run_activity(params, queue)
-        self.steps[check.index] = checked or step.model_copy(
-            update={"left": step.left or self._problems[queue]}
-        )
+                checked = await self._run_activity(params, queue)
+        if checked is None:
+            checked = step.model_copy(update={"left": step.left or self._problems[queue]})
+        self.steps[check.index] = checked
 
     async def _run_activity(self, params: PreviewStepInput, queue: str) -> StepUndoPreview | None:
+        """Return the completed preview, or None if the queue has failed. `_problems` then has the reason."""
+        if queue in self._problems:
+            return None
         try:
             return await start_internal_activity(
                 PREVIEW_STEP_ACTIVITY,

@@ -65,10 +65,11 @@ async def release_locks(runtime: WorkerRuntime, params: ReleaseLocksInput) -> li
         raise ApplicationError(
             f"{error}. Nothing was released", type="NotTaken", non_retryable=True
         ) from None
+    # If the proof is already consumed, an earlier attempt of this activity has released locks, which still count.
     is_retry = author.proof is not None and await ledger.find_proof(params.saga, author.proof.id) is not None
-    return [
-        lock.resource
-        for lock in params.locks
-        if await ledger.force_release(replace(lock, saga=params.saga), who=author, why=params.note)
-        or is_retry
-    ]
+    released: list[str] = []
+    for lock in params.locks:
+        was_held = await ledger.force_release(replace(lock, saga=params.saga), who=author, why=params.note)
+        if was_held or is_retry:
+            released.append(lock.resource)
+    return released

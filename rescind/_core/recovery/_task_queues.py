@@ -38,7 +38,8 @@ MARKER_QUEUE = "rescind-markers"
 
 async def record_task_queue(client: Client, ledger: Ledger, namespace_id: str, task_queue: str) -> None:
     """Record a task queue. Call this when its worker starts, or as soon as the ledger is available."""
-    if await ledger.record_task_queue(namespace_id, task_queue, has_marker=False):
+    is_recorded = await ledger.record_task_queue(namespace_id, task_queue, has_marker=False)
+    if is_recorded:
         return
     request = StartWorkflowExecutionRequest(
         namespace=client.namespace,
@@ -51,7 +52,8 @@ async def record_task_queue(client: Client, ledger: Ledger, namespace_id: str, t
         request_id=str(uuid.uuid4()),
     )
     try:
-        if not await is_time_skipping(client):  # it cannot list a marker, and never skips time after one
+        # The time-skipping test server cannot list a marker, and never skips time after one.
+        if not await is_time_skipping(client):
             await client.workflow_service.start_workflow_execution(request, retry=True)
     except RPCError as error:
         _LOG.warning(
@@ -78,11 +80,18 @@ async def confirm_task_queues(
         f"WorkflowType = '{_MARKER_WORKFLOW}' AND StartTime >= '{since.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}'"
     )
     markers = {run.execution.workflow_id async for run in list_runs(client, query)}
-    return queues if markers <= known and not await _has_earlier_release(client) else None
+    if not markers <= known:
+        return None  # the ledger has lost the row of a queue
+    if await _has_earlier_release(client):
+        return None
+    return queues
 
 
 async def _has_earlier_release(client: Client) -> bool:
-    """Return whether Temporal has seen such a worker in the last minutes. The ledger may have lost all trace of it."""
+    """Return whether a worker of a release that records no task queues has polled in the last minutes.
+
+    This asks Temporal, because the ledger may have lost all trace of that worker.
+    """
     pollers = {
         queue: {poller.identity for poller in (await describe_activity_queue(client, queue)).pollers}
         for queue in OPERATIONS_QUEUES
@@ -100,5 +109,5 @@ async def _has_earlier_release(client: Client) -> bool:
 
 
 def _make_marker_id(task_queue: str) -> str:
-    """The name is shortened, because some servers limit an ID to 255 bytes."""
+    """Return a queue's marker ID, which all releases must agree on. Some servers limit an ID to 255 bytes."""
     return f"rescind-task-queue/{task_queue[:48]}/{hashlib.sha256(task_queue.encode()).hexdigest()[:16]}"

@@ -2,6 +2,9 @@
 
 Only the undo of a critical step needs approval. Running `rescind undo` is already one person's decision, and routine
 prompts teach people to approve blindly.
+
+Each run gets one page of steps from `_claim_activity.py`, undoes them, and then continues as new or reports the
+outcome. Recorded histories must replay, so a change to the order of the commands needs a new member of `Patch`.
 """
 
 from __future__ import annotations
@@ -87,9 +90,10 @@ def summarize_critical_steps(catalogue: Catalogue, effects: Iterable[EffectOutli
         and _is_undoable_and_critical(catalogue, effect)
     ]
     summaries.reverse()
-    more = len(summaries) - _MAX_LISTED_CRITICAL_STEPS
-    rest = [MORE_CRITICAL_STEPS.format(count=more)] if more > 0 else []
-    return summaries[:_MAX_LISTED_CRITICAL_STEPS] + rest
+    listed = summaries[:_MAX_LISTED_CRITICAL_STEPS]
+    if unlisted := len(summaries) - len(listed):
+        listed.append(MORE_CRITICAL_STEPS.format(count=unlisted))
+    return listed
 
 
 def _is_undoable_and_critical(catalogue: Catalogue, effect: EffectOutline) -> bool:
@@ -107,19 +111,17 @@ def undo_approval_digest(params: UndoSagaInput, critical: list[str]) -> str:
 
 def _build_approval_request(params: UndoSagaInput, critical: list[str]) -> dict[str, JsonValue]:
     # The keys are also hashed into the approval digest.
-    return {
+    request: dict[str, JsonValue] = {
         "saga": params.saga,
         "who": params.who,
         "why": params.why,
         "critical": "\n".join(critical),
         "steps": ", ".join(params.steps) if params.steps else ALL_STEPS,
-        # A signed request needs its own approvals, the first of which records its proof.
-        **(
-            {"request": params.request_id, "waived": ", ".join(params.let_stand) or NO_WAIVED_STEPS}
-            if params.proof
-            else {}
-        ),
     }
+    if params.proof:  # a signed request needs its own approvals, the first of which records its proof
+        request["request"] = params.request_id
+        request["waived"] = ", ".join(params.let_stand) or NO_WAIVED_STEPS
+    return request
 
 
 async def _wait_for_undo_approval(context: SagaContext, params: UndoSagaInput, critical: list[str]) -> None:
@@ -164,7 +166,8 @@ class UndoSagaWorkflow:
     @workflow.run
     async def run(self, params: UndoSagaInput) -> SagaReport:
         """Undo one saga."""
-        info = workflow.info()  # a client must not choose these two
+        info = workflow.info()
+        # The claim trusts these two fields, so whatever a client has put into them is replaced.
         origin = {"request_id": info.first_execution_run_id, "has_parent": info.parent is not None}
         params = params.model_copy(update=origin)
         claim = await run_shielded(_claim_saga(params, self._queues))
@@ -186,6 +189,7 @@ class UndoSagaWorkflow:
         return self._context.build_report(Outcome.RUNNING)
 
     def _choose_ledger_queue(self, params: UndoSagaInput) -> str | None:
+        """Return the saga's task queue, or None for this workflow's own if the saga's has no workers."""
         return None if self._queues.is_unserved(params.task_queue) else params.task_queue
 
     async def _wait_for_approval(self, params: UndoSagaInput, claim: ClaimSagaResult) -> None:
@@ -194,7 +198,7 @@ class UndoSagaWorkflow:
         )
         await _wait_for_undo_approval(self._context, params, claim.critical)
 
-    async def _undo_page(self, params: UndoSagaInput, claim: ClaimSagaResult) -> SagaReport | UndoSagaInput:
+    def _build_context(self, params: UndoSagaInput, claim: ClaimSagaResult) -> SagaContext:
         whole = params.steps is None
         context = SagaContext.from_claimed_saga(
             params.saga, claim.epoch or 0, claim.records, whole=whole, queue=self._choose_ledger_queue(params)
@@ -202,10 +206,18 @@ class UndoSagaWorkflow:
         for record in context.records:  # only ledger activities may fall back to another queue
             if record.reversal and not record.reversal.queue:
                 record.reversal = record.reversal.model_copy(update={"queue": params.task_queue})
-        context.step_queues, context.min_version = self._queues, claim.min_version
-        context.unlisted_counts, context.unlisted_grades = claim.unlisted_counts, set(claim.grades)
-        context.untracked_calls, context.interruption = claim.beside, claim.interruption
+        context.step_queues = self._queues
+        context.min_version = claim.min_version
+        context.unlisted_counts = claim.unlisted_counts
+        context.unlisted_grades = set(claim.grades)
+        context.untracked_calls = claim.beside
+        context.interruption = claim.interruption
         context.has_state_attribute = claim.shown
+        return context
+
+    async def _undo_page(self, params: UndoSagaInput, claim: ClaimSagaResult) -> SagaReport | UndoSagaInput:
+        """Undo the claim's steps. Return the final report, or the next run's input if more steps remain."""
+        context = self._build_context(params, claim)
         self._context = context
         context.show_unwinding()
         to_undo = [record for record in context.newest_first() if record.step in claim.steps_to_undo]
@@ -265,6 +277,7 @@ async def _waive_irreversible_step(context: SagaContext, params: UndoSagaInput, 
 
 
 async def _finish_undo(context: SagaContext, params: UndoSagaInput, *, claimed: bool) -> SagaReport:
+    """Return the final report. Raise `UndoIncomplete` if a step is unresolved, or if the requester waived one."""
     report = await _report_undo_outcome(context, params, claimed=claimed)
     waived = {record.step: record.summary for record in context.records if was_waived(record)}
     report.steps = [
@@ -288,6 +301,7 @@ async def _report_undo_outcome(context: SagaContext, params: UndoSagaInput, *, c
         if report.outcome is Outcome.INCOMPLETE:
             raise_unwind_outcome(report, cause, cause)
         return report
+    # What follows reports a partial undo, or a saga that was already closed and therefore not claimed.
     unresolved = [record for record in context.records if not has_no_outstanding_effect(record)]
     outcome = Outcome.INCOMPLETE if unresolved else Outcome.UNDONE
     if not unresolved and any(map(was_waived, context.records)):
