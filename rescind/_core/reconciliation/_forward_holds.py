@@ -24,11 +24,14 @@ HOLD_OBSTACLES = {
         "terminate the workflow and hold the step once the saga is unfinished"
     ),
 }
-"""The explanation of each result of `find_hold_obstacle`."""
+"""The explanation of each result of the SQL function `find_hold_obstacle`."""
 
 
 async def skip_backoff(client: Client, origin: StepOrigin) -> None:
-    """Start a fenced step's next attempt now. It makes no call, but tells the workflow what the ledger has decided."""
+    """Start a fenced step's next attempt now, if its activity is waiting for a retry.
+
+    That attempt makes no call, but tells the workflow what the ledger has decided.
+    """
     try:
         run = await describe_workflow_or_none(client, origin.workflow_id)
         if run and any(

@@ -69,9 +69,7 @@ async def ensure_search_attributes(client: Client) -> None:
     """
     try:
         await require_search_attributes(client)
-    except SearchAttributesMissing as error:
-        if not isinstance(error, _ToleratedAbsence):
-            raise
+    except _ToleratedAbsence as error:
         _LOG.warning("%s", error)
 
 
@@ -85,19 +83,22 @@ async def require_search_attributes(client: Client) -> None:
         )
     while missing:
         async with _try_registration_lock(client) as may_register:
-            missing = await _missing_attribute_names(client)
+            missing = await _missing_attribute_names(client)  # another caller may have registered some
             if may_register:
-                required = [name for name in missing if name not in _OPTIONAL_ATTRIBUTES]
-                for names in filter(None, (required, [name for name in missing if name not in required])):
-                    await _register_attributes(client, names, command)
+                # The required attributes go first and alone, so that a rejected optional one cannot block them.
+                if required := [name for name in missing if name not in _OPTIONAL_ATTRIBUTES]:
+                    await _register_attributes(client, required, command)
+                if optional := [name for name in missing if name in _OPTIONAL_ATTRIBUTES]:
+                    await _register_attributes(client, optional, command)
                 return
         await asyncio.sleep(0.5)
 
 
 @asynccontextmanager
 async def _try_registration_lock(client: Client) -> AsyncGenerator[bool]:
-    """Yield False if another caller is registering. Before server 1.31.1, each would take a column for the same name.
+    """Yield whether the caller may register attributes, which it may not while another caller does.
 
+    Before server 1.31.1, concurrent registrations of one name would each take a column of the visibility store.
     The lock is the ID of a workflow that no worker runs, so it needs no ledger, and it expires if its holder dies.
     """
     request = StartWorkflowExecutionRequest(
@@ -139,7 +140,7 @@ async def find_missing_attributes(client: Client) -> tuple[list[str], str, bool]
             raise
         missing = list[str](SEARCH_ATTRIBUTE_NAMES)
         is_listed = False
-        for name in SEARCH_ATTRIBUTE_NAMES:
+        for name in SEARCH_ATTRIBUTE_NAMES:  # a query succeeds only if its attribute exists
             with suppress(RPCError):
                 await client.count_workflows(
                     f"{name} = 'probe'", rpc_timeout=TIMINGS.workflow_describe_timeout

@@ -14,7 +14,7 @@ from rescind._core.alerts import _dispatch as _alert_dispatch
 from rescind._core.alerts._dispatch import SEND_ALERT_ACTIVITY
 from rescind._core.protocol._payloads import UndoSpec
 from rescind._core.protocol._system_workflows import ReconcileInput, ReconciliationProgress
-from rescind._core.reconciliation import _reconciler
+from rescind._core.reconciliation import _activity_caller, _reconciler
 from rescind._core.reconciliation._payloads import ReconciliationStatus, UnresolvedStep
 from rescind._core.saga import _patches
 from rescind._core.saga._scheduling import make_activity_error
@@ -368,7 +368,7 @@ def reconciler(run: Run, monkeypatch) -> _reconciler.Reconciler:
         if spec.name == "rescind.alert":
             await run.send(params.channel, params.alert, schedule_to_close_timeout)
 
-    monkeypatch.setattr(_reconciler, "start_internal_activity", start_activity)
+    monkeypatch.setattr(_activity_caller, "start_internal_activity", start_activity)
     reconciler = _reconciler.Reconciler(ORDER)
     observe(reconciler, STUCK)
     return reconciler
