@@ -45,7 +45,8 @@ class KnownOwners(OwnerReader):
 
     async def describe(self, saga: str) -> OwnerWorkflowStatus:
         """See base class."""
-        if (workflow := split_saga_id(saga)) not in self._owners:
+        workflow = split_saga_id(saga)
+        if workflow not in self._owners:
             self._owners[workflow] = asyncio.ensure_future(super().describe(saga))
         owner = await self._owners[workflow]
         note = self._notes.get(saga)
@@ -64,21 +65,24 @@ class KnownOwners(OwnerReader):
         assert run is not None  # noqa: S101  (only an open run is unconfirmed)
         async with self._slots[run.task_queue]:
             began = time.monotonic()
-            if began < self._deadlines.setdefault(run.task_queue, began + TIMINGS.sweep_query_seconds):
-                self._answers[saga] = answer = await super().is_forgotten(saga, run)
-                # The server gives up a little before the client does.
-                if (
-                    answer is None
-                    and time.monotonic() - began > TIMINGS.open_saga_query_timeout.total_seconds() / 2
-                ):
-                    self._deadlines[run.task_queue] = began
+            deadline = self._deadlines.setdefault(run.task_queue, began + TIMINGS.sweep_query_seconds)
+            if began >= deadline:
+                return
+            answer = await super().is_forgotten(saga, run)
+            self._answers[saga] = answer
+            # The server gives up a little before the client does, so half of the timeout counts as a timeout.
+            timeout_seconds = TIMINGS.open_saga_query_timeout.total_seconds() / 2
+            if answer is None and time.monotonic() - began > timeout_seconds:
+                self._deadlines[run.task_queue] = began
 
     async def remember(self, saga: str, owner: OwnerWorkflowStatus) -> None:
         """Record that a saga has been handled, if its workflow has answered or has closed."""
         state = _format_run_state(owner.run)
+        note = self._notes.get(saga)
+        if not state or not note or owner.is_unchanged:
+            return
         answer = self._answers.get(saga)
-        is_conclusive = answer is not None or not is_run_open(owner.run)
-        if state and is_conclusive and not owner.is_unchanged and (note := self._notes.get(saga)):
+        if answer is not None or not is_run_open(owner.run):
             await self._sagas.record_note(replace(note, run_state=state, is_forgotten=answer))
 
 

@@ -84,15 +84,18 @@ class ActivityEvents:
             return False
         payloads = self.output if is_local else self.scheduled.input.payloads
         try:
-            value = next(iter(await converter.with_context(self.context).decode(payloads[:1])), None)
+            values = await converter.with_context(self.context).decode(payloads[:1])
         except Exception:  # noqa: BLE001  (an application's codec may raise anything)
-            # Without the key, only this is left: every release gives its steps a summary.
+            # Without the codec's key, the ID and the summary are the only evidence. Every release gives steps a summary.
             return bool(self.id_parts) and self.event.HasField("user_metadata")
-        if not is_local:
-            return bool((step := parse_or_none(value, StepRef)) and step.saga)
-        return self._is_from_wrapper(value)
+        value = values[0] if values else None
+        if is_local:
+            return self._is_from_wrapper(value)
+        step = parse_or_none(value, StepRef)
+        return bool(step and step.saga)
 
     def _is_from_wrapper(self, output: object) -> bool | None:
+        """Return whether a local activity's output has the shape that the wrapper of a step or of its undo produces."""
         if not self.has_succeeded:
             return True if parse_or_none(output, FailedAttempt) else None
         match output:
@@ -118,11 +121,13 @@ class RunEvents:
         self._namespace = namespace
         self.workflow_id = workflow_id
         self.run_id = run_id
-        self.first_event = self.last_event = HistoryEvent()
+        self.first_event = HistoryEvent()
+        self.last_event = self.first_event
         self.child_starts: list[HistoryEvent] = []
         self.reset_run_ids: list[str] = []
-        self.has_started = self.has_open_task = False
-        self._pending: dict[int, ActivityEvents] = {}
+        self.has_started = False
+        self.has_open_task = False
+        self._pending: dict[int, ActivityEvents] = {}  # by the ID of the event that scheduled the activity
 
     @property
     def workflow_type(self) -> str:
@@ -131,14 +136,16 @@ class RunEvents:
 
     def add_event(self, event: HistoryEvent) -> ActivityEvents | None:
         """Take the run's next event. Return the activity that it begins, which later events complete."""
-        self.last_event, kind = event, str(event.WhichOneof("attributes"))
+        self.last_event = event
+        kind = str(event.WhichOneof("attributes"))
         attributes: Any = getattr(event, kind, None)
         pending = self._pending.get(getattr(attributes, "scheduled_event_id", 0))
         match kind.removesuffix("_event_attributes"):
             case "workflow_execution_started":
                 self.first_event = event
             case "workflow_task_started":
-                self.has_started = self.has_open_task = True
+                self.has_started = True
+                self.has_open_task = True
             case "workflow_task_completed":
                 self.has_open_task = False
             case "workflow_task_failed" if attributes.base_run_id:
@@ -152,7 +159,8 @@ class RunEvents:
             case "activity_task_started" if pending:
                 pending.attempts = attributes.attempt
             case _ if pending and kind in _ENDINGS:
-                pending.ending, pending.closed_at = _ENDINGS[kind], event.event_time.ToDatetime(UTC)
+                pending.ending = _ENDINGS[kind]
+                pending.closed_at = event.event_time.ToDatetime(UTC)
                 pending.result_payloads = attributes.result.payloads if pending.has_succeeded else ()
                 pending.failure = getattr(attributes, "failure", None)
                 del self._pending[pending.event.event_id]
@@ -165,13 +173,16 @@ class RunEvents:
         data = json.loads(marker.details["data"].payloads[0].data)
         queue = self.first_event.workflow_execution_started_event_attributes.task_queue
         scheduled = ActivityTaskScheduledEventAttributes(activity_id=data["activity_id"])
-        scheduled.activity_type.name, scheduled.task_queue.name = data["activity_type"], queue.name
+        scheduled.activity_type.name = data["activity_type"]
+        scheduled.task_queue.name = queue.name
         activity = self._make_activity(event, scheduled)
         activity.closed_at = event.event_time.ToDatetime(UTC)
         if "result" in marker.details:
-            activity.ending, activity.result_payloads = "completed", marker.details["result"].payloads
+            activity.ending = "completed"
+            activity.result_payloads = marker.details["result"].payloads
         else:
-            activity.ending, activity.failure = "failed", marker.failure
+            activity.ending = "failed"
+            activity.failure = marker.failure
         return activity
 
     def _make_activity(

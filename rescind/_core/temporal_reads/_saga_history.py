@@ -19,6 +19,7 @@ import json
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from datetime import timedelta
+from typing import NamedTuple
 
 from temporalio import activity
 from temporalio.api.common.v1 import Payload
@@ -45,16 +46,29 @@ from rescind._core.temporal_reads._workflow_status import describe_owner_workflo
 _MAX_READ_ATTEMPTS = 3
 
 
+class _LocalCall(NamedTuple):
+    """A local activity that counts as a call of the application.
+
+    Attributes:
+        name: The activity's type.
+        possible_step: The step that its ID names, if its marker cannot show whether it belongs to that step, as after
+            a quick step's timeout. Otherwise empty. The activity is not a call if that step is recorded elsewhere.
+    """
+
+    name: str
+    possible_step: str
+
+
 class _Run(RunEvents):
     """One run of the saga's workflow, or of a child saga.
 
     Attributes:
         calls: The names of the application's calls, whether or not they belong to the saga.
-        local_calls: Those that were local activities, and followed one of Rescind's activities. With each comes the
-            step that it belongs to if that step is on record elsewhere, as after a quick step's timeout.
+        local_calls: The calls that were local activities, and came after `has_begun` was set.
         steps: The steps that the history shows, as they are named in activity IDs.
-        step_types: Whether regular activities of a type and form of ID are steps. A codec may be too slow to ask
-            about each.
+        step_types: Whether regular activities are Rescind's, by their type and by whether their ID has a step's form.
+            A codec may be too slow to decode the input of each.
+        has_begun: Whether the run has had an activity that is or may be Rescind's.
         was_stopped: Whether the run was terminated or timed out.
     """
 
@@ -62,9 +76,10 @@ class _Run(RunEvents):
         super().__init__(namespace, workflow_id, run_id)
         self.calls = set[str]()
         self.steps = set[str]()
-        self.local_calls: list[tuple[str, str]] = []
+        self.local_calls: list[_LocalCall] = []
         self.step_types: dict[tuple[str, bool], bool | None] = {}
-        self.has_begun = self.was_stopped = False
+        self.has_begun = False
+        self.was_stopped = False
 
 
 class SagaHistory:
@@ -82,7 +97,7 @@ class SagaHistory:
         self._query_timeout = query_timeout
         self._id = parse_saga_id(saga)
         self._header_prefix = make_untracked_header(saga, "")
-        self._runs: list[tuple[str, str]] = []
+        self._runs: list[tuple[str, str]] = []  # workflow ID and run ID
         self._final_seals: list[tuple[ActivityEvents, SealInput]] = []
         self.untracked_calls: list[str] = []
         self.ledger_steps: set[str] = set()
@@ -107,7 +122,7 @@ class SagaHistory:
         """
         self._runs = [(self._id.workflow_id, run_id) for run_id in run_ids]
         seen = set[tuple[str, str]]()
-        for address in self._runs:  # the list grows
+        for address in self._runs:  # reading a run appends the runs that it leads to
             if address not in seen:
                 seen.add(address)
                 await self._read_run(_Run(self._client.namespace, *address))
@@ -129,15 +144,29 @@ class SagaHistory:
                 raise
             return
         self._runs += [(run.workflow_id, base) for base in run.reset_run_ids]
+        if self._needs_query(run):
+            await self._add_unmarked_calls(run)
+
+    def _needs_query(self, run: _Run) -> bool:
+        """Return whether the saga may have made calls in a run that no header shows."""
+        if self.final_seal:  # a seal lists the calls before it
+            return False
+        if not run.calls <= set(self.untracked_calls):
+            return True
         # Only the query knows a tool that an agent ran in the workflow itself after the last activity.
-        is_known = run.calls <= set(self.untracked_calls) and (run.was_stopped or not self._is_root(run))
-        if not (is_known or self.final_seal):  # a seal lists the calls before it
-            names = await self._query_calls(run)
-            # If a step completed just before a termination, the query runs on to a next call that was never made.
-            made = (name for name in names or () if name in run.calls or not run.was_stopped)
+        return self._is_root(run) and not run.was_stopped
+
+    async def _add_unmarked_calls(self, run: _Run) -> None:
+        """Add the calls that the workflow reports or, if it does not answer, the run's local activities."""
+        reported = await self._query_calls(run)
+        if reported is None:
             steps = run.steps | self.ledger_steps
-            local = (name for name, step in run.local_calls if step not in steps)
-            self.add_calls(local if names is None else made)
+            self.add_calls(call.name for call in run.local_calls if call.possible_step not in steps)
+        elif run.was_stopped:
+            # If a step completed just before a termination, the query runs on to a next call that was never made.
+            self.add_calls(name for name in reported if name in run.calls)
+        else:
+            self.add_calls(reported)
 
     async def _query_calls(self, run: _Run) -> list[str] | None:
         """Return the calls that the workflow reports, or None if it does not answer."""
@@ -164,8 +193,12 @@ class SagaHistory:
         match kind.removesuffix("_event_attributes"):
             case "workflow_execution_started":
                 self._add_inherited_calls(event.workflow_execution_started_event_attributes.header.fields)
-            case "nexus_operation_scheduled" | "child_workflow_execution_started":
-                self._read_other_call(run, event)
+            case "nexus_operation_scheduled":
+                operation = event.nexus_operation_scheduled_event_attributes
+                if operation.endpoint:
+                    run.calls.add(f"{operation.endpoint}/{operation.service}/{operation.operation}")
+            case "child_workflow_execution_started":
+                self._read_child_start(run, event)
             case "start_child_workflow_execution_initiated":
                 self._add_marked_calls(
                     event.start_child_workflow_execution_initiated_event_attributes.header.fields
@@ -173,11 +206,15 @@ class SagaHistory:
             case "workflow_execution_continued_as_new" if not is_root:
                 following = event.workflow_execution_continued_as_new_event_attributes.new_execution_run_id
                 self._runs.append((run.workflow_id, following))
-            case ending:
-                self.has_completed |= is_root and ending == "workflow_execution_completed"
-                run.was_stopped |= ending in ("workflow_execution_terminated", "workflow_execution_timed_out")
+            case "workflow_execution_completed" if is_root:
+                self.has_completed = True
+            case "workflow_execution_terminated" | "workflow_execution_timed_out":
+                run.was_stopped = True
+            case _:
+                pass
 
     def _add_marked_calls(self, headers: Iterable[str]) -> None:
+        """Add the calls that these header names attribute to the saga. See `make_untracked_header`."""
         prefix = self._header_prefix
         self.add_calls(sorted(name.removeprefix(prefix) for name in headers if name.startswith(prefix)))
 
@@ -186,64 +223,83 @@ class SagaHistory:
         with suppress(ValueError):  # a codec may cover the values of headers
             if SAGA_HEADER in headers:
                 checkpoint = SagaCheckpoint.model_validate_json(headers[SAGA_HEADER].data)
+                # The header has the checkpoint of a child saga, or else of the saga without a key.
                 is_own = checkpoint.under.saga == self._saga if checkpoint.under else not self._id.key
-                self.add_calls(checkpoint.beside if is_own else ())
+                if is_own:
+                    self.add_calls(checkpoint.beside)
             if KEYED_SAGAS_HEADER in headers:
                 keyed = KeyedSagasHeader.model_validate_json(headers[KEYED_SAGAS_HEADER].data)
                 passed = keyed.resumable | {key: saga.checkpoint for key, saga in keyed.interrupted.items()}
-                passed[""] = SagaCheckpoint(beside=keyed.untracked_calls)
+                passed[""] = SagaCheckpoint(beside=keyed.untracked_calls)  # the sealed saga without a key
                 if keyed.execution == self._id.execution and self._id.key in passed:
                     self.add_calls(passed[self._id.key].beside)
 
-    async def _note_activity(self, run: _Run, call: ActivityEvents) -> None:
-        """Count an activity as Rescind's or as the application's own."""
-        name = call.scheduled.activity_type.name
-        is_local = call.context.is_local
-        step = parts["step"] if (parts := call.id_parts) else ""
-        known = dict[tuple[str, bool], bool | None]() if is_local else run.step_types
-        if (kind := (name, bool(step))) not in known:
-            known[kind] = is_internal_activity(name) or await call.is_of_step(self._client.data_converter)
-        if known[kind]:
-            run.steps.update(filter(None, [step]))
-        else:
-            run.calls.add(name)
-            if is_local and run.has_begun:
-                run.local_calls.append((name, step if known[kind] is None else ""))
-        run.has_begun |= known[kind] is not False
-
     async def _read_activity(self, run: _Run, call: ActivityEvents) -> None:
-        scheduled = call.scheduled
-        name = call.scheduled.activity_type.name
-        self._add_marked_calls(scheduled.header.fields)
+        """Read an activity when it is scheduled. Later events fill in the outcome of `call`."""
+        self._add_marked_calls(call.scheduled.header.fields)
         await self._note_activity(run, call)
         if call.context.is_local:  # the history does not have its input
             return
+        name = call.scheduled.activity_type.name
+        activity_id = call.scheduled.activity_id
         # A long step name ends in `~` and a hash, so only the input can confirm whose announcement this is.
-        is_pivot = name == DECLARE_PIVOT_ACTIVITY.name and scheduled.activity_id.startswith(self._id.key)
-        if not is_pivot and (
-            name != SEAL_ACTIVITY_NAME or scheduled.activity_id.rpartition("~")[0] != self._id.key
-        ):
-            return
+        if name == DECLARE_PIVOT_ACTIVITY.name and activity_id.startswith(self._id.key):
+            await self._read_announcement(call)
+        elif name == SEAL_ACTIVITY_NAME and activity_id.rpartition("~")[0] == self._id.key:
+            await self._read_seal(call)
+
+    async def _note_activity(self, run: _Run, call: ActivityEvents) -> None:
+        """Count an activity as Rescind's or, unless that is proven, as the application's own."""
+        name = call.scheduled.activity_type.name
+        parts = call.id_parts
+        step = parts["step"] if parts else ""
+        if call.context.is_local:
+            is_ours = await self._is_rescind_activity(call)
+        else:
+            kind = (name, bool(step))
+            if kind not in run.step_types:
+                run.step_types[kind] = await self._is_rescind_activity(call)
+            is_ours = run.step_types[kind]
+
+        if not is_ours:
+            run.calls.add(name)
+            if call.context.is_local and run.has_begun:
+                run.local_calls.append(_LocalCall(name, possible_step=step if is_ours is None else ""))
+        elif step:
+            run.steps.add(step)
+        if is_ours is not False:
+            run.has_begun = True
+
+    async def _is_rescind_activity(self, call: ActivityEvents) -> bool | None:
+        """Return whether an activity is internal or belongs to a step, or None if its events do not show that."""
+        if is_internal_activity(call.scheduled.activity_type.name):
+            return True
+        return await call.is_of_step(self._client.data_converter)
+
+    async def _read_announcement(self, call: ActivityEvents) -> None:
         with suppress(Exception):  # an application's codec may raise anything
-            converter = self._client.data_converter.with_context(call.context)
-            params = (await converter.decode(scheduled.input.payloads))[0]
-            if is_pivot:
-                step = StepRef.model_validate(params)
-                self._announcements += [(call, step)] if step.saga == self._saga else []
-                return
-            seal = SealInput.model_validate(params)
-            if seal.saga == self._saga and (seal.final or seal.is_provisional) and not self.final_seal:
-                self._final_seals.append(
-                    (call, seal.model_copy(update={"final": True, "keeps_locks": False}))
-                )
+            step = StepRef.model_validate(await self._decode_input(call))
+            if step.saga == self._saga:
+                self._announcements.append((call, step))
+
+    async def _read_seal(self, call: ActivityEvents) -> None:
+        """Keep the saga's first final seal that has not failed, in the form that commits and releases the locks."""
+        with suppress(Exception):  # an application's codec may raise anything
+            seal = SealInput.model_validate(await self._decode_input(call))
+            is_final = seal.final or seal.is_provisional
+            if seal.saga == self._saga and is_final and not self.final_seal:
+                commit = seal.model_copy(update={"final": True, "keeps_locks": False})
+                self._final_seals.append((call, commit))
                 self.add_calls(seal.untracked_calls)
 
-    def _read_other_call(self, run: _Run, event: HistoryEvent) -> None:
-        operation = event.nexus_operation_scheduled_event_attributes
+    async def _decode_input(self, call: ActivityEvents) -> object:
+        converter = self._client.data_converter.with_context(call.context)
+        return (await converter.decode(call.scheduled.input.payloads))[0]
+
+    def _read_child_start(self, run: _Run, event: HistoryEvent) -> None:
+        """Read a child saga's run later, unless it belongs to another saga. Count any other child as a call."""
         child = event.child_workflow_execution_started_event_attributes
-        if operation.endpoint:
-            run.calls.add(f"{operation.endpoint}/{operation.service}/{operation.operation}")
-        elif SAGA_HEADER in child.header.fields:
+        if SAGA_HEADER in child.header.fields:
             with suppress(ValueError, KeyError):  # a codec may cover the value
                 if json.loads(child.header.fields[SAGA_HEADER].data)["under"]["saga"] != self._saga:
                     return
@@ -265,13 +321,14 @@ async def read_saga_history(
     """
     history = SagaHistory(client, saga, query_timeout)
     workflow_id = parse_saga_id(saga).workflow_id
+    effects = outline.effects if outline else ()
     history.add_calls(outline.untracked_calls if outline else ())
     history.ledger_steps = {
         shorten_activity_id(prefix_with_saga_key(saga, effect.key.removeprefix(f"{saga}/")))
-        for effect in (outline.effects if outline else ())
+        for effect in effects
     }
     # After a workflow retry, or a later continue-as-new, the last run is not the one that had the saga.
-    origins = (parse_origin(effect.origin) for effect in reversed(outline.effects if outline else ()))
+    origins = (parse_origin(effect.origin) for effect in reversed(effects))
     step_run = next(
         (origin.run_id for origin in origins if origin and origin.workflow_id == workflow_id), None
     )

@@ -68,11 +68,14 @@ class SagaWork:
         activity_id = pending.activity_id
         if params:
             return parse_saga_id(params["saga"]).key == key
+        # A readable input that names no saga is not a step's, whatever the ID looks like.
         may_be_step = params is None and STEP_ACTIVITY_ID.fullmatch(activity_id) is not None
         if not key:
             return self.includes_unnamed or may_be_step or is_internal_activity(pending.activity_type.name)
+        if activity_id.startswith(f"{key}~"):
+            return True
         is_of_other_key = may_be_step and "~" in activity_id
-        return activity_id.startswith(f"{key}~") or (self.includes_unnamed and not is_of_other_key)
+        return self.includes_unnamed and not is_of_other_key
 
     async def includes_child(self, child: PendingChildExecutionInfo) -> bool:
         """Decide about a child of the saga's workflow by its first event."""

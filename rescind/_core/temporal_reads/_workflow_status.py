@@ -18,7 +18,7 @@ from temporalio.api.enums.v1 import (
     QueryRejectCondition,
     VersioningBehavior,
 )
-from temporalio.api.history.v1 import HistoryEvent
+from temporalio.api.history.v1 import HistoryEvent, WorkflowExecutionStartedEventAttributes
 from temporalio.api.query.v1 import WorkflowQuery
 from temporalio.api.workflow.v1 import WorkflowExecutionInfo, WorkflowExecutionVersioningInfo
 from temporalio.api.workflowservice.v1 import (
@@ -250,7 +250,8 @@ async def _find_run_in_chain(
             description = await describe_workflow_or_none(client, workflow_id, run.execution.run_id)
             if description is not None and _get_first_run_id(description) == first_run:
                 return description
-            if (searched := searched + 1) == _MAX_RUNS_SEARCHED:
+            searched += 1
+            if searched == _MAX_RUNS_SEARCHED:
                 break
     except RPCError as error:  # the time-skipping test server cannot list workflows
         if error.status is not RPCStatusCode.UNIMPLEMENTED:
@@ -263,18 +264,24 @@ async def _follow_chain(
 ) -> WorkflowExecutionDescription | None:
     """Return the last run of the chain, or None if it was deleted. An earlier run says nothing about the end."""
     while run is not None and not is_run_open(run):
-        successor = run.raw_description.workflow_extended_info.reset_run_id
-        if not successor:
-            events = client.get_workflow_handle(run.id, run_id=run.run_id).fetch_history_events(
-                event_filter_type=WorkflowHistoryEventFilterType.CLOSE_EVENT,
-                rpc_timeout=TIMINGS.workflow_describe_timeout,
-            )
-            end = await anext(events)
-            successor = getattr(getattr(end, end.WhichOneof("attributes") or ""), "new_execution_run_id", "")
+        successor = await _find_next_run_id(client, run)
         if not successor:
             break
         run = await describe_workflow_or_none(client, run.id, successor)
     return run
+
+
+async def _find_next_run_id(client: Client, run: WorkflowExecutionDescription) -> str:
+    """Return the run that follows a closed one after a reset, continue-as-new, retry or cron schedule, or ""."""
+    if reset_run_id := run.raw_description.workflow_extended_info.reset_run_id:
+        return reset_run_id
+    events = client.get_workflow_handle(run.id, run_id=run.run_id).fetch_history_events(
+        event_filter_type=WorkflowHistoryEventFilterType.CLOSE_EVENT,
+        rpc_timeout=TIMINGS.workflow_describe_timeout,
+    )
+    end = await anext(events)
+    attributes = getattr(end, end.WhichOneof("attributes") or "")
+    return getattr(attributes, "new_execution_run_id", "")
 
 
 class OwnerReader:
@@ -311,24 +318,38 @@ async def describe_saga_owner(
     is_keyed = bool(parse_saga_id(saga).key)
     if is_keyed and owner.state is SagaWorkflowState.COMPLETED:
         return replace(owner, state=SagaWorkflowState.CLOSED)
-    is_undoing_steps = bool(row.part) and not row.epoch  # requested by `Saga.undo`
-    can_be_forgotten = (
-        is_keyed
-        or (row.state is SagaState.OPEN and (row.has_quick_step or row.was_left))
-        or (row.state is SagaState.COMMITTED and (is_undoing_steps or row.keeps_locks))
-    )
-    if owner.run is None or owner.state is not SagaWorkflowState.RUNNING or not can_be_forgotten:
+    if owner.run is None or owner.state is not SagaWorkflowState.RUNNING:
         return owner
-    if is_undoing_steps or row.keeps_locks or row.state not in (SagaState.COMMITTED, SagaState.CLOSED):
-        if not (is_forgotten := await reader.is_forgotten(saga, owner.run)):
-            return replace(owner, is_unconfirmed=is_forgotten is None)
-        # Past a pivot, nothing is undone, so a run that enters the block later can still continue.
-        can_resume = (
-            row.state is not SagaState.UNWINDING and row.quiet < grace.total_seconds() and not row.pivot
-        )
-        if can_resume and await _was_reset(client, owner.run):
-            return owner
-    return replace(owner, state=SagaWorkflowState.CLOSED, status_text="running without this saga")
+    if not is_keyed and not _can_outlive_unkeyed_saga(row):
+        return owner
+
+    running_without_saga = replace(
+        owner, state=SagaWorkflowState.CLOSED, status_text="running without this saga"
+    )
+    if row.state in (SagaState.COMMITTED, SagaState.CLOSED) and not _needs_workflow_after_commit(row):
+        return running_without_saga
+    is_forgotten = await reader.is_forgotten(saga, owner.run)
+    if not is_forgotten:
+        return replace(owner, is_unconfirmed=is_forgotten is None)
+    # Past a pivot, nothing is undone, so a run that enters the block later can continue even without a grace period.
+    can_resume = row.state is not SagaState.UNWINDING and row.quiet < grace.total_seconds() and not row.pivot
+    if can_resume and await _was_reset(client, owner.run):
+        return owner
+    return running_without_saga
+
+
+def _can_outlive_unkeyed_saga(row: Unfinished) -> bool:
+    """Return whether a workflow can be running although it has forgotten or left this saga, which has no key."""
+    if row.state is SagaState.OPEN:
+        # Temporal can discard the workflow task that ran a quick step.
+        return row.has_quick_step or row.was_left
+    return row.state is SagaState.COMMITTED and _needs_workflow_after_commit(row)
+
+
+def _needs_workflow_after_commit(row: Unfinished) -> bool:
+    """Return whether the workflow has yet to finish a `Saga.undo`, or to release the saga's locks."""
+    is_undoing_steps = bool(row.part) and not row.epoch  # any other partial undo has claimed the saga
+    return is_undoing_steps or row.keeps_locks
 
 
 async def is_saga_forgotten(
@@ -348,23 +369,37 @@ async def is_saga_forgotten(
                 handle.fetch_history_events(page_size=1, rpc_timeout=TIMINGS.open_saga_query_timeout)
             )
             started = first.workflow_execution_started_event_attributes
-            is_new_execution = started.initiator in _NEW_EXECUTION_INITIATORS
-            if is_new_execution and started.continued_execution_run_id != parts.execution:
+            if _is_other_execution(started, parts.execution):
                 return True
             # A worker before 0.7.0 denies a saga during its check for `once`. The check of a later retry or cron run
             # has the same ID, but waits for this saga's undo.
-            can_repeat = started.cron_schedule or started.HasField("retry_policy")
-            is_same_execution = started.continued_execution_run_id == parts.execution or not (
-                can_repeat or parts.execution
-            )
-            if run and is_same_execution and _is_checking_once(run, parts.key):
+            if run and _is_same_execution(started, parts.execution) and _is_checking_once(run, parts.key):
                 return False
         if run and run.raw_description.pending_workflow_task.attempt > _MAX_TASK_ATTEMPTS_TO_QUERY:
             return None
         answer = await _query_open_saga(client, parts.workflow_id, saga)
     except RPCError:
         return None
-    return not answer[0] if answer in ([True], [False]) else None  # a worker without the plugin gives neither
+    if answer not in ([True], [False]):  # a worker without the plugin gives neither
+        return None
+    (is_open,) = answer
+    return not is_open
+
+
+def _is_other_execution(started: WorkflowExecutionStartedEventAttributes, execution: str) -> bool:
+    """Return whether a run's first event proves that it is another retry or cron run than `SagaId.execution`."""
+    return started.initiator in _NEW_EXECUTION_INITIATORS and started.continued_execution_run_id != execution
+
+
+def _is_same_execution(started: WorkflowExecutionStartedEventAttributes, execution: str) -> bool:
+    """Return whether a run's first event proves that it belongs to `SagaId.execution`.
+
+    This is not the negation of `_is_other_execution`: after a continue-as-new, the event may prove neither.
+    """
+    if started.continued_execution_run_id == execution:
+        return True
+    can_repeat = bool(started.cron_schedule) or started.HasField("retry_policy")
+    return not can_repeat and not execution
 
 
 def _is_checking_once(run: WorkflowExecutionDescription, key: str) -> bool:
@@ -408,11 +443,10 @@ async def may_have_run_without_plugin(client: Client, workflow_id: str, run_id: 
             async for event in client.get_workflow_handle(workflow_id, run_id=run_id).fetch_history_events():
                 if _is_written_by_plugin(event):
                     return False
-                is_local_call = event.marker_recorded_event_attributes.marker_name == LOCAL_ACTIVITY_MARKER
-                has_calls |= is_local_call or event.event_type in _CALL_EVENTS
-                previous = (
-                    previous or event.workflow_execution_started_event_attributes.continued_execution_run_id
-                )
+                if _is_call(event):
+                    has_calls = True
+                if not previous:
+                    previous = event.workflow_execution_started_event_attributes.continued_execution_run_id
             if has_calls or not previous:
                 return has_calls
             run_id = previous
@@ -428,8 +462,7 @@ async def query_untracked_calls(client: Client, workflow_id: str, run_id: str | 
     with suppress(RPCError, WorkflowQueryFailedError):
         async for event in handle.fetch_history_events():  # no worker is needed for a child that never began
             has_continued = event.workflow_execution_started_event_attributes.continued_execution_run_id
-            is_local_call = event.marker_recorded_event_attributes.marker_name == LOCAL_ACTIVITY_MARKER
-            if has_continued or is_local_call or event.event_type in _CALL_EVENTS:
+            if has_continued or _is_call(event):
                 report = await handle.query(
                     "rescind_report",
                     reject_condition=common.QueryRejectCondition.NONE,  # overrides the client's default
@@ -438,6 +471,12 @@ async def query_untracked_calls(client: Client, workflow_id: str, run_id: str | 
                 return tuple(report["beside"])
         return ()
     return (workflow_id,)
+
+
+def _is_call(event: HistoryEvent) -> bool:
+    """Return whether an event shows a regular or local activity, a child workflow or a Nexus operation."""
+    is_local_call = event.marker_recorded_event_attributes.marker_name == LOCAL_ACTIVITY_MARKER
+    return is_local_call or event.event_type in _CALL_EVENTS
 
 
 def _is_written_by_plugin(event: HistoryEvent) -> bool:
