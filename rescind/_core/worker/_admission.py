@@ -31,7 +31,8 @@ async def admit_attempt() -> AsyncGenerator[Ticket]:
         ApplicationError: Type `Overloaded` if that statement was turned away. The attempt is not counted.
     """
     started = time.monotonic()
-    current_ticket.set(ticket := Ticket(max_wait=TIMINGS.admission_wait_seconds))
+    ticket = Ticket(max_wait=TIMINGS.admission_wait_seconds)
+    current_ticket.set(ticket)
     try:
         yield ticket
     except LedgerBusy as busy:

@@ -51,10 +51,10 @@ def get_info_overrides(params: ForwardInput, attempt: int) -> dict[str, Any]:
 async def fetch_unreported_failure(params: ForwardInput) -> ApplicationError:
     """Return the step's failure if its last attempt was ended by a timeout, a reset, a shutdown or the like."""
     failure = await fetch_last_failure()
-    is_sdk_failure = failure.HasField("application_failure_info") and not (
-        failure.application_failure_info.details.payloads  # as the wrapper's own failures have
-    )
-    if cause := await decode_failure(failure) if is_sdk_failure else None:
+    has_details = bool(failure.application_failure_info.details.payloads)  # as the wrapper's failures have
+    is_sdk_failure = failure.HasField("application_failure_info") and not has_details
+    cause = await decode_failure(failure) if is_sdk_failure else None
+    if cause:
         error = permanent_error(truncated_message(cause), type=get_tool_error_type(cause))
         error.__cause__ = cause
         return error
@@ -119,11 +119,9 @@ def timeout_error(
     message = f"activity {kind.name.title().replace('_', '')} timeout"
     retry_state = RetryState.TIMEOUT if kind is TimeoutType.SCHEDULE_TO_CLOSE else None
     details = FailedAttempt(state=state, definite=state is RecordState.APPLIED, retry_state=retry_state)
-    last = (
-        f"; last error: {truncated_message(cause)}"
-        if retry_state and isinstance(cause, ApplicationError)
-        else ""
-    )
+    last = ""
+    if retry_state and isinstance(cause, ApplicationError):
+        last = f"; last error: {truncated_message(cause)}"
     error = ApplicationError(message + last, details, type="CallTimedOut", non_retryable=is_last)
     error.__cause__ = exceptions.TimeoutError(
         message, type=kind, last_heartbeat_details=get_activity_state().heartbeat_details
@@ -137,10 +135,11 @@ def is_definite_failure(error: Exception, params: ForwardInput) -> bool:
     if isinstance(error, StatedEvidence):
         return False
     policy = activity.info().retry_policy
+    # An eager attempt may come without its retry policy, so the input repeats the types.
     final_types = (policy.non_retryable_error_types or ()) if policy else params.final_types
-    return get_tool_error_type(error) in final_types or (
-        isinstance(error, ApplicationError) and error.non_retryable
-    )
+    if get_tool_error_type(error) in final_types:
+        return True
+    return isinstance(error, ApplicationError) and error.non_retryable
 
 
 def _remove_overhead(timeout: timedelta | None) -> timedelta | None:

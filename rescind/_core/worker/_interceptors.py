@@ -135,7 +135,9 @@ class _OuterInbound(WrapperInterceptor):
                 return await call.fn(*call.args)
             info = get_original_identity()
             # Interceptors see `rescind.settle` as the lookup that it runs, for example to choose its credentials.
-            if (find := getattr(call.fn, FIND_WRAPPER_ATTRIBUTE, None)) and (wrapper := find(params.tool)):
+            find_wrapper = getattr(call.fn, FIND_WRAPPER_ATTRIBUTE, None)
+            wrapper = find_wrapper(params.tool) if find_wrapper else None
+            if wrapper:
                 call = dataclasses.replace(call, fn=wrapper)
                 info["activity_type"] = str(get_activity_name(wrapper))
             with override_info(info):
@@ -192,6 +194,13 @@ class InnerInterceptor(Interceptor):
 
 
 class _InnerInbound(WrapperInterceptor):
+    """The inner interceptor of one activity attempt.
+
+    `fail_if_unregistered` in `saga/_step.py` appends `UNREGISTERED_FAILURE_TYPES` to the non-retryable types of a step.
+    This class hides that from the application: `activity.info()` shows the original policy, and an error of the
+    activity's own with such a type is renamed. `_added_types` has those that the application did not list itself.
+    """
+
     def __init__(self, inbound: ActivityInboundInterceptor, root: InnerInterceptor) -> None:
         super().__init__(inbound)
         self._root = root
@@ -220,25 +229,21 @@ class _InnerInbound(WrapperInterceptor):
         if (
             isinstance(params, ForwardInput)
             and params.tries is not None
-            and activity.info().retry_policy is None
+            and activity.info().retry_policy is None  # an eager attempt, so `init` found no added types
         ):
-            self._added_types = set(UNREGISTERED_FAILURE_TYPES) - set(params.final_types)  # an eager attempt
+            self._added_types = set(UNREGISTERED_FAILURE_TYPES) - set(params.final_types)
         try:
             with (
                 memory.track(params) if isinstance(params, ForwardInput) and params.seq else nullcontext(),
                 continue_trace(call.headers) if state.application_interceptors else nullcontext(),
             ):
-                outlasts = self._root.waits_for_steps and isinstance(params, _STEP_INPUTS)
-                result = await (outlast_shutdown(self.proceed(call)) if outlasts else self.proceed(call))
+                if self._root.waits_for_steps and isinstance(params, _STEP_INPUTS):
+                    result = await outlast_shutdown(self.proceed(call))
+                else:
+                    result = await self.proceed(call)
                 return state.memory.add_to_result(result)
-        except Exception as error:
-            is_final = MODEL_REQUEST_HEADER in call.headers and _should_stop_retrying(error)
-            if not isinstance(error, ApplicationError):
-                if is_final:
-                    raise ApplicationError(
-                        error_message(error), type=type(error).__name__, non_retryable=True
-                    ) from error
-                raise
+        except ApplicationError as error:
+            is_final = _is_final_model_failure(call, error)
             # The activity's own error must not be taken for an unregistered step.
             is_ambiguous = error.type in self._added_types
             if not (is_final or is_ambiguous):
@@ -250,6 +255,12 @@ class _InnerInbound(WrapperInterceptor):
                 non_retryable=is_final or error.non_retryable,
                 next_retry_delay=None if is_final else error.next_retry_delay,
             ) from error.__cause__
+        except Exception as error:
+            if not _is_final_model_failure(call, error):
+                raise
+            raise ApplicationError(
+                error_message(error), type=type(error).__name__, non_retryable=True
+            ) from error
 
     def _reject_if_undoable(self, info: activity.Info) -> None:
         """Reject a saga's call to an `undoable` activity if the saga does not know that it must undo it."""
@@ -263,22 +274,28 @@ class _InnerInbound(WrapperInterceptor):
             )
 
 
-def _should_stop_retrying(error: Exception) -> bool:
+def _is_final_model_failure(call: ExecuteActivityInput, error: Exception) -> bool:
     """Return whether a saga's model request failed permanently, unless its attempts are limited anyway."""
+    if MODEL_REQUEST_HEADER not in call.headers:
+        return False
     info = activity.info()
     if info.retry_policy and info.retry_policy.maximum_attempts:
         return False
-    for cause in iter_causes(error):
-        # OpenAI's and Anthropic's clients use `status_code`, and Google's uses `code`.
-        status, code = getattr(cause, "status_code", None), getattr(cause, "code", None)
-        is_aws_error = type(cause).__module__ == "botocore.errorfactory"
-        if (
-            code == "insufficient_quota"
-            or (is_aws_error and type(cause).__name__ in _PERMANENT_BEDROCK_ERRORS)
-            or any(isinstance(n, int) and is_permanent_status(n) for n in (status, code))
-        ):
-            return True
+    if any(_is_permanent_provider_error(cause) for cause in iter_causes(error)):
+        return True
     return type(error) is ValueError and info.attempt >= _MAX_INVALID_REQUEST_ATTEMPTS
+
+
+def _is_permanent_provider_error(error: BaseException) -> bool:
+    # OpenAI's and Anthropic's clients use `status_code`, and Google's uses `code`.
+    status = getattr(error, "status_code", None)
+    code = getattr(error, "code", None)
+    if code == "insufficient_quota":
+        return True
+    is_aws_error = type(error).__module__ == "botocore.errorfactory"
+    if is_aws_error and type(error).__name__ in _PERMANENT_BEDROCK_ERRORS:
+        return True
+    return any(isinstance(value, int) and is_permanent_status(value) for value in (status, code))
 
 
 def filter_activity_logs() -> None:

@@ -66,7 +66,11 @@ _LOG = logging.getLogger(__name__)
 
 _MAX_REMEMBERED_ATTEMPTS = 50_000
 
+_MIN_ENCRYPTED_VERSION = 5
+"""The lowest ledger version of a worker that may process a saga with encrypted steps."""
+
 _VERSION_FUNCTIONS = frozenset({"serves", "version"})
+"""Opening the client calls these, so they may run during a hold until it is connected."""
 
 _UNHELD_FUNCTIONS = frozenset({"compare_sweep_count", "exchange_routes", "read_gauges", "record_task_queue"})
 """These decide nothing about a saga, so they may run on a ledger that was restored."""
@@ -154,7 +158,9 @@ class WorkerLedger(ObservedLedger):
         self, saga: str, *args: Any, agreed: str | None = None, **options: Any
     ) -> Claimed | LedgerRefusal | Blocked:
         """Claim a saga for an undo."""
-        agreed = agreed and await self.digests.match_approval_digest(f"{saga.partition('/')[2]}/undo", agreed)
+        if agreed:  # the digest of the undo's approval, which must have its stored form
+            _, _, name = saga.partition("/")
+            agreed = await self.digests.match_approval_digest(f"{name}/undo", agreed)
         return await super().claim(saga, *args, agreed=agreed, **options)
 
     def key_fingerprint(self, fingerprint: str) -> str:
@@ -195,7 +201,7 @@ class StepStore:
             options["other_digests"] = (digest, ledger.digests.key_digest(digest))
         if ledger.is_encrypting:
             options["digest"] = ledger.digests.key_digest(digest)
-            options["min_version"] = 5
+            options["min_version"] = _MIN_ENCRYPTED_VERSION
         admission = await self._start_attempt(at, lambda call: ledger.begin(call, **options))
         if isinstance(admission, Go):
             _remember_admission(at, admission, options)
@@ -228,7 +234,8 @@ class StepStore:
         ledger = self._ledger
         if fingerprint := options.get("fingerprint"):
             options["fingerprint"] = ledger.key_fingerprint(fingerprint)
-        if (facts := options.get("facts")) and "detected" in facts:
+        facts = options.get("facts")
+        if facts and "detected" in facts:
             options["facts"] = facts | {"detected": ledger.key_fingerprint(str(facts["detected"]))}
         if digest := self._digest_result(options.get("result")):
             options["facts"] = (options.get("facts") or {}) | {"result_digest": digest}
@@ -260,7 +267,8 @@ class StepStore:
         ends_pending: bool = False,
     ) -> RecordState | Wait:
         """Record the lookup's verdict."""
-        fingerprint = fingerprint and self._ledger.key_fingerprint(fingerprint)
+        if fingerprint:
+            fingerprint = self._ledger.key_fingerprint(fingerprint)
         if verdict is RecordState.APPLIED and (digest := self._digest_result(result)):
             facts = (facts if isinstance(facts, dict) else {}) | {"found_digest": digest}
         _remember_row(result, fingerprint=fingerprint)
@@ -339,7 +347,10 @@ class StepStore:
                 max(0, self._ledger.last_outage + TIMINGS.outage_grace_seconds - time.monotonic())
             )
         tasks = [task for (effect_key, _), task in self._resends.items() if effect_key == key]
-        if tasks and (await asyncio.wait(tasks, timeout=TIMINGS.outage_grace_seconds))[1]:
+        if not tasks:
+            return
+        _, unsent = await asyncio.wait(tasks, timeout=TIMINGS.outage_grace_seconds)
+        if unsent:
             error = LedgerUnavailable(
                 "The ledger has not accepted the outcome of an earlier attempt yet. The statement was not sent and is "
                 "safe to retry.",
@@ -353,7 +364,8 @@ class StepStore:
     ) -> None:
         """Repeat a write to the ledger or Temporal. Meanwhile, the step with the effect key `key` has to wait."""
         if (key, write_id) not in self._resends:
-            task = self._resends[key, write_id] = asyncio.ensure_future(_resend(key, write))
+            task = asyncio.ensure_future(_resend(key, write))
+            self._resends[key, write_id] = task
             task.add_done_callback(lambda _: self._resends.pop((key, write_id)))
 
 
@@ -388,18 +400,23 @@ def _remember_admission(at: EffectAddress, admission: Go, options: BeginOptions)
         }
     )
     before: list[JsonValue] = [] if admission.before is None else [admission.before]
-    get_activity_state().memory.admission = Admission(at, step, before, time.monotonic() + options["ttl"])
+    get_activity_state().memory.admission = Admission(
+        address=at, step=step, before=before, deadline=time.monotonic() + options["ttl"]
+    )
 
 
 def _remember_row(result: JsonValue, *, version: int | None = None, fingerprint: str | None = None) -> None:
     """Note what a repair cannot derive from a step's request and result. See `StepResult.recorded`."""
     memory = get_activity_state().memory
     result_version = result.get(RESULT_VERSION_KEY) if isinstance(result, dict) else None
+    step_version: JsonValue
+    # A result has a version of its own only if this worker's version did not begin the step.
+    if memory.admission and not result_version:
+        step_version = memory.admission.step.version
+    else:
+        step_version = version or memory.recorded.get("version")
     known: dict[str, JsonValue] = {
-        # A result has a version of its own only if this worker's version did not begin the step.
-        "version": memory.admission.step.version
-        if memory.admission and not result_version
-        else version or memory.recorded.get("version"),
+        "version": step_version,
         "result_version": result_version,
         # The ledger compares any other fingerprint together with the request's digest, which a repair lacks.
         "fingerprint": fingerprint if fingerprint and fingerprint.startswith("effect:") else None,

@@ -206,7 +206,9 @@ class OriginHeaders:
         if both := self._stored & ignored:
             raise ValueError(f"{sorted(both)} is in both stored_headers and ignored_headers; choose one")
         self._ignored = ignored.union(_TRACING_HEADERS) - self._stored
-        self._fetch_origin, self._history = fetch_origin, _HistoryHeaders()
+        self._fetch_origin = fetch_origin
+        self._history = _HistoryHeaders()
+        # The serialized headers of local activities, by run ID and activity ID.
         self._local_headers: dict[tuple[str | None, str], dict[str, bytes]] = {}
 
     def capture(self, headers: Mapping[str, Payload]) -> None:
@@ -228,7 +230,8 @@ class OriginHeaders:
         if origin is None:
             return received
         state = get_activity_state()
-        state.origin, state.forward_activity_id = origin, origin.activity_id
+        state.origin = origin
+        state.forward_activity_id = origin.activity_id
         headers = {name: value for name, value in received.items() if not self._is_context(name)}
         stored = filter(self._is_context, origin.headers)
         headers |= {name: Payload.FromString(b64decode(origin.headers[name])) for name in stored}
@@ -272,15 +275,19 @@ class _HistoryHeaders:
         time = origin.scheduled_at
         if time is None:
             return {}
-        run = self._runs.pop(origin.run_id, {})
-        if all(abs(event.time - time) > _TIMESTAMP_PRECISION for event in run.get(origin.activity_id, ())):
+        run = self._runs.pop(origin.run_id, {})  # put back below, as the most recently used
+        cached = run.get(origin.activity_id, ())
+        if not any(abs(event.time - time) <= _TIMESTAMP_PRECISION for event in cached):
             with auto_heartbeat():
                 run = await _read_scheduled_activities(origin)
         self._runs[origin.run_id] = run
         if len(self._runs) > _MAX_CACHED_RUNS:
             del self._runs[next(iter(self._runs))]
         events = run.get(origin.activity_id)  # a workflow may reuse an ID
-        return await _decode(min(events, key=lambda event: abs(event.time - time)), origin) if events else {}
+        if not events:
+            return {}
+        closest = min(events, key=lambda event: abs(event.time - time))
+        return await _decode(closest, origin)
 
 
 async def _read_scheduled_activities(origin: StepOrigin) -> dict[str, list[_ScheduledActivity]]:
@@ -289,9 +296,8 @@ async def _read_scheduled_activities(origin: StepOrigin) -> dict[str, list[_Sche
     try:
         async for event in handle.fetch_history_events():
             scheduled = event.activity_task_scheduled_event_attributes
-            if headers := {
-                name: value.SerializeToString() for name, value in scheduled.header.fields.items()
-            }:
+            headers = {name: value.SerializeToString() for name, value in scheduled.header.fields.items()}
+            if headers:
                 entry = _ScheduledActivity(
                     event.event_time.ToDatetime(UTC), scheduled.activity_type.name, headers
                 )

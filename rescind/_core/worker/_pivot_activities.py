@@ -80,5 +80,11 @@ async def _schedule_next_look(runtime: WorkerRuntime, params: AwaitDecisionInput
     with override_info(None):  # after a reset, the run that waits is not the one that made the call
         info = activity.info()
         saga = runtime.ledger_saga_id(params.saga)
-    waiter = Waiter(saga, info.workflow_id or "", params.key, info.workflow_run_id or "", info.activity_id)
+    waiter = Waiter(
+        saga=saga,
+        workflow_id=info.workflow_id or "",
+        key=params.key,
+        run_id=info.workflow_run_id or "",
+        activity_id=info.activity_id,
+    )
     return await register_waiter(runtime, waiter, TIMINGS.in_flight_poll_seconds)

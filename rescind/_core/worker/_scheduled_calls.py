@@ -25,8 +25,8 @@ _ALERT_ATTEMPT = 24
 _LAST_ATTEMPT = 48
 """With the delays below, these come after four and ten minutes."""
 
-_UNKNOWN = {"extra_forbidden", "unexpected_keyword_argument"}
-_MISSING = {"missing", "missing_argument"}
+_UNKNOWN_FIELD_ERRORS = {"extra_forbidden", "unexpected_keyword_argument"}
+_MISSING_FIELD_ERRORS = {"missing", "missing_argument"}
 
 
 async def read_scheduled_call(tool: AnyTool, runtime: WorkerRuntime, params: ForwardInput) -> Call[Any]:
@@ -40,7 +40,8 @@ async def read_scheduled_call(tool: AnyTool, runtime: WorkerRuntime, params: For
         if not (recorded or _is_from_other_version(tool, params, error.__context__)):
             raise
         is_last = attempt >= (params.tries or math.inf)
-        attempt = max(1, attempt - recorded.tries) if recorded else attempt
+        if recorded:  # count only the attempts that could not read the request
+            attempt = max(1, attempt - recorded.tries)
         if is_last or attempt >= min(_ALERT_ATTEMPT, _LAST_ATTEMPT):
             await report_unreadable_call(runtime, params)
         if is_last or attempt >= _LAST_ATTEMPT:
@@ -54,8 +55,18 @@ async def read_scheduled_call(tool: AnyTool, runtime: WorkerRuntime, params: For
 
 
 def _is_from_other_version(tool: AnyTool, params: ForwardInput, error: BaseException | None) -> bool:
-    """Other parameters or a `Tool`'s unknown field show that. A missing field may just be a user's incomplete form."""
+    """Return whether a request is invalid only because the workflow's version of the code has other fields.
+
+    An `undoable` call shows that by other parameter names. A `Tool` step sends no names, and shows it by an unknown
+    field, because a missing field alone may just be a user's incomplete form.
+    """
     if params.parameters and params.parameters == tuple(tool.request_type.model_fields):
         return False
-    kinds = {each["type"] for each in error.errors()} if isinstance(error, ValidationError) else set[str]()
-    return bool(kinds if params.parameters else kinds & _UNKNOWN) and kinds <= _UNKNOWN | _MISSING
+    if not isinstance(error, ValidationError):
+        return False
+    kinds = {each["type"] for each in error.errors()}
+    if kinds - _UNKNOWN_FIELD_ERRORS - _MISSING_FIELD_ERRORS:  # a value is invalid
+        return False
+    if params.parameters:
+        return bool(kinds)
+    return bool(kinds & _UNKNOWN_FIELD_ERRORS)

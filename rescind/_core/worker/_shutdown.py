@@ -38,5 +38,6 @@ async def outlast_shutdown(work: Coroutine[Any, Any, T]) -> T:
             await asyncio.wait([task])
         except asyncio.CancelledError:
             details = activity.cancellation_details()
-            loop.call_at(ends_at if details and details.worker_shutdown else 0, cancel)
+            is_shutdown = details is not None and details.worker_shutdown
+            loop.call_at(ends_at if is_shutdown else 0, cancel)  # a time in the past means immediately
     return task.result()

@@ -23,6 +23,9 @@ from rescind._core.ledger._errors import LedgerError
 
 _Extend = Callable[[float], Awaitable[object]]
 
+_Job = tuple[Future[Any], Callable[[], Any]]
+"""The future that `HeldThread.submit` has returned, and the function that resolves it."""
+
 _EXTENSION_MARGIN_SECONDS = 2.0
 """How long before the in-flight deadline an attempt starts to move it."""
 
@@ -33,10 +36,10 @@ class HeldThread(ThreadPoolExecutor):
     def __init__(self, pool: ThreadPoolExecutor) -> None:
         super().__init__(1)
         self._pool = pool
-        self._latest = Future[Any]()
         self.started = Future[None]()
-        self._latest.cancel()
-        self._jobs = SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None]()
+        self._latest = Future[Any]()
+        self._latest.cancel()  # a future that is done means that the thread is idle
+        self._jobs = SimpleQueue[_Job | None]()  # None releases the thread
         self._loop = asyncio.get_running_loop()
         self._is_serving = True
         pool.submit(self._serve)
@@ -65,7 +68,7 @@ class HeldThread(ThreadPoolExecutor):
             except BaseException as error:  # noqa: BLE001  (the caller receives it, as from any executor)
                 future.set_exception(error)
 
-    def _wait_for_job(self) -> tuple[Future[Any], Callable[[], Any]] | None:
+    def _wait_for_job(self) -> _Job | None:
         """Give up once the loop has stopped, as after Ctrl-C. Python could not exit while the thread is held."""
         while self._loop.is_running() or not self._jobs.empty():
             with suppress(Empty):
@@ -81,7 +84,8 @@ held_thread = ContextVar[HeldThread | None]("rescind_held_thread", default=None)
 @asynccontextmanager
 async def hold_thread(pool: ThreadPoolExecutor, seconds: float) -> AsyncGenerator[bool]:
     """Keep a thread of the pool while the block runs. Yield False if none becomes free in that time."""
-    held_thread.set(held := HeldThread(pool))
+    held = HeldThread(pool)
+    held_thread.set(held)
     try:
         done, _ = await asyncio.wait([asyncio.wrap_future(held.started)], timeout=seconds)
         yield bool(done)
@@ -100,7 +104,9 @@ class _ThreadTracker:
         self, executor: Executor | None, function: Callable[..., Any], *args: Any
     ) -> asyncio.Future[Any]:
         attempt = get_current_attempt()
-        if attempt is None or attempt.threads is None or not isinstance(executor, ThreadPoolExecutor | None):
+        if attempt is None or attempt.threads is None:
+            return self._run_in_executor(executor, function, *args)
+        if not isinstance(executor, ThreadPoolExecutor | None):  # a process pool could not pickle `run`
             return self._run_in_executor(executor, function, *args)
         threads = attempt.threads
         stopped = Future[None]()
@@ -153,7 +159,10 @@ async def keep_in_flight(attempt: AttemptContext, extend: _Extend) -> AsyncGener
 
 async def _extend_until(stopped: asyncio.Future[None], deadline: float, extend: _Extend) -> None:
     timeout = 0.0
-    while not stopped.done() and (await asyncio.wait([stopped], timeout=timeout))[1]:
+    while not stopped.done():
+        done, _ = await asyncio.wait([stopped], timeout=timeout)
+        if done:
+            return
         # The periods grow, so that they add few journal entries.
         overrun = time.monotonic() - deadline
         lease = min(max(TIMINGS.min_lease_seconds, overrun), TIMINGS.max_lease_seconds)

@@ -133,7 +133,8 @@ def _add_missing_fields(sent: JsonValue, complete: JsonValue, parsed: object) ->
         return list(map(_add_missing_fields, sent, complete, items)) if is_aligned else sent
     if isinstance(sent, dict) and isinstance(complete, dict) and isinstance(parsed, BaseModel):
         unset = type(parsed).model_fields.keys() - parsed.model_fields_set
-        return {name: value for name, value in complete.items() if name in unset} | {
+        defaults = {name: value for name, value in complete.items() if name in unset}
+        return defaults | {
             name: _add_missing_fields(value, complete.get(name), getattr(parsed, name, None))
             for name, value in sent.items()
         }
@@ -164,9 +165,9 @@ def serialize_result(tool: AnyTool | None, result: object, *, stored: bool = Fal
     """
     try:
         value = to_jsonable_python(result, round_trip=True, fallback=repr)
-        value = _split_result_version(value)[0]
-        value = value if tool is None else strip_computed_fields(tool.result_type, value)
+        value, _ = _split_result_version(value)
         if tool is not None:
+            value = strip_computed_fields(tool.result_type, value)
             track_secrets(tool.result_type, value)
         text = _encode_strict_json(value).encode()
     except Exception as error:  # noqa: BLE001  (a tool's own serializer may raise anything)
@@ -195,9 +196,8 @@ def _split_result_version(result: JsonValue) -> tuple[JsonValue, JsonValue]:
     """Return a stored result without the mark of `tag_result_version`, and the marked version or None."""
     if not isinstance(result, dict) or RESULT_VERSION_KEY not in result:
         return result, None
-    return {name: value for name, value in result.items() if name != RESULT_VERSION_KEY}, result[
-        RESULT_VERSION_KEY
-    ]
+    unmarked = {name: value for name, value in result.items() if name != RESULT_VERSION_KEY}
+    return unmarked, result[RESULT_VERSION_KEY]
 
 
 def _safe_repr(result: object) -> str:
@@ -393,17 +393,19 @@ def _list_members(
         }
         defaulted = {field.name for field in fields(parsed) if members[field.name] is field.default}
         # A custom converter may store a field under another name.
-        return (
-            members,
-            {name for name in defaulted - stored.keys() if members[name] not in stored.values()},
-            set(),
-        )
-    return cast("dict[str, object]", parsed) if isinstance(parsed, dict) else {}, set(), set()
+        added = {name for name in defaulted - stored.keys() if members[name] not in stored.values()}
+        return members, added, set()
+    if isinstance(parsed, dict):
+        return cast("dict[str, object]", parsed), set(), set()
+    return {}, set(), set()
 
 
 def _can_replace(default: object, stored: JsonValue) -> bool:
+    """Return whether a new field with this default could be a removed field that had the `stored` value."""
     value = to_jsonable_python(default, fallback=repr)
-    return stored not in (None, "", value) and (value is None or type(value) is type(stored))
+    if stored in (None, "", value):  # the default loses nothing
+        return False
+    return value is None or type(value) is type(stored)
 
 
 async def run_precondition_check(
@@ -432,6 +434,6 @@ def to_unsent_error(tool: AnyTool, error: Exception, prefix: str = "") -> Except
         return error
     evidence = classify_error(error, tool.proves)
     message = f"{truncated_message(error)} ({prefix}the call was not made)"
-    return (
-        NothingHappened(message, retry_after=evidence.retry_after) if evidence.try_again else Refused(message)
-    )
+    if evidence.try_again:
+        return NothingHappened(message, retry_after=evidence.retry_after)
+    return Refused(message)

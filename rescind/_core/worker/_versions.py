@@ -110,7 +110,8 @@ def add_version_note(text: str | None, origin: StepOrigin | None) -> str | None:
     if recorded == own:
         return text
     step = f"the step ran on version {recorded}" if recorded else "the step has no recorded version"
-    note = f"{step}, and its undo went to {f'version {own}' if own else 'an unversioned worker'}"
+    worker = f"version {own}" if own else "an unversioned worker"
+    note = f"{step}, and its undo went to {worker}"
     return f"{text}; {note}" if text else note
 
 
@@ -141,9 +142,11 @@ async def lacks_current_version(
     """Return whether a task queue has versioned workers, but none that an unpinned workflow can reach."""
     live = await ledger.list_live_routes(namespace_id, TIMINGS.worker_wait.total_seconds())
     routes = [route for route in live if route.task_queue == task_queue]
-    return any(route.deployment_version for route in routes) and not any(
-        [await can_reach_workers(client, queue, routes) for queue in {route.polled_queue for route in routes}]
-    )
+    if not any(route.deployment_version for route in routes):
+        return False
+    queues = {route.polled_queue for route in routes}
+    reachable = [await can_reach_workers(client, queue, routes) for queue in queues]
+    return not any(reachable)
 
 
 class UndoQueues:
@@ -164,8 +167,10 @@ class UndoQueues:
         """Return the queue of the first version that has the tool: the pinned, the current or the step's own."""
         queue = origin.task_queue
         own = origin.deployment_version
+        if not (own or get_worker_version()):
+            return queue
         # Temporal already sends a run's activities to its own version.
-        if not (own or get_worker_version()) or origin.run_id == activity.info().workflow_run_id:
+        if origin.run_id == activity.info().workflow_run_id:
             return queue
 
         async def has_tool(version: str) -> bool:
@@ -177,15 +182,17 @@ class UndoQueues:
         if current := await self._fetch_once(self._find_current_route, queue, tool):
             # The step's queue follows deployments between retries, but leads a pinned caller to its own version.
             version = current.deployment_version
-            return (
-                get_version_queue(queue, version) if version and await self._may_caller_be_pinned() else queue
-            )
+            if version and await self._may_caller_be_pinned():
+                return get_version_queue(queue, version)
+            return queue
         if own and await has_tool(own):
             return get_version_queue(queue, own)
         return queue
 
     async def _fetch_once(self, fetch: Callable[..., Awaitable[_FactT]], *args: str) -> _FactT:
-        if (key := (fetch.__name__, *args)) not in self._facts:
+        """Call a method once for these arguments. Its name is part of the key, so `fetch` must not be a lambda."""
+        key = (fetch.__name__, *args)
+        if key not in self._facts:
             self._facts[key] = asyncio.ensure_future(fetch(*args))
         fact: _FactT = await self._facts[key]
         return fact
@@ -196,7 +203,8 @@ class UndoQueues:
         if info is None:
             return origin.deployment_version
         # A quick step can precede the end of the first workflow task, which is what sets the behavior.
-        if origin.scheduled_at is None and not (info.behavior or info.HasField("versioning_override")):
+        is_quick_step = origin.scheduled_at is None
+        if is_quick_step and not (info.behavior or info.HasField("versioning_override")):
             return origin.deployment_version
         return get_pinned_version(info)
 
