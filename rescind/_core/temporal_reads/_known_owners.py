@@ -24,7 +24,11 @@ _MAX_QUERIES_PER_QUEUE = 10
 
 
 class KnownOwners(OwnerReader):
-    """Describes each workflow once, and answers from the notes alone. `ask` sends the Queries that remain."""
+    """An `OwnerReader` that describes each workflow once, and sends no Query unless `ask` is called.
+
+    A caller runs `describe_saga_owner` with this reader. If the owner is unconfirmed, it calls `ask` and runs that
+    function again. `remember` then stores the answer in the saga's note, where the next reader finds it.
+    """
 
     def __init__(self, client: Client, sagas: WaitingSagas, notes: Iterable[SweepNote]) -> None:
         super().__init__(client)
@@ -44,7 +48,7 @@ class KnownOwners(OwnerReader):
         return cls(client, sagas, await sagas.list_notes(saga_ids) if saga_ids else ())
 
     async def describe(self, saga: str) -> OwnerWorkflowStatus:
-        """See base class."""
+        """Describe the saga's workflow, and reuse the noted answer if the workflow has not changed since."""
         workflow = split_saga_id(saga)
         if workflow not in self._owners:
             self._owners[workflow] = asyncio.ensure_future(super().describe(saga))
@@ -87,7 +91,10 @@ class KnownOwners(OwnerReader):
 
 
 def _format_run_state(run: WorkflowExecutionDescription | None) -> str | None:
-    """Return None during a workflow task, which may run quick steps and then be discarded without an event."""
+    """Return a stored text that changes whenever the run does, or None if no text can show that.
+
+    None is returned during a workflow task, which may run quick steps and then be discarded without an event.
+    """
     if run is None:
         return "gone"
     is_busy = is_run_open(run) and run.raw_description.HasField("pending_workflow_task")

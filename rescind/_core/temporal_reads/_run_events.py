@@ -86,7 +86,7 @@ class ActivityEvents:
         try:
             values = await converter.with_context(self.context).decode(payloads[:1])
         except Exception:  # noqa: BLE001  (an application's codec may raise anything)
-            # Without the codec's key, the ID and the summary are the only evidence. Every release gives steps a summary.
+            # Without the codec's key, only the ID and the summary are left. Every release gives its steps a summary.
             return bool(self.id_parts) and self.event.HasField("user_metadata")
         value = values[0] if values else None
         if is_local:
@@ -135,7 +135,10 @@ class RunEvents:
         return self.first_event.workflow_execution_started_event_attributes.workflow_type.name
 
     def add_event(self, event: HistoryEvent) -> ActivityEvents | None:
-        """Take the run's next event. Return the activity that it begins, which later events complete."""
+        """Take the run's next event, and return the activity that it begins, if any.
+
+        Later events update the returned object in place. A local activity has one event, and so has already ended.
+        """
         self.last_event = event
         kind = str(event.WhichOneof("attributes"))
         attributes: Any = getattr(event, kind, None)

@@ -52,7 +52,7 @@ class SagaWork:
     async def read_input(
         self, run: WorkflowExecutionDescription, scheduled: HistoryEvent
     ) -> dict[str, Any] | None:
-        """Return an activity's input if it names a saga, an empty one if it does not, or None if it is unreadable."""
+        """Return an activity's input if it names a saga, `{}` if it does not, or None if it is unreadable."""
         attributes = scheduled.activity_task_scheduled_event_attributes
         context = make_activity_context(self.client.namespace, run.id, run.workflow_type, attributes)
         with suppress(Exception):  # an application's codec may raise anything
@@ -85,7 +85,10 @@ class SagaWork:
         return self.includes_unnamed if key is None else key == parse_saga_id(self.saga).key
 
     async def _read_saga_key(self, child: PendingChildExecutionInfo) -> tuple[str | None, bool]:
-        """A child has no run ID until it has started."""
+        """Return the key of the saga that a child names, or None, and whether that result may be cached.
+
+        The cache is by run ID, which a child lacks until it has started.
+        """
         handle = self.client.get_workflow_handle(child.workflow_id)
         events = handle.fetch_history_events(page_size=1, rpc_timeout=TIMINGS.workflow_describe_timeout)
         started = (await anext(events)).workflow_execution_started_event_attributes

@@ -1,4 +1,11 @@
-"""Reads the status of the workflow that owns a saga from Temporal."""
+"""Reads the status of the workflow that owns a saga from Temporal.
+
+`describe_owner_workflow` finds the last run of the saga's workflow. `describe_saga_owner` also decides whether a
+running workflow still has the saga, by means of `is_saga_forgotten`.
+
+Callers undo a saga whose owner is not RUNNING, so an open workflow counts as CLOSED only with proof. An unknown status
+or an unanswered Query must leave it RUNNING.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +65,7 @@ _CLOSED_STATUSES = {
     WorkflowExecutionStatus.CONTINUED_AS_NEW: "ContinuedAsNew",
     WorkflowExecutionStatus.TIMED_OUT: "TimedOut",
 }
-"""With their names in visibility queries. A run with any other status, such as paused, may still act."""
+"""The closed statuses and their names in visibility queries. A run with any other, such as paused, may still act."""
 
 OPEN_RUNS_QUERY = " AND ".join(f"ExecutionStatus != '{name}'" for name in _CLOSED_STATUSES.values())
 """`is_run_open` as a visibility query."""
@@ -348,7 +355,7 @@ def _can_outlive_unkeyed_saga(row: Unfinished) -> bool:
 
 def _needs_workflow_after_commit(row: Unfinished) -> bool:
     """Return whether the workflow has yet to finish a `Saga.undo`, or to release the saga's locks."""
-    is_undoing_steps = bool(row.part) and not row.epoch  # any other partial undo has claimed the saga
+    is_undoing_steps = bool(row.part) and not row.epoch  # an undo workflow would have claimed the saga
     return is_undoing_steps or row.keeps_locks
 
 
@@ -457,7 +464,10 @@ async def may_have_run_without_plugin(client: Client, workflow_id: str, run_id: 
 
 
 async def query_untracked_calls(client: Client, workflow_id: str, run_id: str | None) -> tuple[str, ...]:
-    """Ask a closed child saga for its calls without an undo. If it made calls and cannot tell, it counts as one."""
+    """Query a closed child saga for its calls without an undo.
+
+    If the child may have made calls and does not answer, its workflow ID is returned as the only call.
+    """
     handle = client.get_workflow_handle(workflow_id, run_id=run_id)
     with suppress(RPCError, WorkflowQueryFailedError):
         async for event in handle.fetch_history_events():  # no worker is needed for a child that never began
@@ -493,6 +503,7 @@ async def has_sealed_saga(client: Client, run: WorkflowExecutionDescription) -> 
     async for event in _read_history_backwards(client, run):
         activity = event.activity_task_scheduled_event_attributes
         marker = event.marker_recorded_event_attributes
+        # Read backwards, an activity's completion comes before the event that scheduled it.
         completed.add(event.activity_task_completed_event_attributes.scheduled_event_id)
         if event.event_id in completed and is_unkeyed_seal(activity.activity_type.name, activity.activity_id):
             return True

@@ -49,6 +49,7 @@ async def admit_attempt() -> AsyncGenerator[Ticket]:
 
 
 async def _hold_slot(turnstile: Turnstile, seconds: float) -> None:
+    """Keep the activity slot for up to `seconds`, until the ledger has room, or until the activity is told to stop."""
     ends = (turnstile.wait_for_room(), activity.wait_for_cancelled(), activity.wait_for_worker_shutdown())
     tasks = [asyncio.ensure_future(end) for end in ends]
     try:

@@ -1,6 +1,7 @@
-"""What only an existing activity needs: the timeouts and failures that Temporal would give it.
+"""Gives an `undoable` activity the timeouts and failures that Temporal would give it without a saga.
 
-The step's activity has longer timeouts and unlimited attempts, so that there is time to record every outcome.
+The step's activity has longer timeouts and unlimited attempts, so that there is time to record every outcome. The
+worker therefore enforces the call's own limits, and builds the errors that the server would have reported.
 """
 
 from __future__ import annotations
@@ -143,4 +144,5 @@ def is_definite_failure(error: Exception, params: ForwardInput) -> bool:
 
 
 def _remove_overhead(timeout: timedelta | None) -> timedelta | None:
+    """Return the call's own timeout, to which the workflow has added `ATTEMPT_OVERHEAD`. An unset one stays unset."""
     return timeout and timeout - ATTEMPT_OVERHEAD

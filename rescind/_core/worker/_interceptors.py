@@ -126,6 +126,7 @@ class _OuterInbound(WrapperInterceptor):
                 return await self._execute_with_headers(call, params)
 
     async def _execute_with_headers(self, call: ExecuteActivityInput, params: object) -> Any:
+        """Capture the headers of a forward activity, or restore them for an activity that handles its step later."""
         if isinstance(params, ForwardInput):
             self._root.headers.capture(call.headers)
         elif isinstance(params, StepRef) and params.saga and not isinstance(params, _APPROVAL_INPUTS):
@@ -307,6 +308,7 @@ def filter_activity_logs() -> None:
 
 
 def _mask_log_record(record: logging.LogRecord) -> bool:
+    """Mask the current activity's sensitive values in a record, in place. As a filter, it drops no record."""
     if not activity_secrets.get():
         return True
     try:

@@ -77,7 +77,10 @@ _UNHELD_FUNCTIONS = frozenset({"compare_sweep_count", "exchange_routes", "read_g
 
 
 class WorkerLedger(ObservedLedger):
-    """The ledger client of a worker. A call that `StepStore` has must go through `steps`.
+    """The ledger client of a worker.
+
+    If `StepStore` has a method for a call, such as `begin` or `finish`, make the call through `steps`. The inherited
+    method lacks what the store adds, such as keyed digests and resending after an outage.
 
     Attributes:
         digests: Gives each digest the form in which it is stored.
@@ -197,7 +200,7 @@ class StepStore:
             options["approval"] = {
                 "digest": await ledger.digests.match_approval_digest(at.key, str(approval["digest"]))
             }
-        if ledger.has_keys:
+        if ledger.has_keys:  # an earlier attempt may have stored either form
             options["other_digests"] = (digest, ledger.digests.key_digest(digest))
         if ledger.is_encrypting:
             options["digest"] = ledger.digests.key_digest(digest)
@@ -206,6 +209,7 @@ class StepStore:
         if isinstance(admission, Go):
             _remember_admission(at, admission, options)
         elif isinstance(admission, LedgerRefusal) and admission.why is Refusal.KEY_REUSED:
+            # The request may be the same, and its stored digest made with a key that this worker lacks.
             ledger.digests.require_digest_key((await ledger.digests.read_digests(at.key))["request"])
         return admission
 
@@ -333,6 +337,7 @@ class StepStore:
             raise
 
     async def _report(self, key: str, write_id: object, write: Callable[[], Awaitable[T]]) -> T:
+        """Make an idempotent write. In an outage, raise and keep resending it, once for each `write_id` of a key."""
         try:
             return await write()
         except LedgerUnavailable:
@@ -342,6 +347,7 @@ class StepStore:
     async def _wait_for_resends(self, key: str) -> None:
         """Hold back a call that would find an attempt unreported only because its report is still on the way."""
         if activity.in_activity() and activity.info().attempt > 1:
+            # Another worker may have made the earlier attempt, and needs time after an outage to resend its report.
             await self._ledger.wait_until_reachable(key)
             await asyncio.sleep(
                 max(0, self._ledger.last_outage + TIMINGS.outage_grace_seconds - time.monotonic())
@@ -406,7 +412,10 @@ def _remember_admission(at: EffectAddress, admission: Go, options: BeginOptions)
 
 
 def _remember_row(result: JsonValue, *, version: int | None = None, fingerprint: str | None = None) -> None:
-    """Note what a repair cannot derive from a step's request and result. See `StepResult.recorded`."""
+    """Keep the parts of a step's row that a failover repair cannot derive from its request and result.
+
+    They reach the history as `StepResult.recorded`, so their names are a stored format.
+    """
     memory = get_activity_state().memory
     result_version = result.get(RESULT_VERSION_KEY) if isinstance(result, dict) else None
     step_version: JsonValue
@@ -442,6 +451,8 @@ class AttemptMemory:
             yield
         finally:
             attempt.expires = time.monotonic() + TIMINGS.attempt_memory_seconds
+        # After an error, the attempt is kept until it expires. A local activity's result is not safe yet either,
+        # because it reaches the history only with its workflow task.
         if info.is_local:
             attempt.expires = time.monotonic() + TIMINGS.quick_step_memory_seconds
         else:

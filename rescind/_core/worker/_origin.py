@@ -75,6 +75,7 @@ def build_origin(
     """Describe the current forward activity."""
     info = activity.info()
     headers = get_activity_state().step_headers
+    # `OriginHeaders.capture` has replaced each header that must not be stored by its checksum.
     dropped = {name: value for name, value in headers.items() if isinstance(value, str)}
     return StepOrigin(
         task_queue=info.task_queue,
@@ -225,7 +226,10 @@ class OriginHeaders:
                 del self._local_headers[next(iter(self._local_headers))]
 
     async def restore(self, step: StepRef, received: Mapping[str, Payload]) -> Mapping[str, Payload]:
-        """Load the step's origin into the activity's state, and return the headers to run with."""
+        """Load the step's origin into the activity's state, and return the headers to run with.
+
+        Headers that cannot be restored are listed in the state's `missing_headers`, which prevents any call.
+        """
         origin = await self._fetch_origin(step)
         if origin is None:
             return received
@@ -254,6 +258,7 @@ class OriginHeaders:
         }
 
     def _is_context(self, name: str) -> bool:
+        """Return whether a lookup or compensation needs the value that this header had in the step."""
         return name not in self._ignored and not name.startswith("rescind-")
 
 

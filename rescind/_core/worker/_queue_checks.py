@@ -38,6 +38,11 @@ def create_queue_checks(runtime: WorkerRuntime) -> Sequence[Any]:
 
     @activity.defn(name=CHECK_QUEUE_ACTIVITY.name)
     async def check_queue(params: CheckQueueInput) -> StepQueueCheck:
+        """Handle a queue that has left a step's activity waiting.
+
+        The result names another queue if a version has become the better choice, escalates the step if its own queue
+        has no worker, and is empty if the workflow should keep waiting.
+        """
         within = min(datetime.now(UTC) - params.since, TIMINGS.max_worker_poll_interval)
         _, version = split_version_queue(params.task_queue)
         origin = await runtime.fetch_origin(params.step)

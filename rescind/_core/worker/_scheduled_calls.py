@@ -23,7 +23,7 @@ from rescind._core.worker._tool_values import build_call_from_input
 
 _ALERT_ATTEMPT = 24
 _LAST_ATTEMPT = 48
-"""With the delays below, these come after four and ten minutes."""
+"""The attempts that alert an operator and that fail the step, after about four and ten minutes of retries."""
 
 _UNKNOWN_FIELD_ERRORS = {"extra_forbidden", "unexpected_keyword_argument"}
 _MISSING_FIELD_ERRORS = {"missing", "missing_argument"}
@@ -42,7 +42,7 @@ async def read_scheduled_call(tool: AnyTool, runtime: WorkerRuntime, params: For
         is_last = attempt >= (params.tries or math.inf)
         if recorded:  # count only the attempts that could not read the request
             attempt = max(1, attempt - recorded.tries)
-        if is_last or attempt >= min(_ALERT_ATTEMPT, _LAST_ATTEMPT):
+        if is_last or attempt >= min(_ALERT_ATTEMPT, _LAST_ATTEMPT):  # tests lower either limit
             await report_unreadable_call(runtime, params)
         if is_last or attempt >= _LAST_ATTEMPT:
             raise

@@ -22,7 +22,10 @@ T = TypeVar("T")
 
 
 async def outlast_shutdown(work: Coroutine[Any, Any, T]) -> T:
-    """Run an activity's work. Other cancellations reach it at once, but the SDK sends none after a shutdown's."""
+    """Run an activity's work, and hold back a shutdown's cancellation until its Start-To-Close timeout has passed.
+
+    Any other cancellation is passed on immediately. The SDK sends none after that of a shutdown.
+    """
     loop = asyncio.get_running_loop()
     timeout = activity.info().start_to_close_timeout
     ends_at = loop.time() + (timeout.total_seconds() if timeout else 0)

@@ -1,8 +1,15 @@
-"""The threads of an attempt. It is in flight only once it has one, and until its code has stopped.
+"""Keeps the ledger's record of an attempt true to the time in which its code can run.
 
-If an async activity fails, the attempt also waits for the threads that the activity started through `asyncio`, as with
-`asyncio.to_thread`, because they may still write. A thread that never ends would block the rollback, so a client's
-long-lived threads must be started outside the activity.
+Python cannot stop a thread, so an attempt is in flight until its function and that function's threads have stopped.
+This module has three parts:
+
+- `hold_thread` takes a thread of the worker's executor before the attempt is recorded. A call that is still queued when
+  its worker is killed is then not left in doubt.
+- `keep_in_flight` moves the in-flight deadline while a function overruns it, and records the threads that it starts.
+- `wait_for_threads` waits for those threads if the function fails, because they may still write. A thread that never
+  ends would block the rollback, so a client's long-lived threads must be started outside the activity.
+
+Only threads that are started through `asyncio` are seen, as with `asyncio.to_thread`. See `_ThreadTracker`.
 """
 
 from __future__ import annotations
@@ -31,7 +38,14 @@ _EXTENSION_MARGIN_SECONDS = 2.0
 
 
 class HeldThread(ThreadPoolExecutor):
-    """Runs functions on one thread of another pool, which it occupies until it is released. It starts none itself."""
+    """An executor that runs functions on one thread of another pool, which it occupies until it is released.
+
+    It starts no thread itself, but must be a `ThreadPoolExecutor`, because `_ThreadTracker` ignores other executors.
+    `_serve` and `_wait_for_job` run on the held thread, and the other methods on the event loop.
+
+    Attributes:
+        started: Resolved once the pool has provided the thread.
+    """
 
     def __init__(self, pool: ThreadPoolExecutor) -> None:
         super().__init__(1)
@@ -45,7 +59,10 @@ class HeldThread(ThreadPoolExecutor):
         pool.submit(self._serve)
 
     def can_replace(self, pool: Executor) -> bool:
-        """Return False for another pool, and while the thread still runs a lookup that has timed out."""
+        """Return whether a function that is meant for `pool` can start on this thread immediately.
+
+        It cannot while the thread is busy, for example with a lookup that has timed out.
+        """
         return pool is self._pool and self._is_serving and self._latest.done()
 
     def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
@@ -78,7 +95,7 @@ class HeldThread(ThreadPoolExecutor):
 
 
 held_thread = ContextVar[HeldThread | None]("rescind_held_thread", default=None)
-"""The thread of the worker's executor that the current attempt keeps for its functions."""
+"""The thread of the worker's executor that the current attempt keeps. `ApplicationCaller` runs functions on it."""
 
 
 @asynccontextmanager
@@ -95,7 +112,15 @@ async def hold_thread(pool: ThreadPoolExecutor, seconds: float) -> AsyncGenerato
 
 
 class _ThreadTracker:
-    """Stands in for a loop's `run_in_executor`, which `asyncio.to_thread` calls too. Only attempts are affected."""
+    """Replaces a loop's `run_in_executor`, which `asyncio.to_thread` calls too, to record an attempt's threads.
+
+    asyncio has no hook for this, and its future cannot show when a thread ends: once cancelled, it is done although the
+    function keeps running. So each call gets a second future, `stopped`, which is done only when the function has ended
+    or can no longer start. Until then, `attempt.threads` maps `stopped` to asyncio's future.
+
+    The replacement stays for the life of the loop, and all of the application's calls go through it. It must therefore
+    return the original method's future, and pass on a call from outside an attempt unchanged.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._run_in_executor = loop.run_in_executor
@@ -112,6 +137,7 @@ class _ThreadTracker:
         stopped = Future[None]()
 
         def run() -> Any:
+            # This is atomic with `stopped.cancel()` below, so a function that counts as stopped never starts.
             if not stopped.set_running_or_notify_cancel():
                 return None
             try:
@@ -121,13 +147,16 @@ class _ThreadTracker:
 
         future = self._run_in_executor(executor, run)
         threads[stopped] = future
-        stopped.add_done_callback(threads.pop)
+        stopped.add_done_callback(threads.pop)  # after the entry exists, because the thread may have ended
         future.add_done_callback(lambda _: stopped.cancel())  # only affects a function that has not started
         return future
 
 
 def _track_threads(attempt: AttemptContext) -> None:
-    """Record in the attempt each thread that it starts from now on."""
+    """Start a new record of the attempt's threads, and install the tracker unless the loop already has it.
+
+    On a loop that does not allow the replacement, no threads are recorded and none are waited for.
+    """
     attempt.threads = {}
     if not isinstance(cast("object", attempt.loop.run_in_executor), _ThreadTracker):
         with suppress(AttributeError):  # a loop that is written in C may not allow it
@@ -158,6 +187,7 @@ async def keep_in_flight(attempt: AttemptContext, extend: _Extend) -> AsyncGener
 
 
 async def _extend_until(stopped: asyncio.Future[None], deadline: float, extend: _Extend) -> None:
+    """Extend the deadline immediately, and again halfway through each extension, until `stopped` is done."""
     timeout = 0.0
     while not stopped.done():
         done, _ = await asyncio.wait([stopped], timeout=timeout)
@@ -184,7 +214,7 @@ async def wait_for_threads(attempt: AttemptContext, extend: _Extend, *, only_aba
     """
     running = [
         asyncio.wrap_future(end)
-        for end, future in dict(attempt.threads or {}).items()
+        for end, future in dict(attempt.threads or {}).items()  # a copy, as threads remove their entries
         if future.cancelled() or not only_abandoned
     ]
     if running:

@@ -11,7 +11,7 @@ _real_servers: WeakSet[ServiceClient] = WeakSet()
 
 
 async def is_time_skipping(client: Client) -> bool:
-    """Return whether the server lacks visibility queries, as only that one does.
+    """Return whether this is the time-skipping server, which is the only one that lacks visibility queries.
 
     Only the answer "no" is remembered, because a proxy that is restarting may also deny knowing the request.
     """

@@ -1,4 +1,12 @@
-"""Converts between stored JSON and a tool's call, result and receipt, and runs the checks that precede a call."""
+"""Converts between stored JSON and a tool's call, result and receipt, and runs the checks that precede a call.
+
+A new call is built by `build_call_from_input`, and stored with `add_defaults` and `serialize_result`. A later release
+of the tool may read it back, through `read_call` for a lookup or `read_receipt` for a compensation.
+
+Reading must not change what was requested. If a field was renamed, validation would silently drop its stored value and
+give the new field its default. `_reject_renames` detects that, and the step is then unreadable. `find_false_renames`
+runs the same detection on a new request, so that what it already finds there is not held against the step later.
+"""
 
 from __future__ import annotations
 
@@ -126,7 +134,11 @@ def _has_nested_values(request: JsonValue) -> bool:
 
 
 def _add_missing_fields(sent: JsonValue, complete: JsonValue, parsed: object) -> JsonValue:
-    """Keep the values that were sent, because validators may already have changed those in `complete`."""
+    """Return the `sent` JSON with the defaults of the fields that it omits, at any depth.
+
+    `parsed` is the validated request, and `complete` its JSON. Only the defaults are taken from `complete`, because
+    validators may already have changed its other values.
+    """
     if isinstance(sent, list) and isinstance(complete, list) and isinstance(parsed, list | tuple):
         items = cast("Sequence[object]", parsed)
         is_aligned = len(sent) == len(complete) == len(items)
@@ -306,6 +318,7 @@ def upgrade_step(tool: AnyTool, stored: StoredStep) -> StoredStep:
             raise ValueError(
                 f"it was written by version {stored.version}, and this worker has {tool.version}"
             )
+        # `upgrade` expects values of the step's version, so it gets no result that another version produced.
         result, result_version = _split_result_version(stored.result)
         values = {
             "request": stored.request,
@@ -355,6 +368,7 @@ class _Rename(NamedTuple):
 
 
 def _reject_renames(stored: JsonValue, parsed: object, false_renames: Collection[str] = ()) -> None:
+    """Raise `ValueError` for a possible rename whose checksum is not among the step's `false_renames`."""
     known = set(false_renames)
     for rename in _find_possible_renames(stored, parsed):
         if rename.compute_checksum() not in known:

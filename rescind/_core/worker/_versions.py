@@ -50,7 +50,7 @@ from rescind._core.worker._application_calls import WrapperInterceptor
 from rescind._core.worker._attempt import get_client
 
 _NO_ANSWER = (RPCStatusCode.NOT_FOUND, RPCStatusCode.PERMISSION_DENIED)
-"""Unlike an outage, these do not pass, so the recorded facts must decide."""
+"""Statuses that a retry does not change, unlike those of an outage. The recorded facts then decide."""
 
 _MAX_CONCURRENT_DESCRIBES = 16
 """A page of steps can come from hundreds of child sagas, and its activity has only seconds."""
@@ -198,7 +198,7 @@ class UndoQueues:
         return fact
 
     async def _find_pinned_version(self, origin: StepOrigin) -> str | None:
-        """Return the version of the step's run if it is pinned. If Temporal cannot tell, trust the code that acted."""
+        """Return the version to which the step's run is pinned or, if Temporal cannot tell, the step's own version."""
         info = await self._fetch_once(self._describe_run, origin.workflow_id, origin.run_id)
         if info is None:
             return origin.deployment_version

@@ -30,6 +30,7 @@ async def register_waiter(
     """Have a workflow woken by the next change, and return the seconds after which it should look by itself.
 
     That poll covers a registration that the ledger has lost, and a fleet that has gone back to an earlier release.
+    Its delay is at least `first_poll`, and grows with the time for which the saga has not changed.
     """
     unchanged_for = await WaitingSagas(runtime.ledger).register(waiter, settle_seconds)
     return max(first_poll, min(4 * unchanged_for, TIMINGS.max_waiting_poll_seconds))
