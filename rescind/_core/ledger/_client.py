@@ -236,8 +236,19 @@ class Ledger(
         return await self._call_function(
             _DECODE_BEGIN,
             "begin",
-            *(at.saga, at.epoch, at.key, list(at.seq), tool, version, repeat.value, digest),
-            *(encode_jsonb(request), ttl, owner, JsonDocument(approval), options),
+            at.saga,
+            at.epoch,
+            at.key,
+            list(at.seq),
+            tool,
+            version,
+            repeat.value,
+            digest,
+            encode_jsonb(request),
+            ttl,
+            owner,
+            JsonDocument(approval),
+            options,
         )
 
     async def remember(
@@ -261,9 +272,9 @@ class Ledger(
             fields: The fields that the step sets, if its compensation restores exactly those.
             resources: The step's resources, if `begin` received none. Raises `StaleRead` if one was just restored.
         """
-        options = _encode_options(
-            fields=[*map(hash_text, fields)] or None, resources=[*index_by_path(at.saga, resources)] or None
-        )
+        field_hashes: list[JsonValue] = list(map(hash_text, fields))
+        resource_paths: list[JsonValue] = list(index_by_path(at.saga, resources))
+        options = _encode_options(fields=field_hashes or None, resources=resource_paths or None)
         stored = await self._call_function(
             _DECODE_REMEMBER, "remember", at.saga, at.epoch, at.key, attempt, encode_jsonb(before), options
         )
@@ -305,7 +316,6 @@ class Ledger(
             facts: Evidence to keep for the undo. Members that Rescind does not declare are not encrypted.
             is_unchecked: The fingerprint is of an ID that no lookup can check, so record if a saga has undone it.
         """
-        args = (outcome.value, encode_optional_jsonb(result), changed, found, late, truncate_message(error))
         return await self._call_function(
             _DECODE_FINISH,
             "finish",
@@ -313,7 +323,12 @@ class Ledger(
             at.key,
             list(at.seq),
             attempt,
-            *args,
+            outcome.value,
+            encode_optional_jsonb(result),
+            changed,
+            found,
+            late,
+            truncate_message(error),
             _encode_options(
                 fingerprint=fingerprint,
                 facts=facts,
@@ -351,12 +366,19 @@ class Ledger(
         With `ends_pending`, the verdict also replaces the outcome of a step that `Fenced.is_pending`.
         Raises `IllegalTransition` if the effect is not fenced.
         """
-        args = (verdict.value, encode_optional_jsonb(result), truncate_message(note))
         options = _encode_options(
             fingerprint=fingerprint, fenced_at=fenced_at, facts=facts, ends_pending=ends_pending or None
         )
         response = await self._call_function(
-            _DECODE_SETTLE, "settle", at.saga, at.epoch, at.key, *args, options
+            _DECODE_SETTLE,
+            "settle",
+            at.saga,
+            at.epoch,
+            at.key,
+            verdict.value,
+            encode_optional_jsonb(result),
+            truncate_message(note),
+            options,
         )
         return response.state if isinstance(response, SettleResult) else response
 
@@ -424,8 +446,16 @@ class Ledger(
 
         A return value of `APPLIED` means that the effect was applied twice and must be undone again.
         """
-        args = (outcome.value, JsonDocument(restoration, encrypt=["detail"]), truncate_message(error))
-        return await self._call_function(_DECODE_EFFECT_STATE, "undo_finish", at.saga, at.key, attempt, *args)
+        return await self._call_function(
+            _DECODE_EFFECT_STATE,
+            "undo_finish",
+            at.saga,
+            at.key,
+            attempt,
+            outcome.value,
+            JsonDocument(restoration, encrypt=["detail"]),
+            truncate_message(error),
+        )
 
     async def extend_undo(self, at: EffectAddress, attempt: int, seconds: float) -> RecordState:
         """Record that an undo attempt may take effect for that many more seconds. The epoch is ignored."""

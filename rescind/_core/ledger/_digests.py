@@ -19,14 +19,19 @@ class KeyedDigests:
     """Works with any ledger client, because `reconcile_restored_ledger` must store the same digests as a worker."""
 
     def __init__(self, ledger: LedgerConnection) -> None:
-        self._encryption, self._call_function = ledger._encryption, ledger._call_function  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (a new method of `Ledger` would be public)
+        self._encryption = ledger._encryption  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (a new method of `Ledger` would be public)
+        self._call_function = ledger._call_function  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (likewise)
 
     async def match_approval_digest(self, key: str, digest: str) -> str:
         """Return the form of the digest that the stored approval request has, or that a new one gets."""
         stored = (await self.read_digests(key))["approval"]
         keyed = self.key_digest(digest)
         self.require_digest_key(stored)
-        return keyed if stored == keyed or (self._encryption.is_enabled and stored != digest) else digest
+        if stored == keyed:
+            return keyed
+        if stored == digest:
+            return digest
+        return keyed if self._encryption.is_enabled else digest
 
     async def read_digests(self, key: str) -> dict[str, str | None]:
         """Return the stored digests of a step's `request` and `approval`."""
@@ -37,9 +42,8 @@ class KeyedDigests:
         key = self._encryption.digest_key
         if key is None:
             return digest
-        keyed, fingerprint = (
-            hmac.digest(key, text.encode(), "sha256").hex() for text in (digest, "fingerprint")
-        )
+        keyed = hmac.digest(key, digest.encode(), "sha256").hex()
+        fingerprint = hmac.digest(key, b"fingerprint", "sha256").hex()
         return f"{keyed}{_KEY_ID_SEPARATOR}{fingerprint[:8]}"
 
     def require_digest_key(self, stored: str | None) -> None:

@@ -27,11 +27,12 @@ def dump_labels(labels: SagaLabels | None, encryption: EncryptionConfig) -> Json
         return {"workflow_type": labels.workflow_type}
     words = _split_words(labels.reference)
     numbers = [word for word in words if any(map(str.isdigit, word))][:_MAX_NUMBERS]
+    search_terms = dict.fromkeys([" ".join(words), *numbers])  # in order, without duplicates
     key = encryption.digest_key if encryption.is_enabled else None
     return {
         "workflow_type": labels.workflow_type,
         "reference": _UNSAFE_CHARACTER.sub(lambda match: quote(match[0]), labels.reference),
-        "reference_keys": [_digest(text, key) for text in dict.fromkeys([" ".join(words), *numbers])],
+        "reference_keys": [_digest(text, key) for text in search_terms],
     }
 
 

@@ -81,7 +81,8 @@ class LockCalls(LedgerConnection):
 
     async def restore_locks(self, at: EffectAddress, isolation: StepIsolation) -> None:
         """Record the locks and resources that a restore or failover lost. Call it for steps in the order they ran."""
-        declared = index_by_path(at.saga, isolation.resources if isolation.lock else (), is_declared=True)
+        locked_names = isolation.resources if isolation.lock else ()
+        declared = index_by_path(at.saga, locked_names, is_declared=True)
         options = JsonDocument(
             {**dump_isolation(at, isolation), "declared": {**declared}}, encrypt=["locks.*", "declared.*"]
         )
@@ -91,10 +92,9 @@ class LockCalls(LedgerConnection):
         self, namespace_id: str = "", name: str | None = None, limit: int = 1000
     ) -> list[LockEntry]:
         """Return holders, then waiters in queue order: of one namespace or all, or of resources that overlap `name`."""
-        paths = name and " ".join(list_lock_paths(namespace_id, name))
-        return await self._call_for_value(
-            list[LockEntry], "list_locks", namespace_id and f"{namespace_id}/", paths, limit
-        )
+        prefix = namespace_id and f"{namespace_id}/"  # empty for all namespaces
+        paths = name and " ".join(list_lock_paths(namespace_id, name))  # None for all resources
+        return await self._call_for_value(list[LockEntry], "list_locks", prefix, paths, limit)
 
     async def force_release(self, lock: LockEntry, *, who: str | Identity, why: str) -> bool:
         """Take a lock from its holder and journal that. Return False if the saga no longer holds it."""
@@ -130,10 +130,12 @@ def dump_isolation(at: EffectAddress, isolation: StepIsolation) -> dict[str, Jso
         "replaces": isolation.replaces,
         "permanent": isolation.permanent,
     }
-    if declared := index_by_path(at.saga, isolation.declared_locks, is_declared=True):
-        dumped["declared"] = [*declared]
-    if names := index_by_path(at.saga, isolation.resources):
-        dumped["resources"] = [*names]
+    declared = index_by_path(at.saga, isolation.declared_locks, is_declared=True)
+    if declared:
+        dumped["declared"] = list(declared)
+    names_by_path = index_by_path(at.saga, isolation.resources)
+    if names_by_path:
+        dumped["resources"] = list(names_by_path)
         if isolation.lock:
-            dumped["locks"] = {**names}
+            dumped["locks"] = {**names_by_path}
     return dumped

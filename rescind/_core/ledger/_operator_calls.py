@@ -205,10 +205,21 @@ class ApprovalMethods(LedgerConnection):
                 "tool": tool,
                 "failed_at": [*at.seq] if has_failed else None,
             },
-            [ENCRYPTED_LABEL],
+            encrypt=[ENCRYPTED_LABEL],
         )
-        args = (run, digest, people, seconds, encode_jsonb(shown), options)
-        return await self._call_function(_DECODE_APPROVAL, "ask", at.saga, at.epoch, at.key, *args)
+        return await self._call_function(
+            _DECODE_APPROVAL,
+            "ask",
+            at.saga,
+            at.epoch,
+            at.key,
+            run,
+            digest,
+            people,
+            seconds,
+            encode_jsonb(shown),
+            options,
+        )
 
     async def look_at_gate(self, at: EffectAddress) -> GateAnswer | LedgerRefusal:
         """Return the status of an approval request, marking it expired if its deadline has passed."""
@@ -234,8 +245,19 @@ class ApprovalMethods(LedgerConnection):
             note: The reason for the decision.
             word: The decision ID. A decision that is resent with the same ID is applied only once.
         """
-        args = (digest, verdict, _to_identity(who).name, truncate_message(note), word, dump_author(who))
-        return await self._call_function(_DECODE_APPROVAL, "decide", at.saga, at.epoch, at.key, *args)
+        return await self._call_function(
+            _DECODE_APPROVAL,
+            "decide",
+            at.saga,
+            at.epoch,
+            at.key,
+            digest,
+            verdict,
+            _to_identity(who).name,
+            truncate_message(note),
+            word,
+            dump_author(who),
+        )
 
     async def gates(self, prefix: str = "", limit: int = 100) -> list[OpenGate]:
         """Return the pending approval requests of sagas whose ID starts with `prefix`, oldest first."""
@@ -288,20 +310,26 @@ class UnresolvedCalls(LedgerConnection):
             corrects: Whether the decision may replace a `done` that the lookup contradicted, or an unrepeated undo.
             fingerprint: The fingerprint of the confirmed result, as for `settle`.
         """
-        lookup: JsonValue = (
-            None if seen is None else {"words": seen.words[:10_000], "disagrees": seen.disagrees}
-        )
-        decision = (
+        finding: JsonValue = None
+        if seen is not None:
+            finding = {"words": seen.words[:10_000], "disagrees": seen.disagrees}
+        options: dict[str, JsonValue] = {"seconds": seconds, "fingerprint": fingerprint}
+        if corrects:
+            options["corrects"] = True
+        response = await self._call_function(
+            _DECODE_RESOLVE,
+            "resolve",
+            at.saga,
+            at.epoch,
+            at.key,
             verdict.value,
             _to_identity(who).name,
             truncate_message(note),
             encode_optional_jsonb(result),
-        )
-        evidence = (JsonDocument(lookup, encrypt=["words"]), dump_author(who))
-        values: dict[str, JsonValue] = {"seconds": seconds, "fingerprint": fingerprint}
-        options = JsonDocument(values | {"corrects": True} if corrects else values)
-        response = await self._call_function(
-            _DECODE_RESOLVE, "resolve", at.saga, at.epoch, at.key, *decision, word, *evidence, options
+            word,
+            JsonDocument(finding, encrypt=["words"]),
+            dump_author(who),
+            JsonDocument(options),
         )
         return response.state if isinstance(response, SettleResult) else response
 
@@ -323,13 +351,16 @@ class UnresolvedCalls(LedgerConnection):
             tools: The tools that the operator may decide about, or None for all.
             epoch: Only a repair passes one.
         """
-        args = (None if tools is None else list(tools), truncate_message(note), dump_author(who))
-        return await self._call_for_object(KeepAnswer, "keep", saga, epoch, *args)
+        tool_names = None if tools is None else list(tools)
+        return await self._call_for_object(
+            KeepAnswer, "keep", saga, epoch, tool_names, truncate_message(note), dump_author(who)
+        )
 
     async def escalate_step(self, at: EffectAddress, why: str) -> RecordState:
         """Mark a step that no worker will process as stuck, or as in doubt if it is unsettled. Return its state."""
-        args = (at.saga, at.epoch, at.key, list(at.seq), truncate_message(why))
-        return await self._call_for_value(RecordState, "escalate_step", *args)
+        return await self._call_for_value(
+            RecordState, "escalate_step", at.saga, at.epoch, at.key, list(at.seq), truncate_message(why)
+        )
 
     async def record_explicit_undo(self, at: EffectAddress) -> RecordState:
         """Record that the workflow compensated a step itself after the seal. Return the step's state."""

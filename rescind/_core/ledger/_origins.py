@@ -27,35 +27,49 @@ _USUAL_UNDO: dict[str, JsonValue] = {
 _PACKED_ORIGIN = ("workflow_type", "scheduled_at", "risk")
 _PACKED_UNDO = ("compensate", "settle", "start_to_close", "first_wait", "longest_wait")
 
+_NO_USUAL_VALUE = object()
+
 
 def pack_origin(origin: dict[str, JsonValue] | None, at: EffectAddress) -> dict[str, JsonValue] | None:
     """Omit the members that have their usual value or follow from the address, and list others without their names."""
-    undo = origin and origin.get("undo")
-    if not (origin and isinstance(undo, dict)):
+    if not origin:
         return origin
-    name = at.saga.partition("/")[2]
-    workflow_id, _, execution = name.rpartition("/")
+    undo = origin.get("undo")
+    if not isinstance(undo, dict):
+        return origin
+
+    # A ledger ID is `<namespace ID>/<workflow ID>/<execution>[~<saga key>]`. Without its namespace, it is the saga ID,
+    # and an effect's key is `<saga ID>/<step>`.
+    saga_id = at.saga.partition("/")[2]
+    workflow_id, _, execution = saga_id.rpartition("/")
     derived = {
         "workflow_id": workflow_id,
         "run_id": execution.partition("~")[0],
-        "activity_id": at.key[len(name) + 1 :],
+        "activity_id": at.key[len(saga_id) + 1 :],
     }
     usual_origin = _USUAL_ORIGIN | derived
     usual_undo = _USUAL_UNDO | {"queue": origin.get("task_queue")}
-    if not (
-        origin.keys() >= {*usual_origin, *_PACKED_ORIGIN} and undo.keys() >= {*usual_undo, *_PACKED_UNDO}
-    ):
-        return origin  # unpacking would add members
-    packed = _omit(origin, usual_origin, (*_PACKED_ORIGIN, "undo"))
+
+    # Unpacking adds all of these members, so an origin that lacks one would come back changed.
+    if not origin.keys() >= {*usual_origin, *_PACKED_ORIGIN}:
+        return origin
+    if not undo.keys() >= {*usual_undo, *_PACKED_UNDO}:
+        return origin
+
+    packed = _select_unusual(origin, usual_origin, excluded=(*_PACKED_ORIGIN, "undo"))
     packed["packed"] = [*(origin[name] for name in _PACKED_ORIGIN), *(undo[name] for name in _PACKED_UNDO)]
-    if rest := _omit(undo, usual_undo, _PACKED_UNDO):
-        packed["undo"] = rest
+    unusual_undo = _select_unusual(undo, usual_undo, excluded=_PACKED_UNDO)
+    if unusual_undo:
+        packed["undo"] = unusual_undo
     return packed
 
 
-def _omit(
-    members: dict[str, JsonValue], usual: dict[str, Any], names: tuple[str, ...]
+def _select_unusual(
+    members: dict[str, JsonValue], usual: dict[str, Any], *, excluded: tuple[str, ...]
 ) -> dict[str, JsonValue]:
+    """Return the members that differ from their usual value or have none, except the `excluded` ones."""
     return {
-        name: value for name, value in members.items() if name not in names and usual.get(name, ...) != value
+        name: value
+        for name, value in members.items()
+        if name not in excluded and usual.get(name, _NO_USUAL_VALUE) != value
     }

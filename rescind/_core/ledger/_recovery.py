@@ -119,8 +119,11 @@ class EffectOutline(OutstandingEffectRow):
     @property
     def is_reopened_by_undo(self) -> bool:
         """Whether an operator's undo includes the effect although it was resolved, because its lookup found it."""
-        origin = parse_origin(self.origin) if self.is_disputed else None
-        return self.is_disputed and (origin is None or origin.undo.compensate is not None)
+        if not self.is_disputed:
+            return False
+        origin = parse_origin(self.origin)
+        # Without an origin, which earlier releases did not store, the step may have a compensation.
+        return origin is None or origin.undo.compensate is not None
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,8 +240,18 @@ class RecoveryCalls(LedgerConnection):
             agreed: The digest of the approval that the claim consumes, or None if no approval is required.
             requester: Who requested the undo, or None if it is automatic.
         """
-        args = (extent.value, truncate_message(why), list(part), agreed, dump_author(requester))
-        return await self._call_function(_DECODE_CLAIM, "claim", saga, epoch, owner, *args)
+        return await self._call_function(
+            _DECODE_CLAIM,
+            "claim",
+            saga,
+            epoch,
+            owner,
+            extent.value,
+            truncate_message(why),
+            list(part),
+            agreed,
+            dump_author(requester),
+        )
 
     async def request_undo(self, saga: str, keys: Iterable[str]) -> UndoRequest:
         """Let the workflow undo effects of its sealed or committed saga."""
@@ -258,8 +271,15 @@ class RecoveryCalls(LedgerConnection):
         `root` is the ledger ID of the workflow's saga without a key, which need not exist. `selection` may list the
         wanted `states`, and have the keys of steps that they began `later_than` or `earlier_than`.
         """
-        args = (list(tools), after, _EFFECTS_PER_CALL, JsonDocument(selection))
-        return await self._call_for_value(list[WorkflowEffect], "list_workflow_effects", root, *args)
+        return await self._call_for_value(
+            list[WorkflowEffect],
+            "list_workflow_effects",
+            root,
+            list(tools),
+            after,
+            _EFFECTS_PER_CALL,
+            JsonDocument(selection),
+        )
 
     async def record_overlapping_call(
         self,
@@ -274,9 +294,11 @@ class RecoveryCalls(LedgerConnection):
         Returns:
             The keys of those that were already undone, and now have the restoration `repeated`.
         """
-        args = (list(keys), compensation, JsonDocument(repeated.model_dump(mode="json")))
-        calls = JsonDocument([cast("JsonValue", digests)])
-        return await self._call_for_value(list[str], "record_overlapping_call", root, *args, calls)
+        restoration = JsonDocument(repeated.model_dump(mode="json"))
+        calls = JsonDocument([cast("JsonValue", digests)])  # SQL expects one element, which may be null
+        return await self._call_for_value(
+            list[str], "record_overlapping_call", root, list(keys), compensation, restoration, calls
+        )
 
     async def unattended(self, namespace_id: str, within: timedelta) -> list[str]:
         """Return the IDs of other namespaces that have unfinished sagas and were not swept in the last `within`."""

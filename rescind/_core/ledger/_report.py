@@ -57,17 +57,21 @@ def has_committed_effects(saga: SagaSummary) -> bool:
 def build_report_from_ledger(view: SagaView) -> SagaReport:
     """Combine the report that the workflow last stored with the current state of each effect."""
     stored_report = _parse_if_valid(SagaReport, view.report)
-    by_step = {step.step: step for step in stored_report.steps} if stored_report else {}
+    reported_steps = {step.step: step for step in stored_report.steps} if stored_report else {}
     outcome = _get_outcome(view, stored_report)
-    key = f"{strip_namespace(view.id)}/"
-    steps = [_build_step_report(effect, effect.key.removeprefix(key), by_step) for effect in view.effects]
+    key_prefix = f"{strip_namespace(view.id)}/"
+    steps = [
+        _build_step_report(effect, effect.key.removeprefix(key_prefix), reported_steps)
+        for effect in view.effects
+    ]
     if view.state in _ROLLED_BACK_STATES:
         for effect, step in zip(view.effects, steps, strict=True):
-            is_pending = effect.state in OUTSTANDING_STATES and not effect.state.is_unresolved
-            if not (is_pending and outcome is Outcome.RUNNING):  # its undo has not failed
-                step.compensation = _derive_compensation_status(effect)
+            awaits_undo = effect.state in OUTSTANDING_STATES and not effect.state.is_unresolved
+            if awaits_undo and outcome is Outcome.RUNNING:
+                continue  # a status would report the undo as failed, although the rollback is still running
+            step.compensation = _derive_compensation_status(effect)
     if view.unapproved:
-        steps = _add_unapproved_steps(view, steps, by_step)
+        steps = _add_unapproved_steps(view, steps, reported_steps)
     return SagaReport(
         saga=strip_namespace(view.id),
         outcome=outcome,
@@ -82,68 +86,84 @@ def build_report_from_ledger(view: SagaView) -> SagaReport:
 
 
 def _add_unapproved_steps(
-    view: SagaView, steps: list[StepReport], reported: dict[str, StepReport]
+    view: SagaView, steps: list[StepReport], reported_steps: dict[str, StepReport]
 ) -> list[StepReport]:
-    """Insert the steps that never started for lack of an approval, and say why."""
+    """Insert the steps that never started for lack of an approval, and say why. `steps` has one report per effect."""
     by_key = {effect.key: step for effect, step in zip(view.effects, steps, strict=True)}
-    places: dict[str | None, int] = {key: place for place, key in enumerate(by_key)}
+    positions: dict[str | None, int] = {key: position for position, key in enumerate(by_key)}
     for unapproved in view.unapproved:
-        built = _build_unapproved_step(view, unapproved, reported)
-        # A step has an effect row if its own call asked for the approval.
-        by_key.setdefault(unapproved.key, built).error = built.error
-        places.setdefault(unapproved.key, places.get(unapproved.follows, -1))
-    steps = [by_key[key] for key in sorted(by_key, key=places.__getitem__)]
+        built = _build_unapproved_step(view, unapproved, reported_steps)
+        if unapproved.key in by_key:  # a step has an effect row if its own call asked for the approval
+            by_key[unapproved.key].error = built.error
+        else:
+            by_key[unapproved.key] = built
+            # The step shares the position of the step that it follows, and the stable sort puts it after that one.
+            positions[unapproved.key] = positions.get(unapproved.follows, -1)
+    steps = [by_key[key] for key in sorted(by_key, key=positions.__getitem__)]
+
     # Concurrent steps can reach the ledger in any order, so the workflow's order counts if it is known.
-    order = {name: place for place, name in enumerate(reported)}
-    return (
-        sorted(steps, key=lambda step: order[step.step])
-        if all(step.step in order for step in steps)
-        else steps
-    )
+    reported_order = {name: position for position, name in enumerate(reported_steps)}
+    if all(step.step in reported_order for step in steps):
+        return sorted(steps, key=lambda step: reported_order[step.step])
+    return steps
 
 
 def _build_unapproved_step(
-    view: SagaView, unapproved: UnapprovedStep, reported: dict[str, StepReport]
+    view: SagaView, unapproved: UnapprovedStep, reported_steps: dict[str, StepReport]
 ) -> StepReport:
     shown = cast("dict[str, Any]", unapproved.shown)
-    vote = unapproved.refused
     name = unapproved.key.removeprefix(f"{strip_namespace(view.id)}/")
     tool = shown.get("tool", "")
-    step = reported.get(name)
-    error = "the approval request has expired" if unapproved.is_expired else "the step was not started"
-    if vote:
-        error = f"rejected by {vote.who}: {vote.note}" if vote.note else f"rejected by {vote.who}"
+    reported = reported_steps.get(name)
+    if reported:
+        summary = format_tool_name(reported.summary)
+    else:
+        summary = summarize_stored_step(tool, shown.get("request"), None)
     return StepReport(
         step=name,
         tool=tool,
-        summary=format_tool_name(step.summary)
-        if step
-        else summarize_stored_step(tool, shown.get("request"), None),
+        summary=summary,
         state=RecordState.ABSENT,
         compensation=CompensationStatus.NOT_NEEDED if view.state in _ROLLED_BACK_STATES else None,
-        error=(step and step.error) or error,
+        error=_get_unapproved_error(unapproved, reported),
     )
+
+
+def _get_unapproved_error(unapproved: UnapprovedStep, reported: StepReport | None) -> str:
+    """Return why a step was not started, preferably in the words of the stored report."""
+    if reported and reported.error:
+        return reported.error
+    vote = unapproved.refused
+    if vote:
+        return f"rejected by {vote.who}: {vote.note}" if vote.note else f"rejected by {vote.who}"
+    if unapproved.is_expired:
+        return "the approval request has expired"
+    return "the step was not started"
 
 
 def _get_outcome(view: SagaView, stored_report: SagaReport | None) -> Outcome:
     """Translate the status into the coarser outcome, which JSON output and exit codes have had since 0.1.0."""
     reported = stored_report.outcome if stored_report else Outcome.COMPLETED
-    match view.status, view.state:
-        case SagaStatus.NEEDS_A_PERSON, _:
-            return Outcome.INCOMPLETE
-        case _ if view.has_stopped:
-            return Outcome.INCOMPLETE
-        case SagaStatus.NOT_CLEAN, _:
-            return Outcome.LEFT
-        case _, SagaState.CLOSED:
-            return Outcome.CANCELED if reported is Outcome.CANCELED else Outcome.UNDONE
-        case _, SagaState.UNWINDING if reported is not Outcome.COMPLETED:  # an earlier undo has ended
-            return Outcome.INCOMPLETE
-        case _:
-            is_committed = view.state is SagaState.COMMITTED or (
-                view.state is SagaState.SEALED and not parse_saga_id(view.id).key
-            )
-            return Outcome.COMPLETED if is_committed and not view.part else Outcome.RUNNING
+    if view.status is SagaStatus.NEEDS_A_PERSON or view.has_stopped:
+        return Outcome.INCOMPLETE
+    if view.status is SagaStatus.NOT_CLEAN:
+        return Outcome.LEFT
+    if view.state is SagaState.CLOSED:
+        return Outcome.CANCELED if reported is Outcome.CANCELED else Outcome.UNDONE
+    if view.state is SagaState.UNWINDING and reported is not Outcome.COMPLETED:
+        return (
+            Outcome.INCOMPLETE
+        )  # an earlier undo has stored its report, and so has ended without closing the saga
+    if _counts_as_committed(view) and not view.part:
+        return Outcome.COMPLETED
+    return Outcome.RUNNING
+
+
+def _counts_as_committed(view: SagaView) -> bool:
+    """Return whether the saga is committed, or is sealed and has no key."""
+    if view.state is SagaState.SEALED:
+        return not parse_saga_id(view.id).key
+    return view.state is SagaState.COMMITTED
 
 
 def _build_step_report(effect: EffectView, name: str, reported_steps: dict[str, StepReport]) -> StepReport:
@@ -153,17 +173,14 @@ def _build_step_report(effect: EffectView, name: str, reported_steps: dict[str, 
     return StepReport(
         step=name,
         tool=effect.tool or (reported.tool if reported else ""),
-        summary=format_tool_name(reported.summary)  # up to 0.4.0, it began with the stored name
-        if reported and not (effect.tool and reported.has_placeholder_summary)
-        else summarize_stored_step(effect.tool, effect.request, effect.origin),
+        summary=_get_step_summary(effect, reported),
         state=effect.state,
         restoration=_parse_if_valid(Restoration, effect.restoration),
         changed=effect.changed,
         recovered_by_lookup=effect.found,
         result=effect.result,
-        error=None
-        if error == POSSIBLE_DUPLICATE_MESSAGE
-        else error,  # the ledger's own answer is the current one
+        # A stored warning may be outdated, so only the ledger's `has_possible_duplicate` reports a duplicate.
+        error=None if error == POSSIBLE_DUPLICATE_MESSAGE else error,
         remains=describe_remains(effect, error) if may_remain else None,
         hold=effect.hold,
         is_disputed=effect.is_disputed,
@@ -173,15 +190,25 @@ def _build_step_report(effect: EffectView, name: str, reported_steps: dict[str, 
     )
 
 
+def _get_step_summary(effect: EffectView, reported: StepReport | None) -> str:
+    """Return the summary from the stored report, unless it is a placeholder and the ledger knows the step's tool."""
+    if reported is None or (effect.tool and reported.has_placeholder_summary):
+        return summarize_stored_step(effect.tool, effect.request, effect.origin)
+    return format_tool_name(reported.summary)  # up to 0.4.0, a summary began with the tool's stored name
+
+
 def _get_step_error(effect: EffectView, reported: StepReport | None) -> str | None:
     """Return the step's error, omitting an undo error that has since been resolved or replaced."""
-    if reported and effect.state.is_unresolved and effect.error:
+    ledger_error = effect.error if effect.state in OUTSTANDING_STATES else None
+    if reported is None:
+        return ledger_error
+    if effect.state.is_unresolved and effect.error:
         # The report's text adds context, but is only current if it quotes the ledger's.
         is_current = reported.state is effect.state and effect.error in (reported.error or "")
         return reported.error if is_current else effect.error
-    if reported is None or (reported.state.is_unresolved and reported.state is not effect.state):
-        return effect.error if effect.state in OUTSTANDING_STATES else None
-    return reported.error or (effect.error if effect.state in OUTSTANDING_STATES else None)
+    if reported.state.is_unresolved and reported.state is not effect.state:
+        return ledger_error  # the report describes a problem that the step no longer has
+    return reported.error or ledger_error
 
 
 def _is_resolved_with_residue(effect: EffectView) -> bool:

@@ -39,10 +39,24 @@ class SagaFilter:
         self, encryption: EncryptionConfig, after: tuple[datetime, str] | None
     ) -> list[object]:
         """Return the arguments of the SQL function `find_sagas`, without the limit."""
-        ends = [end for end in (after, self.until and (self.until, "")) if end]
-        keys = list_reference_keys(self.reference, encryption) if self.reference else None
-        conditions = (list(self.statuses) or None, self.workflow_type or None, self.tool or None, keys)
-        return [*conditions, self.since or "-infinity", *(min(ends) if ends else ("infinity", ""))]
+        # Sagas are listed by descending position, which is their start time and ledger ID. Both `after` and `until`
+        # exclude all sagas from some position on, so the lower one counts.
+        upper_bounds: list[tuple[datetime, str]] = []
+        if after:
+            upper_bounds.append(after)
+        if self.until:
+            upper_bounds.append((self.until, ""))
+        reference_keys = list_reference_keys(self.reference, encryption) if self.reference else None
+        last_started, last_id = min(upper_bounds) if upper_bounds else ("infinity", "")
+        return [
+            list(self.statuses) or None,
+            self.workflow_type or None,
+            self.tool or None,
+            reference_keys,
+            self.since or "-infinity",
+            last_started,
+            last_id,
+        ]
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,12 +78,14 @@ class LabeledSaga(SagaSummary):
     @property
     def status_text(self) -> str:
         """The status as lists print it."""
-        doubts = {
-            PAST_PIVOT: self.pivot is not None,
-            "possible duplicate": self.has_possible_duplicate,
-            "an effect may be missing": self.has_undone_result,
-        }
-        return ", ".join([self.status.describe(self.grades), *filter(doubts.get, doubts)])
+        parts = [self.status.describe(self.grades)]
+        if self.pivot is not None:
+            parts.append(PAST_PIVOT)
+        if self.has_possible_duplicate:
+            parts.append("possible duplicate")
+        if self.has_undone_result:
+            parts.append("an effect may be missing")
+        return ", ".join(parts)
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,9 +26,7 @@ async def describe_shared_roles(dsn: str) -> str | None:
         roles = await ConnectionPool(dsn, 1).run(fetch)
     except psycopg.Error as error:
         raise LedgerUnavailable(f"The ledger's database cannot be reached: {error}.", ran=False) from error
+    if not roles:
+        return None
     names = [f"{role} ({', '.join(members) or 'no members'})" for role, members in roles.items()]
-    return (
-        f"the server's other ledgers may share these roles with this one: {', '.join(names)}"
-        if names
-        else None
-    )
+    return f"the server's other ledgers may share these roles with this one: {', '.join(names)}"

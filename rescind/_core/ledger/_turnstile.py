@@ -44,7 +44,8 @@ class Turnstile:
     """Hands out `size` turns. Each of its queues is first in, first out."""
 
     def __init__(self, size: int) -> None:
-        self._size = self._free = size
+        self._size = size
+        self._free = size
         # Dictionaries keep the order, and let a waiter leave from any position.
         self._started: dict[asyncio.Future[None], None] = {}
         self._new: dict[asyncio.Future[None], None] = {}
@@ -66,7 +67,9 @@ class Turnstile:
         try:
             while remaining > 0 and not turn.done():
                 await asyncio.wait([turn], timeout=remaining)
-                remaining = 0 if is_new else self.last_response + seconds - time.monotonic()
+                if is_new:
+                    break
+                remaining = self.last_response + seconds - time.monotonic()
         except BaseException:
             if turn.done():
                 self.leave()
@@ -77,8 +80,10 @@ class Turnstile:
 
     def leave(self) -> None:
         """Pass the turn on. While the queues are short, also ask for more work."""
-        if queue := self._started or self._new:
-            _wake_first(queue)
+        if self._started:
+            _wake_first(self._started)
+        elif self._new:
+            _wake_first(self._new)
         else:
             self._free += 1
         if self._free == self._size:

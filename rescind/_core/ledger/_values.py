@@ -32,10 +32,13 @@ _ESCAPED_PREFIX = f"{_PREFIX}!"
 """How the prefix is stored if it occurs in plain text, so that no input can pose as a ciphertext."""
 
 _CIPHERTEXT = re.compile(
-    rf'"{_PREFIX}json:\w+:([\w=-]+)>"|{_PREFIX}text:\w+:([\w=-]+)>|{_ESCAPED_PREFIX}'.encode()
+    rf'"{_PREFIX}json:\w+:(?P<json>[\w=-]+)>"|{_PREFIX}text:\w+:(?P<text>[\w=-]+)>|{_ESCAPED_PREFIX}'.encode()
 )
 
 _JSON_ENCODING = b"json/plain"
+
+_PATH_SEGMENT_CHARS = 17
+"""A segment of a resource path is the 16 digits of `hash_text` and a slash."""
 
 ENCRYPTED_ORIGIN_MEMBERS = ("origin.headers", "origin.system", "origin.default_fields")
 
@@ -97,8 +100,10 @@ def encode_optional_jsonb(value: JsonValue) -> str | None:
 
 def _decode_jsonb(value: JsonValue) -> JsonValue:
     """Reverse `encode_jsonb`."""
-    if isinstance(value, dict) and len(value) == 1 and isinstance(text := value.get(_JSON_WRAPPER_KEY), str):
-        return cast("JsonValue", json.loads(text))
+    if isinstance(value, dict) and len(value) == 1:
+        text = value.get(_JSON_WRAPPER_KEY)
+        if isinstance(text, str):
+            return cast("JsonValue", json.loads(text))
     return value
 
 
@@ -132,7 +137,10 @@ def list_step_paths(namespace_id: str, name: str) -> list[str]:
     of its own, so it overlaps no other resource: the S3 keys `a/b` and `a/b/c` are unrelated objects.
     """
     path = to_resource_path(namespace_id, name)
-    return [path, f"{_to_directory_path(namespace_id, name)}{path[-17:]}"] if "%2F" in name else [path]
+    if "%2F" not in name:  # a slash within a value is escaped
+        return [path]
+    leaf = path[-_PATH_SEGMENT_CHARS:]
+    return [path, f"{_to_directory_path(namespace_id, name)}{leaf}"]
 
 
 def list_lock_paths(namespace_id: str, name: str) -> list[str]:
@@ -150,7 +158,8 @@ def _to_directory_path(namespace_id: str, name: str) -> str:
 
 def _hash_segments(namespace_id: str, name: str, segments: Iterable[str], tree: str = "") -> str:
     path = ""
-    parent = tree + resource_scope.get() + ("" if name.startswith("/") else namespace_id)
+    namespace = "" if name.startswith("/") else namespace_id
+    parent = tree + resource_scope.get() + namespace
     for segment in segments:
         parent = hash_text(f"{parent}/{segment}")
         path += f"{parent}/"
@@ -206,18 +215,24 @@ async def _encrypt_members(codec: PayloadCodec, value: JsonValue, paths: Sequenc
     """Return the JSON text of a value whose non-empty members at `paths` are encrypted. `*` matches any name."""
     if isinstance(value, str):
         return f'"{await encrypt_parameter(codec, _EncryptableText(value))}"'
-    if not isinstance(value, dict) or not all(paths):
+    is_end_of_path = not all(paths)  # an empty path names the value itself
+    if not isinstance(value, dict) or is_end_of_path:
         text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
         return f'"{await _encrypt(codec, "json", text)}"'
+
     heads = {path[0] for path in paths}
     marked = {name: member for name, member in value.items() if member and (name in heads or "*" in heads)}
-    rest = {name: member for name, member in value.items() if name not in marked}
-    members = [str(encode_parameter(json.dumps(rest)))[1:-1]] if rest else []
-    strings: dict[str, str] = {}
+    plain = {name: member for name, member in value.items() if name not in marked}
+    members: list[str] = []
+    if plain:
+        plain_object = str(encode_parameter(json.dumps(plain)))
+        members.append(plain_object[1:-1])  # without its braces
+    ciphertexts: dict[str, str] = {}
     for name, member in marked.items():
-        text = await _encrypt_members(codec, member, [path[1:] for path in paths if path[0] in ("*", name)])
+        member_paths = [path[1:] for path in paths if path[0] in ("*", name)]
+        text = await _encrypt_members(codec, member, member_paths)
         if isinstance(member, str):  # equal strings stay equal, because SQL groups a lock's paths by its name
-            text = strings.setdefault(member, text)
+            text = ciphertexts.setdefault(member, text)
         members.append(f"{json.dumps(encode_parameter(name))}:{text}")
     return "{" + ",".join(members) + "}"
 
@@ -240,9 +255,13 @@ async def decrypt_result(codec: PayloadCodec | None, result: bytes) -> bytes:
         return result
     plain = {_ESCAPED_PREFIX.encode(): _PREFIX.encode()}
     for match in _CIPHERTEXT.finditer(result):
-        if match[0] not in plain:
-            json_text = await _decrypt(codec, match[1] or match[2])
-            plain[match[0]] = json_text if match[1] else json_text[1:-1]
+        if match[0] in plain:
+            continue
+        if match["json"]:
+            plain[match[0]] = await _decrypt(codec, match["json"])
+        else:
+            json_string = await _decrypt(codec, match["text"])
+            plain[match[0]] = json_string[1:-1]  # without its quotes, because the match is inside a string
     return _CIPHERTEXT.sub(lambda match: plain[match[0]], result)
 
 

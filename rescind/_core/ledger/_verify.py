@@ -97,7 +97,8 @@ class Verified:
 
     def add(self, saga: StoredSagaRows) -> None:
         """Verify another saga and add it to the totals."""
-        self.sagas += saga.saga is not None
+        if saga.saga is not None:
+            self.sagas += 1
         self.effects += len(saga.effects)
         self.lines += len(saga.lines)
         self.differences += [Difference(saga.id, message) for message in _find_inconsistencies(saga)]
@@ -153,7 +154,8 @@ def _find_hash_chain_error(recorded: StoredSagaRows) -> str | None:
 
 def _diff_row_with_journal(subject: str, row: Mapping[str, Any], rebuilt: Mapping[str, Any]) -> Iterator[str]:
     for name in sorted(row.keys() | rebuilt.keys()):
-        actual, expected = (_parse_if_timestamp(name, source.get(name)) for source in (row, rebuilt))
+        actual = _parse_if_timestamp(name, row.get(name))
+        expected = _parse_if_timestamp(name, rebuilt.get(name))
         if actual != expected:
             yield f"{subject}: {name} is {_truncated_repr(actual)}, but the journal has {_truncated_repr(expected)}"
 

@@ -206,7 +206,9 @@ class SagaExcerpt:
 def _flatten_saga_view(response: dict[str, Any]) -> dict[str, Any] | None:
     """Merge a saga's row with its effects and journal."""
     row: dict[str, Any] | None = response["saga"]
-    return row and response | row
+    if not row:
+        return row
+    return response | row
 
 
 _DECODE_SAGA_VIEW: ResultDecoder[SagaView | None] = object_decoder(
@@ -274,13 +276,11 @@ class BrowseCalls(LedgerConnection):
         self, case_type: type[T], kind: str, prefix: str, limit: int
     ) -> list[T | UnreadableCase]:
         cases: list[T | UnreadableCase] = []
-        for saga, packed in await self._call_for_value(
-            list[tuple[str, str]], "pack_cases", kind, prefix, limit
-        ):
+        packed_cases = await self._call_for_value(list[tuple[str, str]], "pack_cases", kind, prefix, limit)
+        for saga, packed in packed_cases:
             try:
-                cases.append(
-                    object_decoder(case_type)(await decrypt_result(self._codec, base64.b64decode(packed)))
-                )
+                decrypted = await decrypt_result(self._codec, base64.b64decode(packed))
+                cases.append(object_decoder(case_type)(decrypted))
             except LedgerKeyUnavailable as error:
                 cases.append(UnreadableCase(saga, str(error)))
         return cases
@@ -343,5 +343,10 @@ async def fetch_session_info(dsn: str) -> DatabaseSessionInfo:
         raise LedgerUnavailable(f"The ledger's database cannot be reached: {error}.", ran=False) from error
     name, is_superuser, now, standbys, is_synchronous = row
     return DatabaseSessionInfo(
-        name, is_superuser, now, standbys, is_synchronous, await describe_shared_roles(dsn)
+        name=name,
+        is_superuser=is_superuser,
+        now=now,
+        standbys=standbys,
+        is_synchronous=is_synchronous,
+        shared_roles=await describe_shared_roles(dsn),
     )

@@ -44,8 +44,16 @@ class WaitingSagas:
 
     async def register(self, waiter: Waiter, settle_seconds: float) -> float:
         """Have a workflow woken this long after the next change. Return for how many seconds nothing has changed."""
-        address = (waiter.workflow_id, waiter.run_id, waiter.activity_id)
-        return await self._call(float, "register_waiter", waiter.saga, waiter.key, *address, settle_seconds)
+        return await self._call(
+            float,
+            "register_waiter",
+            waiter.saga,
+            waiter.key,
+            waiter.workflow_id,
+            waiter.run_id,
+            waiter.activity_id,
+            settle_seconds,
+        )
 
     async def take(self, namespace_id: str, limit: int, lease_seconds: float) -> list[Waiter]:
         """Return up to `limit` waiters whose saga has changed. The caller must wake those that are still `due`."""
