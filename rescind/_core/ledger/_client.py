@@ -1,4 +1,13 @@
-"""The ledger client, whose methods each call one SQL function in one transaction."""
+"""The ledger client, whose methods each call one SQL function in one transaction.
+
+This module has the calls of a step, an undo and a commit. The base classes of `Ledger` have the others. In all of them:
+
+- Arguments are positional, so their order must be that of the SQL function's parameters.
+- Only marked values are encrypted. Pass application data through `encode_jsonb`, `truncate_message` or the `encrypt`
+  paths of a `JsonDocument`.
+- Every method of `Ledger` without an underscore is public API. An internal call belongs in a separate class, such as
+  `SagaSearch`, or goes through `call_function`.
+"""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -91,6 +100,8 @@ _DECODE_RECORDED_SAGAS: ResultDecoder[list[StoredSagaRows]] = single_value_decod
 
 @dataclass(frozen=True, slots=True)
 class _Remembered:
+    """The before-image that the ledger keeps. `stale` means that `remember` must raise `StaleRead` instead."""
+
     before: StoredJson
     stale: bool = False
 
@@ -104,9 +115,11 @@ class StaleRead(LedgerError):
 
 @dataclass(frozen=True, slots=True)
 class CallAddress(EffectAddress):
-    """An address with a unique ID for one `begin` or `undo_begin`, by which the attempt can be withdrawn.
+    """An address with a unique ID for one `begin` or `undo_begin`.
 
-    `names_key` says whether the code of the compensation that the attempt calls names its idempotency key.
+    Attributes:
+        call_id: The ID by which the attempt can be withdrawn if the ledger's response is lost.
+        names_key: For an undo attempt, whether the compensation's code names its idempotency key.
     """
 
     call_id: str
@@ -114,7 +127,7 @@ class CallAddress(EffectAddress):
 
 
 class BeginOptions(TypedDict):
-    """The keywords of `Ledger.begin`."""
+    """The keywords of `Ledger.begin`, for wrappers that pass them on. Keep both in sync."""
 
     tool: str
     version: int
@@ -135,7 +148,7 @@ class BeginOptions(TypedDict):
 
 
 class FinishOptions(TypedDict, total=False):
-    """The keywords of `Ledger.finish`."""
+    """The keywords of `Ledger.finish`, for wrappers that pass them on. Keep both in sync."""
 
     result: JsonValue
     changed: bool
@@ -149,7 +162,7 @@ class FinishOptions(TypedDict, total=False):
 
 
 class UndoBeginOptions(TypedDict):
-    """The keywords of `Ledger.undo_begin`."""
+    """The keywords of `Ledger.undo_begin`, for wrappers that pass them on. Keep both in sync."""
 
     ttl: float
     whole: bool
@@ -216,8 +229,8 @@ class Ledger(
             min_version: The earliest ledger version whose workers may process the saga from now on.
             activity_attempt: Temporal's attempt number.
             other_digests: Digests of the same request under other encryption keys. They are not stored.
-            equal_steps: For a step after a pivot, how many others there have this request and may have an effect, as
-                far as the caller knows. A new step is rejected if earlier runs have made more.
+            equal_steps: For a step after a pivot, the number of other steps after it that have the same request and
+                may have an effect, as far as the caller knows. A new step is rejected if earlier runs have made more.
             waits_on_failure: Whether the workflow waits for an operator if the step fails, so that it can be held.
             isolation: The step's resources and locks. Without it, the step waits for no other saga.
             labels: What operators find the saga by. The first labels are kept.
@@ -314,7 +327,8 @@ class Ledger(
             error: A human-readable error message.
             fingerprint: A hash of the result, if an equal call with an equal result is the same external effect.
             facts: Evidence to keep for the undo. Members that Rescind does not declare are not encrypted.
-            is_unchecked: The fingerprint is of an ID that no lookup can check, so record if a saga has undone it.
+            is_unchecked: The fingerprint is of an ID that no lookup can check. The ledger then records whether a saga
+                has already undone an effect with that ID, and returns that saga as `Finished.undone_by`.
         """
         return await self._call_function(
             _DECODE_FINISH,
@@ -570,7 +584,11 @@ def _get_call_id(at: EffectAddress) -> str | None:
 
 
 def _encode_options(**options: JsonValue) -> JsonDocument:
-    """Encode the trailing `options` parameter of a SQL function, omitting the options that are None."""
+    """Encode the trailing `options` parameter of a SQL function, omitting the options that are None.
+
+    SQL tests some options only for their presence, so callers write `flag or None` to omit one that is false or empty.
+    An option that holds application data is stored in plain text unless its path is listed here.
+    """
     given: dict[str, JsonValue] = {name: value for name, value in options.items() if value is not None}
     return JsonDocument(
         given,

@@ -1,6 +1,7 @@
-"""Keys the digests in an encrypted ledger.
+"""Turns the digests of requests into keyed digests (HMACs) for an encrypted ledger.
 
-Workflows compute plain digests, against which a reader of the ledger could test guessed requests.
+Workflows compute plain digests, against which a reader of the ledger could test guessed requests. Keyed digests are
+stored and compared with those of later calls, so their form must not change.
 """
 
 from __future__ import annotations
@@ -16,14 +17,21 @@ _KEY_ID_SEPARATOR = "~"
 
 
 class KeyedDigests:
-    """Works with any ledger client, because `reconcile_restored_ledger` must store the same digests as a worker."""
+    """Computes keyed digests with a ledger client's digest key, and reads the stored ones.
+
+    It works with any ledger client, because `reconcile_restored_ledger` must store the same digests as a worker.
+    """
 
     def __init__(self, ledger: LedgerConnection) -> None:
         self._encryption = ledger._encryption  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (a new method of `Ledger` would be public)
         self._call_function = ledger._call_function  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (likewise)
 
     async def match_approval_digest(self, key: str, digest: str) -> str:
-        """Return the form of the digest that the stored approval request has, or that a new one gets."""
+        """Return the plain or the keyed form of a digest, whichever the approval request with the effect key `key` has.
+
+        Encryption may have been turned on or off since that request was stored. If neither form matches, the request is
+        new or has changed, and gets the keyed form if encryption is on.
+        """
         stored = (await self.read_digests(key))["approval"]
         keyed = self.key_digest(digest)
         self.require_digest_key(stored)

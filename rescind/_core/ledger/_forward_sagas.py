@@ -23,6 +23,7 @@ Progress = Literal[
     "in_doubt",
     "stuck",
 ]
+"""What a step means for continuing its saga. `step_progress` in resume.sql returns these values."""
 
 _CONCERNS: dict[Progress, str] = {
     "rejected": "was given up by an operator",
@@ -38,10 +39,18 @@ _CONCERNS: dict[Progress, str] = {
 
 @dataclass(frozen=True, slots=True)
 class StepProgress:
-    """The pivot or a later step of the saga with the ledger ID `saga`.
+    """The pivot or a later step of a saga.
 
-    A step that `is_awaited` has failed, and its workflow has asked what to do. One that was `called_again` has a
-    successor with the next number. `has_effect` is False only if the step certainly never took effect.
+    Attributes:
+        saga: The saga's ledger ID.
+        step: The step's name.
+        tool: The step's tool.
+        progress: How far the step has come. A step that was `called_again` has a successor with the next number.
+        is_awaited: The step has failed, and its workflow waits for an operator's decision.
+        has_effect: False only if the step certainly never took effect.
+        since: When the step last changed state.
+        error: The step's last recorded error.
+        is_undone: The step's effect was undone, or an operator has reported it as undone.
     """
 
     saga: str
@@ -56,12 +65,12 @@ class StepProgress:
 
     @property
     def concern(self) -> str | None:
-        """Why the step must not be called again without a look at it, or None."""
+        """Why the step must not be called again until an operator has checked it, or None."""
         return f"{self.step} {_CONCERNS[self.progress]}" if self.progress in _CONCERNS else None
 
 
 class ForwardSagas:
-    """Like `SagaSearch`, this is no part of `Ledger`, whose methods are public."""
+    """The calls about sagas past their pivot. They are internal, whereas every method of `Ledger` is public."""
 
     def __init__(self, ledger: LedgerConnection) -> None:
         self._call = ledger._call_for_value  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (same package)

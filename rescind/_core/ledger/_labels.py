@@ -1,4 +1,9 @@
-"""The stored form of a saga's labels, and the digests by which a reference is found without decrypting it."""
+"""The stored form of a saga's labels, and the digests by which a reference is found without decrypting it.
+
+A reference is found by its whole text, and by each of its first three words that contain a digit. For example,
+`Order #1042` is found by `order 1042` and by `1042`. The digests are stored, so a change to `_split_words` or `_digest`
+would make searches miss existing sagas.
+"""
 
 import hmac
 import re
@@ -43,6 +48,7 @@ def list_reference_keys(text: str, encryption: EncryptionConfig) -> list[str]:
 
 
 def _split_words(text: str) -> list[str]:
+    """Return the words without case and surrounding punctuation. A word of punctuation alone is kept."""
     return [word.strip("#,.:;()[]'\"") or word for word in text[:MAX_REFERENCE_CHARS].casefold().split()]
 
 

@@ -124,7 +124,10 @@ class LockCalls(LedgerConnection):
 
 
 def dump_isolation(at: EffectAddress, isolation: StepIsolation) -> dict[str, JsonValue]:
-    """Return the SQL form of a step's isolation. The values of `locks` must be marked for encryption."""
+    """Return the SQL form of a step's isolation. The values of `locks` must be marked for encryption.
+
+    `declared` and `resources` list hashed paths. `locks` maps each path to its resource's plain name.
+    """
     dumped: dict[str, JsonValue] = {
         "detects_conflicts": isolation.detects_conflicts,
         "replaces": isolation.replaces,

@@ -51,23 +51,30 @@ class UnresolvedReason(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class OpenEffect:
-    """An effect that has needed an operator from the time `since`.
+    """An effect that needs an operator. `describe_open_effects` in operators.sql computes the fields.
 
-    `undo_try` is the number of the last undo attempt, and `undo_tries` counts the attempts that made a call since
-    the effect was last reopened.
-    `is_conflict_cleared` means that `conflict_saga` and all other sagas in the way of the undo have been undone.
-    `is_committed_duplicate` means that the step took effect twice, and that its saga has committed one effect.
-    If the effect `is_disputed`, it is resolved, and `state` is the one to which a new decision returns it.
-    Likewise, one that `is_unrepeated` is undone, but its compensation never returned and may have stopped halfway.
-    `is_confirmed` means that its result is from an operator, and `result_fields` are those that a `confirm` takes.
-    `is_reopened` means that an operator has withdrawn a decision and not yet made another, whatever `how` says.
-    It `is_handed_over` if a repair did that instead, because it could not replay the step's history.
-
-    `goes_forward` means that the saga is past its pivot, so that nothing undoes the step. If it `has_failed` there, it
-    is absent or partly applied, and its lookup is repeated while it `is_pending`. In a rollback, an earlier step
-    `waits_for_pivot` while that may still have an effect.
-    `can_hold_forward` means that an operator can hold the step in order to do its work. If it `has_expired_hold`, that
-    work may have been done.
+    Attributes:
+        state: The effect's state. For a disputed effect or an unrepeated undo, which are closed, it is the state to
+            which a new decision returns the effect.
+        how: Why the effect needs an operator.
+        since: When it began to need one.
+        undo_try: The number of the last undo attempt.
+        undo_tries: How many undo attempts have made a call since the effect was last reopened.
+        conflict_saga: The saga with which the undo conflicts.
+        is_conflict_cleared: That saga and all others in the way of the undo have been undone.
+        is_committed_duplicate: The step took effect twice, and its saga has committed one of the effects.
+        is_disputed: An operator has resolved the effect, although the lookup still found it.
+        is_unrepeated: The effect is undone, but its compensation never returned and may have stopped halfway.
+        is_confirmed: The step's result is from an operator.
+        result_fields: The fields of the result that a `confirm` takes.
+        is_reopened: An operator has withdrawn a decision and not yet made another, whatever `how` says.
+        is_handed_over: A repair reopened the effect, because it could not replay the step's history.
+        goes_forward: The saga is past its pivot, so nothing undoes the step.
+        has_failed: The step has failed past the pivot, and is absent or partly applied.
+        is_pending: That failed step's lookup is still being repeated.
+        waits_for_pivot: In a rollback, the undo of this earlier step waits while the pivot may still have an effect.
+        can_hold_forward: An operator can hold the step in order to do its work.
+        has_expired_hold: Such a hold has expired, so the operator may have done that work.
     """
 
     key: str
@@ -399,6 +406,6 @@ def dump_author(who: str | Identity | None) -> JsonDocument:
 
 
 def with_plain_digest(approval: OpenGate) -> OpenGate:
-    """Replace a keyed digest with the one that the workflow expects in a decision."""
+    """Replace a keyed digest with the plain one that the workflow expects in a decision, which `shown` has."""
     digest = approval.shown.get("digest") if isinstance(approval.shown, dict) else None
     return replace(approval, digest=digest) if isinstance(digest, str) else approval

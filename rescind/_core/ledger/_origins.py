@@ -1,6 +1,7 @@
 """Shortens a step's origin, which is stored in its row and in the journal. `unpack_origin` in journal.sql restores it.
 
-This is a stored format, so the values and the order below never change. A member that they do not list is kept.
+This is a stored format, and `unpack_origin` repeats it, so the values and the order below never change. A member that
+they do not list is stored as it is, so a new member of `StepOrigin` needs no edit here.
 """
 
 from typing import Any
@@ -31,7 +32,11 @@ _NO_USUAL_VALUE = object()
 
 
 def pack_origin(origin: dict[str, JsonValue] | None, at: EffectAddress) -> dict[str, JsonValue] | None:
-    """Omit the members that have their usual value or follow from the address, and list others without their names."""
+    """Return the short form of an origin, or the origin itself if unpacking could not restore it exactly.
+
+    The short form omits the members that have their usual value or follow from the address. The values of
+    `_PACKED_ORIGIN` and `_PACKED_UNDO` are stored without their names, in the list `packed`.
+    """
     if not origin:
         return origin
     undo = origin.get("undo")

@@ -1,4 +1,4 @@
-"""Ledger calls about a saga's point of no return. `pivot.sql` has the rules."""
+"""Ledger calls about a saga's pivot, the step after which it must go forward. `pivot.sql` has the rules."""
 
 from collections.abc import Sequence
 
@@ -24,7 +24,10 @@ class PivotCalls(LedgerConnection):
         )
 
     async def restore_pivot(self, at: EffectAddress) -> bool:
-        """Restore an announcement, and return whether it was lost. Outside a repair, its step is then in doubt."""
+        """Restore a pivot's announcement that a history shows, and return whether the ledger had lost it.
+
+        Outside a repair, the ledger has then lost whatever followed too, so the pivot's step becomes in doubt.
+        """
         return await self._call_for_value(bool, "restore_pivot", at.saga, at.epoch, at.key, list(at.seq))
 
     async def stop_saga(self, saga: str) -> bool:

@@ -177,7 +177,8 @@ class EffectFilter(TypedDict, total=False):
 class WorkflowEffect(OutstandingEffectRow):
     """An effect in any state, with its saga and the values from which its compensation's arguments are built.
 
-    An effect that was undone stays so here, even while its step `is_in_doubt` because of a late attempt.
+    An effect that was undone keeps that `state` here, even if a late attempt has put its step in doubt. `is_in_doubt`
+    reports that doubt.
     """
 
     saga: str
@@ -189,7 +190,11 @@ class WorkflowEffect(OutstandingEffectRow):
 
 @dataclass(frozen=True, slots=True)
 class UndoRequest:
-    """Whether a workflow's request for an undo is recorded. `lock_holder` is its own saga that prevents that."""
+    """Whether a workflow's request for an undo is recorded.
+
+    `lock_holder` is another saga of the same workflow that holds a lock for which the undo would wait. The request is
+    then not recorded, because that saga may itself be waiting for the undo.
+    """
 
     is_requested: bool
     lock_holder: str | None = None
@@ -268,8 +273,12 @@ class RecoveryCalls(LedgerConnection):
     ) -> list[WorkflowEffect]:
         """Return the next effects of these tools, by key, in all sagas of one workflow and its child sagas.
 
-        `root` is the ledger ID of the workflow's saga without a key, which need not exist. `selection` may list the
-        wanted `states`, and have the keys of steps that they began `later_than` or `earlier_than`.
+        Args:
+            root: The ledger ID of the workflow's saga without a key, which need not exist.
+            tools: The names of the tools.
+            after: The last effect key of the previous page.
+            selection: Further conditions. `states` lists the wanted states. `later_than` and `earlier_than` select the
+                effects that began after or before other steps, which they name by key.
         """
         return await self._call_for_value(
             list[WorkflowEffect],
@@ -289,10 +298,17 @@ class RecoveryCalls(LedgerConnection):
         repeated: Restoration,
         digests: Mapping[str, Sequence[str]] | None = None,
     ) -> list[str]:
-        """Record a workflow's own call for effects that it may undo. Their undo can still rule it out by its `digests`.
+        """Record that the workflow has called a compensation itself, in a way that may have undone these effects.
+
+        Args:
+            root: The ledger ID of the workflow's saga without a key.
+            keys: The keys of the effects.
+            compensation: The name of the compensation that the workflow called.
+            repeated: The restoration for an effect that was already undone.
+            digests: The digests of the call's arguments, by which an effect's undo can still rule the call out.
 
         Returns:
-            The keys of those that were already undone, and now have the restoration `repeated`.
+            The keys of the effects that were already undone, and now have the restoration `repeated`.
         """
         restoration = JsonDocument(repeated.model_dump(mode="json"))
         calls = JsonDocument([cast("JsonValue", digests)])  # SQL expects one element, which may be null

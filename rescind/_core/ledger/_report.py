@@ -1,4 +1,8 @@
-"""Finds a workflow's sagas in the ledger, and builds a saga's current report from its rows."""
+"""Finds a workflow's sagas in the ledger, and builds a saga's current report from its rows.
+
+The report has two sources. The ledger's rows are current, and decide each step's state. The report that the workflow
+last stored, whose steps are called `reported` here, may be missing or outdated. It adds wording and context.
+"""
 
 from typing import Any, TypeVar, cast
 
@@ -160,7 +164,11 @@ def _get_outcome(view: SagaView, stored_report: SagaReport | None) -> Outcome:
 
 
 def _counts_as_committed(view: SagaView) -> bool:
-    """Return whether the saga is committed, or is sealed and has no key."""
+    """Return whether the saga is committed, or is sealed and only waits for its workflow to complete.
+
+    A saga with a key commits on its own, so it is still running while it is sealed. `saga_status` in status.sql has
+    the same rule.
+    """
     if view.state is SagaState.SEALED:
         return not parse_saga_id(view.id).key
     return view.state is SagaState.COMMITTED
@@ -212,6 +220,7 @@ def _get_step_error(effect: EffectView, reported: StepReport | None) -> str | No
 
 
 def _is_resolved_with_residue(effect: EffectView) -> bool:
+    """Return whether an operator has closed the step while its effect may remain, as by waiving it."""
     restoration = _parse_if_valid(Restoration, effect.restoration)
     has_residue = restoration is not None and restoration.grade is Grade.RESIDUE
     return has_residue and effect.state is RecordState.RESOLVED

@@ -1,4 +1,11 @@
-"""Immutable result types of the ledger's SQL functions."""
+"""Immutable types for the arguments and results of the ledger's SQL functions.
+
+Pydantic fills each result from a function's JSON result, so a field's name is a key in the SQL and must not change. A
+key without a field is ignored, and a field without a key needs a default. A value from `encode_jsonb`
+needs the type `StoredJson`. `compare=False` only keeps a field out of `==`.
+
+An attempt is *unproven* while its outcome is unknown. It is *unanswered* if its request may also still arrive.
+"""
 
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -116,7 +123,10 @@ class Go:
 
 @dataclass(frozen=True, slots=True)
 class Replay:
-    """The effect is already applied with this result. Do not send the call."""
+    """The effect is already applied with this result. Do not send the call.
+
+    `undone_by` is as in `Finished`.
+    """
 
     result: StoredJson
     undone_by: str | None = None
@@ -130,7 +140,21 @@ class Busy:
 
 
 class BlockReason(StrEnum):
-    """What keeps the caller waiting: another saga, a `DEPENDENT` step, or declared locks that are `NOT_HELD`."""
+    """What keeps the caller waiting.
+
+    Attributes:
+        LOCKED: Another saga holds a lock that the caller needs.
+        QUEUED: Another saga requested such a lock first.
+        QUARANTINED: Another saga has ended with an unresolved step on the resource.
+        DEADLOCK: The caller and other sagas wait for each other's locks, and the caller was chosen to give up.
+        PREDECESSOR: A saga of another execution with the same workflow ID can still be compensated.
+        PREDECESSOR_STUCK: Such a saga has a stuck undo that is still being retried.
+        RESTARTED: Another execution owns the workflow ID. The caller must confirm with Temporal that it is running.
+        IN_FLIGHT: Another saga's compensation is restoring a resource of the step. For an undo, another saga's call
+            that may conflict with it has no outcome yet.
+        DEPENDENT: A step of the same saga that depends on this one is still being undone.
+        NOT_HELD: The saga does not hold its declared locks yet.
+    """
 
     LOCKED = "locked"
     QUEUED = "queued"
@@ -202,7 +226,13 @@ class SettleResult:
 
 @dataclass(frozen=True, slots=True)
 class LedgerRefusal:
-    """The operation was rejected for reason `why` while the effect or saga was in `state`. Nothing was changed."""
+    """The operation was rejected for reason `why` while the effect or saga was in `state`. Nothing was changed.
+
+    Attributes:
+        hold: The operator's hold on the step, if it has one that stands in the way.
+        is_held_by_pivot: The step is not undone while the effect of the saga's pivot may remain.
+        hold_obstacle: Why a requested hold is not possible. `find_hold_obstacle` in holds.sql has the values.
+    """
 
     why: Refusal
     state: RecordState | SagaState
@@ -215,7 +245,7 @@ class LedgerRefusal:
 class Finished:
     """The outcome is recorded. `unproven` lists the attempts whose outcome is still unknown.
 
-    `undone_by` is the saga that had undone an effect with the same ID, if the result `is_unchecked`.
+    `undone_by` is the saga that had undone an effect with the same ID, if `Ledger.finish` was given `is_unchecked`.
     `is_held` means that an operator has held the step past its pivot, so that no further attempt begins.
     """
 
@@ -227,15 +257,18 @@ class Finished:
 
 @dataclass(frozen=True, slots=True)
 class Fenced:
-    """New attempts are blocked, and the in-flight deadline of earlier ones passes in `wait` seconds.
+    """New attempts are blocked. The fields are what the step's lookup needs.
 
-    `quiet` is the number of seconds since that deadline, or None if no attempt has an unknown outcome.
-    `unanswered_for` is the same for the attempts whose requests may still arrive.
-    `clock` is the ledger's time in seconds since the epoch.
-    `errors` has, for each unproven attempt, the type of the step's own error and whether it was final, or None.
-    `error` is the step's last recorded error.
-    `is_pending` means that the step is partly applied past a pivot, where a later lookup can still change that.
-    `call_failures` is the fact of that name. `goes_on` means that the saga would continue if the step were found.
+    Attributes:
+        wait: The seconds until the in-flight deadline of the earlier attempts passes.
+        quiet: The seconds since that deadline, or None if no attempt has an unknown outcome.
+        unanswered_for: Like `quiet`, but only for the attempts whose requests may still arrive.
+        clock: The ledger's time in seconds since the Unix epoch, which `Ledger.settle` takes as `fenced_at`.
+        errors: For each unproven attempt, the type of the step's own error and whether it was final, or None.
+        is_pending: The step is partly applied past a pivot, where a later lookup can still change that.
+        error: The step's last recorded error.
+        call_failures: The fact of that name in `_facts.py`.
+        goes_on: The saga would continue if the lookup found the step's effect.
     """
 
     state: RecordState
@@ -276,12 +309,19 @@ class RecordedStep:
 class UndoGo:
     """The undo attempt is recorded and may proceed.
 
-    If `unproven` lists forward attempts with an unknown outcome, run the lookup again after the undo. `tries` counts
-    the attempts that may have called the compensation, including this one. If `conflict` names a saga, report a
-    conflict instead of compensating. `found` means that a lookup found the effect of one of the `unproven` attempts,
-    and `dirty` that a second effect is on record. If `is_unprotected`, another saga could rely on the effect unnoticed.
-    If `is_baseline_stale`, another saga has undone the same effect since the step began. `unanswered_for` is as in
-    `Fenced`, and `copy_wait` is what remains of a stated provider delay, counted from when the call returned.
+    Attributes:
+        attempt: The undo attempt's number.
+        unproven: The forward attempts with an unknown outcome. If there are any, run the lookup again after the undo.
+        tries: The number of attempts that may have called the compensation, including this one.
+        conflict: The saga with which the undo conflicts. If there is one, report the conflict instead of compensating.
+        found: A lookup found the effect of one of the `unproven` attempts.
+        dirty: A second effect of the step is recorded.
+        is_baseline_stale: Another saga has undone the same effect since the step began.
+        is_unprotected: Another saga could rely on the effect without the ledger noticing.
+        facts: The step's facts, which `_facts.py` describes.
+        reason: Why the step is undone, if a reason is recorded.
+        unanswered_for: As in `Fenced`.
+        copy_wait: The seconds that remain of a stated provider delay, counted from when the call returned.
     """
 
     attempt: int

@@ -65,12 +65,16 @@ class PurgeResult:
 
 @dataclass(frozen=True, slots=True)
 class _ExportPage:
+    """One line of JSON per saga. `after` is where the next page starts, or None at the end."""
+
     lines: list[str]
     after: str | None
 
 
 @dataclass(frozen=True, slots=True)
 class _PurgeBatch:
+    """`kept` has one reason per saga that was kept. `after` is where the next batch starts, or None at the end."""
+
     purged: int
     kept: list[str]
     after: tuple[str, str] | None
@@ -101,7 +105,7 @@ class RetentionCalls(LedgerConnection):
         cutoff = None if older_than is None else (await self._resolve_cutoff(older_than)).isoformat()
         now = await self._call_for_value(datetime, "database_time")
         writer = ExportWriter(file, started=now.isoformat(), prefix=prefix, older_than=cutoff)
-        page = _ExportPage([], after="")
+        page = _ExportPage(lines=[], after="")  # the position before all sagas
         while page.after is not None:
             page = await self._call_for_object(_ExportPage, "export_page", prefix, page.after, cutoff)
             await asyncio.to_thread(writer.write_sagas, page.lines)
@@ -136,7 +140,7 @@ class RetentionCalls(LedgerConnection):
             raise ValueError(f"batch_size must be from 1 to {MAX_BATCH_SIZE}, not {batch_size}")
         cutoff = await self._resolve_cutoff(older_than)
         result = PurgeResult(cutoff)
-        batch = _PurgeBatch(0, [], after=("-infinity", ""))
+        batch = _PurgeBatch(purged=0, kept=[], after=("-infinity", ""))  # the position before all sagas
         while batch.after is not None:
             batch = await self._call_for_object(
                 _PurgeBatch, "purge_batch", cutoff.isoformat(), prefix, *batch.after, batch_size, dry_run
@@ -163,6 +167,7 @@ class RetentionCalls(LedgerConnection):
         )
 
     async def _resolve_cutoff(self, older_than: timedelta | datetime) -> datetime:
+        """Return the time that `older_than` stands for by the database's clock, but none before 1970."""
         now = await self._call_for_value(datetime, "database_time")
         if isinstance(older_than, datetime) and older_than.utcoffset() is None:
             raise ValueError(f"the time {older_than} needs a time zone")

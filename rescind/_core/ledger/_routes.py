@@ -1,4 +1,8 @@
-"""The ledger calls by which workers show that they are running, and learn which task queues have a companion."""
+"""The ledger calls by which workers show that they are running, and learn which task queues have a companion.
+
+A companion queue is a second task queue on which a worker runs Rescind's activities. Routes are stored as JSON that
+workers of other releases read, so a field of `WorkerRoute` keeps its name, and a new one needs a default.
+"""
 
 from __future__ import annotations
 

@@ -98,7 +98,7 @@ class UnresolvedCount:
 
 
 class SagaSearch:
-    """Searches the ledger for the commands and the console. It is no part of `Ledger`, whose methods are public."""
+    """Searches the ledger for the commands and the console. It is internal, whereas methods of `Ledger` are public."""
 
     def __init__(self, ledger: LedgerConnection) -> None:
         self._call = ledger._call_for_value  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (same package)
@@ -123,7 +123,11 @@ class SagaSearch:
         return await self._call(list[str], "list_saga_ids", namespace_id, workflow_id, key, limit)
 
     async def match(self, namespace_id: str | None, name: str, limit: int) -> list[str]:
-        """Return the ledger ID that a ledger ID, workflow ID or saga ID names, or several if it lacks a key."""
+        """Return the ledger ID of the saga that a ledger ID, a workflow ID or a saga ID names.
+
+        A workflow ID names the saga without a key in its latest execution. If there is none, the result has up to
+        `limit` of that execution's newest sagas.
+        """
         return await self._call(list[str], "match_sagas", namespace_id, name, limit)
 
     async def list_missing_indexes(self) -> list[str]:
@@ -153,6 +157,11 @@ class SagaSearch:
         return await self._call(list[tuple[OpenSaga, StalledSaga | None]], "describe_cases", list(ids), limit)
 
     async def _unpack_reference(self, saga: LabeledSaga) -> LabeledSaga:
+        """Decode and decrypt a saga's reference.
+
+        SQL returns it in Base64, which hides it from the decryption of the whole result. A missing key therefore
+        affects only this reference, and not the list.
+        """
         if saga.reference is None:
             return saga
         try:

@@ -2,6 +2,8 @@
 
 Without this order, an overloaded worker would record attempts that have waited too long to make their call, and their
 outcomes would wait behind still more of them.
+
+`ConnectionPool.run` takes a turn for each statement. `worker/_admission.py` handles an attempt that is turned away.
 """
 
 from __future__ import annotations
@@ -20,7 +22,8 @@ class Ticket:
     """Marks the statements of one activity attempt. Only the first one is new work.
 
     Attributes:
-        max_wait: The seconds after which the first statement is turned away with `LedgerBusy`, if it may be.
+        max_wait: The seconds after which the first statement is turned away with `LedgerBusy`. With None, it gets the
+            pool's usual timeout.
         waited: The seconds that the first statement waited for its connection, once it has had one.
     """
 
@@ -41,7 +44,18 @@ class LedgerBusy(LedgerUnavailable):
 
 
 class Turnstile:
-    """Hands out `size` turns. Each of its queues is first in, first out."""
+    """Hands out `size` turns, one for each connection. Each of its three queues is first in, first out.
+
+    - `_started` has the statements of work that has started. They get the next turn.
+    - `_new` has the first statements of attempts. They get a turn only while `_started` is empty.
+    - `_parked` has the attempts that were turned away. They get no turn, only the signal that there is room again.
+
+    `leave` hands a turn directly to a waiter, so a turn is free only while `_started` and `_new` are empty. Each
+    `enter` that returns True needs exactly one `leave`.
+
+    Attributes:
+        last_response: The `time.monotonic()` at which a statement last succeeded. The pool sets it.
+    """
 
     def __init__(self, size: int) -> None:
         self._size = size
@@ -71,7 +85,7 @@ class Turnstile:
                     break
                 remaining = self.last_response + seconds - time.monotonic()
         except BaseException:
-            if turn.done():
+            if turn.done():  # the turn arrived together with the cancellation, and must not be lost
                 self.leave()
             raise
         finally:
@@ -79,14 +93,14 @@ class Turnstile:
         return turn.done()
 
     def leave(self) -> None:
-        """Pass the turn on. While the queues are short, also ask for more work."""
+        """Pass the turn on. While the queues are short, also release a parked attempt, so that more work arrives."""
         if self._started:
             _wake_first(self._started)
         elif self._new:
             _wake_first(self._new)
         else:
             self._free += 1
-        if self._free == self._size:
+        if self._free == self._size:  # no statement is running, so no later `leave` would release the others
             while self._parked:
                 _wake_first(self._parked)
         elif self._parked and len(self._started) + len(self._new) < self._size:

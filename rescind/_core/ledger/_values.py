@@ -1,4 +1,16 @@
-"""The stored forms of ledger values: jsonb that holds any JSON value, hashed resource paths, and ciphertexts."""
+"""The stored forms of ledger values: jsonb that holds any JSON value, hashed resource paths, and ciphertexts.
+
+Existing rows and the workers of other releases use all three forms, so none of them may change.
+
+- **jsonb.** `encode_jsonb` wraps a value that jsonb cannot hold, and a field of the type `StoredJson` unwraps it.
+- **Paths.** A resource's path has one hash for each segment of its name. SQL compares paths by their prefixes.
+- **Ciphertexts.** A ciphertext is the text `<rescind-encrypted:KIND:KEY:BASE64>`, in which KEY is the fingerprint of
+  the key, or `codec`. The kind `json` replaces a whole JSON value. The kind `text` replaces a message, which SQL may
+  join with other text. `require_keys` in calls.sql matches this form too.
+
+A caller marks what to encrypt with `encode_jsonb`, `truncate_message` or `JsonDocument`. The first two return a
+subclass of `str`, so slicing or formatting their result drops the mark, and the value is then stored in plain text.
+"""
 
 import base64
 import contextvars
@@ -34,6 +46,7 @@ _ESCAPED_PREFIX = f"{_PREFIX}!"
 _CIPHERTEXT = re.compile(
     rf'"{_PREFIX}json:\w+:(?P<json>[\w=-]+)>"|{_PREFIX}text:\w+:(?P<text>[\w=-]+)>|{_ESCAPED_PREFIX}'.encode()
 )
+"""Matches a `json` ciphertext with the quotes around it, a `text` ciphertext within a string, or an escaped prefix."""
 
 _JSON_ENCODING = b"json/plain"
 
@@ -41,9 +54,11 @@ _PATH_SEGMENT_CHARS = 17
 """A segment of a resource path is the 16 digits of `hash_text` and a slash."""
 
 ENCRYPTED_ORIGIN_MEMBERS = ("origin.headers", "origin.system", "origin.default_fields")
+"""What to encrypt in an `options` parameter that has a step's origin."""
 
 resource_scope = contextvars.ContextVar("rescind_resource_scope", default="")
-"""Separates equal names. Set only by tests whose runs share a ledger but start from fresh external state."""
+"""Enters every resource path, so that equal names in different scopes do not overlap. Set only by tests whose runs
+share a ledger but start from fresh external state."""
 
 
 class _EncryptableJson(str):
@@ -85,7 +100,8 @@ def _encode_json(value: JsonValue) -> str:
     except ValueError:
         return _wrap_as_json_text(value)
     looks_wrapped = isinstance(value, dict) and _JSON_WRAPPER_KEY in value
-    # SQL cannot read the members of a wrapped document, so a message that merely quotes one of these must not count.
+    # SQL cannot read the members of a wrapped document, so a message that merely quotes `\u0000` or `1e+30` must not
+    # count. Each quick test is therefore repeated: without escaped backslashes, or without the strings.
     has_nul = "\\u0000" in text and "\\u0000" in text.replace("\\\\", "")
     has_large_float = _LARGE_FLOAT.search(text) and _LARGE_FLOAT.search(_JSON_STRING.sub("", text))
     if has_nul or has_large_float or looks_wrapped:
@@ -146,7 +162,8 @@ def list_step_paths(namespace_id: str, name: str) -> list[str]:
 def list_lock_paths(namespace_id: str, name: str) -> list[str]:
     """Return the paths of a declared lock, which covers everything below its name.
 
-    The spellings match the steps and locks that 0.3.0 records, which have no path in the directory tree.
+    They are the name's own path, its path in the directory tree, and one path for each other spelling of its values.
+    Those match the steps and locks that 0.3.0 records, which have no path in the directory tree.
     """
     spellings = (_hash_segments(namespace_id, name, segments) for segments in list_value_spellings(name))
     return [to_resource_path(namespace_id, name), _to_directory_path(namespace_id, name), *spellings]
@@ -157,6 +174,10 @@ def _to_directory_path(namespace_id: str, name: str) -> str:
 
 
 def _hash_segments(namespace_id: str, name: str, segments: Iterable[str], tree: str = "") -> str:
+    """Return one hash and a slash for each segment, where each hash also covers the earlier segments.
+
+    The path of `a` is therefore a prefix of the path of `a/b`. Paths in different trees never overlap.
+    """
     path = ""
     namespace = "" if name.startswith("/") else namespace_id
     parent = tree + resource_scope.get() + namespace
@@ -212,7 +233,11 @@ async def encrypt_parameter(codec: PayloadCodec, value: object) -> str | None:
 
 
 async def _encrypt_members(codec: PayloadCodec, value: JsonValue, paths: Sequence[Sequence[str]]) -> str:
-    """Return the JSON text of a value whose non-empty members at `paths` are encrypted. `*` matches any name."""
+    """Return the JSON text of a value whose non-empty members at `paths` are encrypted. `*` matches any name.
+
+    A path is a list of names, such as `["locks", "*"]`, of which each level of the recursion consumes one. A value that
+    is not an object is encrypted whole, even if a path goes on.
+    """
     if isinstance(value, str):
         return f'"{await encrypt_parameter(codec, _EncryptableText(value))}"'
     is_end_of_path = not all(paths)  # an empty path names the value itself

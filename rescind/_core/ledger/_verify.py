@@ -1,4 +1,8 @@
-"""Verifies the journal's hash chain and compares the ledger's rows with the replayed journal."""
+"""Verifies the journal's hash chain and compares the ledger's rows with the replayed journal.
+
+This module mirrors journal.sql: `compute_hash` repeats its hash, and `_DEFAULT_EFFECT_ROW` the defaults that a first
+entry omits. If the two differ, intact ledgers and exports are reported as changed.
+"""
 
 import hashlib
 import json

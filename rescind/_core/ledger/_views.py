@@ -1,4 +1,7 @@
-"""Read-only ledger calls for workers, the CLI and the console, and the facts that `rescind doctor` checks."""
+"""Read-only ledger calls for workers, the CLI and the console, and the facts that `rescind doctor` checks.
+
+The field names of the result types are keys in the JSON of the SQL functions, most of which are in reads.sql.
+"""
 
 from __future__ import annotations
 
@@ -275,6 +278,7 @@ class BrowseCalls(LedgerConnection):
     async def _browse_cases(
         self, case_type: type[T], kind: str, prefix: str, limit: int
     ) -> list[T | UnreadableCase]:
+        """Decrypt each case separately. `pack_cases` returns them in Base64, so that the whole result needs no key."""
         cases: list[T | UnreadableCase] = []
         packed_cases = await self._call_for_value(list[tuple[str, str]], "pack_cases", kind, prefix, limit)
         for saga, packed in packed_cases:

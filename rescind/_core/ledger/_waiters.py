@@ -11,8 +11,8 @@ from rescind._core.ledger._connection import LedgerConnection
 class Waiter:
     """A workflow that waits for a change in the saga with the ledger ID `saga`.
 
-    It waits in an activity for a decision about the effect `key`. Without these, it is the saga's reconciliation.
-    `due` is the end of the lease of the worker that is waking it.
+    A saga's own workflow waits in the activity `activity_id` for a decision about the effect `key`. If both are empty,
+    the waiter is the saga's reconciliation workflow. `due` is the end of the lease of the worker that is waking it.
     """
 
     saga: str
@@ -27,7 +27,8 @@ class Waiter:
 class SweepNote:
     """What a sweep found while the saga's journal had `n` entries, and its workflow was in the state `run_state`.
 
-    `is_forgotten` is the answer of an open workflow, and None for a closed one.
+    `is_forgotten` says whether the running workflow has answered that it does not have the saga open, as after a reset.
+    It is None for a closed workflow.
     """
 
     saga: str
@@ -37,13 +38,13 @@ class SweepNote:
 
 
 class WaitingSagas:
-    """Like `SagaSearch`, this is no part of `Ledger`, whose methods are public."""
+    """The calls for waiters and the sweeper's notes. They are internal, whereas every method of `Ledger` is public."""
 
     def __init__(self, ledger: LedgerConnection) -> None:
         self._call = ledger._call_for_value  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (same package)
 
     async def register(self, waiter: Waiter, settle_seconds: float) -> float:
-        """Have a workflow woken this long after the next change. Return for how many seconds nothing has changed."""
+        """Ask to be woken `settle_seconds` after the next change. Return for how many seconds nothing has changed."""
         return await self._call(
             float,
             "register_waiter",
@@ -56,7 +57,7 @@ class WaitingSagas:
         )
 
     async def take(self, namespace_id: str, limit: int, lease_seconds: float) -> list[Waiter]:
-        """Return up to `limit` waiters whose saga has changed. The caller must wake those that are still `due`."""
+        """Check and return up to `limit` due waiters. The caller must wake those whose `due` is still set."""
         return await self._call(list[Waiter], "take_waiters", namespace_id, limit, lease_seconds)
 
     async def remove(self, waiter: Waiter) -> None:

@@ -10,7 +10,8 @@ alter table if exists resource_use add column if not exists saga text collate "C
     add column if not exists is_cleared boolean not null default false,
     add column if not exists is_covered boolean not null default false;
 
--- Its existence tells cleanup.sql to fill `saga_index`, which would take too long while the tables are locked.
+-- This empty table is a marker. It tells cleanup.sql to fill `saga_index`, which would take too long while the tables
+-- are locked.
 do $$
 begin
     if (select max(version) from installed) < 6 then

@@ -2,8 +2,9 @@
 
 alter table effect add column if not exists stage text collate "C" not null default 'active', set (fillfactor = 80);
 
--- indexes.sql replaces the indexes that read `state`, which gave every change of a step new entries in all indexes, and
--- the one on the whole digest. A ledger of version 7 keeps its indexes.
+-- Rename the outdated indexes, so that indexes.sql builds their replacements. These are the index on the whole digest
+-- and those that read `state`, which gave every change of a step new entries in all indexes. The test of the definition
+-- lets a ledger of version 7 keep its indexes, which have the same names.
 do $$
 declare
     outdated name;
