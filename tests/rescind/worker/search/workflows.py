@@ -1,6 +1,7 @@
 """Takes one step through the real activity wrappers and operator actions, as Temporal and the workflows would.
 
-This module imitates `saga/_step.py`, `saga/_stack.py` and `reconciliation/_reconciler.py`. Change it with them.
+This module imitates `saga/_step.py`, `saga/_stack.py`, and `_reconciler.py` and `_activity_caller.py` of
+`reconciliation/`. Change it with them.
 """
 
 from collections.abc import Awaitable, Callable
