@@ -155,9 +155,8 @@ def _get_outcome(view: SagaView, stored_report: SagaReport | None) -> Outcome:
     if view.state is SagaState.CLOSED:
         return Outcome.CANCELED if reported is Outcome.CANCELED else Outcome.UNDONE
     if view.state is SagaState.UNWINDING and reported is not Outcome.COMPLETED:
-        return (
-            Outcome.INCOMPLETE
-        )  # an earlier undo has stored its report, and so has ended without closing the saga
+        # An earlier undo has stored its report, and so has ended without closing the saga.
+        return Outcome.INCOMPLETE
     if _counts_as_committed(view) and not view.part:
         return Outcome.COMPLETED
     return Outcome.RUNNING

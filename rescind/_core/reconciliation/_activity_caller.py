@@ -84,7 +84,7 @@ class ActivityCaller:
         status = await self._queues.run_with_fallback(self._queue, start)
         if status.served_queue is None or not Patch.STEP_ORIGINS.is_active():
             return status
-        # The saga's own queue has workers again, and they know the tools that the first reader lacked.
+        # The saga's own queue has workers, which may know the tools that the first reader lacked.
         self._queue = status.served_queue
         self._queues.mark_served(self._queue)
         return await self._queues.run_with_fallback(self._queue, start)
