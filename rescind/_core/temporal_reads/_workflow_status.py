@@ -3,7 +3,7 @@
 `describe_owner_workflow` finds the last run of the saga's workflow. `describe_saga_owner` also decides whether a
 running workflow still has the saga, by means of `is_saga_forgotten`.
 
-Callers undo a saga whose owner is not RUNNING, so an open workflow counts as CLOSED only with proof. An unknown status
+Callers may undo a saga whose owner is CLOSED, so an open workflow counts as CLOSED only with proof. An unknown status
 or an unanswered Query must leave it RUNNING.
 """
 

@@ -34,8 +34,8 @@ from rescind.evidence._classification import AttemptOutcome
 async def follow_cancelled_call(runtime: WorkerRuntime, params: FinishRemoteInput) -> FinishRemoteInput:
     """Return what to record about a remote call: `params` itself, unless the workflow has cancelled the call.
 
-    A cancelled call that has completed is recorded as applied. Otherwise its outcome stays unknown, and `seconds` says
-    for how much longer it can take effect.
+    A cancelled call is recorded as applied if this run's history shows a readable result before the call's time is up.
+    Otherwise its outcome stays unknown, and `seconds` says for how much longer it can take effect.
 
     Raises:
         ApplicationError: Type `CallNotEnded`, which makes Temporal repeat the activity.

@@ -17,7 +17,7 @@ from rescind._core.worker._existing_activities import decode_failure, fetch_last
 from rescind._core.worker._failures import TooLate
 
 _WAIT_TYPES = ("InFlight", "LookupFailed", "TooLate")
-"""The failure types of attempts that made no call and only wait."""
+"""The failure types of a wait. An attempt that made a call can also have one, which `_is_wait` tells by its cause."""
 
 _OWN_TYPES = (*_WAIT_TYPES, "EffectRemains", "Overloaded", "WaitingForSaga")
 """Rescind's own failure types, which are never carried as the provider's error."""
@@ -41,9 +41,8 @@ async def keep_last_error() -> AsyncGenerator[None]:
         kind = last.type if isinstance(last, ApplicationError) else None
         # A final wait has reached the call's deadline. As in Temporal, the step then fails with the call's error.
         if not wait.non_retryable:
-            max_chars = (
-                _MAX_ERROR_CHARS if message.isascii() else _MAX_ERROR_CHARS // 3
-            )  # the limit is in bytes
+            # The server's limit is in bytes.
+            max_chars = _MAX_ERROR_CHARS if message.isascii() else _MAX_ERROR_CHARS // 3
             message = truncate_text(message, max_chars)
             if kind and any(isinstance(detail, FailedUndo) for detail in wait.details):
                 # Drop the cause's traceback. It could make the server drop the details, which a repair needs.
