@@ -13,7 +13,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
 from rescind import undoable
-from rescind._core.plugin._worker_setup import TOOL_TRACEBACK_FILTER
+from rescind._core.plugin._traceback_filter import TOOL_TRACEBACK_FILTER
 from rescind._core.protocol._payloads import FailedAttempt
 from rescind.reconciliation import Alert
 from tests.rescind.sagas import Sagas, eventually
