@@ -46,7 +46,10 @@ def add_version_worker(
 def create_companion(
     worker: Worker, route: WorkerRoute, activities: Sequence[Callable[..., Any]], **overrides: Any
 ) -> Worker:
-    """Return an activity-only worker with the settings and interceptors of `worker`."""
+    """Return an activity-only worker with the settings and interceptors of `worker`.
+
+    It has no plugins, because the active configuration of `worker` already includes their changes.
+    """
     client = get_initial_client(worker)
     # Activities see the application's task queue, so that no step's origin depends on the layout.
     interceptors = [

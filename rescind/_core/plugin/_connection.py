@@ -1,4 +1,6 @@
-"""Lets `worker.client = new_client`, which is how Temporal renews a certificate, reach all that runs beside a worker.
+"""Moves Rescind's clients, companions and system workers to the new connection after `worker.client = new_client`.
+
+That assignment is how an application renews its Temporal certificate.
 
 Only the connection is taken from the new client. Like the SDK's worker, Rescind keeps the data converter and the
 interceptors with which the worker was created, so a new client without the plugin cannot turn encryption off.
@@ -27,18 +29,19 @@ GetConnection: TypeAlias = Callable[[], ServiceClient]
 
 
 class SharedConnection:
-    """The connection for what a plugin's workers share: the system workers and the startup tasks.
+    """Chooses the connection for what a plugin's workers share: the system workers and the startup tasks.
 
-    It is that of the running worker whose client was replaced last, or else of the one that has run longest.
+    Among the running workers, the one whose client was replaced last supplies it, or else the one that has run longest.
     """
 
     def __init__(self) -> None:
-        self._seen: dict[Worker, ServiceClient] = {}  # the last entry is in use
+        # Each running worker's last known connection. The order matters, because the last entry is the one in use.
+        self._seen: dict[Worker, ServiceClient] = {}
 
     @contextmanager
     def include(self, worker: Worker) -> Generator[None]:
         """Consider the worker's connection during the block."""
-        self._seen = {worker: worker.client.service_client} | self._seen
+        self._seen = {worker: worker.client.service_client} | self._seen  # a new worker goes first
         try:
             yield
         finally:
@@ -48,7 +51,7 @@ class SharedConnection:
         """Return the connection. At least one worker must be included."""
         for worker, seen in list(self._seen.items()):
             if worker.client.service_client is not seen:
-                del self._seen[worker]
+                del self._seen[worker]  # so that the entry moves to the end
                 self._seen[worker] = worker.client.service_client
         return next(reversed(self._seen.values()))
 
@@ -82,12 +85,13 @@ def with_connection(client: Client, connection: ServiceClient, **overrides: Any)
 
 
 async def run_helper_worker(helper: Worker, get_connection: GetConnection) -> None:
-    """Run a companion or a system worker, and move it to each new connection. No hook announces one."""
+    """Run a companion or a system worker, and move it to each new connection, which no SDK hook announces."""
 
     async def follow() -> None:
         while True:
             try:
-                if (connection := get_connection()) is not helper.client.service_client:
+                connection = get_connection()
+                if connection is not helper.client.service_client:
                     helper.client = with_connection(helper.client, connection)
             except Exception:  # noqa: BLE001  (such as for a client on another runtime)
                 _LOG.exception(

@@ -1,7 +1,8 @@
-"""What a process does when its first worker starts. It runs in the background, and is repeated until it succeeds.
+"""The tasks that a process runs when its first worker starts. Each is repeated in the background until it succeeds.
 
-Until the check for a restored ledger has passed, the ledger client fails each call of a saga at once. The saga waits as
-it does in an outage, so it uses neither an attempt nor an activity slot.
+Until the check for a restored ledger has passed, the ledger is *held*: `ledger.hold` gives the reason, and the ledger
+client fails each call of a saga at once. The saga waits as it does in an outage, so it uses neither an attempt nor an
+activity slot.
 
 A worker fails at startup only for an error that no retry can change: a malformed DSN, a rejected login or an outdated
 ledger. Those must halt a rollout while the old workers still run, so the worker waits up to two seconds for the
@@ -43,7 +44,8 @@ class StartupTask:
 
     Args:
         client: The worker's client.
-        name: The task's name in the log and in the metric.
+        name: The task's name in the log and in the metric. The pytest fixture silences some tasks by this name, which
+            must therefore be the first argument of each log call.
         work: Does the work once.
         consequence: What does not work until the task has succeeded.
         max_delay: The longest wait between attempts, in seconds.
@@ -63,7 +65,7 @@ class StartupTask:
         self._max_delay = max_delay
         self._delay = TIMINGS.ledger_reconnect_seconds
         self._gauge = create_startup_gauge(client, name)
-        self._logged: str | None = None
+        self._logged_cause: str | None = None
 
     async def __call__(self) -> float | None:
         """Make one attempt. Return the seconds until the next, or None after a success."""
@@ -78,19 +80,21 @@ class StartupTask:
         finally:
             slow.cancel()
         self._gauge.set(0)
-        if self._logged:
+        if self._logged_cause:
             _LOG.warning("The startup task %r has succeeded.", self._name)
         return None
 
     def _log_slowness(self) -> None:
-        self._log(self._logged or "no response yet")
+        self._log(self._logged_cause or "no response yet")
 
     def _log(self, cause: str) -> None:
-        if cause != self._logged:
-            self._logged = cause
+        if cause != self._logged_cause:
+            self._logged_cause = cause
             _LOG.warning(
                 "The startup task %r has not succeeded: %s. %s The worker retries it; `rescind doctor` suggests fixes.",
-                *(self._name, cause.removesuffix("."), self._consequence),
+                self._name,
+                cause.removesuffix("."),
+                self._consequence,
             )
 
 
@@ -103,20 +107,24 @@ class Housekeeping:
         self._worker_count = 0
         self._tasks = AsyncExitStack()
         self._lock = asyncio.Lock()
+        # A permanent failure that `_release_ledger` has met in the background, for `_start` to raise.
         self._rejection: Exception | None = None
 
     @asynccontextmanager
     async def keep_running(self, client: Client) -> AsyncGenerator[None]:
         """Run the tasks during the block.
 
+        The errors below are raised only on entry. If one occurs after the block has begun, its task is retried instead,
+        because the worker is doing other work by then.
+
         Raises:
-            rescind.ledger.LedgerError: The database has rejected the login, or has no usable ledger. If it says so only
-                after the block has begun, the task is retried, because the worker is doing other work by then.
-            KeysMissing: The namespace is encrypted and the process has no keys. The same applies.
+            rescind.ledger.LedgerError: The database has rejected the login, or has no usable ledger.
+            KeysMissing: The namespace is encrypted and the process has no keys.
         """
         async with self._lock:
             if not self._worker_count:
                 await self._start(client)
+            # Counted only after `_start`, because `_release_ledger` takes a count of zero for "still starting".
             self._worker_count += 1
         try:
             yield
@@ -129,21 +137,22 @@ class Housekeeping:
     async def _start(self, client: Client) -> None:
         for observer in start_observers:
             await observer(client, self._runtime.namespace_id)
-        ledger = StartupTask(
+        ledger_task = StartupTask(
             client,
-            "ledger",
-            lambda: self._release_ledger(client),
-            "Sagas wait until the ledger has been checked for a restore; other workflows run.",
-            TIMINGS.max_ledger_check_delay_seconds,
+            name="ledger",
+            work=lambda: self._release_ledger(client),
+            consequence="Sagas wait until the ledger has been checked for a restore; other workflows run.",
+            max_delay=TIMINGS.max_ledger_check_delay_seconds,
         )
-        attributes = StartupTask(
+        attributes_task = StartupTask(
             client,
-            "search_attributes",
-            lambda: require_search_attributes(client),
-            "Searches do not find sagas that wait or need an operator; alerts are unaffected.",
-            TIMINGS.max_startup_delay_seconds,
+            name="search_attributes",
+            work=lambda: require_search_attributes(client),
+            consequence="Searches do not find sagas that wait or need an operator; alerts are unaffected.",
+            max_delay=TIMINGS.max_startup_delay_seconds,
         )
-        await self._tasks.enter_async_context(repeat_in_background(ledger, attributes))
+        # This returns once both tasks have made their first attempt, or after `startup_wait_seconds`.
+        await self._tasks.enter_async_context(repeat_in_background(ledger_task, attributes_task))
         if rejection := self._rejection:
             self._rejection = None
             await self._tasks.aclose()
@@ -151,23 +160,28 @@ class Housekeeping:
         await self._tasks.enter_async_context(run_in_background(self._alert_while_held(client)))
 
     async def _alert_while_held(self, client: Client) -> None:
-        """Report a lasting hold and its end. The sweeper cannot do so while Temporal runs no schedules."""
+        """Alert operators about a lasting hold, and send an all-clear when it ends.
+
+        The first alert is sent only if Temporal runs no schedules, because the sweeper cannot report the hold then.
+        """
         ledger = self._runtime.ledger
         sent = SweepAlertState()
         while ledger.hold or sent.open:
             await asyncio.sleep(TIMINGS.max_startup_delay_seconds)
-            is_unreported = ledger.hold and (sent.open or await _is_schedule_down(client))
-            findings = [_build_hold_finding(ledger.hold)] if is_unreported and ledger.hold else []
-            state, alert = sent.merge_findings(findings, is_pass_complete=True).take_due_alert(
-                sent, f"worker {client.identity}", self._alerting.pace
-            )
+            findings: list[SweepFinding] = []
+            should_report = ledger.hold and (sent.open or await _is_schedule_down(client))
+            if should_report and ledger.hold:  # the hold may have been lifted during the `await`
+                findings.append(_build_hold_finding(ledger.hold))
+            merged = sent.merge_findings(findings, is_pass_complete=True)
+            state, alert = merged.take_due_alert(sent, f"worker {client.identity}", self._alerting.pace)
             with suppress(RPCError):  # the alert is then due again
                 if alert:
                     await self._send_alert(client, alert)
                 sent = state
 
     async def _send_alert(self, client: Client, alert: Alert) -> None:
-        _LOG.log(logging.ERROR if alert.number else logging.WARNING, "%s", alert.text)
+        level = logging.ERROR if alert.number else logging.WARNING  # an all-clear has the number 0
+        _LOG.log(level, "%s", alert.text)
         channels = [channel.name for channel in self._alerting.channels]
         limit = self._alerting.pace.alert_for
         await client.start_workflow(
@@ -179,31 +193,45 @@ class Housekeeping:
         )
 
     async def _release_ledger(self, client: Client) -> None:
+        """Connect to the ledger, check that it was not restored, and lift its hold.
+
+        A failure is raised, so that `StartupTask` retries. The exception is a permanent failure while the first worker
+        is still starting: it is left in `_rejection`, and the normal return ends the retries.
+        """
         ledger = self._runtime.ledger
         try:
             await ledger.connect()
             await check_for_restore(client, ledger, self._runtime.namespace_id)
         except Exception as error:
-            is_temporary = isinstance(error, LedgerUnavailable | LedgerBehind)
-            is_rejection = isinstance(error, LedgerLoginRejected) or not is_temporary
-            if isinstance(error, LedgerError | KeysMissing) and is_rejection and not self._worker_count:
+            is_starting = not self._worker_count
+            if is_starting and _is_permanent(error):
                 self._rejection = error
                 return
-            source = (
-                "The sweeper's schedule cannot be read (DescribeSchedule): "
-                if isinstance(error, RPCError)
-                else ""
-            )
-            ledger.hold = source + truncated_message(error)
+            cause = truncated_message(error)
+            if isinstance(error, RPCError):
+                cause = f"The sweeper's schedule cannot be read (DescribeSchedule): {cause}"
+            ledger.hold = cause
             raise
         ledger.hold = None
 
 
+def _is_permanent(error: Exception) -> bool:
+    """Return whether no retry can change this failure of the ledger's check."""
+    if isinstance(error, LedgerLoginRejected):  # checked first, because it is a kind of `LedgerUnavailable`
+        return True
+    if isinstance(error, LedgerUnavailable | LedgerBehind):
+        return False
+    return isinstance(error, LedgerError | KeysMissing)
+
+
 async def _is_schedule_down(client: Client) -> bool:
+    """Return whether Temporal fails to describe the sweeper's schedule. A missing key or permission is no outage."""
     try:
         await read_scheduled_count(client)
-    except (RPCError, EncryptionError) as error:
-        return isinstance(error, RPCError) and error.status is not RPCStatusCode.PERMISSION_DENIED
+    except RPCError as error:
+        return error.status is not RPCStatusCode.PERMISSION_DENIED
+    except EncryptionError:
+        return False
     return False
 
 

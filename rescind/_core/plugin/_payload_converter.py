@@ -1,4 +1,14 @@
-"""Payload converters that add Pydantic support and leave other values to the application's converter."""
+"""Payload converters that add Pydantic support and leave other values to the application's converter.
+
+`with_pydantic_support` chooses by the converter that the application has:
+
+- Temporal's default converter is replaced by `MixedPayloadConverter`.
+- A converter that already supports Pydantic is kept.
+- Any other converter is wrapped in `_RescindModelConverter`, which takes over only Rescind's own models.
+
+What these converters write is stored in histories. They also serve the workflows that have no saga, so an edit must not
+change how a value of the application is encoded or decoded.
+"""
 
 from __future__ import annotations
 
@@ -51,10 +61,11 @@ _COMPACT_MODELS: dict[type, tuple[str, ...]] = {
     BeginUnwindInput: (),
     BeginUnwindResult: (),
 }
-"""Written without their defaults, which therefore can never change.
+"""The models that are written without their default values, each with the fields that are written regardless.
 
-The listed fields are always written, because 0.2.0 and 0.3.0 recognize a step or an undo by their presence.
-A step's result is written in full, because the failover repair of 0.3.0 reads its fields from the JSON.
+Stored payloads omit these defaults, so a default of one of these models can never change. The listed fields are always
+written, because 0.2.0 and 0.3.0 recognize a step or an undo by their presence. A step's result must not be added here,
+because the failover repair of 0.3.0 reads its fields from the JSON.
 """
 
 
@@ -64,7 +75,10 @@ def supports_pydantic(converter: PayloadConverter) -> bool:
         warnings.simplefilter("always")
         payloads = converter.to_payloads([_PROBE])
         models: list[Any] = converter.from_payloads(payloads, [FinalStepTable])
-        return models == [_PROBE] and converter.from_payloads(payloads) == [_PROBE.root] and not warned
+        if models != [_PROBE]:
+            return False
+        is_plain_json = converter.from_payloads(payloads) == [_PROBE.root]
+        return is_plain_json and not warned
     return False
 
 
@@ -88,7 +102,8 @@ def any_plugin_sets_converter(converter: DataConverter | None, plugins: Sequence
 def apply_plugins(converter: DataConverter, plugins: Sequence[object]) -> DataConverter:
     """Return the data converter that the client will have after these plugins."""
     for plugin in plugins:
-        if isinstance(plugin, SimplePlugin) and (override := plugin.data_converter):
+        override = plugin.data_converter if isinstance(plugin, SimplePlugin) else None
+        if override:  # a converter, or a function that derives one
             converter = override if isinstance(override, DataConverter) else override(converter)
     return converter
 
@@ -108,7 +123,10 @@ class MixedPayloadConverter(CompositePayloadConverter):
 
 
 class _MixedJsonConverter(EncodingPayloadConverter):
-    """Builds its parts lazily: with a codec, the SDK creates two converters per activation that it rarely uses."""
+    """Converts JSON with Pydantic for a model, and otherwise with Temporal's converter and Pydantic as a fallback.
+
+    Its parts are built lazily: with a codec, the SDK creates two converters per activation that it rarely uses.
+    """
 
     @functools.cached_property
     def _pydantic(self) -> PydanticJSONPlainPayloadConverter:
@@ -125,8 +143,11 @@ class _MixedJsonConverter(EncodingPayloadConverter):
         return "json/plain"
 
     def to_payload(self, value: Any) -> Payload | None:
-        if (kept := _COMPACT_MODELS.get(value.__class__)) is not None:
-            fields = value.model_dump(exclude_defaults=True) | {name: getattr(value, name) for name in kept}
+        always_written = _COMPACT_MODELS.get(value.__class__)  # a subclass is written in full
+        if always_written is not None:
+            fields = value.model_dump(exclude_defaults=True)
+            for name in always_written:
+                fields[name] = getattr(value, name)
             return Payload(metadata={"encoding": self.encoding.encode()}, data=to_json(fields))
         if isinstance(value, BaseModel):
             return _MODEL_ENCODER.to_payload(value)
@@ -135,7 +156,7 @@ class _MixedJsonConverter(EncodingPayloadConverter):
         except Exception:
             with suppress(Exception):
                 return self._pydantic.to_payload(value)
-            raise
+            raise  # Temporal's error, as without the plugin
 
     def from_payload(self, payload: Payload, type_hint: type | None = None) -> Any:
         if _is_model(type_hint):  # its own validator saves each workflow from building a `TypeAdapter`
@@ -146,11 +167,13 @@ class _MixedJsonConverter(EncodingPayloadConverter):
             try:
                 return self._pydantic.from_payload(payload, type_hint)
             except ValidationError:
+                # A nested model is invalid. Raise Pydantic's error as for a top-level model, because workflows may list
+                # it in `failure_exception_types`.
                 if _has_validation_cause(error):
-                    raise  # as for a top-level model: workflows may list it in failure_exception_types
+                    raise
             except Exception:  # noqa: BLE001, S110  (a type unknown to Pydantic: Temporal's error is more useful)
                 pass
-            raise
+            raise  # Temporal's error, as without the plugin
 
 
 class _ModelRejectingEncoder(AdvancedJSONEncoder):
@@ -178,7 +201,7 @@ class _PydanticTypeConverter(JSONTypeConverter):
         try:
             return self._pydantic.from_payload(Payload(data=to_json(value)), hint)
         except Exception:
-            if _is_model(hint):
+            if _is_model(hint):  # an invalid model must fail with Pydantic's error
                 raise
             return JSONTypeConverter.Unhandled
 
@@ -192,13 +215,20 @@ def _is_union_with_model(hint: object) -> bool:
 
 
 def _is_decoded_as_plain_container(hint: object) -> bool:
-    """Return whether Temporal decodes this type to a list or dict that is no instance of it, as for a named tuple."""
+    """Return whether Temporal decodes this type to a list or dict that is no instance of it, as for a named tuple.
+
+    The result is also True for a Pydantic model, because a model is iterable.
+    """
     kind = typing.get_origin(hint) or hint
-    if not inspect.isclass(kind) or typing.is_typeddict(kind) or is_dataclass(kind):
+    if not inspect.isclass(kind):
         return False
-    if kind in (str, bytes, tuple, set, frozenset, deque) or not issubclass(kind, Iterable):
+    # Temporal decodes these types correctly.
+    if typing.is_typeddict(kind) or is_dataclass(kind) or kind in (str, bytes, tuple, set, frozenset, deque):
         return False
-    return not issubclass(kind, Enum) and not issubclass(dict if issubclass(kind, Mapping) else list, kind)
+    if not issubclass(kind, Iterable) or issubclass(kind, Enum):
+        return False
+    decoded_as = dict if issubclass(kind, Mapping) else list
+    return not issubclass(decoded_as, kind)
 
 
 def _has_validation_cause(error: BaseException | None) -> bool:
@@ -206,7 +236,10 @@ def _has_validation_cause(error: BaseException | None) -> bool:
 
 
 class _PicklableConverterMeta(ABCMeta):
-    """Makes the generated converter classes picklable, for activities that run in a process pool."""
+    """Makes the generated converter classes picklable, for activities that run in a process pool.
+
+    Pickle cannot import such a class by its name, so `_reduce_for_pickle` has it call `_wrap_converter_class` instead.
+    """
 
     delegate_class: type[PayloadConverter]
 
@@ -221,16 +254,13 @@ class _RescindModelConverter(PayloadConverter, WithSerializationContext, metacla
     def to_payloads(self, values: Sequence[object]) -> list[Payload]:
         if not any(_is_rescind_model(type(value)) for value in values):
             return self._delegate.to_payloads(values)
-        return [
-            (self._mixed if _is_rescind_model(type(value)) else self._delegate).to_payloads([value])[0]
-            for value in values
-        ]
+        return [self._choose_converter(type(value)).to_payloads([value])[0] for value in values]
 
     def from_payloads(self, payloads: Sequence[Payload], type_hints: list[type] | None = None) -> list[Any]:
         if type_hints is None or not any(map(_is_rescind_model, type_hints)):
             return self._delegate.from_payloads(payloads, type_hints)
         return [
-            (self._mixed if _is_rescind_model(hint) else self._delegate).from_payloads([payload], [hint])[0]
+            self._choose_converter(hint).from_payloads([payload], [hint])[0]
             for payload, hint in zip(payloads, type_hints, strict=False)
         ]
 
@@ -240,9 +270,16 @@ class _RescindModelConverter(PayloadConverter, WithSerializationContext, metacla
         delegate = self._delegate.with_context(context)
         return self if delegate is self._delegate else type(self)(delegate)
 
+    def _choose_converter(self, hint: object) -> PayloadConverter:
+        return self._mixed if _is_rescind_model(hint) else self._delegate
+
 
 @functools.cache
 def _wrap_converter_class(base: type[PayloadConverter]) -> type[PayloadConverter]:
+    """Return a subclass of `_RescindModelConverter` that delegates to `base`.
+
+    A class is generated because `DataConverter` takes a converter's class, and instantiates it without arguments.
+    """
     wrapper: Any = _PicklableConverterMeta(
         f"{base.__name__}WithRescind", (_RescindModelConverter,), {"delegate_class": base}
     )

@@ -30,21 +30,30 @@ class _ToolTracebackFilter(logging.Filter):
     def filter(self, record: logging.LogRecord) -> bool:
         """Shorten the record in place; never drop it."""
         error = record.exc_info[1] if record.exc_info else None
-        if isinstance(error, ApplicationError) and any(
-            isinstance(detail, FailedAttempt) for detail in error.details
-        ):
-            root = [cause for cause in iter_causes(error) if not isinstance(cause, CancelledError)][-1]
-            if not isinstance(root, _BUG_TYPES):
-                error_type = type(root).__name__
-                text = error_message(root)
-                if isinstance(root, ApplicationError):  # its `str` repeats the type
-                    error_type = root.type or error_type
-                    text = root.message
-                message = " ".join(escape_control_characters(mask_text(text)).split())
-                record.msg = f"{record.getMessage()}: {error_type}: {message}"
-                record.args = ()
-                record.exc_info = record.exc_text = None
+        if not isinstance(error, ApplicationError):
+            return True
+        is_tool_failure = any(isinstance(detail, FailedAttempt) for detail in error.details)
+        if not is_tool_failure:
+            return True
+        causes = [cause for cause in iter_causes(error) if not isinstance(cause, CancelledError)]
+        root_cause = causes[-1]
+        if not isinstance(root_cause, _BUG_TYPES):
+            _replace_traceback(record, root_cause)
         return True
+
+
+def _replace_traceback(record: logging.LogRecord, error: BaseException) -> None:
+    """Remove the record's traceback, and append the error's type and masked message on the same line."""
+    error_type = type(error).__name__
+    text = error_message(error)
+    if isinstance(error, ApplicationError):  # its `str` repeats the type
+        error_type = error.type or error_type
+        text = error.message
+    message = " ".join(escape_control_characters(mask_text(text)).split())
+    record.msg = f"{record.getMessage()}: {error_type}: {message}"
+    record.args = ()
+    record.exc_info = None
+    record.exc_text = None
 
 
 TOOL_TRACEBACK_FILTER = _ToolTracebackFilter()
