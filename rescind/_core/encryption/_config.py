@@ -1,4 +1,11 @@
-"""Resolves the encryption settings and applies them to a data converter's payloads and failure messages."""
+"""Resolves the encryption settings and applies them to a data converter's payloads and failure messages.
+
+Rescind's keys are layered over the application's payload codec, if it has one. With only the digest key, that codec
+does the encrypting alone. Failure messages are not payloads, so the failure converter moves them into one.
+
+`build_codec` and `_with_encoded_messages` must leave their own results as they are, because `validate_converter`
+applies them a second time to detect that a later plugin has replaced either.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +71,12 @@ class EncryptionConfig:
                 "digest:BASE64 to RESCIND_KEYS or RescindPlugin(keys=...); `openssl rand -base64 32` generates one."
             )
         is_enabled = bool(parsed) if encrypt is None else encrypt
-        return cls(is_enabled, KeyRing(keys) if len(parsed) > 1 else None, parsed.get(DIGEST_KEY_ID))
+        has_encryption_keys = len(parsed) > 1  # one of the entries is the digest key
+        return cls(
+            is_enabled=is_enabled,
+            key_ring=KeyRing(keys) if has_encryption_keys else None,
+            digest_key=parsed.get(DIGEST_KEY_ID),
+        )
 
     def build_codec(self, codec: PayloadCodec | None) -> PayloadCodec | None:
         """Combine the keys with the application's codec, which defaults to `RESCIND_CODEC`."""
@@ -75,7 +87,7 @@ class EncryptionConfig:
         codec = codec or _import_codec()
         if self.key_ring:
             layered = _ContextualCodec if isinstance(codec, WithSerializationContext) else _LayeredCodec
-            return layered(codec, self.key_ring, self.is_enabled)
+            return layered(inner=codec, key_ring=self.key_ring, is_enabled=self.is_enabled)
         if self.is_enabled and codec is None:
             raise EncryptionError(
                 "Encryption is on, but there is only a digest key and no payload codec. Nothing was started. Add an "
@@ -98,6 +110,7 @@ class EncryptionConfig:
             return
         codec = converter.payload_codec
         failures = converter.failure_converter_class
+        # `build_codec` creates a new `_LayeredCodec`, which equals an intact one because that class is a dataclass.
         if self.build_codec(codec) != codec or _with_encoded_messages(failures) is not failures:
             raise EncryptionError(
                 "A later plugin replaced the payload codec or the failure converter, so data would be stored in plain "
@@ -112,10 +125,12 @@ def get_workflow_converter(client: Client, workflow_id: str) -> DataConverter:
 
 
 def get_key_fingerprints(codec: PayloadCodec | None) -> tuple[str, ...]:
-    """Return the keys that the codec is certain to have. With an application's codec, nothing is certain."""
+    """Return the fingerprints of the codec's keys, or none if an application's codec with unknown keys takes part."""
     if isinstance(codec, StrictKeyRing):
         return codec.fingerprints
-    return codec.key_ring.fingerprints if isinstance(codec, _LayeredCodec) and codec.inner is None else ()
+    if isinstance(codec, _LayeredCodec) and codec.inner is None:
+        return codec.key_ring.fingerprints
+    return ()
 
 
 def require_keys(codec: PayloadCodec | None, undecodable: Sequence[Payload]) -> None:
@@ -151,7 +166,10 @@ def _import_codec() -> PayloadCodec | None:
 
 @dataclass(frozen=True)
 class _LayeredCodec(PayloadCodec):
-    """Encrypts the output of the application's codec, which may compress it, for example."""
+    """Encrypts the output of the application's codec, which may compress it, for example.
+
+    Decoding always decrypts, even if `is_enabled` is False, so that keys can be rolled out before they are used.
+    """
 
     inner: PayloadCodec | None
     key_ring: KeyRing
@@ -167,7 +185,10 @@ class _LayeredCodec(PayloadCodec):
 
 
 class _ContextualCodec(_LayeredCodec, WithSerializationContext):
-    """A separate class, because workflows run faster if no codec takes a serialization context."""
+    """A `_LayeredCodec` that passes the serialization context on to the application's codec.
+
+    It is a separate class, because workflows run faster if no codec takes a serialization context.
+    """
 
     def with_context(self, context: SerializationContext) -> _ContextualCodec:
         inner = self.inner
@@ -183,7 +204,9 @@ def _with_encoded_messages(base: type[FailureConverter]) -> type[FailureConverte
     """Return a failure converter class that behaves like `base` and leaves no message in plain text."""
     if base in (DefaultFailureConverter, DefaultFailureConverterWithEncodedAttributes):
         return DefaultFailureConverterWithEncodedAttributes
-    return base if issubclass(base, _EncodedMessages) else type(base.__name__, (_EncodedMessages, base), {})
+    if issubclass(base, _EncodedMessages):
+        return base
+    return type(base.__name__, (_EncodedMessages, base), {})
 
 
 class _EncodedMessages:
@@ -203,11 +226,15 @@ class _EncodedMessages:
 
     def from_failure(self, failure: Failure, payload_converter: PayloadConverter) -> Any:
         base: Any = super()
-        restored = Failure.FromString(failure.SerializeToString())
+        restored = Failure.FromString(failure.SerializeToString())  # the original stays encoded
         for cause in _iter_failures(restored):
             with suppress(KeyError, TypeError):  # no attributes, or the application's own format
                 attributes = payload_converter.from_payload(cause.encoded_attributes)
-                cause.message, cause.stack_trace = attributes["message"], attributes["stack_trace"]
+                # Both are read before either is set, so that a failure in another format is left unchanged.
+                message = attributes["message"]
+                stack_trace = attributes["stack_trace"]
+                cause.message = message
+                cause.stack_trace = stack_trace
         return base.from_failure(restored, payload_converter)
 
 
@@ -216,7 +243,8 @@ async def decode_failure_messages(failure: Failure, converter: DataConverter) ->
     for cause in _iter_failures(failure):
         if cause.HasField("encoded_attributes"):
             with suppress(Exception):  # without the key, the message stays "Encoded failure"
-                cause.message = (await converter.decode([cause.encoded_attributes]))[0]["message"]
+                decoded = await converter.decode([cause.encoded_attributes])
+                cause.message = decoded[0]["message"]
 
 
 def _iter_failures(failure: Failure) -> Iterator[Failure]:

@@ -1,4 +1,10 @@
-"""Named AES-256-GCM keys as Temporal payload codecs, and the errors for a missing or wrong key."""
+"""Named AES-256-GCM keys as Temporal payload codecs, and the errors for a missing or wrong key.
+
+An encrypted payload has the key's ID in its metadata, and `salt + nonce + ciphertext` as its data. The ciphertext holds
+the whole original payload and authenticates the key's ID. Its cipher key is an HMAC of the salt under the named key.
+
+Histories and the ledger store this format, so the sizes, the metadata names and the HMAC labels must never change.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +15,6 @@ import hmac
 import os
 import re
 from collections.abc import Sequence
-from contextlib import suppress
 
 from temporalio.api.common.v1 import Payload
 from temporalio.converter import PayloadCodec, SerializationContext, WithSerializationContext
@@ -18,16 +23,23 @@ DIGEST_KEY_ID = "digest"
 _ENCRYPTED_ENCODING = b"binary/rescind-encrypted"
 
 _KEY_ENTRY = re.compile(r"([A-Za-z0-9._-]{1,32}):([A-Za-z0-9+/_-]{43})=?")
+"""An ID and a 32-byte key in Base64, with or without its padding."""
+
 _SALT_BYTES = 16
 _NONCE_BYTES = 12
 
 _MESSAGES_PER_SALT = 2**24
 """Random nonces are safe for 2**32 messages per key, so payloads are encrypted under short-lived derived keys."""
 
-
 _REJECTED_ENCODING = b"binary/rescind-rejected"
 _SCOPE_KEY = "rescind-workflow"
-_SWEEP_PREFIX = "rescind-sweep"  # a schedule passes its input and last result to workflows with different IDs
+"""The metadata entry, inside the ciphertext, in which `StrictKeyRing` names the workflow that a payload is for."""
+
+_SWEEP_PREFIX = "rescind-sweep"
+"""The start of every sweep's workflow ID, which is `SWEEP_ID` in `sweeper/_workflow.py`.
+
+All sweeps share one scope, because a schedule passes its input and last result to workflows with different IDs.
+"""
 
 
 class EncryptionError(ValueError):
@@ -84,6 +96,7 @@ class KeyRing(PayloadCodec):
 
         self._derive_cipher = derive_cipher
         self._invalid_tag = InvalidTag
+        # The ledger stores a fingerprint with each encrypted value, and compares it with those of a reader's keys.
         self._fingerprints = tuple(
             hmac.digest(key, f"rescind/fingerprint/{name}".encode(), "sha256").hex()[:8]
             for name, key in self._keys.items()
@@ -111,21 +124,24 @@ class KeyRing(PayloadCodec):
             self._salt = os.urandom(_SALT_BYTES)
             self._message_count = 0
         key_id = self._current_id.encode()
-        salt = self._salt
+        salt = self._salt  # read once, because another thread may replace it
         nonce = os.urandom(_NONCE_BYTES)
-        data = self._derive_cipher(self._current_id, salt).encrypt(nonce, payload.SerializeToString(), key_id)
+        cipher = self._derive_cipher(self._current_id, salt)
+        ciphertext = cipher.encrypt(nonce, payload.SerializeToString(), key_id)
         metadata = {"encoding": _ENCRYPTED_ENCODING, "encryption-key-id": key_id}
-        return Payload(metadata=metadata, data=salt + nonce + data)
+        return Payload(metadata=metadata, data=salt + nonce + ciphertext)
 
     def _decrypt(self, payload: Payload) -> Payload:
         key_id = _get_key_id(payload)
-        data = payload.data
-        start = _SALT_BYTES + _NONCE_BYTES
         if key_id not in self._keys:
             raise make_missing_key_error(payload)
-        cipher = self._derive_cipher(key_id, data[:_SALT_BYTES])
+        data = payload.data
+        salt = data[:_SALT_BYTES]
+        nonce = data[_SALT_BYTES : _SALT_BYTES + _NONCE_BYTES]
+        ciphertext = data[_SALT_BYTES + _NONCE_BYTES :]
+        cipher = self._derive_cipher(key_id, salt)
         try:
-            return Payload.FromString(cipher.decrypt(data[_SALT_BYTES:start], data[start:], key_id.encode()))
+            return Payload.FromString(cipher.decrypt(nonce, ciphertext, key_id.encode()))
         except (self._invalid_tag, ValueError):
             raise EncryptionError(
                 f"The key {key_id!r} does not decrypt a value that carries its ID: the key differs or the value is "
@@ -145,7 +161,7 @@ class StrictKeyRing(PayloadCodec, WithSerializationContext):
 
     def __init__(self, keys: str) -> None:
         self._key_ring = KeyRing(keys)
-        self._scope: bytes | None = None
+        self._scope: bytes | None = None  # the workflow ID from `with_context`, or None outside a workflow
 
     @property
     def fingerprints(self) -> tuple[str, ...]:
@@ -160,8 +176,9 @@ class StrictKeyRing(PayloadCodec, WithSerializationContext):
     def with_context(self, context: SerializationContext) -> StrictKeyRing:
         """Return the codec for the payloads of one workflow ID."""
         workflow_id: str = getattr(context, "workflow_id", None) or ""
+        scope = _SWEEP_PREFIX if workflow_id.startswith(_SWEEP_PREFIX) else workflow_id
         scoped = copy.copy(self)
-        scoped._scope = (_SWEEP_PREFIX if workflow_id.startswith(_SWEEP_PREFIX) else workflow_id).encode()  # noqa: SLF001  (its own class)
+        scoped._scope = scope.encode()  # noqa: SLF001  (its own class)
         return scoped
 
     async def encode(self, payloads: Sequence[Payload]) -> list[Payload]:
@@ -176,13 +193,24 @@ class StrictKeyRing(PayloadCodec, WithSerializationContext):
         return [await self._decode_or_reject(payload) for payload in payloads]
 
     async def _decode_or_reject(self, payload: Payload) -> Payload:
-        if is_encrypted(payload):
-            with suppress(*(() if self._scope is None else (EncryptionError,))):
-                (plain,) = await self._key_ring.decode([payload])
-                scope = plain.metadata.pop(_SCOPE_KEY, None)
-                if scope is None or self._scope in (None, scope):
-                    return plain
-        return Payload(metadata={"encoding": _REJECTED_ENCODING})
+        if not is_encrypted(payload):
+            return _make_placeholder()
+        try:
+            (plain,) = await self._key_ring.decode([payload])
+        except EncryptionError:
+            if self._scope is None:
+                raise
+            return _make_placeholder()
+        payload_scope = plain.metadata.pop(_SCOPE_KEY, None)
+        # A payload without a scope decodes in any workflow, and a codec without a scope decodes any payload.
+        if payload_scope is None or self._scope is None or payload_scope == self._scope:
+            return plain
+        return _make_placeholder()
+
+
+def _make_placeholder() -> Payload:
+    """Return the payload that replaces a rejected one. No payload converter knows its encoding."""
+    return Payload(metadata={"encoding": _REJECTED_ENCODING})
 
 
 def is_encrypted(payload: Payload) -> bool:

@@ -1,4 +1,8 @@
-"""Verifies OpenID Connect ID tokens against the provider's published keys."""
+"""Verifies OpenID Connect ID tokens against the provider's published keys.
+
+A login proves a decision because its nonce is the hash of that decision's statement. `LoginVerifier.verify` checks the
+token's signature, issuer and audience, then its other claims, and finally finds the person in the policy.
+"""
 
 from __future__ import annotations
 
@@ -42,8 +46,8 @@ class LoginVerifier:
         self._login = policy.login
         self._configuration: dict[str, Any] = {}
         self._keys: list[dict[str, Any]] = []
-        self._failure: str | None = None
-        self._fetched_at = -math.inf
+        self._failure: str | None = None  # why the last fetch failed, or None if it succeeded
+        self._fetched_at = -math.inf  # when the last fetch ended, even if it failed
         self._lock = asyncio.Lock()
 
     async def fetch_configuration(self) -> dict[str, Any]:
@@ -72,26 +76,35 @@ class LoginVerifier:
         _require_current(claims, now or datetime.now(UTC))
         if claims.get("azp", self._login.client_id) != self._login.client_id:
             raise ProofRejected("the login was made for another application")
+        name = self._read_name(claims)
+        return self._policy.find_operator(
+            name,
+            self._read_groups(claims),
+            groups_problem=_explain_missing_groups(claims, self._login.groups_claim),
+        )
+
+    def _read_name(self, claims: dict[str, Any]) -> str:
+        """Return the person's name. Raise `ProofRejected` if it is unusable, or is an address marked as unverified."""
         name = claims.get(self._login.name_claim)
-        if (
-            not (isinstance(name, str) and name.strip() and name.isprintable())
-            or len(name) > MAX_OPERATOR_NAME_CHARS
-        ):
+        if not isinstance(name, str) or not _is_usable_name(name):
             raise ProofRejected(
                 f"the ID token has no usable claim {self._login.name_claim!r}; have the provider put it in ID "
                 "tokens, not only in UserInfo, or change name_claim"
             )
-        if self._login.name_claim == "email" and claims.get("email_verified", True) not in (True, "true"):
+        # `email_verified` is optional, and its value may be a string.
+        is_email_verified = claims.get("email_verified", True) in (True, "true")
+        if self._login.name_claim == "email" and not is_email_verified:
             raise ProofRejected(f"the provider has not verified the address {name}")
+        return name
+
+    def _read_groups(self, claims: dict[str, Any]) -> list[str]:
+        """Return the groups in the token. The claim can hold a list or a single group, and only strings count."""
         groups: Any = claims.get(self._login.groups_claim or "")
         listed = cast("list[object]", groups if isinstance(groups, list) else [groups])
-        return self._policy.find_operator(
-            name,
-            (group for group in listed if isinstance(group, str)),
-            groups_problem=_explain_missing_groups(claims, self._login.groups_claim),
-        )
+        return [group for group in listed if isinstance(group, str)]
 
     async def _decode(self, id_token: str) -> dict[str, Any]:
+        """Return the token's claims if its signature, issuer and audience are valid. Its times are not checked."""
         import jwt  # noqa: PLC0415  (an optional dependency)
 
         try:
@@ -137,7 +150,9 @@ class LoginVerifier:
         keys: list[jwt.PyJWK] = []
         for key in self._keys:
             is_named = header.get("kid") in (None, key.get("kid"))
-            if is_named and key.get("use", "sig") == "sig" and key.get("alg", header["alg"]) == header["alg"]:
+            is_for_signing = key.get("use", "sig") == "sig"
+            has_same_algorithm = key.get("alg", header["alg"]) == header["alg"]
+            if is_named and is_for_signing and has_same_algorithm:
                 try:
                     keys.append(jwt.PyJWK(key, header["alg"]))
                 except jwt.PyJWTError:  # a key of another type
@@ -145,10 +160,16 @@ class LoginVerifier:
         return keys
 
     async def _refresh(self, max_age: float) -> None:
+        """Fetch the configuration and the keys if they are older than `max_age` seconds.
+
+        A failure is cached too, but only briefly. Until a fetch succeeds again, each call raises `ProofRejected`.
+        """
         async with self._lock:
-            age = time.monotonic() - self._fetched_at
-            if age > (TIMINGS.min_login_keys_refresh_seconds if self._failure else max_age):
-                self._failure, self._fetched_at = await self._fetch(), time.monotonic()
+            if self._failure:
+                max_age = TIMINGS.min_login_keys_refresh_seconds
+            if time.monotonic() - self._fetched_at > max_age:
+                self._failure = await self._fetch()
+                self._fetched_at = time.monotonic()
         if self._failure:
             raise ProofRejected(
                 f"cannot read the configuration of the login provider {self._login.issuer}: {self._failure}; try "
@@ -166,16 +187,26 @@ class LoginVerifier:
                 if configuration["issuer"] != self._login.issuer:
                     return f"it calls itself {configuration['issuer']!r}"
                 keys_url = require_secure_url(configuration["jwks_uri"])
-                keys = (await client.get(keys_url)).raise_for_status().json()
-                self._configuration, self._keys = configuration, [dict(key) for key in keys["keys"]]
+                key_set = (await client.get(keys_url)).raise_for_status().json()
+                # This raises for a malformed key set, so it comes before anything is cached.
+                keys = [dict(key) for key in key_set["keys"]]
+                self._configuration = configuration
+                self._keys = keys
         except (httpx.HTTPError, TimeoutError, ValueError, KeyError, TypeError) as error:
-            return f"{type(error).__name__}: {str(error).partition(chr(10))[0]}"
+            first_line = str(error).partition("\n")[0]
+            return f"{type(error).__name__}: {first_line}"
         return None
 
 
+def _is_usable_name(name: str) -> bool:
+    return bool(name.strip()) and name.isprintable() and len(name) <= MAX_OPERATOR_NAME_CHARS
+
+
 def _explain_missing_groups(claims: dict[str, Any], groups_claim: str | None) -> str:
+    """Return why the token lacks the groups claim that the policy expects, or an empty string if nothing is missing."""
     if not groups_claim or groups_claim in claims:
         return ""
+    # Entra ID signals too many groups with `hasgroups`, or by listing the claim among those that are stored elsewhere.
     elsewhere = claims.get("_claim_names")
     is_elsewhere = isinstance(elsewhere, dict) and (groups_claim in elsewhere or "groups" in elsewhere)
     if is_elsewhere or claims.get("hasgroups"):
@@ -194,7 +225,7 @@ def _require_current(claims: dict[str, Any], now: datetime) -> None:
     ends = claims["exp"]
     if not isinstance(starts, int | float) or not isinstance(ends, int | float):
         raise ProofRejected("the ID token is not valid: its times are not numbers")
-    if not now.timestamp() < ends + tolerance:
+    if not now.timestamp() < ends + tolerance:  # unlike `>=`, this also rejects an `exp` of NaN
         raise ProofRejected("the login has expired; log in again")
     if now.timestamp() < starts - tolerance:
         raise ProofRejected("the login is not valid yet; check the clocks of Temporal and the provider")

@@ -43,26 +43,39 @@ class Operator:
 
 
 def _normalize_public_key(line: str) -> str:
-    """Return an OpenSSH public key without its comment."""
-    kind, encoded, *_ = *line.split(), "", ""
+    """Return an OpenSSH public key without its comment. Raise ValueError for a certificate or a malformed line."""
+    words = line.split()
+    kind = words[0] if words else ""
+    encoded = words[1] if len(words) > 1 else ""
     try:
         blob = base64.b64decode(encoded, validate=True)
     except ValueError:
         blob = b""
-    has_kind = bool(kind) and blob.startswith(len(kind).to_bytes(4) + kind.encode())
-    end = 0
-    while end < len(blob):  # a key is a sequence of fields, each preceded by its length
-        end += 4 + int.from_bytes(blob[end : end + 4])
-    if not has_kind or end != len(blob) or "-cert-" in kind:
+    is_certificate = "-cert-" in kind
+    if not _is_key_of_kind(blob, kind) or is_certificate:
         raise ValueError("expected the line of a .pub file, such as `ssh-ed25519 AAAA...`")
     return f"{kind} {base64.b64encode(blob).decode()}"
+
+
+def _is_key_of_kind(blob: bytes, kind: str) -> bool:
+    """Return whether the blob is a complete SSH key of a kind such as `ssh-ed25519`.
+
+    A key is a sequence of fields, each preceded by its length in four bytes. The first field is the kind.
+    """
+    if not kind or not blob.startswith(len(kind).to_bytes(4) + kind.encode()):
+        return False
+    end = 0
+    while end < len(blob):
+        end += 4 + int.from_bytes(blob[end : end + 4])
+    return end == len(blob)
 
 
 def require_secure_url(url: str) -> str:
     """Return the URL. Raise ValueError unless it uses HTTPS or a loopback host."""
     parts = urlsplit(url)
     is_loopback = parts.scheme == "http" and parts.hostname in ("localhost", "127.0.0.1", "::1")
-    if not is_loopback and not (parts.scheme == "https" and parts.hostname):
+    is_https = parts.scheme == "https" and bool(parts.hostname)
+    if not is_loopback and not is_https:
         raise ValueError("expected an https URL; http is allowed only for localhost")
     return url
 
@@ -135,9 +148,11 @@ class OperatorPolicy(FrozenModel, extra="forbid"):
         Raises:
             PolicyError: The file is unreadable or invalid.
         """
-        source = os.environ.get(_POLICY_VARIABLE, "").rstrip("\r\n") or None if path is None else path
+        source = path
         if source is None:
-            return None
+            source = os.environ.get(_POLICY_VARIABLE, "").rstrip("\r\n")
+            if not source:
+                return None
         try:
             return cls.model_validate(parse_toml(read_text_file(Path(source).expanduser())))
         except ValidationError as error:
@@ -150,7 +165,8 @@ class OperatorPolicy(FrozenModel, extra="forbid"):
 
     @model_validator(mode="after")
     def _require_one_identity_per_person(self) -> Self:
-        owners: dict[str, str] = {}
+        """Reject a policy under which one person could act under two names, and so count as two approvers."""
+        owners: dict[str, str] = {}  # the person to whom each normalized name and each key belongs
         for name, person in self.people.items():
             if self.login and self.login.name_claim == "email" and "@" not in name:
                 raise ValueError(f"name {name!r} by the email address of their login")
@@ -161,12 +177,14 @@ class OperatorPolicy(FrozenModel, extra="forbid"):
 
     @model_validator(mode="after")
     def _require_known_groups(self) -> Self:
+        # With a groups claim, the provider can supply members that the policy does not list.
         if self.login and self.login.groups_claim:
             return self
         if not self.people:
             raise ValueError("list at least one person, or set login.groups_claim")
-        if empty := self._list_rule_groups().difference(*(person.groups for person in self.people.values())):
-            raise ValueError(f"no person is in the group {min(empty)!r}, which a rule names")
+        groups_with_members = {group for person in self.people.values() for group in person.groups}
+        if empty_groups := self._list_rule_groups() - groups_with_members:
+            raise ValueError(f"no person is in the group {min(empty_groups)!r}, which a rule names")
         return self
 
     @model_validator(mode="after")
@@ -174,7 +192,9 @@ class OperatorPolicy(FrozenModel, extra="forbid"):
         if not self.rules:  # `min_length` would add a misleading error to that of each invalid rule
             raise ValueError("rules is empty; add a rule, or leave it out to allow every listed person")
         for earlier, later in combinations((rule.tools for rule in self.rules), 2):
-            has_only_stars = {"?", "["}.isdisjoint(earlier)  # these two could match a wildcard literally
+            # A pattern hides a later one if it matches that pattern's text, as `payments.*` matches `payments.re*`.
+            # That test is invalid with `?` or `[`, which could match a wildcard of the later pattern literally.
+            has_only_stars = {"?", "["}.isdisjoint(earlier)
             if earlier == later or (has_only_stars and fnmatchcase(later, earlier)):
                 raise ValueError(
                     f"the rule for {later!r} never applies; move it before the rule for {earlier!r}"
@@ -184,6 +204,8 @@ class OperatorPolicy(FrozenModel, extra="forbid"):
     @property
     def digest(self) -> str:
         """A short hash of the settings, for the journal."""
+        # The ledger discards incomplete approvals that were given under another digest. A new or renamed field of these
+        # models changes the digest of every policy, and so has that effect on upgrade.
         text = json.dumps(self.model_dump(), sort_keys=True, default=sorted)
         return hashlib.sha256(text.encode()).hexdigest()[:16]
 
@@ -237,5 +259,8 @@ def _join_reasons(reason: str, groups_problem: str) -> str:
 
 
 def _normalize_name(name: str) -> str:
-    """Lower only ASCII letters: Unicode case folding would merge different addresses, such as K and the Kelvin sign."""
+    """Return the name without surrounding whitespace, and with its ASCII letters in lower case.
+
+    Unicode case folding would merge different addresses, such as one with K and one with the Kelvin sign.
+    """
     return name.strip().encode().lower().decode()

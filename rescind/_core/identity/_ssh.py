@@ -18,7 +18,7 @@ SSH_SIGNATURE_PREFIX = "-----BEGIN SSH SIGNATURE-----"
 _KEY_VARIABLE = "RESCIND_SSH_KEY"
 
 _NAMESPACE = "rescind"
-"""Separates these signatures from those that the same key makes for git or files."""
+"""Separates these signatures from those that the same key makes for git or files. Stored signatures depend on it."""
 
 _DEFAULT_KEYS = ("id_ed25519_sk", "id_ed25519", "id_ecdsa_sk", "id_ecdsa", "id_rsa")
 _INSTALL_HINT = "Install OpenSSH 8.2 or later (Debian: openssh-client)"
@@ -82,15 +82,17 @@ def verify_ssh_signature(policy: OperatorPolicy, proof: Proof) -> Operator:
         signature = Path(folder, "signature")
         signers = Path(folder, "allowed_signers")
         signature.write_bytes(proof.signature.encode(errors="replace"))
-        # Principals are patterns, so they are numbers rather than names.
-        keys = (f"{n} {key}\n" for n, name in enumerate(names) for key in policy.people[name].keys)
-        signers.write_text("".join(keys))
+        # `ssh-keygen` treats a principal as a pattern, so each person is listed by their index in `names`.
+        lines = (f"{index} {key}\n" for index, name in enumerate(names) for key in policy.people[name].keys)
+        signers.write_text("".join(lines))
         files = ("-s", str(signature), "-f", str(signers))
+        # `find-principals` only identifies the key. It is `verify` that checks the signature against the statement.
         principal = _run_ssh_keygen("find-principals", *files)
         if principal and _run_ssh_keygen(
             "verify", "-n", _NAMESPACE, "-I", principal, *files, text=proof.statement
         ):
             return policy.find_operator(names[int(principal)])
+        # The proof is rejected. This check only chooses the message, by accepting a signature from any key.
         if _run_ssh_keygen("check-novalidate", "-n", _NAMESPACE, "-s", str(signature), text=proof.statement):
             raise ProofRejected(
                 "the SSH key is not in the operator policy; sign with a key that is listed there"
@@ -110,4 +112,7 @@ def _run_ssh_keygen(*arguments: str, text: str = "") -> str | None:
         raise ProofRejected(
             f"the worker could not run ssh-keygen ({reason}); submit the decision again"
         ) from None
-    return None if result.returncode else next(iter(result.stdout.decode(errors="replace").split()), None)
+    if result.returncode:
+        return None
+    words = result.stdout.decode(errors="replace").split()
+    return words[0] if words else None

@@ -1,4 +1,9 @@
-"""The text that an operator signs. It names one decision, so its signature is useless for any other."""
+"""The text that an operator signs. It names one decision, so its signature is useless for any other.
+
+The signer builds a statement, and the worker builds the expected one from the decision that it received. The two may
+run different releases, so the fields of `Statement`, their order and the values that each `for_` method hashes are a
+wire format: a change makes workers reject the proofs of other releases.
+"""
 
 from __future__ import annotations
 
@@ -93,7 +98,8 @@ def parse_matching_statement(text: str, expected: Statement) -> Statement:
     if signed.text != text:  # otherwise one statement would have several nonces
         raise ProofRejected("the proof's statement is not in its canonical form")
     for name in ("saga", "action", "step"):
-        if (value := getattr(signed, name)) != getattr(expected, name):
+        value = getattr(signed, name)
+        if value != getattr(expected, name):
             raise ProofRejected(f"the proof was made for another {name}: {truncate_and_escape(str(value))}")
     if signed.digest != expected.digest:
         raise ProofRejected("the proof was made for another request, result or note")

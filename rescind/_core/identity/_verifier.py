@@ -25,7 +25,11 @@ class ProofVerifier:
     async def verify(
         self, proof: Proof, statement: Statement, now: datetime
     ) -> tuple[Operator, IdentityMethod]:
-        """Return who made the proof of `statement`, and how. Raise `ProofRejected` unless it is valid at `now`."""
+        """Return who made the proof of `statement`, and how. Raise `ProofRejected` unless it is valid at `now`.
+
+        `statement` must be the proof's own, as `parse_matching_statement` returns it. The caller still has to check
+        that the proof is unused, and that the operator has permission for the tools.
+        """
         require_fresh(statement, now)
         if proof.signature.startswith(SSH_SIGNATURE_PREFIX):
             return await asyncio.to_thread(verify_ssh_signature, self.policy, proof), IdentityMethod.SSH
