@@ -97,24 +97,27 @@ def parse_approval_decision(verdict: Verdict, argument: object) -> ApprovalDecis
 
 
 def qualify_step(key: str, step: str) -> str:
-    """Return the name that tells a step from those of the workflow's other sagas."""
+    """Prefix a step's name with its saga's key, if any, to distinguish it from steps of the workflow's other sagas."""
     return f"{key}~{step}" if key else step
 
 
 def match_decision_to_step(decision: ApprovalDecision, waiting: dict[str, PendingApproval]) -> str:
     """Return the pending step that matches the decision's step and digest, or raise `ApplicationError`."""
-    names = ", ".join(waiting) or "nothing"
-    matches = [
-        step
-        for step, pending in waiting.items()
-        if decision.step in (None, step) and pending.digest.startswith(decision.digest or "")
-    ]
+    matches = [step for step, pending in waiting.items() if _is_decision_about(decision, step, pending)]
     if len(matches) == 1:
         return matches[0]
     if decision.step in waiting:
         message = f"the digest does not match the request of {decision.step}; review the request again"
         raise make_invalid_decision_error(message)
+    names = ", ".join(waiting) or "nothing"
     subject = f"the step {decision.step!r}" if decision.step else "the request with this digest"
     raise make_invalid_decision_error(
         f"{subject} is not waiting for approval: it has not been reached or is already decided. Waiting: {names}"
     )
+
+
+def _is_decision_about(decision: ApprovalDecision, step: str, pending: PendingApproval) -> bool:
+    """Return whether the step and the digest match, as far as the decision gives them. A digest may be abbreviated."""
+    if decision.step is not None and decision.step != step:
+        return False
+    return decision.digest is None or pending.digest.startswith(decision.digest)

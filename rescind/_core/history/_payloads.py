@@ -61,7 +61,7 @@ class Change(FrozenModel):
     def state(self) -> str:
         """`applied`, `no effect`, `undone`, `partly undone`, `in progress` or `needs an operator`.
 
-        These are the released words. `report.status` has those of the other views.
+        These strings are part of the released interface, so they stay although the other views use `report.status`.
         """
         report = self.report
         if report.outcome is not Outcome.COMPLETED:
@@ -80,6 +80,7 @@ _STATES = {
     Outcome.INCOMPLETE: "needs an operator",
     Outcome.LEFT: "partly undone",
 }
+"""`Change.state` for each outcome other than `COMPLETED`."""
 
 
 class ChangePage(FrozenModel):

@@ -1,8 +1,12 @@
-"""Workflow code that undoes changes of a history for a caller that may not make an operator's decisions."""
+"""Workflow code that undoes changes of a history for a caller that may not make an operator's decisions.
+
+`undo_changes` selects the changes, checks each with a preview, and undoes it in a child workflow. All of this runs in
+the caller's workflow, so an edit that adds, removes or reorders an activity or a child workflow needs a `Patch`.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 from temporalio import workflow
 from temporalio.exceptions import (
@@ -42,7 +46,12 @@ from rescind._core.protocol._system_workflows import (
     undo_id,
 )
 from rescind._core.recovery._payloads import UNDO_REFUSED
-from rescind._core.recovery._preview_workflow import PreviewUndoInput, SagaUndoPreview, preview_undo
+from rescind._core.recovery._preview_workflow import (
+    PreviewUndoInput,
+    SagaUndoPreview,
+    StepUndoPreview,
+    preview_undo,
+)
 from rescind._core.saga._scheduling import start_internal_activity
 
 
@@ -68,11 +77,14 @@ async def undo_changes(params: UndoChangesInput) -> UndoChangesResult:
         for name in dict.fromkeys(params.changes)
         if name not in known
     ]
-    for number, change in enumerate(changes):
+    for index, change in enumerate(changes):
         if not params.dry_run and any(result.is_blocked for result in results):
             results.append(ChangeUndo(id=change.id, status=UndoStatus.SKIPPED))
             continue
-        undone_first = [newer.report.saga for newer in changes[:number] if params.dry_run and newer.tools]
+        undone_first: list[str] = []
+        if params.dry_run:
+            # The newer changes are still applied, but a real run would have undone them by now.
+            undone_first = [newer.report.saga for newer in changes[:index] if newer.tools]
         result = await _check_change(change, params.keep, undone_first)
         if result.status is UndoStatus.READY and not params.dry_run:
             result = await _undo_change(change, params, result)
@@ -81,7 +93,9 @@ async def undo_changes(params: UndoChangesInput) -> UndoChangesResult:
 
 
 async def _select_changes(params: UndoChangesInput) -> list[Change]:
-    if bool(params.changes) == (params.since is not None):
+    has_ids = bool(params.changes)
+    has_starting_point = params.since is not None
+    if has_ids == has_starting_point:
         raise _make_rejection("select either changes or a starting point")
     query = HistoryQuery(
         prefix=params.prefix, changes=params.changes or None, since=params.since, limit=MAX_CHANGES
@@ -98,48 +112,52 @@ def _make_rejection(reason: str) -> ApplicationError:
 
 async def _check_change(change: Change, keep: Collection[str], undone_first: Collection[str]) -> ChangeUndo:
     """Return `READY`, or why the change would not be undone after the sagas in `undone_first`."""
-    report = change.report
-    steps = list[str]()
-    unchecked = list[str]()
-    if report.outcome is Outcome.LEFT:
-        status = UndoStatus.REJECTED
-        detail = "an operator left some of its effects in place"
-    elif not change.tools and report.outcome not in (Outcome.RUNNING, Outcome.INCOMPLETE):
-        status = UndoStatus.ALREADY_UNDONE
-        detail = None
-    elif kept := [tool for tool in change.tools if tool in keep]:
-        status = UndoStatus.REJECTED
-        detail = f"{', '.join(kept)} must be kept"
-    else:
-        preview = await _try_preview(report.saga)
-        steps = [step.summary for step in preview.steps[:MAX_REPORT_STEPS]]
-        unchecked = [
+    outcome = change.report.outcome
+    if outcome is Outcome.LEFT:
+        return _describe_check(change, UndoStatus.REJECTED, "an operator left some of its effects in place")
+    is_finished = outcome not in (Outcome.RUNNING, Outcome.INCOMPLETE)
+    if is_finished and not change.tools:
+        return _describe_check(change, UndoStatus.ALREADY_UNDONE, None)
+    if kept := [tool for tool in change.tools if tool in keep]:
+        return _describe_check(change, UndoStatus.REJECTED, f"{', '.join(kept)} must be kept")
+
+    preview = await _try_preview(change.report.saga)
+    if rejection := _find_rejection(preview):
+        return _describe_check(change, UndoStatus.REJECTED, rejection, preview.steps)
+    if conflict := _find_conflict(preview, undone_first):
+        return _describe_check(change, UndoStatus.CONFLICT, conflict, preview.steps)
+    if obstacle := await _find_obstacle(change):
+        return _describe_check(change, UndoStatus.REJECTED, obstacle, preview.steps)
+    return _describe_check(change, UndoStatus.READY, None, preview.steps)
+
+
+def _describe_check(
+    change: Change, status: UndoStatus, detail: str | None, previewed: Sequence[StepUndoPreview] = ()
+) -> ChangeUndo:
+    """Build the result of a check. `previewed` has the steps that an undo would reverse, if a preview has run."""
+    # If there is no step to undo, the result shows what an earlier undo left behind or did not verify.
+    earlier_steps = () if previewed else change.report.steps
+    if status is UndoStatus.READY:
+        unverified = [
             f"{step.summary}: its current state was not checked, so the undo may overwrite a later change"
-            for step in preview.steps
-            if not (step.is_checked or step.left)
-        ]
-        if detail := _find_rejection(preview):
-            status = UndoStatus.REJECTED
-        else:
-            detail = _find_conflict(preview, undone_first)
-            status = UndoStatus.CONFLICT if detail else UndoStatus.READY
-        if status is UndoStatus.READY and (detail := await _find_obstacle(change)):
-            status = UndoStatus.REJECTED
-    earlier = () if steps else report.steps
+            for step in previewed
+            if not step.is_checked and not step.left
+        ][:MAX_REPORT_STEPS]
+    else:
+        unverified = describe_graded_steps(earlier_steps, Grade.UNVERIFIED)
     return ChangeUndo(
         id=change.id,
         status=status,
         detail=detail,
-        steps=steps,
-        residue=describe_graded_steps(earlier, Grade.RESIDUE),
-        untracked=report.beside,
-        unverified=unchecked[:MAX_REPORT_STEPS]
-        if status is UndoStatus.READY
-        else describe_graded_steps(earlier, Grade.UNVERIFIED),
+        steps=[step.summary for step in previewed[:MAX_REPORT_STEPS]],
+        residue=describe_graded_steps(earlier_steps, Grade.RESIDUE),
+        untracked=change.report.beside,
+        unverified=unverified,
     )
 
 
 async def _try_preview(saga: str) -> SagaUndoPreview:
+    """Preview the saga's undo. A preview that fails becomes a refusal, so an unchecked change is never undone."""
     try:
         return await preview_undo(PreviewUndoInput(saga=saga), activity_id=None)
     except ActivityError as error:
@@ -150,43 +168,48 @@ async def _try_preview(saga: str) -> SagaUndoPreview:
 
 
 async def _find_obstacle(change: Change) -> str | None:
+    """Return what the undo workflow would have to wait for, such as a lock or a worker, or None."""
     target = UndoTarget(saga=change.report.saga, min_version=change.min_version)
-    return (
-        await start_internal_activity(
-            FIND_UNDO_OBSTACLE_ACTIVITY, target, None, "check that the undo can start"
-        )
-        or None
+    obstacle = await start_internal_activity(
+        FIND_UNDO_OBSTACLE_ACTIVITY, target, None, "check that the undo can start"
     )
+    return obstacle or None
 
 
 def _find_rejection(preview: SagaUndoPreview) -> str | None:
+    """Return why this caller cannot undo the saga, such as a step that needs an operator, or None."""
     if preview.refused:
         return preview.refused
     if preview.already:
         return "it has no applied step at the moment; check the history again"
-    if step := next((step for step in preview.steps if step.state is RecordState.STUCK), None):
-        return (
-            f"{step.summary}: an earlier undo failed. An operator can run `rescind retry` or `rescind waive`"
-        )
-    if step := next((step for step in preview.steps if step.left), None):
-        return f"{step.summary}: {step.left}. An operator can undo the other steps with `rescind undo`"
+    for step in preview.steps:
+        if step.state is RecordState.STUCK:
+            return f"{step.summary}: an earlier undo failed. An operator can run `rescind retry` or `rescind waive`"
+    for step in preview.steps:
+        if step.left:
+            return f"{step.summary}: {step.left}. An operator can undo the other steps with `rescind undo`"
     if preview.needs_approval:
         return "it has a critical step, so only operators can undo it, with `rescind undo`"
     return None
 
 
 def _find_conflict(preview: SagaUndoPreview, undone_first: Collection[str]) -> str | None:
+    """Describe the first step whose undo would lose later work, or return None."""
     for step in preview.steps:
-        if step.conflict_saga and step.conflict_saga not in undone_first:
-            other = parse_saga_id(step.conflict_saga).short_name
-            return f"{step.summary}: {other} used the same resource later, and its work would be lost"
-        if step.conflict and not (step.conflict_saga or step.is_superseded):
+        if step.conflict_saga:
+            # The ledger knows which saga used the resource later. That is harmless if that saga is undone first.
+            if step.conflict_saga not in undone_first:
+                other = parse_saga_id(step.conflict_saga).short_name
+                return f"{step.summary}: {other} used the same resource later, and its work would be lost"
+        elif step.conflict and not step.is_superseded:
+            # The lookup found a change by an unknown writer, and no later step of this saga explains it.
             caveat = ", possibly by a newer change that is undone first" if undone_first else ""
             return f"{step.summary}: {step.found}{caveat}"
     return None
 
 
 async def _undo_change(change: Change, params: UndoChangesInput, checked: ChangeUndo) -> ChangeUndo:
+    """Undo a change, and describe the outcome. `checked` is the `READY` result of its check."""
     try:
         report = await _run_undo_workflow(change, params)
     except WorkflowAlreadyStartedError:
@@ -194,6 +217,7 @@ async def _undo_change(change: Change, params: UndoChangesInput, checked: Change
             update={"status": UndoStatus.REJECTED, "detail": "its undo is already running"}
         )
     except ChildWorkflowError as error:
+        # Only the calling workflow's own cancellation propagates. If just the child was cancelled, the undo has failed.
         if is_cancelled_exception(error) and workflow.cancellation_reason() is not None:
             raise
         return _describe_failed_undo(checked, error)
@@ -223,6 +247,7 @@ async def _run_undo_workflow(change: Change, params: UndoChangesInput) -> SagaRe
 
 
 def _describe_failed_undo(checked: ChangeUndo, error: ChildWorkflowError) -> ChangeUndo:
+    """Describe a failed undo workflow. Only its refusal proves that nothing was changed, so all else is incomplete."""
     cause = error.cause
     failure_type = cause.type if isinstance(cause, ApplicationError) else None
     if isinstance(cause, ApplicationError) and failure_type == "UndoIncomplete":
