@@ -25,7 +25,8 @@ from temporalio.worker import (
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters import _declaration
-from rescind._core.adapters._detection import list_returned_ids, may_call_idempotency_key
+from rescind._core.adapters._bytecode import may_call_idempotency_key
+from rescind._core.adapters._detection import list_returned_ids
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._step_kind import get_step_kind, is_remote_tool
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES

@@ -9,7 +9,7 @@ from pydantic import BaseModel
 
 import rescind
 from rescind import undoable, undoable_remote
-from rescind._core.adapters._detection import may_call_idempotency_key
+from rescind._core.adapters._bytecode import may_call_idempotency_key
 from rescind._core.adapters._undoable import build_undoable_tools
 from rescind._core.own_undo._matching import (
     CompensationCall,

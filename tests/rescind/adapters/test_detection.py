@@ -10,16 +10,14 @@ import pytest
 
 import rescind
 from rescind import Request, idempotency_key
+from rescind._core.adapters._bytecode import can_skip_key, may_call_idempotency_key, refers_to_idempotency_key
 from rescind._core.adapters._detection import (
     CompletedCall,
-    can_skip_key,
     detect_shared_effect,
     infer_record_name,
     infer_record_names,
     is_name,
     list_returned_ids,
-    may_call_idempotency_key,
-    refers_to_idempotency_key,
 )
 from rescind._core.contract._models import ALL_FIELDS
 
