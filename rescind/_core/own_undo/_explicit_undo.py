@@ -26,9 +26,9 @@ from rescind._core.protocol._states import RecordState
 from rescind._core.worker import _existing_activities, _runtime
 from rescind._core.worker._attempt import counted_attempt_number
 from rescind._core.worker._backoff import compute_retry_delay
-from rescind._core.worker._compensation import UndoCalls
 from rescind._core.worker._existing_activities import fetch_previous_error, timeout_error
 from rescind._core.worker._failures import to_application_error
+from rescind._core.worker._undo_calls import UndoCalls
 from rescind._temporal_compat import hide_activity_cancellation
 from rescind.evidence import Evidence
 

@@ -1,7 +1,7 @@
 """Wraps a tool's compensation: record the undo attempt, compensate, record the outcome.
 
 The main path is `_UndoAttempt.run`, `_begin_and_execute`, `_validate_and_compensate` and `_compensate_and_record`.
-`_compensation.py` makes the calls to the tool, and this module turns its result or error into the ledger's
+`_compensation.py` calls the tool through `_undo_calls.py`, and this module turns its result or error into the ledger's
 `UndoOutcome` and the activity's failure.
 
 Each path of an admitted attempt must call `_record_outcome`. The ledger treats an attempt without an outcome like one
@@ -43,7 +43,7 @@ from rescind._core.protocol._saga_activities import CompensateInput
 from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind._core.worker import _runtime, _tool_values
 from rescind._core.worker._attempt import get_activity_state
-from rescind._core.worker._compensation import Compensation, UndoCalls
+from rescind._core.worker._compensation import Compensation
 from rescind._core.worker._failures import (
     TooLate,
     attempt_in_flight_error,
@@ -56,6 +56,7 @@ from rescind._core.worker._failures import (
 from rescind._core.worker._isolation import admit_undo, attribute_conflict
 from rescind._core.worker._late_requests import get_repeat_delay
 from rescind._core.worker._outages import LookupFailed
+from rescind._core.worker._undo_calls import UndoCalls
 from rescind._core.worker._undo_errors import EffectRemains, UndoBlocked, is_non_retryable, is_wrapped_unknown
 from rescind._core.worker._versions import add_version_note
 from rescind.evidence import Conflict, classify_error

@@ -13,10 +13,11 @@ from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.protocol._evidence import Declared, Finding
 from rescind._core.protocol._payloads import StepFacts, UndoInput, build_undo_spec
 from rescind._core.protocol._undo_facts import AttemptFacts, LedgerFacts, LookupFacts, ToolFacts, UndoFacts
-from rescind._core.worker._compensation import Compensation, UndoCalls
+from rescind._core.worker._compensation import Compensation
 from rescind._core.worker._key_use import KeyDoubt
 from rescind._core.worker._lookup import NO_SIGHTING, Sighting
 from rescind._core.worker._tool_values import read_receipt, to_stored_step
+from rescind._core.worker._undo_calls import UndoCalls
 from rescind.ledger import UndoGo
 from tests.rescind.worker.provider import Payment, declare
 
