@@ -29,7 +29,7 @@ from rescind._core.protocol._formatting import (
 from rescind._core.protocol._keys import get_application_queue, parse_saga_id, provider_key
 from rescind._core.protocol._payloads import truncate_summary
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE, make_system_workflow_id
-from rescind._core.sweeper._findings import SendSweepAlert
+from rescind._core.sweeper._delivery import SendSweepAlert
 from rescind._core.worker._approvals import find_pending_request
 from rescind._core.worker._attempt import get_client
 from rescind._core.worker._runtime import WorkerRuntime

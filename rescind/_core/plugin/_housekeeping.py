@@ -28,7 +28,8 @@ from rescind._core.failover._watcher import repeat_in_background, run_in_backgro
 from rescind._core.ledger._errors import LedgerBehind, LedgerError, LedgerLoginRejected, LedgerUnavailable
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind._core.reconciliation._search_attributes import require_search_attributes
-from rescind._core.sweeper._findings import SendSweepAlert, SweepAlertState
+from rescind._core.sweeper._delivery import SendSweepAlert
+from rescind._core.sweeper._incidents import SweepAlertState
 from rescind._core.worker._failures import truncated_message
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._telemetry import create_startup_gauge

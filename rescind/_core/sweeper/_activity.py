@@ -32,13 +32,7 @@ from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
 from rescind._core.alerts._dispatch import SweepAlertInput
-from rescind._core.alerts._models import (
-    Alert,
-    AlertConfig,
-    SweepFinding,
-    choose_final_limit,
-    redact_alert,
-)
+from rescind._core.alerts._models import Alert, AlertConfig, SweepFinding, choose_final_limit, redact_alert
 from rescind._core.failover._restore_check import derive_expected_count
 from rescind._core.ledger._errors import LedgerBehind, LedgerKeyUnavailable, LedgerUnavailable
 from rescind._core.ledger._recovery import Unfinished
@@ -47,6 +41,7 @@ from rescind._core.protocol._formatting import quote_text
 from rescind._core.protocol._states import SagaState
 from rescind._core.protocol._system_workflows import reconciliation_id, undo_id
 from rescind._core.sweeper import _findings as _sweep_alerts
+from rescind._core.sweeper import _incidents
 from rescind._core.sweeper._progress import ProgressCheck
 from rescind._core.sweeper._workflow import SweepInput, SweepResult
 from rescind._core.temporal_reads._known_owners import KnownOwners
@@ -69,7 +64,7 @@ _MAX_CONCURRENT_RPCS = 10
 _MAX_LISTED_SAGAS = 50
 
 _SHARED_KIND = ""
-"""Stands for the incident that all kinds of finding shared up to 0.8.0. See `_findings.py`."""
+"""Stands for the incident that all kinds of finding shared up to 0.8.0. See `_incidents.py`."""
 
 _SWEEP_TIME_BUDGET = timedelta(minutes=4)
 """A sweep starts no new page after this long, because its activity times out after five minutes."""
@@ -215,7 +210,7 @@ class Sweeper:
             )
             self.params = self.params.model_copy(update={"looks": expected})
         if self.params.can_alert_by_kind and self.params.incidents is None:
-            incidents = await _sweep_alerts.recall_incidents(self.client, self.alerting.pace)
+            incidents = await _incidents.recall_incidents(self.client, self.alerting.pace)
             self.params = self.params.model_copy(update={"incidents": incidents})
 
     def _skip_sweep(self, finding: SweepFinding | None) -> SweepResult:
@@ -470,7 +465,7 @@ class Sweeper:
         states = {_SHARED_KIND: params.asking, **(params.incidents or {})}
         alerts = dict[str, SweepAlertInput]()
         if params.can_alert_by_kind:
-            assigned = _sweep_alerts.assign_findings(findings, states)
+            assigned = _incidents.assign_findings(findings, states)
         else:
             assigned = {_SHARED_KIND: findings}
         for kind, found in assigned.items():
@@ -478,7 +473,7 @@ class Sweeper:
             sweeper = f"the sweeper of the namespace {self.client.namespace}"
             if kind != _SHARED_KIND:
                 sweeper += f" ({kind})"
-            previous = states.get(kind, _sweep_alerts.SweepAlertState())
+            previous = states.get(kind, _incidents.SweepAlertState())
             merged = previous.merge_findings(found, is_pass_complete=is_pass_complete)
             states[kind], alert = merged.take_due_alert(previous, sweeper, self.alerting.pace)
             if alert:

@@ -1,13 +1,6 @@
-"""Sweep findings, their alert state and the workflow that sends their alerts.
+"""Words each finding of the sweeper: what is wrong, what that means for the effects, and what an operator should do.
 
-Temporal hands a sweep's result to the next sweep, so open findings and reminder times need no other storage. A separate
-workflow sends the alerts, so that a slow channel cannot block sweeps.
-
-Each kind of finding has its own incident, because a pager tells nobody about additions to an acknowledged one. Up to
-0.8.0 all kinds shared an incident. A finding that such a release has reported stays there until it is resolved.
-
-An incident is closed when no finding of its kind is left. It tracks at most 100 findings, and its alert lists the
-newest 30. Any others are reported once some of those 100 are resolved.
+`_incidents.py` decides when a finding is reported, and `_delivery.py` sends the alert.
 
 Other code depends on two parts of a finding:
 
@@ -15,58 +8,23 @@ Other code depends on two parts of a finding:
   stored between sweeps, and the kind names the incident and the ledger's stall. A finding with a changed key is new.
 - An application's error may appear only at the end of `what`, after `LAST_ERROR_PREFIX`. `redact_alert` removes it
   there if the ledger is encrypted.
-
-`SendSweepAlert`, `send_to_channels` and `start_sweep_alert` run in workflows, whose recorded histories must replay. The
-first two also deliver alerts that do not come from the sweeper.
 """
 
 from __future__ import annotations
 
-import asyncio
-import copy
-from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
-from dataclasses import replace
-from datetime import UTC, datetime, timedelta
-
-from pydantic import Field
-from temporalio import workflow
-from temporalio.client import Client
-from temporalio.exceptions import ActivityError
-from temporalio.service import RPCError
+from collections.abc import Iterable, Sequence
 
 from rescind._core.adapters._declines import format_stall_advice
 from rescind._core.adapters._step_kind import is_remote_tool
-from rescind._core.alerts._dispatch import (
-    SEND_ALERT_ACTIVITY,
-    SEND_ALERT_WORKFLOW,
-    SendAlertInput,
-    SweepAlertInput,
-    start_alert_workflow,
-)
-from rescind._core.alerts._models import MAX_ALERT_ITEMS, Alert, Pace, Severity, SweepFinding
-from rescind._core.contract._errors import get_cause_message, truncate_text
-from rescind._core.contract._models import FrozenModel
+from rescind._core.alerts._models import SweepFinding
+from rescind._core.contract._errors import truncate_text
 from rescind._core.contract._sentences import LAST_ERROR_PREFIX
-from rescind._core.encryption._config import get_workflow_converter
 from rescind._core.ledger._errors import LedgerBehind
 from rescind._core.protocol._formatting import format_command, quote_text
-from rescind._core.protocol._keys import provider_key
-from rescind._core.protocol._payloads import ActivitySpec
 from rescind._core.protocol._pivot_advice import format_options, format_past_pivot, offer_show
 from rescind._core.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
 from rescind._core.recovery._claim_activity import format_duration
 from rescind._core.reports._waits import Wait, WaitKind, WaitState
-from rescind._core.saga._scheduling import start_internal_activity
-from rescind._core.temporal_reads._workflow_status import list_runs
-
-_SWEEP_ALERT_WORKFLOW_ID = "rescind-ask"
-"""With the kind as a suffix, a fixed ID for each incident, so that only one of its alerts is sent at a time."""
-
-_RECALL_TIMEOUT_SECONDS = 10
-
-_MAX_OPEN_FINDINGS = 100
-"""Further findings of a kind are reported once earlier ones are resolved."""
 
 _MAX_EXAMPLE_SAGAS = 3
 
@@ -75,181 +33,6 @@ _NONDETERMINISM_CODE = "TMPRL1100"
 
 _MAX_CAUSE_CHARS = 800
 """Limits the size of a sweep's result, which carries all open findings."""
-
-
-@workflow.defn(name=SEND_ALERT_WORKFLOW)
-class SendSweepAlert:
-    """Sends one alert to every channel. A channel that still fails at the time limit is logged."""
-
-    @workflow.run
-    async def run(self, params: SweepAlertInput) -> list[str]:
-        """Return the names of the channels that failed."""
-        return await send_to_channels(params, params.task_queue)
-
-
-async def send_to_channels(params: SweepAlertInput, queue: str | None = None) -> list[str]:
-    """Send an alert from a workflow, and return the names of the channels that failed."""
-    failed = await asyncio.gather(*(_send_to_channel(params, channel, queue) for channel in params.channels))
-    return [channel for channel in failed if channel is not None]
-
-
-async def start_sweep_alert(params: SweepAlertInput, kind: str = "") -> bool:
-    """Start sending a kind's or the shared incident's alert. Return False if it must wait for the previous one."""
-    workflow_id = f"{_SWEEP_ALERT_WORKFLOW_ID}-{kind}" if kind else _SWEEP_ALERT_WORKFLOW_ID
-    return await start_alert_workflow(params, workflow_id)
-
-
-async def recall_incidents(client: Client, pace: Pace) -> dict[str, SweepAlertState]:
-    """Rebuild each kind's state from its last alert, as far as Temporal can list and the codec can decode those.
-
-    During a rolling upgrade, a sweep on an old worker drops that state, and the open incidents would get no all-clear.
-    """
-    prefix = f"{_SWEEP_ALERT_WORKFLOW_ID}-"
-    incidents = dict[str, SweepAlertState]()
-    query = f"WorkflowType = '{SEND_ALERT_WORKFLOW}' AND WorkflowId STARTS_WITH '{prefix}'"
-    with suppress(RPCError, TimeoutError):
-        async with asyncio.timeout(_RECALL_TIMEOUT_SECONDS):
-            workflow_ids = {run.execution.workflow_id async for run in list_runs(client, query)}
-            for workflow_id in workflow_ids:
-                with suppress(Exception):  # an application's codec can raise anything
-                    if state := await _recall_incident(client, workflow_id, pace):
-                        incidents[workflow_id.removeprefix(prefix)] = state
-    return incidents
-
-
-async def _recall_incident(client: Client, workflow_id: str, pace: Pace) -> SweepAlertState | None:
-    """Return an incident's state from the input of its last alert workflow, or None if that sent the all-clear."""
-    start = await anext(client.get_workflow_handle(workflow_id).fetch_history_events())
-    payloads = start.workflow_execution_started_event_attributes.input.payloads
-    [sent] = await get_workflow_converter(client, workflow_id).decode(payloads, [SweepAlertInput])
-    number = sent.alert.number
-    if not number:
-        return None
-    return SweepAlertState(
-        open=sent.alert.questions,
-        alerts=number,
-        next_alert=start.event_time.ToDatetime(UTC) + pace.before_alert(number),
-    )
-
-
-def assign_findings(
-    findings: Iterable[SweepFinding], incidents: Mapping[str, SweepAlertState]
-) -> dict[str, list[SweepFinding]]:
-    """Return each incident's findings. A finding stays where it was reported, and a new one goes to its kind."""
-    known = {kind: {each.key for each in state.open} for kind, state in incidents.items()}
-    assigned: dict[str, list[SweepFinding]] = {kind: [] for kind in incidents}
-    for finding in findings:
-        reported_in = [kind for kind, keys in known.items() if finding.key in keys]
-        own_kind = finding.key.partition("/")[0]
-        for kind in reported_in or [own_kind]:
-            assigned.setdefault(kind, []).append(finding)
-    return assigned
-
-
-def _choose_activity(params: SweepAlertInput) -> ActivitySpec[SendAlertInput, None]:
-    """Let the intervals grow to an hour if a message is retried for a day, because it has no reminders.
-
-    An attempt that fails for one recipient of an email still reaches the others. They get about 40 copies, not 1,400.
-    """
-    spec = copy.copy(SEND_ALERT_ACTIVITY)
-    # Of the alerts that take this path, only the sweeper's and a held worker's are repeated. They name no saga.
-    has_reminders = params.alert.number and not params.alert.saga
-    # The longest interval is a 24th of the limit, so below 24 minutes it would be shorter than the usual minute.
-    if not has_reminders and params.limit > timedelta(minutes=24):
-        longest = min(params.limit, timedelta(days=1)) / 24
-        spec.retry_policy = replace(spec.retry_policy, backoff_coefficient=1.5, maximum_interval=longest)
-    return spec
-
-
-async def _send_to_channel(params: SweepAlertInput, channel: str, queue: str | None) -> str | None:
-    """Return the channel's name if the delivery has failed, and None if it has succeeded."""
-    try:
-        alert = SendAlertInput(channel=channel, alert=params.alert)
-        summary = f"alert {channel}: {params.alert.headline}"
-        await start_internal_activity(
-            _choose_activity(params),
-            alert,
-            f"alert/{channel}",
-            summary,
-            queue=queue,
-            schedule_to_close_timeout=params.limit,
-        )
-    except ActivityError as error:
-        reason = get_cause_message(error)
-        workflow.logger.error(f"alert {params.alert.key} was not delivered to {channel}: {reason}")
-        return channel
-    return None
-
-
-class SweepAlertState(FrozenModel):
-    """The state of one incident, which the schedule carries from one sweep to the next.
-
-    Attributes:
-        open: Open findings, oldest first. A finding closes when a full pass over the sagas no longer reports it.
-        seen: The keys of the findings reported in the current pass.
-        alerts: The number of alerts since the last new finding.
-        next_alert: When the next alert is due. None means at the next sweep.
-    """
-
-    open: list[SweepFinding] = Field(default=[])
-    seen: list[str] = Field(default=[])
-    alerts: int = 0
-    next_alert: datetime | None = None
-
-    def merge_findings(self, findings: Sequence[SweepFinding], *, is_pass_complete: bool) -> SweepAlertState:
-        """Return the state after another sweep. A new finding restarts the alert schedule."""
-        known = {finding.key for finding in self.open}
-        latest = {finding.key: finding for finding in findings}
-        new = [finding for key, finding in latest.items() if key not in known]
-        seen = {*self.seen, *latest}
-        open_ = [latest.get(finding.key, finding) for finding in self.open] + new
-        if is_pass_complete:
-            open_ = [finding for finding in open_ if finding.key in seen]
-        open_ = open_[:_MAX_OPEN_FINDINGS]
-        is_new = any(finding.key not in known for finding in open_)
-        return SweepAlertState(
-            open=open_,
-            seen=[] if is_pass_complete else [finding.key for finding in open_ if finding.key in seen],
-            alerts=0 if is_new else self.alerts,
-            next_alert=None if is_new else self.next_alert,
-        )
-
-    def take_due_alert(
-        self, previous: SweepAlertState, sweeper: str, pace: Pace
-    ) -> tuple[SweepAlertState, Alert | None]:
-        """Return the updated state and the alert that is due, if any. `previous` is the state before this sweep."""
-        now = datetime.now(UTC)
-        if not self.open:
-            if not previous.open:
-                return SweepAlertState(), None
-            all_clear = self._build_alert(sweeper, now, number=0, oldest=previous.open[0])
-            return SweepAlertState(), all_clear
-        if self.next_alert is not None and now < self.next_alert:
-            return self, None
-        number = self.alerts + 1
-        updated = self.model_copy(update={"alerts": number, "next_alert": now + pace.before_alert(number)})
-        return updated, self._build_alert(sweeper, now, number=number, oldest=self.open[0])
-
-    def mark_undelivered(self, previous: SweepAlertState) -> SweepAlertState:
-        """Return a state that makes the next sweep send the alert again.
-
-        For an all-clear, that is the `previous` state: the next sweep then closes its findings once more.
-        """
-        state = self if self.open else previous
-        return state.model_copy(update={"next_alert": None})
-
-    def _build_alert(self, sweeper: str, now: datetime, number: int, oldest: SweepFinding) -> Alert:
-        return Alert(
-            key=provider_key(f"{sweeper}/alert/{now.isoformat()}"),
-            number=number,
-            severity=Severity.HIGH,
-            reference=sweeper,
-            group_key=f"sweep/{oldest.key.partition('/')[0]}",
-            total=len(self.open),
-            questions=[
-                add_show_command(each, each.key.partition("/")[2]) for each in self.open[-MAX_ALERT_ITEMS:]
-            ],
-        )
 
 
 def add_show_command(finding: SweepFinding, saga: str, text: str = "Details") -> SweepFinding:

@@ -43,7 +43,7 @@ from rescind._core.protocol._payloads import ActivitySpec
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind._core.reports._history_steps import parse_or_none, read_run
 from rescind._core.saga._scheduling import start_internal_activity
-from rescind._core.sweeper._findings import SweepAlertState, start_sweep_alert
+from rescind._core.sweeper._incidents import SweepAlertState, start_sweep_alert
 from rescind._core.worker._start_recovery import DEFAULT_GRACE
 
 _DEFAULT_NO_PROGRESS_AFTER = timedelta(minutes=5)

@@ -24,9 +24,10 @@ from rescind import RescindPlugin
 from rescind._core._timings import TIMINGS
 from rescind._core.alerts import _url_channels
 from rescind._core.alerts._apprise import AppriseSender, _capture_logs
+from rescind._core.alerts._dispatch import SweepAlertInput
 from rescind._core.alerts._url_channels import build_channels
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
-from rescind._core.sweeper._findings import SendSweepAlert, SweepAlertInput
+from rescind._core.sweeper._delivery import SendSweepAlert
 from rescind.cli._doctor import add_doctor_command
 from rescind.reconciliation import Alert, OpenLine, Question, Severity
 from rescind_dev.ports import any_free

@@ -19,7 +19,7 @@ from rescind._core.ledger._results import OpenGate
 from rescind._core.protocol._keys import _COMPANION_SUFFIX
 from rescind._core.protocol._payloads import SagaLabels
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
-from rescind._core.sweeper._findings import SendSweepAlert
+from rescind._core.sweeper._delivery import SendSweepAlert
 from tests.rescind.alerts.pager import Pager
 from tests.rescind.approvals.stub_worker import KEY, NEW, NOW, OLD, SAGA, Worker, request
 

@@ -8,7 +8,7 @@ import pytest
 from temporalio.client import Client, ScheduleHandle, ScheduleOverlapPolicy
 from temporalio.worker import Worker
 
-from rescind._core.sweeper._findings import recall_incidents
+from rescind._core.sweeper._incidents import recall_incidents
 from rescind._core.temporal_reads._workflow_status import describe_workflow_or_none
 from rescind.reconciliation import Pace
 from rescind.recovery import SWEEP_ID, Sweeping, fetch_sweep_count, keep_sweeping

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from rescind._core.alerts._models import AlertConfig
-from rescind._core.sweeper import _findings as _sweep_alerts
+from rescind._core.sweeper import _incidents
 from rescind._core.sweeper import _workflow as _sweep_workflow
 from rescind._core.sweeper._activity import Sweeper
 from rescind._core.sweeper._findings import sealed_orphan_finding, sweep_error_finding
@@ -44,7 +44,7 @@ def run_workflow(monkeypatch):
         result = await SweepWorkflow().run(Sweeping())
         return result, inputs[0], start.call_args.args[0].alert.number if start.called else None
 
-    monkeypatch.setattr(_sweep_alerts, "recall_incidents", AsyncMock(return_value={}))
+    monkeypatch.setattr(_incidents, "recall_incidents", AsyncMock(return_value={}))
     return run
 
 
@@ -114,7 +114,7 @@ async def test_incident_of_an_earlier_release_takes_no_new_finding_and_is_closed
 
 
 async def test_all_clear_of_a_recalled_incident_is_repeated_if_it_cannot_start(run_workflow):
-    _sweep_alerts.recall_incidents.return_value = (await run_workflow(SweepResult(), FINDING))[0].incidents
+    _incidents.recall_incidents.return_value = (await run_workflow(SweepResult(), FINDING))[0].incidents
     last = SweepResult()
     for can_start, expected in ((False, 0), (True, 0), (True, None)):
         last, _, number = await run_workflow(last, can_start=can_start)

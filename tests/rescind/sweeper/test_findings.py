@@ -14,13 +14,15 @@ from temporalio.service import RPCError, RPCStatusCode
 from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
 
 from rescind._core.alerts import _dispatch as _alert_dispatch
+from rescind._core.alerts._dispatch import SweepAlertInput
 from rescind._core.alerts._models import redact_alert
 from rescind._core.ledger._errors import LedgerBehind
 from rescind._core.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
 from rescind._core.reports._waits import Wait
 from rescind._core.saga._scheduling import make_activity_error
+from rescind._core.sweeper import _delivery, _incidents
 from rescind._core.sweeper import _findings as alerts
-from rescind._core.sweeper._findings import SweepAlertInput, SweepAlertState
+from rescind._core.sweeper._incidents import SweepAlertState
 from rescind.reconciliation import Alert, Pace, Question, Severity
 
 SAGA, PIVOT, EMPTY, START = "order/run", "ship#1", SweepAlertState(), datetime(2026, 1, 1, tzinfo=UTC)
@@ -71,7 +73,7 @@ SWEEPS = {
 
 @pytest.mark.parametrize("sweeps", SWEEPS.values(), ids=SWEEPS)
 def test_sweeps_alert_remind_and_clear_one_incident(monkeypatch, sweeps) -> None:
-    monkeypatch.setattr(alerts, "datetime", clock := Mock())
+    monkeypatch.setattr(_incidents, "datetime", clock := Mock())
     state, sent = EMPTY, []
     for minute, found, expected in sweeps:
         clock.now.return_value = START + timedelta(minutes=minute)
@@ -254,7 +256,7 @@ async def test_alert_replaces_a_pending_one_but_an_all_clear_waits(monkeypatch, 
     monkeypatch.setattr(_alert_dispatch, "workflow", Mock(start_child_workflow=start))
     params = build_input(number)
 
-    assert [await alerts.start_sweep_alert(params) for _ in range(2)] == [True, False]
+    assert [await _incidents.start_sweep_alert(params) for _ in range(2)] == [True, False]
 
     arguments, options = start.call_args
     assert (arguments, options["id"], options["id_reuse_policy"]) == (
@@ -278,9 +280,9 @@ async def test_failing_channel_is_reported_and_the_next_still_gets_the_alert(mon
             raise make_activity_error(spec.name, "failed", RetryState.TIMEOUT) from ApplicationError("down")
 
     params, started = build_input(1), []
-    monkeypatch.setattr(alerts, "workflow", Mock())
-    monkeypatch.setattr(alerts, "start_internal_activity", start_activity)
-    assert await alerts.SendSweepAlert().run(params) == ["chat"]
+    monkeypatch.setattr(_delivery, "workflow", Mock())
+    monkeypatch.setattr(_delivery, "start_internal_activity", start_activity)
+    assert await _delivery.SendSweepAlert().run(params) == ["chat"]
 
 
 def test_new_finding_comes_first_although_the_alert_was_full() -> None:
@@ -295,13 +297,13 @@ def test_new_finding_comes_first_although_the_alert_was_full() -> None:
 )
 def test_intervals_grow_to_an_hour_only_for_a_message_without_reminders(number, saga, hours, minutes) -> None:
     alert = Alert(key="k", number=number, severity="high", reference="r", saga=saga)
-    spec = alerts._choose_activity(SweepAlertInput(alert=alert, channels=[], limit=timedelta(hours=hours)))
+    spec = _delivery._choose_activity(SweepAlertInput(alert=alert, channels=[], limit=timedelta(hours=hours)))
     assert spec.retry_policy.maximum_interval == timedelta(minutes=minutes)
 
 
 def test_message_that_is_retried_for_a_day_is_sent_about_40_times() -> None:
     alert = Alert(key="k", number=0, severity="high", reference="r")
-    policy = alerts._choose_activity(
+    policy = _delivery._choose_activity(
         SweepAlertInput(alert=alert, channels=[], limit=timedelta(days=1))
     ).retry_policy
     waits = [
@@ -331,7 +333,7 @@ async def test_incidents_are_recalled_from_their_last_readable_alert_unless_it_w
     client.get_workflow_handle = lambda name: Mock(fetch_history_events=lambda: fetch_events(name))
 
     due = START + Pace().before_alert(2)
-    assert await alerts.recall_incidents(client, Pace()) == {
+    assert await _incidents.recall_incidents(client, Pace()) == {
         "stalled": SweepAlertState(open=[stalled("a")], alerts=2, next_alert=due)
     }
 
@@ -340,4 +342,4 @@ async def test_incidents_are_recalled_from_their_last_readable_alert_unless_it_w
 async def test_sweep_continues_without_incidents_if_temporal_cannot_list_them(error) -> None:
     client = Mock(namespace="default")
     client.workflow_service.list_workflow_executions = AsyncMock(side_effect=error)
-    assert await alerts.recall_incidents(client, Pace()) == {}
+    assert await _incidents.recall_incidents(client, Pace()) == {}
