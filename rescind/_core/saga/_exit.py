@@ -46,12 +46,9 @@ from rescind._core.protocol._saga_activities import FIND_UNCLAIMED_STEPS_ACTIVIT
 from rescind._core.protocol._status import SagaStatus
 from rescind._core.saga._agent_frameworks import find_framework_failure, is_agent_stop_error
 from rescind._core.saga._concurrency import is_workflow_cancelled
+from rescind._core.saga._local_activities import WORKFLOW_CACHE_EXTERN_FUNCTION, are_quick_steps_enabled
 from rescind._core.saga._patches import Marker, Patch
-from rescind._core.saga._scheduling import (
-    WORKFLOW_CACHE_EXTERN_FUNCTION,
-    are_quick_steps_enabled,
-    start_internal_activity,
-)
+from rescind._core.saga._scheduling import start_internal_activity
 from rescind._core.saga._stack import undo_in_reverse
 from rescind._core.saga._state import SagaContext
 from rescind._core.saga._ui_details import append_grades

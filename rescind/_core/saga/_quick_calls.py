@@ -5,9 +5,9 @@ a replay. So a replay follows only the history: a patch says that the run's loca
 from which call on one activity or compensation is an exception, or is no longer one.
 
 Consecutive quick steps run within one workflow task, and a cancellation or a signal arrives only when that task ends.
-`_scheduling.py` ends the task between two steps once it has lasted a second. A cancelled saga may run one more step
-after that delay, and then undo it. If the next step cannot be undone, the workflow first waits up to a second for any
-pending cancellation.
+`_local_activities.py` ends the task between two steps once it has lasted a second. A cancelled saga may run one more
+step after that delay, and then undo it. If the next step cannot be undone, the workflow first waits up to a second for
+any pending cancellation.
 
 If a worker dies during a quick step, Temporal repeats the whole workflow task, and the ledger returns the results of
 the steps that had finished. The repeated task can behave differently, for example because `workflow.now()` has changed:

@@ -11,7 +11,7 @@ from temporalio.worker import Replayer, Worker
 
 from rescind import RescindPlugin
 from rescind._core._timings import TIMINGS
-from rescind._core.saga import _scheduling
+from rescind._core.saga import _local_activities
 from tests.rescind import toy_world
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.saga.scripted import (
@@ -205,9 +205,9 @@ async def test_result_of_the_step_that_ended_a_task_does_not_hide_a_siblings_loc
 ) -> None:
     """The sibling's timer and that result can arrive in one task. A later irreversible step still needs its timer."""
     monkeypatch.setattr(TIMINGS, "max_workflow_task_seconds", -1)
-    monkeypatch.setattr(_scheduling, "can_end_task_with_step", lambda **_: True)
+    monkeypatch.setattr(_local_activities, "can_end_task_with_step", lambda **_: True)
     monkeypatch.setattr(workflow, "sleep", timer := AsyncMock())
-    policy, regular = _scheduling.LocalActivityPolicy(), asyncio.Event()
+    policy, regular = _local_activities.LocalActivityPolicy(), asyncio.Event()
 
     await policy.await_activity(asyncio.sleep(0), name="a", local=True)
     await policy.yield_workflow_task(force=False, can_roll_back=True)
