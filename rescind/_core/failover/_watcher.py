@@ -18,8 +18,7 @@ Every promotion of a standby pauses the sagas, because the new primary cannot pr
 The histories are compared with the ledger unless an operator declares the switchover lossless.
 
 `FailoverWatcher` is a worker's part, and `repair_ledger` is the repair itself. `check_and_repair` and
-`reconcile_restored_ledger` start the same rebuild for an operator. The plugin also uses `run_in_background` and
-`repeat_in_background` for other jobs.
+`reconcile_restored_ledger` start the same rebuild for an operator.
 """
 
 from __future__ import annotations
@@ -27,8 +26,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import uuid
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import asynccontextmanager, suppress
 from datetime import UTC, datetime, timedelta
 
 from pydantic import JsonValue
@@ -48,6 +47,7 @@ from rescind._core.protocol._payloads import build_undo_spec
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUES
 from rescind._core.recovery._task_queues import confirm_task_queues, record_task_queue
+from rescind._core.worker._background import repeat_in_background, run_in_background
 from rescind._core.worker._isolation import build_step_isolation
 from rescind._core.worker._ledger import AttemptMemory, WorkerLedger
 from rescind._core.worker._lookup import compute_fingerprint
@@ -230,48 +230,6 @@ async def _renew_lease(ledger: Ledger, namespace_id: str, who: str) -> None:
         await asyncio.sleep(TIMINGS.failover_poll_seconds)
         with suppress(LedgerUnavailable):
             await ledger.watch_timeline(namespace_id, who)
-
-
-@asynccontextmanager
-async def run_in_background(work: Coroutine[None, None, None]) -> AsyncGenerator[None]:
-    """Run `work` during the block, then cancel it and wait until it has ended."""
-    task = asyncio.create_task(work)
-    try:
-        yield
-    finally:
-        _cancel_until_done(task)
-        await asyncio.wait([task])
-
-
-def _cancel_until_done(task: asyncio.Task[None]) -> None:
-    """Cancel a task repeatedly until it has ended, because a database error can replace a cancellation.
-
-    A timer repeats the cancellation, so that this goes on even if the task's owner is cancelled too.
-    """
-    if task.cancel():
-        task.get_loop().call_later(TIMINGS.failover_paused_poll_seconds, _cancel_until_done, task)
-
-
-@asynccontextmanager
-async def repeat_in_background(*jobs: Callable[[], Awaitable[float | None]]) -> AsyncGenerator[None]:
-    """Call each job again after the seconds that it returns, until it returns None or the block ends.
-
-    The block begins once each job has run, or after a short wait, so that a job that hangs cannot stop a worker.
-    """
-    first_runs = [asyncio.get_running_loop().create_future() for _ in jobs]
-
-    async def repeat(job: Callable[[], Awaitable[float | None]], first_run: asyncio.Future[None]) -> None:
-        delay = await job()
-        first_run.set_result(None)
-        while delay is not None:
-            await asyncio.sleep(delay)
-            delay = await job()
-
-    async with AsyncExitStack() as stack:
-        for job, first_run in zip(jobs, first_runs, strict=True):
-            await stack.enter_async_context(run_in_background(repeat(job, first_run)))
-        await asyncio.wait(first_runs, timeout=TIMINGS.startup_wait_seconds)
-        yield
 
 
 class FailoverWatcher(AttemptMemory):

@@ -24,12 +24,12 @@ from rescind._core.alerts._dispatch import SweepAlertInput
 from rescind._core.alerts._models import Alert, AlertConfig, SweepFinding
 from rescind._core.encryption._keys import EncryptionError, KeysMissing
 from rescind._core.failover._restore_check import check_for_restore, read_scheduled_count
-from rescind._core.failover._watcher import repeat_in_background, run_in_background
 from rescind._core.ledger._errors import LedgerBehind, LedgerError, LedgerLoginRejected, LedgerUnavailable
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind._core.reconciliation._search_attributes import require_search_attributes
 from rescind._core.sweeper._delivery import SendSweepAlert
 from rescind._core.sweeper._incidents import SweepAlertState
+from rescind._core.worker._background import repeat_in_background, run_in_background
 from rescind._core.worker._failures import truncated_message
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._telemetry import create_startup_gauge
