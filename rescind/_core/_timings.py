@@ -91,7 +91,7 @@ class Timings:
     attempt_describe_timeout: timedelta = timedelta(seconds=2)
     """The timeout for reading the failure of an activity's previous attempt from Temporal."""
     open_saga_query_timeout: timedelta = timedelta(seconds=3)
-    """The timeout of each call that asks Temporal about the workflow of an open saga."""
+    """The timeout of the query that asks a workflow whether it has a saga open, and of the history read before it."""
     workflow_describe_timeout: timedelta = timedelta(seconds=5)
     """The timeout of short reads from Temporal, such as the description of a workflow or a task queue."""
     search_attribute_timeout: timedelta = timedelta(seconds=2)
@@ -145,7 +145,7 @@ class Timings:
     worker_wait: timedelta = timedelta(minutes=1)
     """How long a recovery waits for a worker on another task queue. Long enough for a restart."""
     deploy_retry_interval: timedelta = timedelta(seconds=15)
-    """The pause between attempts on a worker that lacks a step's declaration. It gets ten minutes to be replaced."""
+    """The longest pause before a retry on a worker that lacks a declaration. It gets ten minutes to be replaced."""
     late_call_wait: timedelta = timedelta(seconds=10)
     """How long an alert about calls without an undo waits for more, while their block or its undo is running."""
     undo_restart_delay: timedelta = timedelta(seconds=10)
@@ -179,7 +179,7 @@ class Timings:
     history_read_seconds: float = 25
     """How long an undo reads a saga's histories, including that query. It must fit into the claim's 30 seconds."""
     caller_query_timeout: timedelta = timedelta(seconds=3)
-    """The timeout of a query to a saga's workflow while a caller waits for a report or a preview."""
+    """The timeout of a query to a saga's workflow that must be quick, because a caller or a saga waits for it."""
     preview_lookup_timeout: timedelta = timedelta(seconds=10)
     """The longest time for one lookup in the preview of an undo."""
     preview_worker_wait: timedelta = timedelta(seconds=15)
