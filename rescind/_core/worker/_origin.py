@@ -1,9 +1,15 @@
 """Records where a step runs, and restores that context for its lookup and compensation on every recovery path.
 
 A header in `stored_headers` comes from the ledger. An ignored or tracing header is whatever the calling workflow
-sends. Any other comes from the history of the step's workflow, which has none for quick steps. A quick step's own
-workflow takes them from the worker's memory, or uses its current headers if they match a 16-bit checksum in the
-ledger. Otherwise nothing is called and the step is escalated.
+sends. Any other comes from the history of the step's workflow. If the history lacks it, only a workflow with the step's
+own workflow ID has a fallback:
+
+- The history has no headers of a quick step. They come from the worker's memory, or else the workflow's current headers
+  are used if they match a 16-bit checksum in the ledger.
+- The history of a regular step may be deleted or unreadable, as when the saga has continued as new for longer than the
+  namespace's retention. Such a step has no checksums, so the workflow's current headers are used without a check.
+
+If a header is still missing, nothing is called and the step is escalated.
 """
 
 from __future__ import annotations
@@ -248,7 +254,7 @@ class OriginHeaders:
         return headers
 
     def _recall_headers(self, origin: StepOrigin, received: Mapping[str, Payload]) -> Mapping[str, Payload]:
-        """Return the step's headers from memory, or those that its workflow still propagates unchanged."""
+        """Return the step's headers from memory, or else the received ones that no stored checksum contradicts."""
         if kept := self._local_headers.get((origin.run_id, origin.activity_id)):
             return {name: Payload.FromString(value) for name, value in kept.items()}
         return {
