@@ -26,13 +26,13 @@ class KeyedDigests:
         self._encryption = ledger._encryption  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (a new method of `Ledger` would be public)
         self._call_function = ledger._call_function  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (likewise)
 
-    async def match_approval_digest(self, key: str, digest: str) -> str:
-        """Return the plain or the keyed form of a digest, whichever the approval request with the effect key `key` has.
+    async def match_approval_digest(self, effect_key: str, digest: str) -> str:
+        """Return the plain or the keyed form of a digest, whichever the effect's approval request has.
 
         Encryption may have been turned on or off since that request was stored. If neither form matches, the request is
         new or has changed, and gets the keyed form if encryption is on.
         """
-        stored = (await self.read_digests(key))["approval"]
+        stored = (await self.read_digests(effect_key))["approval"]
         keyed = self.key_digest(digest)
         self.require_digest_key(stored)
         if stored == keyed:
@@ -41,9 +41,9 @@ class KeyedDigests:
             return digest
         return keyed if self._encryption.is_enabled else digest
 
-    async def read_digests(self, key: str) -> dict[str, str | None]:
+    async def read_digests(self, effect_key: str) -> dict[str, str | None]:
         """Return the stored digests of a step's `request` and `approval`."""
-        return await self._call_function(_DECODE_DIGESTS, "stored_digests", key)
+        return await self._call_function(_DECODE_DIGESTS, "stored_digests", effect_key)
 
     def key_digest(self, digest: str) -> str:
         """Return the digest's HMAC followed by a fingerprint of the key, or the digest itself if there is no key."""
@@ -56,7 +56,8 @@ class KeyedDigests:
 
     def require_digest_key(self, stored: str | None) -> None:
         """Raise `LedgerKeyUnavailable` if a stored digest was made with another key."""
-        fingerprint = (stored or "").partition(_KEY_ID_SEPARATOR)[2]
+        fingerprint = (stored or "").partition(_KEY_ID_SEPARATOR)[2]  # empty for a plain digest
+        # Every digest that this process makes ends with its key's fingerprint, so any text will do.
         if fingerprint and not self.key_digest("").endswith(fingerprint):
             raise LedgerKeyUnavailable(
                 "The step was recorded under a digest key that this worker does not have. No attempt was started. "

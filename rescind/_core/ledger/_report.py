@@ -147,14 +147,14 @@ def _get_unapproved_error(unapproved: UnapprovedStep, reported: StepReport | Non
 
 def _get_outcome(view: SagaView, stored_report: SagaReport | None) -> Outcome:
     """Translate the status into the coarser outcome, which JSON output and exit codes have had since 0.1.0."""
-    reported = stored_report.outcome if stored_report else Outcome.COMPLETED
+    stored_outcome = stored_report.outcome if stored_report else None
     if view.status is SagaStatus.NEEDS_A_PERSON or view.has_stopped:
         return Outcome.INCOMPLETE
     if view.status is SagaStatus.NOT_CLEAN:
         return Outcome.LEFT
     if view.state is SagaState.CLOSED:
-        return Outcome.CANCELED if reported is Outcome.CANCELED else Outcome.UNDONE
-    if view.state is SagaState.UNWINDING and reported is not Outcome.COMPLETED:
+        return Outcome.CANCELED if stored_outcome is Outcome.CANCELED else Outcome.UNDONE
+    if view.state is SagaState.UNWINDING and stored_outcome not in (None, Outcome.COMPLETED):
         # An earlier undo has stored its report, and so has ended without closing the saga.
         return Outcome.INCOMPLETE
     if _counts_as_committed(view) and not view.part:
