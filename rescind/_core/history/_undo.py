@@ -2,6 +2,9 @@
 
 `undo_changes` selects the changes, checks each with a preview, and undoes it in a child workflow. All of this runs in
 the caller's workflow, so an edit that adds, removes or reorders an activity or a child workflow needs a `Patch`.
+
+A *change* is one saga of the history. `Change.tools` has the tools of its outstanding steps, so it is empty if nothing
+is left to undo. In a preview, a step's `left` is the reason why it would not be undone.
 """
 
 from __future__ import annotations

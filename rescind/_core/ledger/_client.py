@@ -3,6 +3,7 @@
 This module has the calls of a step, an undo and a commit. The base classes of `Ledger` have the others. In all of them:
 
 - Arguments are positional, so their order must be that of the SQL function's parameters.
+- A worker may call only the SQL functions that access.sql lists.
 - Only marked values are encrypted. Pass application data through `encode_jsonb`, `truncate_message` or the `encrypt`
   paths of a `JsonDocument`.
 - Every method of `Ledger` without an underscore is public API. An internal call belongs in a separate class, such as

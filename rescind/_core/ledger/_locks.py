@@ -59,6 +59,7 @@ class LockCalls(LedgerConnection):
             replaces: The saga from a `RESTARTED` result, once Temporal has confirmed that the caller is running.
             labels: What operators find the saga by, if it has no step yet.
         """
+        # Without `take`, the names are a step's resources, and need the same paths as in that step's `begin`.
         locks = index_by_path(at.saga, names, is_declared=take)
         options = JsonDocument(
             {

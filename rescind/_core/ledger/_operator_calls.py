@@ -1,4 +1,11 @@
-"""Ledger calls for approvals, unresolved steps and the identity of the operators who decide on them."""
+"""Ledger calls for approvals, unresolved steps and the identity of the operators who decide on them.
+
+The fields of the result types are keys in the JSON that the SQL functions return. If a field with a default is renamed
+on one side only, it silently gets that default.
+
+Some names are those of the SQL: a *gate* is an approval request, the *desk* lists the sagas that need an operator, and
+a *word* is the ID of a decision.
+"""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, replace

@@ -1,4 +1,8 @@
-"""Ledger calls of the sweeper, of an undo after completion, and of a workflow's own undo."""
+"""Ledger calls of the sweeper, of an undo after completion, and of a workflow's own undo.
+
+The fields of the result types are keys in the JSON that the SQL functions return. If a field with a default is renamed
+on one side only, it silently gets that default.
+"""
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
@@ -329,11 +333,12 @@ class RecoveryCalls(LedgerConnection):
 
         The ledger does not know whether their workflows are still running; query Temporal for that.
         """
+        # Without the empty options, this would call the overload in compat.sql, which hides newer sagas.
         return await self._call_for_value(list[Unfinished], "sweep", namespace_id, after, limit, "{}")
 
     async def look_again(self, sagas: Iterable[str]) -> list[Unfinished]:
         """Return current `sweep` rows for the given sagas, even if they have finished since."""
-        return await self._call_for_value(list[Unfinished], "looked_at", list(sagas), "{}")
+        return await self._call_for_value(list[Unfinished], "looked_at", list(sagas), "{}")  # see `sweep`
 
     async def cleared_conflicts(self, saga: str) -> list[str]:
         """Return the sagas that were stuck on a conflict with this one and can be retried now."""

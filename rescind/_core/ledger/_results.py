@@ -134,7 +134,11 @@ class Replay:
 
 @dataclass(frozen=True, slots=True)
 class Busy:
-    """Another attempt may still be in flight. Retry in `wait` seconds."""
+    """No attempt was recorded, because the step is not free yet. Retry in `wait` seconds.
+
+    From `begin`, an earlier attempt may still be in flight, or an operator holds the step. From `undo_begin`, a forward
+    attempt or an earlier undo attempt may still be in flight.
+    """
 
     wait: float
 
@@ -170,11 +174,11 @@ class BlockReason(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Blocked:
-    """The caller must wait for another saga. No attempt was recorded.
+    """The caller must wait, usually for another saga. No attempt was recorded.
 
     Attributes:
-        reason: What the other saga does.
-        saga: Its ledger ID.
+        reason: What the caller waits for.
+        saga: The ledger ID of the saga in the way. For `DEPENDENT` and `NOT_HELD`, that is the caller's own.
         state: Its state.
         path: The path of the caller's resource that is contended.
         name: That resource's name, if the caller did not supply it.
@@ -226,7 +230,10 @@ class SettleResult:
 
 @dataclass(frozen=True, slots=True)
 class LedgerRefusal:
-    """The operation was rejected for reason `why` while the effect or saga was in `state`. Nothing was changed.
+    """The operation was rejected for reason `why` while the effect or saga was in `state`.
+
+    A rejection rolls nothing back, so what the function's checks wrote remains. For example, `begin` can clear the
+    saga's stall and then reject a held step, and `undo_begin` can mark the step as stuck or in doubt.
 
     Attributes:
         hold: The operator's hold on the step, if it has one that stands in the way.

@@ -178,7 +178,11 @@ class RetentionCalls(LedgerConnection):
 
 
 class ExportWriter:
-    """Writes an export. The file is incomplete until `finish` is called."""
+    """Writes an export. The file is incomplete until `finish` is called.
+
+    `rescind/ledger/_export_file.py` checks a file against `HEADER` and `format_trailer`, so a change to either would
+    make it reject existing exports.
+    """
 
     HEADER: Final = {"type": "rescind-export", "format": 1}
 

@@ -24,7 +24,9 @@ class Ticket:
     Attributes:
         max_wait: The seconds after which the first statement is turned away with `LedgerBusy`. With None, it gets the
             pool's usual timeout.
-        waited: The seconds that the first statement waited for its connection, once it has had one.
+        waited: The seconds that the first statement waited for its connection, once it has had one. The pool
+            sets it, and treats the attempt's statements as new work for as long as it is None. `worker/_forward.py`
+            adds it to the deadline of the step's call.
     """
 
     max_wait: float | None = None
@@ -32,7 +34,10 @@ class Ticket:
 
 
 current_ticket: ContextVar[Ticket | None] = ContextVar("rescind_ticket", default=None)
-"""A statement without a ticket, such as a worker's proof of presence, counts as work that has started."""
+"""Set by `worker/_interceptors.py` for each activity. `admit_attempt` replaces the ticket with one that has `max_wait`.
+
+A statement without a ticket, such as a worker's proof of presence, counts as work that has started.
+"""
 
 
 class LedgerBusy(LedgerUnavailable):

@@ -96,7 +96,7 @@ def _encode_json(value: JsonValue) -> str:
         return _wrap_as_json_text(value)
     try:
         text = _encode_strict_json(value)
-        text.encode()
+        text.encode()  # raises for a lone surrogate
     except ValueError:
         return _wrap_as_json_text(value)
     looks_wrapped = isinstance(value, dict) and _JSON_WRAPPER_KEY in value

@@ -35,6 +35,7 @@ _DEFAULT_SAGA_ROW: LedgerRow = {"state": "open", "epoch": 0, "owner": None, "rep
 """The row of a saga without journal entries, created by a statement that locked it and then changed nothing."""
 
 _TIMESTAMP_COLUMNS = frozenset({"started", "landing", "undo_landing"})
+"""Every journaled `timestamptz` column belongs here. Any other is compared as text, which depends on the time zone."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -228,6 +228,7 @@ class ViewCalls(LedgerConnection):
 
     async def sagas(self, prefix: str = "", limit: int = 100) -> list[SagaSummary]:
         """Return the newest sagas whose ID (`<namespace ID>/<workflow ID>/<first run ID>`) starts with `prefix`."""
+        # Without the empty options, this would call the overload in compat.sql, which also lists purged sagas.
         return await self._call_for_value(list[SagaSummary], "list_sagas", prefix, limit, "{}")
 
     async def sagas_of(self, workflow_id: str, limit: int = 100) -> list[SagaSummary]:
@@ -256,6 +257,7 @@ class ViewCalls(LedgerConnection):
 
 async def fetch_possible_duplicate(ledger: LedgerConnection, at: EffectAddress) -> bool:
     """Return whether a step may have taken effect twice. This is no method of `Ledger`, whose methods are public."""
+    # With an effect key, `show` is another SQL function, which returns only `has_possible_duplicate`.
     return bool(await call_function(ledger, bool, "show", at.saga, at.key))
 
 

@@ -2,7 +2,8 @@
 
 Until the check for a restored ledger has passed, the ledger is *held*: `ledger.hold` gives the reason, and the ledger
 client fails each call of a saga at once. The saga waits as it does in an outage, so it uses neither an attempt nor an
-activity slot.
+activity slot. `WorkerRuntime` opens the ledger already held, and only `_release_ledger` lifts the hold. This is
+unrelated to an operator's hold on a step.
 
 A worker fails at startup only for an error that no retry can change: a malformed DSN, a rejected login or an outdated
 ledger. Those must halt a rollout while the old workers still run, so the worker waits up to two seconds for the
