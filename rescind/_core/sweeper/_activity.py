@@ -40,8 +40,7 @@ from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._formatting import quote_text
 from rescind._core.protocol._states import SagaState
 from rescind._core.protocol._system_workflows import reconciliation_id, undo_id
-from rescind._core.sweeper import _findings as _sweep_alerts
-from rescind._core.sweeper import _incidents
+from rescind._core.sweeper import _findings, _incidents
 from rescind._core.sweeper._progress import ProgressCheck
 from rescind._core.sweeper._workflow import SweepInput, SweepResult
 from rescind._core.temporal_reads._known_owners import KnownOwners
@@ -178,12 +177,12 @@ class Sweeper:
         try:
             self.sweep_count = await ledger.compare(namespace_id, self.params.looks, is_look=True)
         except LedgerBehind as error:
-            return self._skip_sweep(_sweep_alerts.ledger_behind_finding(error))
+            return self._skip_sweep(_findings.ledger_behind_finding(error))
         timeline = await ledger.watch_timeline(self.runtime.namespace_id)
         if timeline.is_paused:
             is_slow = timeline.paused_seconds > TIMINGS.max_repair_seconds
             return self._skip_sweep(
-                _sweep_alerts.slow_repair_finding(timeline.paused_seconds) if is_slow else None
+                _findings.slow_repair_finding(timeline.paused_seconds) if is_slow else None
             )
         try:
             next_after = await self._sweep_pages(self.params.after)
@@ -195,9 +194,9 @@ class Sweeper:
         await self.runtime.ledger.clear_stalls(self.tally.resumed)
         if self.tally.too_many_gone:
             self.tally.findings.append(
-                _sweep_alerts.missing_workflows_finding(self.tally.gone, self.tally.scanned)
+                _findings.missing_workflows_finding(self.tally.gone, self.tally.scanned)
             )
-        self.tally.findings += _sweep_alerts.unswept_namespace_findings(
+        self.tally.findings += _findings.unswept_namespace_findings(
             await self.runtime.ledger.unattended(self.runtime.namespace_id, TIMINGS.unswept_namespace_age)
         )
         return self._add_alert_state(self._build_result(next_after), is_pass_complete=not next_after)
@@ -366,7 +365,7 @@ class Sweeper:
         name = strip_namespace(saga.saga)
         if not _is_transient(error):
             activity.logger.error(f"the sweeper could not process {name}: {truncated_message(error)}")
-            self.tally.findings.append(_sweep_alerts.sweep_error_finding(name, truncated_message(error)))
+            self.tally.findings.append(_findings.sweep_error_finding(name, truncated_message(error)))
 
     async def _withdraw_stall(self, saga: Unfinished) -> None:
         """Remove the saga's recorded stall, if it has one. Before a pivot, `run` does so for all sagas at its end."""
@@ -409,16 +408,16 @@ class Sweeper:
         self._count_outcome(saga, outcome)
         match outcome:
             case RecoveryOutcome.SEAL_LOST:
-                return _sweep_alerts.lost_seal_finding(name, saga.undoable)
+                return _findings.lost_seal_finding(name, saga.undoable)
             case RecoveryOutcome.SEALED_AND_GONE:
-                return _sweep_alerts.sealed_orphan_finding(name)
+                return _findings.sealed_orphan_finding(name)
             case RecoveryOutcome.UNDOING:
                 activity.logger.warning(f"undoing saga {name}: its workflow is {owner.status_text}")
                 workflow_id = undo_id(name)
             case RecoveryOutcome.UNCHANGED if saga.pivot and saga.in_flight:
                 if saga.since_progress < self.params.sweeping.no_progress_after.total_seconds():
                     return None
-                return _sweep_alerts.stopped_during_call_finding(name, saga.pivot, saga.in_flight)
+                return _findings.stopped_during_call_finding(name, saga.pivot, saga.in_flight)
             case RecoveryOutcome.UNCHANGED if saga.needs_person or saga.pivot:
                 workflow_id = reconciliation_id(name)
             case _:

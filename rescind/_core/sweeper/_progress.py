@@ -23,7 +23,7 @@ from rescind._core.reports._wait_reader import (
     select_open_runs,
 )
 from rescind._core.reports._waits import Wait, WaitKind, WaitState, count_seconds_since
-from rescind._core.sweeper import _findings as _sweep_alerts
+from rescind._core.sweeper import _findings
 from rescind._core.sweeper._workflow import Sweeping
 from rescind._core.temporal_reads._presence import TaskType, has_workers
 from rescind._core.temporal_reads._saga_work import SagaWork
@@ -67,15 +67,15 @@ class ProgressCheck:
             if self._is_failing_task(wait):
                 return self._describe_failing_task(wait)
             if await self._lacks_worker(wait, is_recovery=is_recovery):
-                return _sweep_alerts.unserved_queue_finding(self._name, wait)
+                return _findings.unserved_queue_finding(self._name, wait)
         if self._is_waiting_for_lookup:
             return self._check_unresolved()
         return self._find_overdue_work(waits, undo_seconds)
 
     def _describe_failing_task(self, task: Wait) -> SweepFinding:
         if task.task_queue in OPERATIONS_QUEUES:  # it is one of Rescind's own workflows
-            return _sweep_alerts.failing_recovery_finding(self._name, task)
-        return _add_advice(_sweep_alerts.stalled_workflow_finding(self._name, task, self.saga.pivot), task)
+            return _findings.failing_recovery_finding(self._name, task)
+        return _add_advice(_findings.stalled_workflow_finding(self._name, task, self.saga.pivot), task)
 
     def _find_overdue_work(self, waits: Sequence[Wait], undo_seconds: float) -> SweepFinding | None:
         """Return the first of these that applies: a remote call, a slow undo, a slow step, unresolved steps, a lock."""
@@ -86,12 +86,12 @@ class ProgressCheck:
             # advice for it is to cancel the workflow.
             for wait in waits:
                 if wait.kind is WaitKind.REMOTE_CALL:
-                    return _sweep_alerts.running_call_finding(self._name, wait)
+                    return _findings.running_call_finding(self._name, wait)
         if is_undo_overdue:
             cause = overdue or next(iter(waits), None)
-            return _add_advice(_sweep_alerts.stalled_undo_finding(self._name, undo_seconds, cause), cause)
+            return _add_advice(_findings.stalled_undo_finding(self._name, undo_seconds, cause), cause)
         if overdue:
-            finding = _sweep_alerts.stalled_step_finding(
+            finding = _findings.stalled_step_finding(
                 self._name, self._measure(overdue), overdue, self.saga.pivot
             )
             return _add_advice(finding, overdue)
@@ -180,14 +180,14 @@ class ProgressCheck:
         saga = self.saga
         is_unreported = saga.state is SagaState.OPEN and saga.needs_person and not saga.pivot
         if is_unreported and saga.since_progress >= self._recovery_limit:
-            return _sweep_alerts.stopped_saga_finding(self._name, saga.needs_person)
+            return _findings.stopped_saga_finding(self._name, saga.needs_person)
         return None
 
     def _check_locks(self) -> SweepFinding | None:
         """Report an old lock after half the limit, because by default its waiters give up at the full limit."""
         age = self.saga.contended_lock_age
         if age >= self._limit / 2:
-            return _sweep_alerts.old_lock_finding(self._name, age, self.saga.pivot)
+            return _findings.old_lock_finding(self._name, age, self.saga.pivot)
         return None
 
     async def _list_runs(

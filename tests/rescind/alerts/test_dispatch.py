@@ -10,7 +10,7 @@ from temporalio import exceptions
 from temporalio.exceptions import ApplicationError, RetryState, TimeoutType
 
 from rescind._core._timings import TIMINGS
-from rescind._core.alerts import _dispatch as _alert_dispatch
+from rescind._core.alerts import _dispatch
 from rescind._core.alerts._dispatch import SEND_ALERT_ACTIVITY
 from rescind._core.protocol._payloads import UndoSpec
 from rescind._core.protocol._system_workflows import ReconcileInput, ReconciliationProgress
@@ -67,7 +67,7 @@ class Run:
         self.failures: dict[str, Exception] = {}
         self.timers: dict[float, asyncio.Future] = {}
         self.markers: list[str] = []
-        self.children: list[_alert_dispatch.SweepAlertInput] = []
+        self.children: list[_dispatch.SweepAlertInput] = []
         self.child_ids: list[str] = []
         self.first_run, self.is_patched, self.has_news = "first", True, False
         self.time = datetime(2026, 1, 1, tzinfo=UTC)
@@ -75,7 +75,7 @@ class Run:
 
     def restart(self, params: ReconcileInput = ORDER, **progress) -> None:
         self.progress = ReconciliationProgress(**progress)
-        self.dispatcher = _alert_dispatch.AlertDispatcher(params, self.send, self.progress)
+        self.dispatcher = _dispatch.AlertDispatcher(params, self.send, self.progress)
 
     def info(self) -> SimpleNamespace:
         return SimpleNamespace(first_execution_run_id=self.first_run)
@@ -131,7 +131,7 @@ class Run:
 @pytest.fixture
 async def run(monkeypatch):
     run = Run()
-    for module in (_alert_dispatch, _patches, _reconciler):
+    for module in (_dispatch, _patches, _reconciler):
         monkeypatch.setattr(module, "workflow", run)
     yield run
     run.has_news = True

@@ -6,8 +6,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from rescind._core.alerts._models import AlertConfig
-from rescind._core.sweeper import _incidents
-from rescind._core.sweeper import _workflow as _sweep_workflow
+from rescind._core.sweeper import _incidents, _workflow
 from rescind._core.sweeper._activity import Sweeper
 from rescind._core.sweeper._findings import sealed_orphan_finding, sweep_error_finding
 from rescind._core.sweeper._workflow import SweepInput, SweepResult, SweepWorkflow
@@ -38,9 +37,9 @@ def run_workflow(monkeypatch):
             return await sweep(params, findings, **options)
 
         start, inputs = AsyncMock(return_value=can_start), []
-        monkeypatch.setattr(_sweep_workflow.workflow, "get_last_completion_result", lambda _: last)
-        monkeypatch.setattr(_sweep_workflow, "start_internal_activity", run_activity)
-        monkeypatch.setattr(_sweep_workflow, "start_sweep_alert", start)
+        monkeypatch.setattr(_workflow.workflow, "get_last_completion_result", lambda _: last)
+        monkeypatch.setattr(_workflow, "start_internal_activity", run_activity)
+        monkeypatch.setattr(_workflow, "start_sweep_alert", start)
         result = await SweepWorkflow().run(Sweeping())
         return result, inputs[0], start.call_args.args[0].alert.number if start.called else None
 

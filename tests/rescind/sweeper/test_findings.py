@@ -13,15 +13,14 @@ from temporalio.exceptions import ApplicationError, RetryState, WorkflowAlreadyS
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
 
-from rescind._core.alerts import _dispatch as _alert_dispatch
+from rescind._core.alerts import _dispatch
 from rescind._core.alerts._dispatch import SweepAlertInput
 from rescind._core.alerts._models import redact_alert
 from rescind._core.ledger._errors import LedgerBehind
 from rescind._core.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
 from rescind._core.reports._waits import Wait
 from rescind._core.saga._scheduling import make_activity_error
-from rescind._core.sweeper import _delivery, _incidents
-from rescind._core.sweeper import _findings as alerts
+from rescind._core.sweeper import _delivery, _findings, _incidents
 from rescind._core.sweeper._incidents import SweepAlertState
 from rescind.reconciliation import Alert, Pace, Question, Severity
 
@@ -135,38 +134,43 @@ ADVICE = re.compile(
 
 # Each finding has its function, the arguments after the saga, its kind, and what it advises.
 FINDINGS = {
-    "a lost commit": (alerts.lost_seal_finding, [2], "not-committed", ["rescind restored --force"]),
-    "an error of the sweeper": (alerts.sweep_error_finding, ["KeyError"], "not-looked-at", [UNDO]),
-    "a sealed saga without a workflow": (alerts.sealed_orphan_finding, [], "sealed-and-gone", [UNDO]),
-    "a failing task": (alerts.stalled_workflow_finding, [CALL], "stalled", ["revert", "terminate"]),
-    "a failing task past the pivot": (alerts.stalled_workflow_finding, [CALL, PIVOT], "stalled", ["revert"]),
-    "a failing recovery": (alerts.failing_recovery_finding, [CALL], "stalled", ["terminate"]),
-    "a failing call": (alerts.stalled_step_finding, [900, CALL], "held-up", ["cancel"]),
-    "a failing call past the pivot": (alerts.stalled_step_finding, [900, CALL, PIVOT], "held-up", [HOLD]),
-    "a failing pivot": (alerts.stalled_step_finding, [900, wait(step=PIVOT), PIVOT], "held-up", []),
+    "a lost commit": (_findings.lost_seal_finding, [2], "not-committed", ["rescind restored --force"]),
+    "an error of the sweeper": (_findings.sweep_error_finding, ["KeyError"], "not-looked-at", [UNDO]),
+    "a sealed saga without a workflow": (_findings.sealed_orphan_finding, [], "sealed-and-gone", [UNDO]),
+    "a failing task": (_findings.stalled_workflow_finding, [CALL], "stalled", ["revert", "terminate"]),
+    "a failing task past the pivot": (
+        _findings.stalled_workflow_finding,
+        [CALL, PIVOT],
+        "stalled",
+        ["revert"],
+    ),
+    "a failing recovery": (_findings.failing_recovery_finding, [CALL], "stalled", ["terminate"]),
+    "a failing call": (_findings.stalled_step_finding, [900, CALL], "held-up", ["cancel"]),
+    "a failing call past the pivot": (_findings.stalled_step_finding, [900, CALL, PIVOT], "held-up", [HOLD]),
+    "a failing pivot": (_findings.stalled_step_finding, [900, wait(step=PIVOT), PIVOT], "held-up", []),
     "a lookup past the pivot": (
-        alerts.stalled_step_finding,
+        _findings.stalled_step_finding,
         [900, wait(kind="lookup"), PIVOT],
         "held-up",
         [],
     ),
-    "no step past the pivot": (alerts.stalled_step_finding, [900, wait(step=None), PIVOT], "held-up", []),
-    "a pause": (alerts.stalled_step_finding, [900, PAUSED], "held-up", ["unpause", "terminate"]),
-    "a pause past the pivot": (alerts.stalled_step_finding, [900, PAUSED, PIVOT], "held-up", ["unpause"]),
-    "a slow undo": (alerts.stalled_undo_finding, [900, CALL], "no-progress", []),
-    "a slow undo without a cause": (alerts.stalled_undo_finding, [900, None], "no-progress", []),
-    "a running call": (alerts.running_call_finding, [CALL], "held-up", ["wait"]),
+    "no step past the pivot": (_findings.stalled_step_finding, [900, wait(step=None), PIVOT], "held-up", []),
+    "a pause": (_findings.stalled_step_finding, [900, PAUSED], "held-up", ["unpause", "terminate"]),
+    "a pause past the pivot": (_findings.stalled_step_finding, [900, PAUSED, PIVOT], "held-up", ["unpause"]),
+    "a slow undo": (_findings.stalled_undo_finding, [900, CALL], "no-progress", []),
+    "a slow undo without a cause": (_findings.stalled_undo_finding, [900, None], "no-progress", []),
+    "a running call": (_findings.running_call_finding, [CALL], "held-up", ["wait"]),
     "a cancelled call": (
-        alerts.running_call_finding,
+        _findings.running_call_finding,
         [REMOTE],
         "held-up",
         ["wait", "temporal activity fail", "cancel"],
     ),
-    "a saga that cannot commit": (alerts.stopped_saga_finding, [2], "held-up", ["cancel"]),
-    "a stop during a call": (alerts.stopped_during_call_finding, [PIVOT, 900], "held-up", ["reset"]),
-    "a queue without workers": (alerts.unserved_queue_finding, [CALL], "no-worker", []),
-    "an old lock": (alerts.old_lock_finding, [900], "old-lock", ["rescind locks", "cancel"]),
-    "an old lock past the pivot": (alerts.old_lock_finding, [900, PIVOT], "old-lock", ["rescind locks"]),
+    "a saga that cannot commit": (_findings.stopped_saga_finding, [2], "held-up", ["cancel"]),
+    "a stop during a call": (_findings.stopped_during_call_finding, [PIVOT, 900], "held-up", ["reset"]),
+    "a queue without workers": (_findings.unserved_queue_finding, [CALL], "no-worker", []),
+    "an old lock": (_findings.old_lock_finding, [900], "old-lock", ["rescind locks", "cancel"]),
+    "an old lock past the pivot": (_findings.old_lock_finding, [900, PIVOT], "old-lock", ["rescind locks"]),
 }
 
 
@@ -188,7 +192,7 @@ def test_finding_names_its_saga_its_cause_and_a_safe_action(build, facts, kind, 
 
 
 def test_encryption_omits_an_error_of_the_sweeper() -> None:
-    state = EMPTY.merge_findings([alerts.sweep_error_finding(SAGA, "card 4242")], is_pass_complete=True)
+    state = EMPTY.merge_findings([_findings.sweep_error_finding(SAGA, "card 4242")], is_pass_complete=True)
     _, alert = state.take_due_alert(EMPTY, "the sweeper", Pace())
     assert "card 4242" in alert.text
     assert "card 4242" not in redact_alert(alert).text
@@ -196,10 +200,10 @@ def test_encryption_omits_an_error_of_the_sweeper() -> None:
 
 def test_finding_about_a_ledger_or_namespace_has_no_saga_to_show() -> None:
     findings = [
-        alerts.missing_workflows_finding([SAGA, "other/run"], 9),
-        alerts.slow_repair_finding(900),
-        alerts.ledger_behind_finding(LedgerBehind("It lacks 3 sweeps")),
-        *alerts.unswept_namespace_findings(["a", "b"]),
+        _findings.missing_workflows_finding([SAGA, "other/run"], 9),
+        _findings.slow_repair_finding(900),
+        _findings.ledger_behind_finding(LedgerBehind("It lacks 3 sweeps")),
+        *_findings.unswept_namespace_findings(["a", "b"]),
     ]
     assert {each.key: ADVICE.findall(each.to_do) for each in findings} == {
         "many-gone": [UNDO],
@@ -224,19 +228,19 @@ DECLINES = {
 
 @pytest.mark.parametrize(("facts", "names"), DECLINES.values(), ids=DECLINES)
 def test_only_a_failing_step_is_advised_to_declare_its_error(facts, names) -> None:
-    finding = alerts.stalled_step_finding(SAGA, 900, wait(**{"last_error": "Declined: no funds"} | facts))
+    finding = _findings.stalled_step_finding(SAGA, 900, wait(**{"last_error": "Declined: no funds"} | facts))
     assert re.findall("rejected=|Tool|Nexus", finding.to_do) == names
 
 
 def test_manual_work_is_only_the_second_choice() -> None:
-    assert alerts.stalled_step_finding(SAGA, 900, CALL, PIVOT).to_do.startswith("fix ")
+    assert _findings.stalled_step_finding(SAGA, 900, CALL, PIVOT).to_do.startswith("fix ")
 
 
 def test_findings_stay_small_because_each_sweep_carries_them() -> None:
-    for build in (alerts.stalled_workflow_finding, alerts.unserved_queue_finding):
+    for build in (_findings.stalled_workflow_finding, _findings.unserved_queue_finding):
         assert 800 < len(build(SAGA, wait(last_error="x" * 5000)).what) < 1000
     for count, rest in ((3, []), (50, ["47"])):
-        what = alerts.missing_workflows_finding([SAGA] * count, 60).what
+        what = _findings.missing_workflows_finding([SAGA] * count, 60).what
         assert (what.count(SAGA), re.findall(r"(\d+) more", what)) == (3, rest)
 
 
@@ -253,7 +257,7 @@ def build_input(number: int) -> SweepAlertInput:
 )
 async def test_alert_replaces_a_pending_one_but_an_all_clear_waits(monkeypatch, number, policy) -> None:
     start = AsyncMock(side_effect=[None, WorkflowAlreadyStartedError("rescind-ask", "rescind.Ask")])
-    monkeypatch.setattr(_alert_dispatch, "workflow", Mock(start_child_workflow=start))
+    monkeypatch.setattr(_dispatch, "workflow", Mock(start_child_workflow=start))
     params = build_input(number)
 
     assert [await _incidents.start_sweep_alert(params) for _ in range(2)] == [True, False]
