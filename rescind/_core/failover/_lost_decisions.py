@@ -27,8 +27,9 @@ from rescind._core.worker._approvals import record_approval_request
 
 def get_request_state(activity: SagaActivity) -> GateState | None:
     """Return the state in which an activity found or left an approval request, or None if it says nothing about one."""
-    is_answer = activity.has_succeeded and activity.name in APPROVAL_ACTIVITIES
-    return GateState(activity.result["state"]) if is_answer and not activity.result.get("refused") else None
+    if not (activity.has_succeeded and activity.name in APPROVAL_ACTIVITIES):
+        return None
+    return None if activity.result.get("refused") else GateState(activity.result["state"])
 
 
 def apply_request_changes(activities: Sequence[SagaActivity]) -> list[SagaActivity]:

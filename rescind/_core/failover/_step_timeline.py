@@ -113,7 +113,7 @@ class StepTimeline:
         _all: All of the step's activities, in order.
         _to_replay: The activities after the last decision that the journal has.
         _ledger_state: The step's state before the repair, or None if the ledger does not know the step.
-        _ledger_states: The states that the journal has had since that decision.
+        _states_since_decision: The states that the journal has had since that decision.
         _is_closed: Whether that decision cleared the step, so that it needs no undo.
         _may_be_compensated: Whether an undo since the last restored decision may have called the compensation.
     """
@@ -135,7 +135,7 @@ class StepTimeline:
         self._all = sorted(activities, key=_get_time)
         self._to_replay = self._all
         self._ledger_state: RecordState | None = None
-        self._ledger_states = set[RecordState | None]()
+        self._states_since_decision = set[RecordState | None]()
         self._is_closed = False
         self._may_be_compensated = False
         self._read_journal(changes)
@@ -144,13 +144,13 @@ class StepTimeline:
         """Find out how much of the history the ledger already has."""
         for decision_id, state in changes:
             self._ledger_state = state or self._ledger_state
-            self._ledger_states.add(self._ledger_state)
+            self._states_since_decision.add(self._ledger_state)
             if not decision_id:
                 continue
             positions = [n for n, item in enumerate(self._all) if _has_id(item, decision_id)]
             if positions:
                 self._to_replay = self._all[positions[-1] + 1 :]
-                self._ledger_states = {self._ledger_state}
+                self._states_since_decision = {self._ledger_state}
                 self._is_closed = self._ledger_state in CLEARED_STATES
 
     def list_writes(self) -> list[Write]:
@@ -158,7 +158,7 @@ class StepTimeline:
         writes = list(self._list_votes())
         # Each operator's decision begins a new section of the history. These three describe the current section.
         calls = list[SagaActivity]()
-        known_states = self._ledger_states
+        known_states = self._states_since_decision
         is_closed = self._is_closed
         for item in _drop_absence_after_undo(self._to_replay):
             if _is_call(item):
@@ -184,7 +184,7 @@ class StepTimeline:
         # An undo shows that a step exists, even a quick one whose workflow task had not ended. If the writes above
         # have not given such a step any state, only an operator can find out what it did.
         if self._ledger_state is None and any(_is_undo(item) or _is_claim(item) for item in self._all):
-            hand_over_if_unknown = partial(self._hand_over, unless=RecordState)
+            hand_over_if_unknown = partial(self._hand_over, unless=list(RecordState))
             writes.append(self._plan_write(_get_time(self._all[-1]), hand_over_if_unknown))
         return writes
 

@@ -140,16 +140,16 @@ async def check_and_repair(
     """
     rebuilder = LedgerRebuilder(ledger, namespace_id)
     is_paused = (await ledger.watch_timeline(namespace_id)).is_paused
-    since = forced
+    period = forced
     if not is_paused:
         backup_age = await _measure_backup_age(ledger, namespace_id)
-        since = max(forced or timedelta(), backup_age)
+        period = max(forced or timedelta(), backup_age)
     await repair_ledger(
         client,
         ledger,
         namespace_id,
         who,
-        forced=since,
+        forced=period,
         skip_unreadable=skip_unreadable,
         rebuilder=rebuilder,
         has_workers=bool(forced or is_paused),
@@ -300,7 +300,8 @@ class FailoverWatcher(AttemptMemory):
     async def _repair(self, client: Client) -> None:
         """Repair the ledger whenever this worker gets the lease, until the task is cancelled."""
         runtime = self._runtime
-        while await self._is_repairer.wait():
+        while True:
+            await self._is_repairer.wait()
             _LOG.warning(
                 "The ledger's database has failed over. Sagas are paused while it is checked for lost writes."
             )

@@ -197,9 +197,7 @@ class ClosedRun(RunEvents):
         fields: Any = getattr(event, kind, None)
         task = getattr(fields, "workflow_task_completed_event_id", 0)
         kind = kind.removesuffix("_event_attributes")
-        known = begun.get(
-            getattr(fields, "scheduled_event_id", 0) or getattr(fields, "initiated_event_id", 0)
-        )
+        call = begun.get(getattr(fields, "scheduled_event_id", 0) or getattr(fields, "initiated_event_id", 0))
         self.stopped_by = describe_stop(event) or self.stopped_by
         if activity := self.add_event(event):
             name = activity.scheduled.activity_type.name
@@ -209,8 +207,8 @@ class ClosedRun(RunEvents):
             name = fields.workflow_type.name
             ends = fields.parent_close_policy == ParentClosePolicy.PARENT_CLOSE_POLICY_TERMINATE
             begun[at] = RunCall(name, task, child=fields.workflow_id, ends_with_parent=ends, listed_name=name)
-        elif known and kind == "child_workflow_execution_started":
-            known.child_run_id = fields.workflow_execution.run_id
+        elif call and kind == "child_workflow_execution_started":
+            call.child_run_id = fields.workflow_execution.run_id
         elif kind == "nexus_operation_scheduled":
             name = f"{fields.service}/{fields.operation}"
             begun[at] = RunCall(name, task, listed_name=f"{fields.endpoint}/{name}")
@@ -220,9 +218,9 @@ class ClosedRun(RunEvents):
         elif kind == "marker_recorded" and fields.marker_name == PATCH_MARKER:
             for payload in fields.details["patch-data"].payloads:  # the ID ends in the number of the call
                 self._markers.add(json.loads(payload.data)["id"].rpartition("-")[0])
-        elif known and kind.endswith(("completed", "failed", "timed_out", "canceled", "terminated")):
-            known.end = at
-            known.has_failed = not kind.endswith("completed")
+        elif call and kind.endswith(("completed", "failed", "timed_out", "canceled", "terminated")):
+            call.end = at
+            call.has_failed = not kind.endswith("completed")
         else:
             self._read_workflow_event(kind, fields, event)
 

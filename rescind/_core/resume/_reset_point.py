@@ -120,11 +120,11 @@ async def plan_reset(
     changed_arguments = _list_argument_warnings(last, run, point)
     children = [call.child for call in repeated if call.child]
     other = _find_other_saga(run, point) or strip_namespace(await sagas.find_later_saga(saga_id, children))
-    latest = await describe_workflow_or_none(client, run.workflow_id)
+    newest_with_id = await describe_workflow_or_none(client, run.workflow_id)
     obstacle: str | None
     if not point:
         obstacle = "its workflow's last run has no point after the pivot from which it could continue"
-    elif latest and latest.run_id != last.run_id:
+    elif newest_with_id and newest_with_id.run_id != last.run_id:
         obstacle = "a newer workflow has the same ID"
     elif other:
         obstacle = f"a reset would discard or repeat work of the saga {parse_saga_id(other).short_name}"
@@ -151,7 +151,7 @@ async def _skip_failed_resets(client: Client, run: ClosedRun) -> tuple[ClosedRun
     used, unless the later run has received a new signal, begun another saga or completed a step of its own.
     """
     discarded = list[RunCall]()
-    while _list_reused_calls(run) and run.reset_run_ids and not _find_other_saga(run, run.forked_at):
+    while _list_changed_calls(run) and run.reset_run_ids and not _find_other_saga(run, run.forked_at):
         base = ClosedRun(client, run.saga, run.reset_run_ids[-1], [*run.steps.values()])
         if not await describe_workflow_or_none(client, base.workflow_id, base.run_id):
             break
@@ -169,20 +169,20 @@ def _has_new_step(run: ClosedRun, base: ClosedRun) -> bool:
     return any(not call.has_failed and not _find_call_task(base, call.step) for call in calls)
 
 
-def _list_reused_calls(run: ClosedRun) -> list[RunCall]:
+def _list_changed_calls(run: ClosedRun) -> list[RunCall]:
     """Return the saga's calls that the ledger rejected, because a reset had changed their arguments."""
-    reused = list[RunCall]()
+    changed = list[RunCall]()
     for call in run.calls:
         failure = call.activity.failure if call.activity else None
         if call.saga == run.saga and failure and failure.application_failure_info.type == "KeyReused":
-            reused.append(call)
-    return reused
+            changed.append(call)
+    return changed
 
 
 def _list_argument_warnings(last: ClosedRun, run: ClosedRun, point: int) -> list[str]:
     """Warn of each call that `last` made with changed arguments, and that a reset of `run` would make again."""
     warnings = list[str]()
-    for call in _list_reused_calls(last):
+    for call in _list_changed_calls(last):
         is_call_kept = 0 < _find_call_task(run, call.step) < point
         if not is_call_kept:
             warnings.append(
@@ -203,22 +203,22 @@ def _choose_point(run: ClosedRun, *, keeps_input: bool) -> int:
     pivot_calls = run.by_step.get(pivot)
     if not pivot_calls:
         return 0
-    first = pivot_calls[0].task
+    pivot_task = pivot_calls[0].task
     last_call = _find_last_call(run)
-    spans = [*_list_stops(run, last_call), *_list_open_work(run, first)]
+    spans = [*_list_stops(run, last_call), *_list_open_work(run, pivot_task)]
     waits = [span for _, span in _list_waits(run)]
-    outside_waits = _select_tasks(run, first, [*spans, *waits])
+    outside_waits = _select_tasks(run, pivot_task, [*spans, *waits])
     # A concurrent branch may have applied a step while another waited for an operator.
-    with_waits = _select_tasks(run, first, spans)
+    with_waits = _select_tasks(run, pivot_task, spans)
 
     # The point should follow all three bounds. If no task does, the latest bound is given up first.
-    decided = _find_last_decision(run, first, last_call)
+    path_chosen = _find_last_path_choice(run, pivot_task, last_call)
     # A task between a step's announcement and its call is safe only as long as no deploy changes its request.
     call_tasks = [_find_call_task(run, name) for name, step in run.steps.items() if step.has_effect]
-    called = max([decided, *call_tasks])
+    called = max([path_chosen, *call_tasks])
     is_rejected = any(step.progress == "rejected" for step in run.steps.values())
     undone = _find_kept_undo(run, called, is_rejected=is_rejected)
-    for bound in (undone, called, decided):
+    for bound in (undone, called, path_chosen):
         for tasks in (outside_waits, with_waits):
             if later := [task for task in tasks if task > bound]:
                 return _pick_task(run, later, keeps_input=keeps_input, is_rejected=is_rejected)
@@ -235,7 +235,7 @@ def _pick_task(run: ClosedRun, tasks: list[int], *, keeps_input: bool, is_reject
     return next((task for task in tasks if task > run.last_message), tasks[-1])
 
 
-def _find_last_decision(run: ClosedRun, first: int, last_call: int) -> float:
+def _find_last_path_choice(run: ClosedRun, pivot_task: int, last_call: int) -> float:
     """Return the last event that chose the saga's path: the start of a step with an effect, or a timer's firing.
 
     For example, if a return window has closed and the payout has begun, the reset must not open the window again.
@@ -244,7 +244,7 @@ def _find_last_decision(run: ClosedRun, first: int, last_call: int) -> float:
         run.by_step[name][0].task for name, step in run.steps.items() if step.has_effect and run.by_step[name]
     ]
     firings = [timer.end for timer in run.timers.values() if timer.has_fired and timer.end < last_call]
-    return max([*step_starts, *firings, first])
+    return max([*step_starts, *firings, pivot_task])
 
 
 def _find_kept_undo(run: ClosedRun, called: float, *, is_rejected: bool) -> float:
@@ -280,10 +280,10 @@ def _find_kept_undo(run: ClosedRun, called: float, *, is_rejected: bool) -> floa
     return undone
 
 
-def _select_tasks(run: ClosedRun, first: float, spans: Iterable[_Span]) -> list[int]:
-    """Return the tasks from `first` on that lie in no span."""
+def _select_tasks(run: ClosedRun, pivot_task: float, spans: Iterable[_Span]) -> list[int]:
+    """Return the tasks from `pivot_task` on that lie in no span."""
     remaining = sorted(spans, reverse=True)
-    covered_until = first
+    covered_until = pivot_task
     usable = list[int]()
     for task in run.tasks:
         while remaining and remaining[-1].start < task:
@@ -313,8 +313,8 @@ def _find_last_call(run: ClosedRun) -> int:
 
 def _list_stops(run: ClosedRun, last_call: int) -> Iterator[_Span]:
     """Yield what follows a cancellation, a changed call, or the failure or deadline that may have ended the block."""
-    changed_calls = [call.task for call in _list_reused_calls(run)]
-    yield _Span(min([run.cancelled_at, *changed_calls]), math.inf)
+    changed_at = [call.task for call in _list_changed_calls(run)]
+    yield _Span(min([run.cancelled_at, *changed_at]), math.inf)
     end = _find_block_end(run)
     if end == math.inf:
         return
@@ -328,14 +328,14 @@ def _list_stops(run: ClosedRun, last_call: int) -> Iterator[_Span]:
     yield _Span(min([end, *failures, *deadlines]), math.inf)
 
 
-def _list_open_work(run: ClosedRun, first: int) -> Iterator[_Span]:
-    """Yield the spans of the work that the new run could not take over, if it began in the task `first` or later."""
+def _list_open_work(run: ClosedRun, pivot_task: int) -> Iterator[_Span]:
+    """Yield the spans of the work that the new run could not take over, if it began in `pivot_task` or later."""
     for timer in run.timers.values():
         # An overdue timer fires at once, so `wait_for` would cancel a charge that had succeeded in time.
-        if timer.is_overdue and timer.task >= first:
+        if timer.is_overdue and timer.task >= pivot_task:
             yield _Span(timer.task, timer.end)
     for call in run.calls:
-        if call.task < first:
+        if call.task < pivot_task:
             continue
         if _is_external(call):  # the end of the run may have ended a child or an operation
             yield _Span(call.task, call.end)
@@ -343,7 +343,7 @@ def _list_open_work(run: ClosedRun, first: int) -> Iterator[_Span]:
             yield _find_request_span(run, call)
     for begin, _ in run.remote_calls:
         # Within a remote step, its call would be sent again without asking the ledger.
-        if begin.saga == run.saga and begin.task >= first:
+        if begin.saga == run.saga and begin.task >= pivot_task:
             yield _Span(begin.end, _find_remote_finish(run, begin))
 
 

@@ -57,10 +57,10 @@ class ProgressCheck:
         waits = await read_waits(self._work, runs)
         # Only the ledger shows the attempts of a local activity, whose backoff may be longer than the limit.
         may_be_local = self.saga.has_quick_step or self.saga.quiet < self._limit
-        is_retrying = may_be_local and self.saga.since_progress >= self._limit
+        may_be_retrying_locally = may_be_local and self.saga.since_progress >= self._limit
         undo_seconds = self._measure_undo(runs)
         # The ledger is read only for a saga that may be reported, because a sweep checks thousands of healthy ones.
-        if is_retrying or undo_seconds >= self._limit or any(map(self._needs_attention, waits)):
+        if may_be_retrying_locally or undo_seconds >= self._limit or any(map(self._needs_attention, waits)):
             waits = await self._add_ledger_facts(waits)
         is_recovery = self._is_undoing or any(each.task_queue in OPERATIONS_QUEUES for each in runs)
         for wait in waits:
